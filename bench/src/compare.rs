@@ -29,7 +29,7 @@ pub(crate) struct BenchConfig {
     pub(crate) against: Option<PathBuf>,
     pub(crate) peers: Vec<Peer>,
     /// Directory for server data.
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
     /// Directory for the report.
     pub(crate) out: PathBuf,
 }
@@ -37,7 +37,7 @@ pub(crate) struct BenchConfig {
 /// Runs the benchmarks and writes the report. A failed measurement is listed in the report and does not abort
 /// the others.
 pub(crate) async fn compare(plan: &Plan, place: &BenchConfig) -> Result<PathBuf> {
-    let machine = Machine::inspect(&place.folder)?;
+    let machine = Machine::inspect(&place.directory)?;
     let mut systems = systems::start(place, &place.peers, "loads", Duration::ZERO).await?;
     tokio::time::sleep(IDLE_TIME).await;
     let mut results = Results::default();
@@ -55,13 +55,13 @@ pub(crate) async fn compare(plan: &Plan, place: &BenchConfig) -> Result<PathBuf>
         run_loads(&mut results, plan, &delayed, &systems).await;
         stop(systems).await;
     }
-    if plan.hoard > 0
-        && let Err(error) = run_mass_expiry(&mut results, plan.hoard, place).await
+    if plan.mass_expiry > 0
+        && let Err(error) = run_mass_expiry(&mut results, plan.mass_expiry, place).await
     {
         results.failures.push(format!("mass-expiry benchmark: {error:#}"));
     }
-    if !plan.endurance.is_zero()
-        && let Err(error) = run_soak(&mut results, plan.endurance, place).await
+    if !plan.soak.is_zero()
+        && let Err(error) = run_soak(&mut results, plan.soak, place).await
     {
         results.failures.push(format!("soak test: {error:#}"));
     }
@@ -71,6 +71,9 @@ pub(crate) async fn compare(plan: &Plan, place: &BenchConfig) -> Result<PathBuf>
         for connections in [1, 16] {
             results.guarded.push((connections, guard::on_postgres(connections).await));
         }
+    }
+    for crate::goals::GoalResult { what, asked, seen, reached } in crate::goals::evaluate(&results) {
+        eprintln!("{what}: {seen} (goal: {asked}; met: {reached})");
     }
     let day = time::OffsetDateTime::now_utc().date().to_string();
     report::write(&place.out, &RunMetadata { day, window: plan.window, machine }, &results)
@@ -164,7 +167,7 @@ async fn run_soak(results: &mut Results, time: Duration, place: &BenchConfig) ->
     let systems = systems::start(place, &[], "soak", Duration::ZERO).await?;
     if let Some(system) = systems.first() {
         print_progress(&format!("{}: full load for {time:?}", system.name()));
-        results.endurance = soak::measure(&**system, time).await?;
+        results.soak = soak::measure(&**system, time).await?;
     }
     stop(systems).await;
     Ok(())

@@ -20,7 +20,7 @@ pub(crate) struct GoalResult {
     pub(crate) what: String,
     pub(crate) asked: String,
     pub(crate) seen: String,
-    /// The label for the report. An unmeasured goal is neither met nor missed.
+    /// Whether the goal is met. An unmeasured goal is neither met nor missed.
     pub(crate) reached: &'static str,
 }
 
@@ -32,8 +32,8 @@ fn verdict(what: &str, bound: Threshold, unit: &str, seen: Option<f64>) -> GoalR
     GoalResult {
         what: what.to_owned(),
         asked: format!("{sign} {limit} {unit}"),
-        seen: seen.map_or_else(|| "not measured".to_owned(), |seen| format!("{seen:.2}")),
-        reached: is_met.map_or("–", |is_met| if is_met { "yes" } else { "**no**" }),
+        seen: seen.map_or_else(|| "not measured".to_owned(), |seen| format!("{seen:.2} {unit}")),
+        reached: is_met.map_or("–", |is_met| if is_met { "yes" } else { "no" }),
     }
 }
 
@@ -44,8 +44,8 @@ pub(crate) fn ratio_to_etcd(results: &Results, ours: Load, metric: Metric) -> Op
     results.ratio((ours, RINGFENCE), (Load { work, ..ours }, ETCD), metric)
 }
 
-/// Evaluates every goal. The goals for loads apply to clients that are spread over all nodes.
-pub(crate) fn evaluate(results: &Results) -> Vec<GoalResult> {
+/// Evaluates the goals whose figures open the report. Loads apply to clients that are spread over all nodes.
+pub(crate) fn summary(results: &Results) -> Vec<GoalResult> {
     use Threshold::{AtLeast, AtMost};
     let (rate, p99): (Metric, Metric) = (Sample::per_second, |sample| sample.p99.as_secs_f64());
     let (signed, unsigned) = (Workload::Renew { live: 1_000 }, Workload::RenewUnsigned { live: 1_000 });
@@ -65,20 +65,26 @@ pub(crate) fn evaluate(results: &Results) -> Vec<GoalResult> {
 
     let outage = |system| Some(results.outage(system, |outage| outage.first)?.median);
     let failover = outage(RINGFENCE).zip(outage(ETCD)).map(|(ours, theirs)| ours / theirs);
-    let expiry = results.hoards.iter().find(|(name, _)| *name == RINGFENCE);
-    let late = expiry.map(|(_, expiry)| expiry.late.as_secs_f64());
     let ours = results.contestants.iter().find(|system| system.name == RINGFENCE);
     let others = [
         verdict("Failover after a process crash", AtMost(0.2), "× etcd", failover),
-        verdict("Delay of the last of 100,000 expiring leases", AtMost(1.0), "s", late),
         verdict("Memory of an idle node", AtMost(40.0), "MiB", ours.map(|system| system.idle_mib)),
     ];
+    loads.into_iter().chain(others).collect()
+}
+
+/// Evaluates every goal.
+pub(crate) fn evaluate(results: &Results) -> Vec<GoalResult> {
+    use Threshold::AtMost;
+    let expiry = results.mass_expiries.iter().find(|(name, _)| *name == RINGFENCE);
+    let late = expiry.map(|(_, expiry)| expiry.late.as_secs_f64());
+    let expiry = verdict("Delay of the last of 100,000 expiring leases", AtMost(1.0), "s", late);
     let guard = results.guarded.iter().map(|(connections, costs)| {
         let PostgresCosts { baseline, fenced_update, .. } = costs;
         let what = format!("Guarded PostgreSQL write, p50, connections: {connections}");
         verdict(&what, AtMost(1.3), "× baseline", Some(fenced_update.half.div_duration_f64(baseline.half)))
     });
-    loads.into_iter().chain(others).chain(guard).collect()
+    summary(results).into_iter().chain([expiry]).chain(guard).collect()
 }
 
 #[cfg(test)]
@@ -98,8 +104,8 @@ mod tests {
         // Total CPU time is equal, so four times the operations means a quarter of the cost per operation.
         let reached = |ours| ["Lease cycles", "Server CPU"].map(|what| verdict_of(what, ours, 100).reached);
         assert_eq!(reached(400), ["yes", "yes"]);
-        assert_eq!(reached(300), ["yes", "**no**"]);
-        assert_eq!(reached(299), ["**no**", "**no**"]);
+        assert_eq!(reached(300), ["yes", "no"]);
+        assert_eq!(reached(299), ["no", "no"]);
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub(crate) struct Machine {
 
 impl Machine {
     /// Inspects the machine and the disk that contains `folder`.
-    pub(crate) fn inspect(folder: &Path) -> Result<Self> {
+    pub(crate) fn inspect(directory: &Path) -> Result<Self> {
         let model = fs::read_to_string("/proc/cpuinfo")?;
         let model = model.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
         let mounts = fs::read_to_string("/proc/mounts")?;
@@ -34,8 +34,8 @@ impl Machine {
             processors: std::thread::available_parallelism()?.get(),
             model: model.map_or("unknown", |(_, name)| name).to_owned(),
             kernel: fs::read_to_string("/proc/sys/kernel/osrelease")?.trim().to_owned(),
-            file_system: file_system(&mounts, &folder.canonicalize()?).unwrap_or("unknown").to_owned(),
-            sync: sync(folder)?,
+            file_system: file_system(&mounts, &directory.canonicalize()?).unwrap_or("unknown").to_owned(),
+            sync: sync(directory)?,
         })
     }
 }
@@ -52,8 +52,8 @@ fn file_system<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
         .map(|(_, kind)| kind)
 }
 
-fn sync(folder: &Path) -> Result<Duration> {
-    let path = folder.join("sync");
+fn sync(directory: &Path) -> Result<Duration> {
+    let path = directory.join("sync");
     let mut file = File::create(&path)?;
     let mut took = Vec::with_capacity(MAX_SYNC_SAMPLES);
     let first = Instant::now();

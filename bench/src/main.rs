@@ -117,7 +117,8 @@ async fn run(command: Command) -> Result<()> {
     // PostgreSQL may run as another user, which needs access to its data directory.
     std::fs::set_permissions(data.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
     let against = against.map(|path| find(Some(path))).transpose()?;
-    let place = BenchConfig { program: find(program)?, against, peers, folder: data.path().to_owned(), out };
+    let place =
+        BenchConfig { program: find(program)?, against, peers, directory: data.path().to_owned(), out };
     let mut terminated = signal(SignalKind::terminate())?;
     let report = tokio::select! {
         report = compare::compare(&plan, &place) => report?,
@@ -138,7 +139,7 @@ fn find(named: Option<PathBuf>) -> Result<PathBuf> {
     };
     ensure!(
         program.is_file(),
-        "binary {} not found; build it with `cargo build --profile dist` or pass --program",
+        "binary {} not found; build it with `cargo build --release -p ringfence` or pass --program",
         program.display()
     );
     Ok(program.canonicalize()?)

@@ -30,9 +30,9 @@ pub(crate) struct Plan {
     /// Number of failovers per system.
     pub(crate) kills: usize,
     /// Number of leases in the mass-expiry benchmark. Zero skips it.
-    pub(crate) hoard: usize,
+    pub(crate) mass_expiry: usize,
     /// Duration of the soak test. Zero skips it.
-    pub(crate) endurance: Duration,
+    pub(crate) soak: Duration,
     pub(crate) guard: bool,
 }
 
@@ -65,8 +65,8 @@ impl Plan {
             rounds: 3,
             window: Duration::from_millis(1_500),
             kills: 5,
-            hoard: 100_000,
-            endurance: Duration::from_secs(600),
+            mass_expiry: 100_000,
+            soak: Duration::from_secs(600),
             guard: true,
         }
     }
@@ -100,8 +100,8 @@ impl Plan {
             rounds: 0,
             window: Duration::ZERO,
             kills: 0,
-            hoard: 0,
-            endurance: Duration::ZERO,
+            mass_expiry: 0,
+            soak: Duration::ZERO,
             guard: false,
         }
     }
@@ -115,10 +115,10 @@ impl Plan {
             self.kills = 0;
         }
         if !parts.contains(&Part::Leases) {
-            self.hoard = 0;
+            self.mass_expiry = 0;
         }
         if !parts.contains(&Part::Soak) {
-            self.endurance = Duration::ZERO;
+            self.soak = Duration::ZERO;
         }
         self.guard &= parts.contains(&Part::Guard);
         self

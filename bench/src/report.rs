@@ -30,12 +30,12 @@ pub(crate) struct RunMetadata {
 }
 
 /// Writes the report into `folder` and returns its path. Replaces an earlier report.
-pub(crate) fn write(folder: &Path, terms: &RunMetadata, results: &Results) -> Result<PathBuf> {
-    fs::create_dir_all(folder)?;
-    fs::write(folder.join("ratios.svg"), ratios(results))?;
-    fs::write(folder.join("throughput.svg"), throughput(results))?;
-    fs::write(folder.join("latency.svg"), latency(results))?;
-    let path = folder.join("README.md");
+pub(crate) fn write(directory: &Path, terms: &RunMetadata, results: &Results) -> Result<PathBuf> {
+    fs::create_dir_all(directory)?;
+    fs::write(directory.join("ratios.svg"), ratios(results))?;
+    fs::write(directory.join("throughput.svg"), throughput(results))?;
+    fs::write(directory.join("latency.svg"), latency(results))?;
+    let path = directory.join("README.md");
     fs::write(&path, markdown(terms, results)?)?;
     Ok(path)
 }
@@ -68,7 +68,7 @@ fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error
     for contestant in &results.contestants {
         writeln!(out, "- **{}**: {}", contestant.name, contestant.about)?;
     }
-    goals_table(&mut out, results)?;
+    summary_table(&mut out, results)?;
     writeln!(
         out,
         "\n![Throughput relative to etcd](ratios.svg)\n![Cycle throughput](throughput.svg)\n![Cycle latency](latency.svg)"
@@ -95,14 +95,14 @@ fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error
     Ok(out)
 }
 
-fn goals_table(out: &mut String, results: &Results) -> fmt::Result {
+fn summary_table(out: &mut String, results: &Results) -> fmt::Result {
     writeln!(
         out,
-        "\n## Goals\n\nClients are spread over all nodes. Ratios are computed per round, and their median is reported.\n"
+        "\n## Summary\n\nClients are spread over all nodes. Ratios are computed per round, and their median is reported.\n"
     )?;
-    writeln!(out, "| metric | goal | measured | met |\n| --- | --- | --- | --- |")?;
-    for goals::GoalResult { what, asked, seen, reached } in goals::evaluate(results) {
-        writeln!(out, "| {what} | {asked} | {seen} | {reached} |")?;
+    writeln!(out, "| metric | measured |\n| --- | --- |")?;
+    for goals::GoalResult { what, seen, .. } in goals::summary(results) {
+        writeln!(out, "| {what} | {seen} |")?;
     }
     Ok(())
 }
@@ -218,7 +218,7 @@ fn outage_table(out: &mut String, results: &Results) -> fmt::Result {
 }
 
 fn mass_expiry_table(out: &mut String, results: &Results) -> fmt::Result {
-    if results.hoards.is_empty() {
+    if results.mass_expiries.is_empty() {
         return Ok(());
     }
     writeln!(
@@ -229,18 +229,19 @@ fn mass_expiry_table(out: &mut String, results: &Results) -> fmt::Result {
     )?;
     writeln!(out, "| system | leases | acquired per second | memory | last expiry | cycles per second |")?;
     writeln!(out, "| --- | --- | --- | --- | --- | --- |")?;
-    for (name, hoard) in &results.hoards {
-        let [without, with] = hoard.bytes.map(|bytes| bytes >> 20);
-        let [before, beside] = hoard.cycles.each_ref().map(|cycles| format_integer(cycles.per_second()));
+    for (name, mass_expiry) in &results.mass_expiries {
+        let [without, with] = mass_expiry.bytes.map(|bytes| bytes >> 20);
+        let [before, beside] =
+            mass_expiry.cycles.each_ref().map(|cycles| format_integer(cycles.per_second()));
         let (leases, rate, late) =
-            (hoard.leases, format_integer(hoard.per_second()), hoard.late.as_secs_f64());
+            (mass_expiry.leases, format_integer(mass_expiry.per_second()), mass_expiry.late.as_secs_f64());
         writeln!(
             out,
             "| {name} | {leases} | {rate} | {without} → {with} MiB | {late:.1} s late | {before} → {beside} |"
         )?;
     }
-    for (name, hoard) in &results.hoards {
-        if let Some(plan) = hoard.plan {
+    for (name, mass_expiry) in &results.mass_expiries {
+        if let Some(plan) = mass_expiry.plan {
             let took = milliseconds(plan.as_secs_f64());
             writeln!(
                 out,
@@ -253,8 +254,8 @@ fn mass_expiry_table(out: &mut String, results: &Results) -> fmt::Result {
 }
 
 fn soak_table(out: &mut String, results: &Results) -> fmt::Result {
-    let Some(endurance) = &results.endurance else { return Ok(()) };
-    let SoakResult { elapsed, cycles, elections, snapshots, p99 } = endurance;
+    let Some(soak) = &results.soak else { return Ok(()) };
+    let SoakResult { elapsed, cycles, elections, snapshots, p99 } = soak;
     let [without, with] =
         p99.map(|time| time.map_or("–".to_owned(), |time| milliseconds(time.as_secs_f64())));
     writeln!(
@@ -401,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn report_contains_medians_ranges_goals_and_failures() {
+    fn report_contains_medians_ranges_ratios_and_failures() {
         let mut results = Results::default();
         for name in ["ringfence", "etcd"] {
             let ways = vec![(Workload::Cycle, "somehow")];
@@ -424,7 +425,7 @@ mod tests {
         let report = markdown(&terms, &results).unwrap();
         for line in [
             "| 64 | spread | ringfence | 8,000 (7,000–9,000) | 2.00 ms | 4.00 ms | 0.062 | 0.031 | 0.2 |",
-            "| Lease cycles per second, 64 clients | ≥ 3 × etcd | 8.00 | yes |",
+            "| Lease cycles per second, 64 clients | 8.00 × etcd |",
             "- etcd, Cycle, 64 clients, spread: no answer",
         ] {
             assert!(report.contains(line), "{line}\n\n{report}");

@@ -122,8 +122,8 @@ pub(crate) struct Results {
     /// One sample per round, or `None` if the measurement failed.
     samples: BTreeMap<(Load, &'static str), Vec<Option<Sample>>>,
     outages: Vec<(&'static str, Outage)>,
-    pub(crate) hoards: Vec<(&'static str, MassExpiryResult)>,
-    pub(crate) endurance: Option<SoakResult>,
+    pub(crate) mass_expiries: Vec<(&'static str, MassExpiryResult)>,
+    pub(crate) soak: Option<SoakResult>,
     /// Guard overhead in memory. `guarded` holds the overhead on PostgreSQL, by connection count.
     pub(crate) guard: Vec<Cost>,
     pub(crate) guarded: Vec<(i64, PostgresCosts)>,
@@ -154,10 +154,12 @@ impl Results {
     pub(crate) fn add_mass_expiry(
         &mut self,
         system: &'static str,
-        hoard: anyhow::Result<Option<MassExpiryResult>>,
+        mass_expiry: anyhow::Result<Option<MassExpiryResult>>,
     ) {
-        match hoard {
-            Ok(hoard) => self.hoards.extend(hoard.map(|hoard| (system, hoard))),
+        match mass_expiry {
+            Ok(mass_expiry) => {
+                self.mass_expiries.extend(mass_expiry.map(|mass_expiry| (system, mass_expiry)))
+            }
             Err(error) => self.failures.push(format!("{system}, mass expiry: {error:#}")),
         }
     }

@@ -30,9 +30,9 @@ pub(super) struct Etcd {
 }
 
 impl Etcd {
-    pub(super) async fn start(folder: &Path, delay: Duration) -> Result<Self> {
-        let folder = folder.join("etcd");
-        fs::create_dir(&folder)?;
+    pub(super) async fn start(directory: &Path, delay: Duration) -> Result<Self> {
+        let directory = directory.join("etcd");
+        fs::create_dir(&directory)?;
         let ports = (1..=3).map(|_| Ok((free_port()?, free_port()?))).collect::<Result<Vec<_>>>()?;
         let urls: Vec<_> = ports.iter().map(|(api, _)| format!("http://127.0.0.1:{api}")).collect();
         let advertise = |(_, peer): &(u16, u16)| Ok(format!("http://127.0.0.1:{}", delayed(*peer, delay)?));
@@ -44,10 +44,10 @@ impl Etcd {
             let peer = format!("http://127.0.0.1:{peer}");
             let mut command = Command::new(PROGRAM);
             command.args(["--name", &name, "--initial-cluster", &members.join(","), "--log-level", "warn"]);
-            command.arg("--data-dir").arg(folder.join(&name));
+            command.arg("--data-dir").arg(directory.join(&name));
             command.args(["--listen-client-urls", url, "--advertise-client-urls", url]);
             command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &advertised[id - 1]]);
-            servers.push(Server::start(command, folder.join(format!("{name}.log")))?);
+            servers.push(Server::start(command, directory.join(format!("{name}.log")))?);
         }
         let cluster = Cluster::settle(servers, urls, |urls| Box::pin(leader(urls))).await?;
         Ok(Self { version: version(Path::new(PROGRAM), "--version")?, cluster })
@@ -225,10 +225,10 @@ impl Session {
                 ensure!(api.get(key.clone(), None).await?.count() == 1, "a key is unexpectedly missing");
             }
             Job::Renew { leases, next } => {
-                let (keeper, answers) = &mut leases[*next];
+                let (keeper, responses) = &mut leases[*next];
                 keeper.keep_alive().await?;
-                let answer = answers.message().await?.context("the keep-alive stream closed")?;
-                ensure!(answer.ttl() > 0, "a lease ended unexpectedly");
+                let response = responses.message().await?.context("the keep-alive stream closed")?;
+                ensure!(response.ttl() > 0, "a lease ended unexpectedly");
                 *next = (*next + 1) % leases.len();
             }
         }

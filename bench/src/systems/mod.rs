@@ -165,9 +165,9 @@ pub(crate) async fn start(
     name: &str,
     delay: Duration,
 ) -> Result<Vec<Box<dyn System>>> {
-    let folder = &config.folder.join(name);
-    std::fs::create_dir(folder)?;
-    let ringfence = |program, variant| Ringfence::start(program, folder, variant, delay);
+    let directory = &config.directory.join(name);
+    std::fs::create_dir(directory)?;
+    let ringfence = |program, variant| Ringfence::start(program, directory, variant, delay);
     let mut systems: Vec<Box<dyn System>> =
         vec![Box::new(ringfence(&config.program, Variant::Standard).await?)];
     if let Some(program) = &config.against {
@@ -176,12 +176,12 @@ pub(crate) async fn start(
     for peer in peers {
         match peer {
             Peer::Shared => systems.push(Box::new(ringfence(&config.program, Variant::Multiplexed).await?)),
-            Peer::Etcd => systems.push(Box::new(etcd::Etcd::start(folder, delay).await?)),
-            Peer::ZooKeeper => systems.push(Box::new(zookeeper::ZooKeeper::start(folder).await?)),
-            Peer::Postgres => systems.push(Box::new(postgres::Postgres::start(folder).await?)),
+            Peer::Etcd => systems.push(Box::new(etcd::Etcd::start(directory, delay).await?)),
+            Peer::ZooKeeper => systems.push(Box::new(zookeeper::ZooKeeper::start(directory).await?)),
+            Peer::Postgres => systems.push(Box::new(postgres::Postgres::start(directory).await?)),
             Peer::Redis => {
                 for fsync in [Fsync::Always, Fsync::ByDefault] {
-                    systems.push(Box::new(redis::Redis::start(folder, fsync).await?));
+                    systems.push(Box::new(redis::Redis::start(directory, fsync).await?));
                 }
             }
         }

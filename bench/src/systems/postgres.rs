@@ -45,18 +45,18 @@ pub(super) struct Postgres {
 }
 
 impl Postgres {
-    pub(super) async fn start(folder: &Path) -> Result<Self> {
-        let folder = folder.join("postgresql");
-        fs::create_dir(&folder)?;
+    pub(super) async fn start(directory: &Path) -> Result<Self> {
+        let directory = directory.join("postgresql");
+        fs::create_dir(&directory)?;
         let programs = bin_dir()?;
-        let output = unprivileged(&programs.join("initdb"), &folder)?
+        let output = unprivileged(&programs.join("initdb"), &directory)?
             .args(["--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C", "--pgdata"])
-            .arg(folder.join("data"))
+            .arg(directory.join("data"))
             .output()?;
         ensure!(output.status.success(), "initdb: {}", String::from_utf8_lossy(&output.stderr));
         let port = free_port()?;
-        let mut command = unprivileged(&programs.join("postgres"), &folder)?;
-        command.arg("-D").arg(folder.join("data")).arg("-k").arg(&folder);
+        let mut command = unprivileged(&programs.join("postgres"), &directory)?;
+        command.arg("-D").arg(directory.join("data")).arg("-k").arg(&directory);
         command.args([
             "-c",
             "listen_addresses=127.0.0.1",
@@ -65,7 +65,7 @@ impl Postgres {
             "-p",
             &port.to_string(),
         ]);
-        let mut server = Server::start(command, folder.join("log"))?;
+        let mut server = Server::start(command, directory.join("log"))?;
         let connection = server.wait_until(|| connect(port)).await?;
         connection.client.batch_execute(SCHEMA).await?;
         Ok(Self { version: version(&programs.join("postgres"), "--version")?, server, port })
@@ -102,7 +102,7 @@ impl Postgres {
 }
 
 /// Builds a command that runs as `nobody` if this process is root, because PostgreSQL refuses to run as root.
-fn unprivileged(program: &Path, folder: &Path) -> Result<Command> {
+fn unprivileged(program: &Path, directory: &Path) -> Result<Command> {
     let mut command = Command::new(program);
     if fs::metadata("/proc/self")?.uid() == 0 {
         let users = fs::read_to_string("/etc/passwd")?;
@@ -112,18 +112,20 @@ fn unprivileged(program: &Path, folder: &Path) -> Result<Command> {
             .context("user `nobody` not found in /etc/passwd")?;
         let ids: Vec<u32> = nobody.split(':').skip(2).take(2).map(str::parse).collect::<Result<_, _>>()?;
         let [user, group] = ids[..] else { anyhow::bail!("user `nobody` has no UID or GID in /etc/passwd") };
-        chown(folder, Some(user), Some(group))?;
+        chown(directory, Some(user), Some(group))?;
         command.uid(user).gid(group);
     }
-    command.current_dir(folder);
+    command.current_dir(directory);
     Ok(command)
 }
 
 /// Finds the directory of `postgres` and `initdb`. Debian installs them per version, outside `PATH`.
 fn bin_dir() -> Result<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let mut folders = versions.map(|version| version.path().join("bin"));
-    folders.find(|folder| folder.join("initdb").is_file()).context("PostgreSQL is missing: run bench/peers")
+    let mut directories = versions.map(|version| version.path().join("bin"));
+    directories
+        .find(|directory| directory.join("initdb").is_file())
+        .context("PostgreSQL is missing: run bench/peers")
 }
 
 /// A connection and the task that drives it.

@@ -35,16 +35,16 @@ pub(super) struct Redis {
 }
 
 impl Redis {
-    pub(super) async fn start(folder: &Path, fsync: Fsync) -> Result<Self> {
-        let folder = folder.join(format!("redis-{fsync:?}"));
-        fs::create_dir(&folder)?;
+    pub(super) async fn start(directory: &Path, fsync: Fsync) -> Result<Self> {
+        let directory = directory.join(format!("redis-{fsync:?}"));
+        fs::create_dir(&directory)?;
         let port = free_port()?;
         let mut command = Command::new(PROGRAM);
-        command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir"]).arg(&folder);
+        command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir"]).arg(&directory);
         if fsync == Fsync::Always {
             command.args(["--appendonly", "yes", "--appendfsync", "always"]);
         }
-        let mut server = Server::start(command, folder.join("log"))?;
+        let mut server = Server::start(command, directory.join("log"))?;
         let address = Address::open(format!("redis://127.0.0.1:{port}/"))?;
         server.wait_until(async || Ok(address.get_multiplexed_async_connection().await?)).await?;
         let version = version(Path::new(PROGRAM), "--version")?;

@@ -62,20 +62,20 @@ pub(super) struct Ringfence {
 impl Ringfence {
     pub(super) async fn start(
         program: &Path,
-        folder: &Path,
+        directory: &Path,
         variant: Variant,
         delay: Duration,
     ) -> Result<Self> {
-        let folder = folder.join(format!("ringfence-{variant:?}"));
-        fs::create_dir(&folder)?;
+        let directory = directory.join(format!("ringfence-{variant:?}"));
+        fs::create_dir(&directory)?;
         let made =
-            Command::new(program).args(["cluster", "keygen"]).arg(folder.join("signing.pem")).output()?;
+            Command::new(program).args(["cluster", "keygen"]).arg(directory.join("signing.pem")).output()?;
         ensure!(
             made.status.success(),
             "failed to generate a signing key: {}",
             String::from_utf8_lossy(&made.stderr)
         );
-        fs::write(folder.join("operator.token"), OPERATOR)?;
+        fs::write(directory.join("operator.token"), OPERATOR)?;
 
         let ports = (1..=3).map(|_| Ok((free_port()?, free_port()?))).collect::<Result<Vec<_>>>()?;
         let advertised = ports.iter().map(|(_, peer)| delayed(*peer, delay)).collect::<Result<Vec<_>>>()?;
@@ -83,13 +83,13 @@ impl Ringfence {
             (1..).zip(&advertised).map(|(id, port)| format!("\"{id}=127.0.0.1:{port}\"")).collect();
         let mut servers = Vec::new();
         for (id, ((api, peer), advertised)) in (1..).zip(ports.iter().zip(advertised)) {
-            let config = configure(&folder, id, [*api, *peer, advertised], &initial.join(", "))?;
+            let config = configure(&directory, id, [*api, *peer, advertised], &initial.join(", "))?;
             let mut command = Command::new(program);
             command.arg("serve").arg("--config").arg(config);
             if id == 1 {
                 command.arg("--bootstrap");
             }
-            servers.push(Server::start(command, folder.join(format!("node-{id}.log")))?);
+            servers.push(Server::start(command, directory.join(format!("node-{id}.log")))?);
         }
         let urls: Vec<_> = ports.iter().map(|(api, _)| format!("http://127.0.0.1:{api}")).collect();
         let cluster = Cluster::settle(servers, urls, |urls| Box::pin(leader(urls))).await?;
@@ -97,7 +97,7 @@ impl Ringfence {
         let orchestrator = operator.with_token(&create_token(&operator, "orchestrator").await?)?;
         let target = create_token(&operator, "target").await?;
         let shared = Api::builder().nodes(cluster.addresses()).multiplexed().build()?;
-        let snapshots = (1..=3).map(|id| folder.join(format!("node-{id}/snapshots"))).collect();
+        let snapshots = (1..=3).map(|id| directory.join(format!("node-{id}/snapshots"))).collect();
         let version = version(program, "--version")?;
         Ok(Self { version, variant, cluster, orchestrator, target, snapshots, shared })
     }
@@ -165,14 +165,14 @@ async fn create_token(operator: &Api, role: &str) -> Result<String> {
         .context("the token creation response has no secret")
 }
 
-fn configure(folder: &Path, id: u32, [api, peer, advertised]: [u16; 3], initial: &str) -> Result<PathBuf> {
-    let config = folder.join(format!("node-{id}.toml"));
+fn configure(directory: &Path, id: u32, [api, peer, advertised]: [u16; 3], initial: &str) -> Result<PathBuf> {
+    let config = directory.join(format!("node-{id}.toml"));
     let text = format!(
         "node = {{ id = {id}, data_dir = \"{}\" }}\napi.listen = \"127.0.0.1:{api}\"\n\
          peer = {{ listen = \"127.0.0.1:{peer}\", advertise = \"127.0.0.1:{advertised}\" }}\n\
          cluster.initial = [{initial}]\nauth.operator_token_file = \"operator.token\"\n\
          signing.key_files = [\"signing.pem\"]\n",
-        folder.join(format!("node-{id}")).display()
+        directory.join(format!("node-{id}")).display()
     );
     fs::write(&config, text)?;
     Ok(config)
@@ -224,8 +224,8 @@ impl System for Ringfence {
 
     fn describe_workload(&self, work: Workload) -> Option<&'static str> {
         if self.variant == Variant::Multiplexed {
-            let is_told = matches!(work, Workload::Failover | Workload::CycleOfNewLease);
-            return (!is_told).then_some("the same requests as ringfence");
+            let waits_for_release = matches!(work, Workload::Failover | Workload::CycleOfNewLease);
+            return (!waits_for_release).then_some("the same requests as ringfence");
         }
         match work {
             Workload::Cycle => {

@@ -31,9 +31,9 @@ pub(super) struct ZooKeeper {
 }
 
 impl ZooKeeper {
-    pub(super) async fn start(folder: &Path) -> Result<Self> {
-        let folder = folder.join("zookeeper");
-        fs::create_dir(&folder)?;
+    pub(super) async fn start(directory: &Path) -> Result<Self> {
+        let directory = directory.join("zookeeper");
+        fs::create_dir(&directory)?;
         let ports =
             (1..=3).map(|_| Ok([free_port()?, free_port()?, free_port()?])).collect::<Result<Vec<_>>>()?;
         let members: String = (1..)
@@ -42,15 +42,15 @@ impl ZooKeeper {
             .collect();
         let mut servers = Vec::new();
         for (id, [port, ..]) in (1..).zip(&ports) {
-            let data = folder.join(format!("node-{id}"));
+            let data = directory.join(format!("node-{id}"));
             fs::create_dir(&data)?;
             fs::write(data.join("myid"), format!("{id}\n"))?;
-            let config = folder.join(format!("node-{id}.cfg"));
+            let config = directory.join(format!("node-{id}.cfg"));
             let own = format!("dataDir={}\nclientPort={port}\nclientPortAddress=127.0.0.1\n", data.display());
             fs::write(&config, format!("{SETTINGS}{own}{members}"))?;
             let mut command = Command::new("java");
             command.args(["-cp", CLASSES, "org.apache.zookeeper.server.quorum.QuorumPeerMain"]).arg(config);
-            servers.push(Server::start(command, folder.join(format!("node-{id}.log")))?);
+            servers.push(Server::start(command, directory.join(format!("node-{id}.log")))?);
         }
         let addresses: Vec<_> = ports.iter().map(|[port, ..]| format!("127.0.0.1:{port}")).collect();
         let cluster = Cluster::settle(servers, addresses, |addresses| Box::pin(leader(addresses))).await?;
@@ -83,16 +83,16 @@ impl ZooKeeper {
 async fn status(address: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"srvr").await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response)
 }
 
 async fn leader(addresses: &[String]) -> Result<usize> {
     let mut leaders = Vec::new();
     for (nth, address) in addresses.iter().enumerate() {
-        let answer = status(address).await?;
-        match answer.lines().find_map(|line| line.strip_prefix("Mode: ")) {
+        let response = status(address).await?;
+        match response.lines().find_map(|line| line.strip_prefix("Mode: ")) {
             Some("leader") => leaders.push(nth),
             Some("follower") => {}
             _ => bail!("{address} is not ready"),
