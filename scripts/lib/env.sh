@@ -10,6 +10,9 @@ export npm_config_update_notifier=false
 # shellcheck disable=SC2034
 workspace=(--workspace --exclude ringfence-bench --all-features --locked)
 
+# Builds programs as the tests do, so that neither recompiles after the other.
+build_for_tests() { cargo build --profile test "${workspace[@]}" "$@"; }
+
 have() { command -v "$1" >/dev/null; }
 
 die() {

@@ -7,10 +7,17 @@ from harness import Binaries
 
 from .markdown import table
 
+# The root lists its commands under several headings, between the usage and the options.
+COMMAND_LISTS = re.compile(r"(?ms)^Usage:.*?\n\n(?=[\w ]+:\n  [a-z])(.*?)^(?:Arguments|Options):")
+
+
+def command_lists(text: str) -> str:
+    found = COMMAND_LISTS.search(text)
+    return found[1] if found else ""
+
 
 def subcommands(text: str) -> list[tuple[str, str]]:
-    lines = text.partition("\nCommands:\n")[2].partition("\n\n")[0].splitlines()
-    pairs = (line.split(maxsplit=1) for line in lines)
+    pairs = (line.split(maxsplit=1) for line in command_lists(text).splitlines() if line.startswith("  "))
     return [(name, summary) for name, summary in pairs if name != "help"]
 
 
@@ -30,14 +37,17 @@ def sections(text: str) -> list[str]:
 
 def render(binaries: Binaries) -> Iterator[str]:
     (_, root), *commands = help_texts(binaries)
-    common = [section for section in sections(root) if not section.startswith("Commands:")]
+    common = sections(root.replace(command_lists(root), ""))
     yield "# CLI"
     yield "See [Input rules](input.md) for the syntax of scopes, durations and files."
-    yield table(
-        ["Command", "Purpose"],
-        ((f"[`{name}`](#ringfence-{name})", summary) for name, summary in subcommands(root)),
-    )
+    rows = []
+    for group in sections(command_lists(root)):
+        task, *lines = group.splitlines()
+        for index, (name, summary) in enumerate(line.split(maxsplit=1) for line in lines):
+            rows.append(("" if index else task.rstrip(":"), f"[`{name}`](#ringfence-{name})", summary))
+    yield table(["Task", "Command", "Purpose"], rows)
     yield "## Global options"
+    yield "Every command accepts these options. Its `--help` shows only those that it uses."
     yield "```text\n" + "\n\n".join(common) + "\n```"
     for command, text in commands:
         yield f"{'#' * len(command.split())} {command}"

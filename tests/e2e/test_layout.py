@@ -1,6 +1,7 @@
 """The Rust sources follow the module conventions and boundaries in ARCHITECTURE.md."""
 
 import re
+import subprocess
 from collections import defaultdict
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
@@ -61,14 +62,31 @@ def test_module_directories_use_mod_rs():
     assert [file for file in files(".rs") if any(file.with_suffix("").rglob("*.rs"))] == []
 
 
-def test_core_imports_are_acyclic():
-    graph = imports(REPOSITORY / "crates/core/src")
-    assert "state" in graph["lease"]
+@pytest.mark.parametrize(
+    ("crate", "module", "imported"), [("core", "lease", "state"), ("gateway", "write", "upstream")]
+)
+def test_imports_are_acyclic(crate, module, imported):
+    graph = imports(REPOSITORY / "crates" / crate / "src")
+    assert imported in graph[module]
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:
         cycle = error.args[1]
         pytest.fail("; ".join(f"{graph[b][a]} imports {a}" for a, b in pairwise(cycle)))
+
+
+def dependency_features(*selection):
+    """Return each third-party package that a Cargo command builds, with its features."""
+    command = ["cargo", "tree", "--locked", "--prefix", "none", "--format", "{p} {f}", *selection]
+    tree = subprocess.run(command, cwd=REPOSITORY, check=True, capture_output=True, text=True).stdout
+    return {line.removesuffix(" (*)") for line in tree.splitlines() if line and "(/" not in line}
+
+
+def test_the_tests_reuse_every_dependency_of_a_plain_build():
+    plain = dependency_features("--edges", "normal,build")
+    tests = dependency_features("--workspace", "--exclude", "ringfence-bench", "--all-features")
+    assert len(plain) > 100
+    assert plain - tests == set(), "enable the features of the tests in crates/test-features/Cargo.toml"
 
 
 def test_config_imports_no_other_server_module():
