@@ -121,6 +121,7 @@ export interface Operation extends OperationRequest, Extensible {
   executor?: { run: string; lease: string } | null;
   result?: OperationResult | null;
   detail?: string | null;
+  cancel_reason?: string;
   step_keys: { key: string; compensation_key: string }[];
 }
 

@@ -47,6 +47,7 @@ class Operation(TypedDict, total=False):
         executor: The run and lease that started it.
         result: The reported `status`, `body` and `reference`.
         detail: The reason for its state, such as a cancellation.
+        cancel_reason: Why it was canceled, as a code such as `approval_expired`.
     """
 
     id: str
@@ -65,6 +66,7 @@ class Operation(TypedDict, total=False):
     executor: Json | None
     result: Json | None
     detail: str | None
+    cancel_reason: str
 
 
 class Approval(TypedDict, total=False):
