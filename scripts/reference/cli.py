@@ -9,6 +9,7 @@ from .markdown import table
 
 # The root lists its commands under several headings, between the usage and the options.
 COMMAND_LISTS = re.compile(r"(?ms)^Usage:.*?\n\n(?=[\w ]+:\n  [a-z])(.*?)^(?:Arguments|Options):")
+GLOBAL_HEADINGS = ("Connection options:", "Output options:")
 
 
 def command_lists(text: str) -> str:
@@ -51,4 +52,5 @@ def render(binaries: Binaries) -> Iterator[str]:
     yield "```text\n" + "\n\n".join(common) + "\n```"
     for command, text in commands:
         yield f"{'#' * len(command.split())} {command}"
-        yield "```text\n" + "\n\n".join(part for part in sections(text) if part not in common) + "\n```"
+        own = (part for part in sections(text) if not part.startswith(GLOBAL_HEADINGS))
+        yield "```text\n" + "\n\n".join(own) + "\n```"

@@ -155,7 +155,7 @@ async fn invalid_plan_error_names_the_field() {
     let ok = r#"{"scope":"a/b/c","mode":"shared"}"#;
     let cases = [
         ("{}".to_owned(), ErrorCode::InvalidField, Some("jobs")),
-        (r#"{"jobs":[],"against_live":true}"#.to_owned(), ErrorCode::UnknownField, Some("against_live")),
+        (r#"{"jobs":[],"against_life":true}"#.to_owned(), ErrorCode::UnknownField, Some("against_life")),
         (r#"{"jobs":[],"jobs":[]}"#.to_owned(), ErrorCode::DuplicateField, Some("jobs")),
         (
             r#"{"jobs":[{"name":"","write_set":[]}]}"#.to_owned(),
