@@ -23,7 +23,7 @@ fn demo_tells_its_story_briefly_and_cleans_up() {
     assert!(done.status.success(), "{output}\n{}", stderr(&done));
     assert_eq!(output.lines().filter(|line| line.starts_with("PASS  ")).count(), 5, "{output}");
     for result in
-        ["412 stale_version", "409 stale_fence", "is the new leader", "approval_pending", "201, replayed"]
+        ["412 stale_version", "409 stale_fence", "is the new leader", "approval_pending", "fence 9, replayed"]
     {
         assert!(output.contains(result), "{result} is not in {output}");
     }
@@ -32,9 +32,20 @@ fn demo_tells_its_story_briefly_and_cleans_up() {
 }
 
 #[test]
-fn verbose_demo_shows_the_requests_but_no_credential() {
+fn verbose_demo_shows_the_requests_but_no_credential_and_can_be_run_again() {
     let temporary = tempfile::tempdir().unwrap();
-    let output = stdout(&demo(temporary.path()).arg("--verbose").output().unwrap());
+    let in_dir = || {
+        demo(temporary.path())
+            .args(["--verbose", "--dir"])
+            .arg(temporary.path().join("kept"))
+            .output()
+            .unwrap()
+    };
+    // A second demo in the same directory must not find the leases of the first.
+    assert!(in_dir().status.success());
+    let done = in_dir();
+    let output = stdout(&done);
+    assert!(done.status.success(), "{output}");
     assert!(output.contains("Ringfence-Grant: eyJh…") && output.contains("PASS  5"), "{output}");
     // The holder is another process.
     assert!(output.contains(r#"{"severity":"overwritten"}"#), "{output}");

@@ -12,7 +12,7 @@ const SCOPE: &str = "notification-policy/prod-alerts";
 const VERSION: u64 = 41;
 
 pub(super) async fn run_scenario(context: &DemoContext) -> Result<Verdict, Failure> {
-    print_line("\n== 1. Two runs update the same version: the second write is rejected")?;
+    print_line("\n== 1. Two agents update the same version of an alert rule: the second write is rejected")?;
     prepare(context).await?;
     let a = context.actor("A", "add the pager to the prod alerts").await?;
     let b = context.actor("B", "raise the severity of the prod alerts").await?;
@@ -34,7 +34,7 @@ pub(super) async fn run_scenario(context: &DemoContext) -> Result<Verdict, Failu
     let after = Request::new("GET", context.policy()).send().await?;
     finish(context, [(&a, &under_a), (&b, &under_b)]).await?;
 
-    let mut verdict = Verdict::new("collision");
+    let mut verdict = Verdict::new("lost update");
     verdict.expect(same, format!("A read version {read_by_a}, B {read_by_b}"));
     verdict.expect(first.status == 200, format!("the first write: {}", first.verdict()));
     verdict.expect(is_stale_version(&second), format!("the second: {}", second.verdict()));
@@ -58,7 +58,7 @@ async fn finish(context: &DemoContext, held: [(&Actor, &GrantedLease); 2]) -> Re
 
 async fn read(context: &DemoContext, actor: &Actor) -> Result<String, Failure> {
     let response = expect(
-        Request::new("GET", context.policy()).show(&format!("{} reads the policy", actor.name)).await?,
+        Request::new("GET", context.policy()).show(&format!("{} reads the rule", actor.name)).await?,
         200,
         "reading",
     )?;

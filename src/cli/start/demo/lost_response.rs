@@ -1,7 +1,7 @@
 //! Scenario 4: the response to an acquire request is lost, and the client retries.
 use super::{
     Verdict,
-    context::{Actor, DemoContext, LONG_TTL_MS, expect},
+    context::{Actor, DemoContext, GrantedLease, LONG_TTL_MS, expect},
     wire::print_line,
 };
 use crate::cli::shared::failure::Failure;
@@ -27,6 +27,8 @@ pub(super) async fn run_scenario(context: &DemoContext) -> Result<Verdict, Failu
     let replayed = again.header("idempotency-replayed") == Some("true");
     let leases = leases(context, &a).await?;
     let next = context.hold(&b, "release/prod-sa", "exclusive").await?;
+    context.release(&a, &GrantedLease::from(&again)?).await?;
+    context.release(&b, &next).await?;
 
     let fence = again.body["fence"].as_u64().unwrap_or(0);
     let mut verdict = Verdict::new("lost response");

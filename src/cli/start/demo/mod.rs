@@ -20,7 +20,11 @@ use std::{path::PathBuf, process::ExitCode};
 use testbed::Testbed;
 use wire::print_line;
 
-/// Demonstrate a write conflict, a stale holder, a leader failure, a lost response and an approval.
+const INTRODUCTION: &str = "
+A and B are agents. A lease reserves a resource for a limited time, and each has a higher fence than the last.
+Exclusive leases cannot overlap. Optimistic ones can, and rely on versions. Each line ends with the HTTP status.";
+
+/// Demonstrate a lost update, a stale holder, a leader failure, a lost response and an approval.
 ///
 /// Starts a local cluster, a guarded service and a gateway, prints each step with its result, and ends with one
 /// verdict per scenario. Exits with 0 only if all scenarios pass.
@@ -125,8 +129,9 @@ pub(crate) async fn run(args: DemoArgs) -> Result<ExitCode, Failure> {
 async fn run_scenarios(args: &DemoArgs, testbed: &mut Testbed) -> Result<usize, Failure> {
     let (file, target) = testbed.start(args).await?;
     let mut context = DemoContext::new(&file, target)?;
+    print_line(INTRODUCTION)?;
     let verdicts = [
-        to_verdict("collision", collision::run_scenario(&context).await),
+        to_verdict("lost update", collision::run_scenario(&context).await),
         to_verdict("stale holder", paused::run_scenario(&context).await),
         to_verdict("leader lost", failover::run_scenario(&mut context).await),
         to_verdict("lost response", lost_response::run_scenario(&context).await),

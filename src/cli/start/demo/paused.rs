@@ -29,7 +29,7 @@ fn scope() -> String {
 
 pub(super) async fn run_scenario(context: &DemoContext) -> Result<Verdict, Failure> {
     print_line(
-        "\n== 2. A holder pauses until its lease expires and another run writes: the late write is \
+        "\n== 2. A holder pauses until its lease expires and another agent writes: the late write is \
          rejected",
     )?;
     let a = context.actor("A", "rotate the destinations").await?;
@@ -40,7 +40,7 @@ pub(super) async fn run_scenario(context: &DemoContext) -> Result<Verdict, Failu
     holder.freeze().await?;
     let early = context.acquire(&b, &scope(), "exclusive", SHORT_TTL_MS).await?;
     until_ended(context, &lease).await?;
-    print_line("   A's lease expires.")?;
+    print_line("   A's lease expires, which also uses up a fence.")?;
     let under_b = context.hold(&b, &scope(), "exclusive").await?;
     let read = expect(Request::new("GET", context.policy()).send().await?, 200, "reading")?;
     let change = json!({"severity": "muted"});
