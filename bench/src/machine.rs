@@ -25,7 +25,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Inspects the machine and the disk that contains `folder`.
+    /// Inspects the machine and the disk that contains `directory`.
     pub(crate) fn inspect(directory: &Path) -> Result<Self> {
         let model = fs::read_to_string("/proc/cpuinfo")?;
         let model = model.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));

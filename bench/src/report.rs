@@ -29,7 +29,7 @@ pub(crate) struct RunMetadata {
     pub(crate) machine: Machine,
 }
 
-/// Writes the report into `folder` and returns its path. Replaces an earlier report.
+/// Writes the report into `directory` and returns its path. Replaces an earlier report.
 pub(crate) fn write(directory: &Path, terms: &RunMetadata, results: &Results) -> Result<PathBuf> {
     fs::create_dir_all(directory)?;
     fs::write(directory.join("ratios.svg"), ratios(results))?;

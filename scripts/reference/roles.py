@@ -19,8 +19,10 @@ the wrong role gets `403 forbidden`."""
 
 def render(url: str) -> Iterator[str]:
     source = rust.read("crates/protocol/src/**/*.rs")
-    # `RoleV2` lists every role, but only `Role` describes the older ones.
-    roles = {name: summary for enum in ("TokenRole", "Role") for name, _, summary in rust.members(source, enum)}
+    # `TokenRole` lists every role, but only `Role` describes the older ones.
+    roles = {
+        name: summary for enum in ("TokenRole", "Role") for name, _, summary in rust.members(source, enum)
+    }
     rows = [(f"`{name.lower()}`", summary) for name, summary in roles.items()]
     yield INTRODUCTION
     yield table(["Role", "Purpose"], [*rows, ("`run`", "Acts for one run, within its `allow` list.")])

@@ -51,7 +51,7 @@ impl Kit {
         self
     }
 
-    /// Runs the scenarios against every configured write, calling `told` after each one.
+    /// Runs the scenarios against every configured write, calling `on_outcome` after each one.
     ///
     /// # Errors
     /// Fails if the cluster cannot create runs or issue grants. Failures of the service are part of the

@@ -67,6 +67,7 @@ impl Cluster<'_> {
     }
 
     /// Returns once the cluster reports that the lease has ended. A check that may be retried proves nothing.
+    #[cfg_attr(not(feature = "ssh"), expect(dead_code, reason = "only an SSH command can be stopped"))]
     pub(crate) async fn lease_ended(&self, lease: LeaseId) {
         let Ok(client) = self.client.with_token(self.credential) else { return };
         loop {

@@ -248,7 +248,7 @@ async fn handle_http(
     Ok(response.map(|body| ResponseBody::new(body, work)))
 }
 
-/// Like [`answer`], for a request received as a complete frame.
+/// Like [`handle_http`], for a request received as a complete frame.
 async fn handle_frame(
     request: hyper::Request<Body>,
     router: axum::Router,

@@ -103,7 +103,7 @@ impl Proposals {
         match self.queue.try_send(Proposal { request, since: clock::monotonic(), responder }) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(proposal)) => {
-                proposal.responder.reject(Unavailable::Overloaded)
+                proposal.responder.reject(Unavailable::Overloaded);
             }
             Err(mpsc::error::TrySendError::Closed(proposal)) => {
                 proposal.responder.reject(Unavailable::ShuttingDown);

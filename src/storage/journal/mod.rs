@@ -124,7 +124,7 @@ impl Appender {
     /// `id` seeds every checksum and must be unique to this journal.
     ///
     /// # Errors
-    /// Returns [`JournalError::Damaged`] if the segment is missing, or corrupt before `place`.
+    /// Returns [`JournalError::Corrupt`] if the segment is missing, or corrupt before `place`.
     pub fn open(
         directory: &JournalDirectory,
         id: u64,

@@ -62,7 +62,7 @@ impl Reader {
     /// Reads all records of a full segment.
     ///
     /// # Errors
-    /// [`JournalError::Damaged`]
+    /// [`JournalError::Corrupt`]
     pub fn read(&self, number: u64) -> Result<Segment, JournalError> {
         self.read_bytes(number, None)
     }
@@ -70,7 +70,7 @@ impl Reader {
     /// Reads a segment's records up to `place`, which must already be written.
     ///
     /// # Errors
-    /// Returns [`JournalError::Damaged`] if the segment is corrupt or `place` is not a record boundary.
+    /// Returns [`JournalError::Corrupt`] if the segment is corrupt or `place` is not a record boundary.
     pub fn read_to(&self, place: JournalPosition) -> Result<Segment, JournalError> {
         let end = usize::try_from(place.offset).unwrap_or(usize::MAX);
         self.read_bytes(place.segment, Some(end))
@@ -117,7 +117,7 @@ impl Reader {
     /// Checks that a full segment exists, has its size and has records up to its end, without reading all of it.
     ///
     /// # Errors
-    /// [`JournalError::Damaged`]
+    /// [`JournalError::Corrupt`]
     pub fn check_full(&self, number: u64) -> Result<(), JournalError> {
         // A segment is full once the first record of the next one does not fit, so less than that is unused.
         let next = self.preamble(number + 1).and_then(|preamble| {
@@ -136,7 +136,7 @@ impl Reader {
     /// Reads a segment's preamble.
     ///
     /// # Errors
-    /// [`JournalError::Damaged`]
+    /// [`JournalError::Corrupt`]
     pub fn preamble(&self, number: u64) -> Result<Vec<u8>, JournalError> {
         let place = JournalPosition { segment: number, offset: SEGMENT_HEADER as u64 };
         segment::read_tail(&self.directory, number, self.id, 0).map_err(missing)?;
@@ -146,7 +146,7 @@ impl Reader {
     /// Reads the record that starts at `place`.
     ///
     /// # Errors
-    /// [`JournalError::Damaged`]
+    /// [`JournalError::Corrupt`]
     pub fn record_at(&self, place: JournalPosition) -> Result<JournalRecord, JournalError> {
         self.read_one(place, Kind::Entry)
     }

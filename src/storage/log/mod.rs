@@ -165,7 +165,7 @@ impl Wal {
 
     /// Opens the log in `directory` and truncates any torn tail.
     ///
-    /// Fails with [`WalError::Missing`] if there is no log, [`WalError::Damaged`] if it is corrupt,
+    /// Fails with [`WalError::Missing`] if there is no log, [`WalError::Corrupt`] if it is corrupt,
     /// [`WalError::UnknownFormat`] if its format is unsupported, or [`WalError::Lock`] if it is in use.
     pub fn open(directory: &Path, options: WalOptions) -> Result<(Self, RecoveredLog), WalError> {
         Self::open_on(options.disk(), directory, options)

@@ -21,8 +21,8 @@ pub trait Model {
     /// Returns the initial state.
     fn initial(&self) -> Self::State;
 
-    /// Applies `call` to `state` and returns the next state, or `None` if the call cannot produce `answer`.
-    /// If `answer` is `None`, any response is accepted.
+    /// Applies `call` to `state` and returns the next state, or `None` if the call cannot produce `response`.
+    /// If `response` is `None`, any response is accepted.
     fn step(
         &self,
         state: &Self::State,

@@ -280,7 +280,7 @@ mod tests {
         let crate::response::ParsedResponse::Success(response) = crate::response::read(response) else {
             panic!("a success is one");
         };
-        Reply { response: response, sent: BootInstant::default() }
+        Reply { response, sent: BootInstant::default() }
     }
 
     const GONE: &str = "lse_00000000000000000000000001";

@@ -144,7 +144,7 @@ struct Shared {
     clock: Arc<dyn Clock>,
     progress: Mutex<Progress>,
     state: Mutex<LocalState>,
-    // Both are updated together with `life`, under its lock.
+    // Both are updated together with `state`, under its lock.
     status: watch::Sender<Status>,
     grants: watch::Sender<Authority>,
     over: CancellationToken,
@@ -315,7 +315,7 @@ impl LeaseView {
         }
     }
 
-    /// Publishes the status. The caller must hold the `life` lock.
+    /// Publishes the status. The caller must hold the `state` lock.
     fn publish_status(&self, now: Status) {
         self.0.status.send_if_modified(|status| {
             let changed = *status != now;

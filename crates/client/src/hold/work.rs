@@ -43,12 +43,12 @@ impl Client {
     /// Like [`run_while_held`](Self::run_while_held), but reacquires the lease and restarts the work until it
     /// returns [`ControlFlow::Break`].
     ///
-    /// After a loss, the work always returns before a new lease is acquired. `patience` limits how long
+    /// After a loss, the work always returns before a new lease is acquired. `max_wait` limits how long
     /// reacquisition is retried through conflicts and outages.
     ///
     /// # Errors
     /// See [`hold`](Self::hold). Fails if the first acquire fails or the lease cannot be reacquired within
-    /// `patience`.
+    /// `max_wait`.
     pub async fn run_again_while_held<T, F>(
         &self,
         hold: Hold,

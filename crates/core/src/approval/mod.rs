@@ -180,7 +180,7 @@ impl State {
         &mut self,
         context: &RequestContext,
         id: ApprovalId,
-        reason: Reason,
+        reason: &Reason,
         apply: &mut ApplyContext,
     ) -> Result<ApprovalId, Refusal> {
         let (record, _, operation) = self.load_for_decision(context, id)?;

@@ -33,6 +33,10 @@ pub struct Command {
 
 /// The payload of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "most commands are client requests, so a box would only add an allocation"
+)]
 pub enum Request {
     /// Advances log time and processes due deadlines.
     Tick,

@@ -103,7 +103,7 @@ impl State {
                 RecordedResult::Approval(self.approve(context, approval, fingerprint, valid_for_ms, apply)?)
             }
             OperationRequest::Deny { approval, reason } => {
-                RecordedResult::Approval(self.deny(context, approval, reason, apply)?)
+                RecordedResult::Approval(self.deny(context, approval, &reason, apply)?)
             }
             OperationRequest::Allow { id, run, scopes, actions, count, valid_for_ms } => {
                 let allowance =

@@ -217,3 +217,27 @@ fn a_key_that_reaches_an_operation_by_its_business_key_is_bound_to_it_from_level
         assert_eq!(claim("k2", 2).is_none(), is_bound);
     }
 }
+
+#[test]
+fn an_unadmitted_run_keeps_the_wording_of_0_1_1_until_all_members_are_upgraded() {
+    for (level, reason) in
+        [(level::CONSOLE, "its approval ran out"), (level::FIDELITY, "its approval expired or was voided")]
+    {
+        let Model { mut world, planner, .. } = Model::at_level(level);
+        let rule = json!({"scope": "ringfence/runs/**", "actions": ["admit"], "approval": "per_operation"});
+        let policies = serde_json::from_value(json!({"rules": [rule]})).unwrap();
+        let put = ringfence_core::OperationRequest::PutPolicies { expected: 0, policies };
+        let admin = world.token("t", "admin", "root");
+        world.ask(admin, None, RequestKind::Intent(Box::new(put))).reply.unwrap();
+        world.create_run(planner, 3_600_000);
+        assert_eq!(State::from_bytes(&world.state.to_bytes()).as_ref(), Ok(&world.state));
+
+        world.tick(600_000);
+        let bytes = world.state.to_bytes();
+        let count =
+            |text: &str| bytes.windows(text.len()).filter(|window| *window == text.as_bytes()).count();
+        // The operation always stores the released sentence, and the run stores `reason`.
+        assert_eq!(count(reason), if level == level::CONSOLE { 2 } else { 1 }, "level {level}");
+        assert_eq!(State::from_bytes(&bytes).as_ref(), Ok(&world.state));
+    }
+}

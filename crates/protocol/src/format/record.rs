@@ -61,7 +61,7 @@ impl TaggedFields {
     ///
     /// # Errors
     /// If a tag is unknown or repeated.
-    pub fn finish<E: de::Error>(self) -> Result<(), E> {
+    pub fn finish<E: de::Error>(&self) -> Result<(), E> {
         self.first_tag().map_or(Ok(()), |tag| {
             Err(E::custom(format_args!(
                 "the field with tag {tag} is unknown to this build; upgrade ringfence"
@@ -180,7 +180,8 @@ macro_rules! record_layout {
                     $(let $before = record::next_field(&mut fields)?;)*
                     let ($anchor, tagged) = Anchor::into_parts(record::next_field(&mut fields)?);
                     $(let $after = record::next_field(&mut fields)?;)*
-                    $(let mut tagged = tagged; let $tagged = tagged.take::<_, A::Error>($tag)?;)*
+                    let tagged = &mut { tagged };
+                    $(let $tagged = tagged.take::<_, A::Error>($tag)?;)*
                     tagged.finish::<A::Error>()?;
                     Ok($name { $($before,)* $anchor, $($after,)* $($tagged,)* $($($omitted: Default::default(),)*)? })
                 }

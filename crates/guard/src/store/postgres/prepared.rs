@@ -59,11 +59,11 @@ impl Prepared {
         Transaction::on(client, Some(self))
     }
 
-    /// Performs a complete guarded write of one row. `answer` builds the response from the returned row.
+    /// Performs a complete guarded write of one row. `response` builds the response from the returned row.
     ///
     /// The fast path takes three round trips: `BEGIN`, the check with the update, and the record with
     /// `COMMIT`. If it cannot complete, it rolls back and falls back to the equivalent [`Guard::admit`],
-    /// [`Write::fenced_update`] and [`Write::finish`]. `statement` and `answer` may therefore run twice.
+    /// [`Write::fenced_update`] and [`Write::finish`]. `statement` and `response` may therefore run twice.
     ///
     /// # Errors
     /// Returns the errors of those three methods.

@@ -98,5 +98,6 @@ record_layout!(with_json GatewayStatus {
     tagged {}
 });
 
-#[cfg(all(test, feature = "json"))]
+#[cfg(test)]
+#[cfg(feature = "json")]
 mod tests;
