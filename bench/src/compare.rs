@@ -73,7 +73,7 @@ pub(crate) async fn compare(plan: &Plan, place: &BenchConfig) -> Result<PathBuf>
         }
     }
     for crate::goals::GoalResult { what, asked, seen, reached } in crate::goals::evaluate(&results) {
-        eprintln!("{what}: {seen} (goal: {asked}; met: {reached})");
+        print_progress(&format!("{what}: {seen} (goal: {asked}; met: {reached})"));
     }
     let day = time::OffsetDateTime::now_utc().date().to_string();
     report::write(&place.out, &RunMetadata { day, window: plan.window, machine }, &results)
@@ -119,7 +119,7 @@ async fn run_round(results: &mut Results, loads: &[Load], window: Duration, syst
             }
             match &sample {
                 Ok(sample) => {
-                    print_progress(&format!("    {}: {:.0} per second", system.name(), sample.per_second()))
+                    print_progress(&format!("    {}: {:.0} per second", system.name(), sample.per_second()));
                 }
                 Err(error) => print_progress(&format!("    {}: {error:#}", system.name())),
             }
@@ -134,7 +134,7 @@ async fn kill_leaders(results: &mut Results, systems: &mut [Box<dyn System>]) {
         match &outage {
             Ok(None) => {}
             Ok(Some(outage)) => {
-                print_progress(&format!("  {}: unavailable for {:.2?}", system.name(), outage.first))
+                print_progress(&format!("  {}: unavailable for {:.2?}", system.name(), outage.first));
             }
             Err(error) => print_progress(&format!("  {}: {error:#}", system.name())),
         }

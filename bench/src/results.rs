@@ -158,7 +158,7 @@ impl Results {
     ) {
         match mass_expiry {
             Ok(mass_expiry) => {
-                self.mass_expiries.extend(mass_expiry.map(|mass_expiry| (system, mass_expiry)))
+                self.mass_expiries.extend(mass_expiry.map(|mass_expiry| (system, mass_expiry)));
             }
             Err(error) => self.failures.push(format!("{system}, mass expiry: {error:#}")),
         }

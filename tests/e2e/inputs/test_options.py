@@ -4,20 +4,14 @@ import re
 
 import pytest
 
+from reference.cli import help_texts
+
 ACQUIRE = ("lease", "acquire", "--scope", "app/eu")
-
-
-def help_pages(binaries, *command):
-    page = binaries.cli(*command, "-h").stdout
-    yield command, page
-    subcommands = page.partition("Commands:\n")[2].partition("\n\n")[0]
-    for name in re.findall(r"^  (?!help\b)(\S+)", subcommands, re.MULTILINE):
-        yield from help_pages(binaries, *command, name)
 
 
 def test_every_millisecond_option_has_a_form_with_units(binaries):
     found = set()
-    for command, page in help_pages(binaries):
+    for command, page in help_texts(binaries):
         for option in re.findall(r"(--[a-z-]+)-ms <", page):
             assert re.search(rf"{option}\b(?!-)", page), command
             found.add(option)
