@@ -945,7 +945,7 @@ CREATE FUNCTION ringfence.judge_at_once(
     low text[], high text[], modes text[], sent_with_begin boolean
 ) RETURNS jsonb LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
-    -- The first write of a grant has marks to raise, so it skips the fast path instead of waiting for its locks in vain.
+    -- The first write of a grant has marks to raise, so it skips the fast path instead of waiting for locks that it cannot use.
     use_fast_path boolean := locks IS NOT NULL AND current_setting('transaction_isolation') = 'read committed'
         AND EXISTS (SELECT FROM ringfence.marks WHERE cluster = of_cluster AND tenant = of_tenant AND scope = scopes[1]
             AND of_fence <= greatest(exclusive, shared, optimistic));

@@ -28,7 +28,7 @@ pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Opt
         if let Some(found) = look().await {
             return found;
         }
-        assert!(started.elapsed() < WAIT_LIMIT, "waited in vain: {what}");
+        assert!(started.elapsed() < WAIT_LIMIT, "timed out waiting: {what}");
         tokio::time::sleep(PAUSE).await;
     }
 }

@@ -102,7 +102,7 @@ async fn operation_executes_once_across_a_kill_and_retry() {
     let claimed = host.claim("step-2/deploy", "1.4.2").await;
     assert_eq!((&claimed["outcome"], &claimed["operation"]["state"]), (&json!("created"), &json!("queued")));
     let key = claimed["key"].as_str().unwrap().to_owned();
-    assert!(store.join(format!("{key}.json")).exists(), "whoever comes next finds the key");
+    assert!(store.join(format!("{key}.json")).exists(), "the next process must find the key");
     let mut transcript = host.transcript.clone();
     host.kill().await;
 
