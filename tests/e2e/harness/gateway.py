@@ -26,7 +26,7 @@ from .wait import wait_until
 class Gateway:
     """One replica with its own token. `files` are written beside the configuration.
 
-    `listen` defaults to a free loopback port. Changes to `env` apply at the next start.
+    The main `listen` defaults to a free loopback port. Changes to `env` apply at the next start.
     """
 
     process: Process
@@ -59,7 +59,8 @@ class Gateway:
         temporary.replace(self.directory / name)
 
     def configure(self, config: str) -> None:
-        listen = "" if re.search(r"(?m)^\s*listen\s*=", config) else 'listen = "127.0.0.1:0"\n'
+        top = re.split(r"(?m)^\s*\[", config)[0]
+        listen = "" if re.search(r"(?m)^\s*listen\s*=", top) else 'listen = "127.0.0.1:0"\n'
         self.write_file(self.config_file.name, listen + config)
 
     def start(self) -> "Gateway":
@@ -73,6 +74,11 @@ class Gateway:
 
         self.url = wait_until("the gateway listens", announcement)[1]
         return self
+
+    def upstream_url(self, name: str) -> str:
+        """Return the URL of an upstream's own listener."""
+        line = re.compile(rf"(?m)^upstream {re.escape(name)} (\S+)\n")
+        return wait_until(f"{name} has a listener", lambda: line.search(self.process.stdout))[1]
 
     def kill(self) -> None:
         if hasattr(self, "process"):
@@ -183,6 +189,11 @@ class MockUpstream:
     def writes(self) -> list[Received]:
         return [request for request in self.requests if request.method not in ("GET", "HEAD")]
 
+    @property
+    def connection_count(self) -> int:
+        """The number of accepted connections, including those that carried no request."""
+        return self._server.accepted
+
     def script(self, *responders: Responder) -> None:
         """Queue one response for each of the next requests."""
         self._script.extend(responders)
@@ -227,6 +238,11 @@ class MockUpstream:
 class _Server(ThreadingHTTPServer):
     mock: MockUpstream
     request_queue_size = 256
+    accepted = 0
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        self.accepted += 1
+        super().process_request(request, client_address)
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -268,3 +284,4 @@ class _Handler(BaseHTTPRequestHandler):
             self.wfile.write(body)
 
     do_GET = do_HEAD = do_POST = do_PUT = do_PATCH = do_DELETE = respond
+    do_OPTIONS = do_PROPFIND = do_COPY = do_MOVE = respond
