@@ -170,9 +170,7 @@ class MockUpstream:
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self.requests: list[Received] = []
-        self.default: Responder = lambda request: Reply(
-            201 if request.method == "POST" else 200, {"number": len(self.requests)}
-        )
+        self.default: Responder = self._numbered
         self._script: deque[Responder] = deque()
         self._gates: list[threading.Event] = []
         self._connections: list[socket.socket] = []
@@ -215,12 +213,23 @@ class MockUpstream:
             with suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
 
+    def reset(self) -> None:
+        """Send the held responses, and drop the script, the default and the recorded requests."""
+        for gate in self._gates:
+            gate.set()
+        with self._lock:
+            self.requests, self.default, self._gates = [], self._numbered, []
+            self._script.clear()
+
     def close(self) -> None:
         self._server.shutdown()
         self._server.server_close()
         self.disconnect()
         for gate in self._gates:
             gate.set()
+
+    def _numbered(self, request: Received) -> Reply:
+        return Reply(201 if request.method == "POST" else 200, {"number": len(self.requests)})
 
     def _receive(self, handler: BaseHTTPRequestHandler) -> Reply:
         body = handler.rfile.read(int(handler.headers.get("Content-Length", 0)))
