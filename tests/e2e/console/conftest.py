@@ -9,12 +9,12 @@ import pytest
 from playwright.sync_api import Browser, Page
 
 from approvals.tenant import Tenant
-from gateway.conftest import make_agent, make_gateway, upstream
+from gateway.conftest import background, make_agent, make_gateway, upstream
 from harness import Binaries, Cluster
 
 from .browser import Pages, launch, sign_in_code
 
-__all__ = ["make_agent", "make_gateway", "upstream"]
+__all__ = ["background", "make_agent", "make_gateway", "upstream"]
 
 
 @pytest.fixture(scope="package")

@@ -11,6 +11,7 @@ import { hasRole } from "../lib/session.js";
 import { html } from "../lib/ui.js";
 import { Command } from "../operations/command.js";
 import { isAdmission } from "./details.js";
+import { useFurtherResources } from "./resources.js";
 
 /**
  * `approval` is the copy that was displayed at the click. No refresh replaces it.
@@ -46,8 +47,8 @@ export function Outcome({ approval }) {
   }
 }
 
-/** @param {{approval: any, inFull: boolean}} props */
-function Subject({ approval, inFull }) {
+/** @param {{approval: any, further: unknown[], inFull: boolean}} props */
+function Subject({ approval, further, inFull }) {
   const { command, steps, fingerprint, requested_by_run: runId } = approval;
   const effect = approval.effect ?? `${approval.action} ${approval.resource}`;
   const run = ["Run", runId && html`<${RunLink} id=${runId} />`];
@@ -55,7 +56,7 @@ function Subject({ approval, inFull }) {
   if (call) {
     return html`<${GatewayEffect} call=${call} effect=${effect} />
       ${inFull && html`<${GatewayRequest} call=${call} />`}
-      <${DefinitionList} items=${[run, ["Resource", html`<${ResourceLink} resource=${approval.resource} />`]]} />
+      <${DefinitionList} items=${[run, ["Resource", html`<${ResourceLink} resource=${approval.resource} />`], ...further]} />
       <${RawCommand} call=${call} fingerprint=${fingerprint} />`;
   }
   return html`<p class="effect"><${Text} value=${effect} /></p>
@@ -68,6 +69,11 @@ export function DecisionDialog({ decision: { verb, approval }, isPending, onClos
   const subject = isAdmission(approval) ? "run" : "operation";
   const accept = isAdmission(approval) ? "Admit" : "Approve";
   const path = `/v1/approvals/${approval.id}/${verb}`;
+  const further = useFurtherResources(approval);
+  const isIncomplete = verb === "approve" && !further.isComplete;
+  const blocked = isPending
+    ? isIncomplete && "You can approve this request once all of its resources are shown."
+    : "This approval is no longer pending.";
   const options =
     verb === "approve"
       ? {
@@ -85,9 +91,8 @@ export function DecisionDialog({ decision: { verb, approval }, isPending, onClos
             : "The agent receives this reason.",
           onConfirm: (/** @type {string} */ reason) => write("POST", path, { reason }),
         };
-  return html`<${ConfirmDialog} ...${options} onClose=${onClose}
-    blocked=${!isPending && "This approval is no longer pending."}>
-    <${Subject} approval=${approval} inFull=${verb === "approve"} />
+  return html`<${ConfirmDialog} ...${options} onClose=${onClose} blocked=${blocked}>
+    <${Subject} approval=${approval} further=${further.items} inFull=${verb === "approve"} />
     ${verb === "approve" && approval.reversible === false && html`<p class="irreversible">This action cannot be undone.</p>`}
   <//>`;
 }

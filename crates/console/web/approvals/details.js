@@ -10,6 +10,7 @@ import { GatewayEffect, GatewayRequest, RawCommand } from "../gateway/request.js
 import { formatActions } from "../lib/format.js";
 import { html } from "../lib/ui.js";
 import { Command } from "../operations/command.js";
+import { useFurtherResources } from "./resources.js";
 
 /**
  * An agent can name any action `admit`, but only the cluster can give an operation the ID of its run.
@@ -66,9 +67,10 @@ const LastWrites = ({ writes }) => html`<ul class="plain-list stack tight">
 
 /**
  * @param {any} approval
+ * @param {[string, import("../lib/ui.js").Children][]} further
  * @returns {[string, import("../lib/ui.js").Children][]}
  */
-function facts(approval) {
+function facts(approval, further) {
   const { command, expected_version: version, last_writes: writes } = approval;
   if (isAdmission(approval)) {
     return [
@@ -83,6 +85,7 @@ function facts(approval) {
   }
   return [
     ["Resource", html`<${ResourceLink} resource=${approval.resource} />`],
+    ...further,
     ["Action", html`<${Text} mono value=${approval.action} />`],
     ["Reversibility", html`<${Reversibility} value=${approval.reversible} />`],
     [
@@ -106,11 +109,12 @@ const Allowance = ({ allowance }) =>
 /** @param {{approval: any}} props */
 function Facts({ approval }) {
   const run = approval.requested_by_run;
+  const further = useFurtherResources(approval);
   return html`<${DefinitionList} items=${[
     ["Run", run && html`<${RunLink} id=${run} />`],
     ["Requested by", html`<${Text} value=${approval.requested_by} />`],
     ["Requested at", html`<${Time} value=${approval.requested_at} />`],
-    ...facts(approval),
+    ...facts(approval, further.items),
   ]} />`;
 }
 

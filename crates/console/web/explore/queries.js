@@ -5,7 +5,9 @@ import { usePoll } from "../lib/poll.js";
 
 /** @import { Holder, Page, Run, ScopeEntry, Waiter } from "./types.js" */
 
-/** @typedef {{holders: Holder[], waiters: Waiter[], isPartial: boolean}} Occupancy */
+/** @import { Write } from "../gateway/writes.js" */
+
+/** @typedef {{holders: Holder[], waiters: Waiter[], writes: Write[], isPartial: boolean}} Occupancy */
 
 const MAX_SCOPES = 20;
 
@@ -24,7 +26,7 @@ const distinct = (entries) => [
 ];
 
 /**
- * Loads the holders and waiters of all scopes that overlap `scope`.
+ * Loads the holders, waiters and gateway writes of all scopes that overlap `scope`.
  * @param {string} scope
  * @returns {Promise<Occupancy>}
  */
@@ -41,6 +43,7 @@ export async function loadOccupancy(scope) {
   return {
     holders: distinct([...covering.holders, ...within.items.flatMap((item) => item.holders)]),
     waiters: distinct([...covering.waiting, ...within.items.flatMap((item) => item.waiters)]),
+    writes: covering.writes ?? [],
     isPartial: isCut || Boolean(within.next_cursor),
   };
 }

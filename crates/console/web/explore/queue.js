@@ -2,11 +2,13 @@
 
 import { Badge } from "../components/badge.js";
 import { Section } from "../components/layout.js";
-import { ResourceLink, RunLink } from "../components/links.js";
+import { OperationLink, ResourceLink, RunLink } from "../components/links.js";
 import { Loaded } from "../components/states.js";
 import { Pager, usePager } from "../components/table.js";
 import { Text } from "../components/text.js";
-import { Ago, Countdown } from "../components/time.js";
+import { Ago, Countdown, Time } from "../components/time.js";
+import { Line } from "../gateway/parts.js";
+import { WriteSummary, useResource } from "../gateway/writes.js";
 import { formatDuration } from "../lib/format.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
@@ -14,7 +16,9 @@ import { html, useState } from "../lib/ui.js";
 import { RevokeLeaseButton } from "./actions.js";
 import { groupByBlocker } from "./blockers.js";
 import { BreakGlassButton } from "./break-glass.js";
+import { subtreeRoot } from "./queries.js";
 
+/** @import { Write } from "../gateway/writes.js" */
 /** @import { BlockedWaiter, BlockerGroup } from "./blockers.js" */
 /** @import { Lease, Page, QueueEntry } from "./types.js" */
 
@@ -42,12 +46,33 @@ function ShortList({ items, noun, class: className }) {
 const WaitLink = ({ lease }) =>
   html`<a class="small nowrap" href=${urls.lease(lease.id)}>waiting for ${formatDuration(lease.waited_ms, 1)}</a>`;
 
-/** @param {BlockedWaiter} props */
-const Blocked = ({ entry, conflict, isIndirect }) => html`<li class="blocked">
+/**
+ * Returns the operation that the purpose of an automatic lease names.
+ * @param {{purpose: string | null}} lease
+ */
+const namedOperation = ({ purpose }) => purpose?.match(/ as (op_\w+)$/)?.[1];
+
+/**
+ * Returns the write for which a lease was taken. A run chooses the purpose of its own leases, so the write must be its own.
+ * @param {{run: string, purpose: string | null}} lease
+ * @param {Write[]} writes
+ */
+const writeOf = (lease, writes) =>
+  writes.find((write) => write.operation === namedOperation(lease) && write.run === lease.run);
+
+/** @param {BlockedWaiter & {write?: Write}} props */
+const Blocked = ({ entry, conflict, isIndirect, write }) => html`<li class="blocked">
   <div>
     <${RunLink} id=${entry.lease.run} /> <span class="muted">wants</span> <${ResourceLink} resource=${conflict.scope} />
     ${isIndirect && html`${" "}<span class="muted">behind</span> <${RunLink} id=${conflict.run} />`}
     ${entry.truncated && html`${" "}<span class="muted">(it has further blockers)</span>`}
+    ${
+      write &&
+      html`<div class="stack tight write-summary">
+        ${write.request && html`<${Line} value=${write.request} />`}
+        <p class="small muted">requested <${Time} value=${write.requested_at} /> as <${OperationLink} id=${write.operation} /></p>
+      </div>`
+    }
   </div>
   <${WaitLink} lease=${entry.lease} />
 </li>`;
@@ -60,6 +85,10 @@ function Blocker({ blocker, waitsIn, waiters, receivedAt }) {
   const { lease, run, fence, state, held_scope: scope } = blocker;
   const isRoot = !waitsIn && state !== "waiting";
   const next = waitsIn?.blockers[0];
+  const hasWrites = [blocker, ...waiters.map(({ entry }) => entry.lease)].some(namedOperation);
+  /** @type {Write[]} */
+  const writes = useResource(hasWrites ? (subtreeRoot(scope) ?? scope) : null).data?.writes ?? [];
+  const write = writeOf(blocker, writes);
   return html`<li class="blocker">
     <div class="blocker-head">
       <${Badge} tone=${isRoot ? "danger" : "neutral"}>${isRoot ? "Root blocker" : "Also waiting"}<//>
@@ -71,8 +100,9 @@ function Blocker({ blocker, waitsIn, waiters, receivedAt }) {
           <a href=${urls.lease(lease)}>${fence === null ? "lease" : `fence ${fence}`}</a> · ${blocker.held_mode} ·${" "}
           ${state === "waiting" ? "queued" : "granted"} <${Ago} value=${blocker.held_since} /> ·${" "}
           <${Countdown} ms=${blocker.expires_in_ms} receivedAt=${receivedAt} /> left
-          ${blocker.purpose && html` · <${Text} value=${blocker.purpose} />`}
+          ${blocker.purpose && !write && html` · <${Text} value=${blocker.purpose} />`}
         </p>
+        ${write && html`<${WriteSummary} write=${write} />`}
       </div>
       <div class="actions">
         ${state === "held" && html`<${RevokeLeaseButton} small held=${{ lease, run, fence, scopes: [scope] }} />`}
@@ -80,7 +110,7 @@ function Blocker({ blocker, waitsIn, waiters, receivedAt }) {
       </div>
     </div>
     <${ShortList} class="blocked-list" noun="waiters"
-      items=${waiters.map((waiter) => html`<${Blocked} key=${waiter.entry.lease.id} ...${waiter} />`)} />
+      items=${waiters.map((waiter) => html`<${Blocked} key=${waiter.entry.lease.id} ...${waiter} write=${writeOf(waiter.entry.lease, writes)} />`)} />
   </li>`;
 }
 

@@ -70,6 +70,41 @@ const RECEIPT_STAGES = {
   sent: "Target passed the write on",
 };
 
+const WRITE_EVENTS = ["operation.create", "operation.start"];
+const CLUSTER_ROUTES = [
+  "/v1/operations",
+  "/v1/operations/{operation}/start",
+  "/v1/gateway/claim",
+  "/v1/gateway/start",
+];
+
+/**
+ * Returns whether a record is a step of a transparent gateway write. Its route is then the gateway's, not the API's.
+ * @param {AuditRecord} record
+ */
+export const isWriteStep = ({ event, route }) =>
+  WRITE_EVENTS.includes(event) && route != null && !CLUSTER_ROUTES.includes(route);
+
+/**
+ * Returns whether a step ended its request before anything was sent. The cluster accepts a step in which the
+ * gateway gives up.
+ * @param {AuditRecord} record
+ */
+export const wasNotSent = (record) =>
+  isWriteStep(record) &&
+  (record.stage === "rejected" ||
+    (record.reason != null && ["queued", "canceled"].includes(record.to_state ?? "")));
+
+/** @param {AuditRecord} step */
+function describeStep(step) {
+  const { event, stage, to_state: state } = step;
+  if (wasNotSent(step)) return "Write rejected";
+  if (state == null) return "Write waits for an identical request";
+  if (event === "operation.create") return stage === "replayed" ? "Write retried" : "Write requested";
+  if (step.fence != null) return "Write started";
+  return state === "queued" ? "Write still waits" : `Write found its operation ${words(state)}`;
+}
+
 /** @param {string | null | undefined} state */
 const words = (state) => (state ?? "").replaceAll("_", " ");
 
@@ -101,9 +136,11 @@ export function writeOutcome(record) {
     return record.error || state === "failed" ? "rejected" : "accepted";
   }
   if (!event.startsWith("operation.")) return null;
+  if (wasNotSent(record)) return "rejected";
+  // A request that waits for an identical one has another step, which shows whether it was a retry.
+  if (isWriteStep(record) && state == null) return null;
   if (stage === "replayed") return event === "operation.create" ? "replayed" : null;
-  if (stage === "rejected")
-    return ["operation.create", "operation.start"].includes(event) ? "rejected" : null;
+  if (stage === "rejected") return WRITE_EVENTS.includes(event) ? "rejected" : null;
   if (state === "succeeded") return "accepted";
   if (state === "failed") return "rejected";
   return state === "unknown" ? "unknown" : null;
@@ -142,12 +179,13 @@ export function describe(record) {
     if (stage === "completed" && writeOutcome(record) === "rejected") return "Write failed at the target";
     return RECEIPT_STAGES[stage] ?? `Target reported the write as ${stage}`;
   }
+  if (isWriteStep(record)) return describeStep(record);
   const [request, success] = REQUESTS[event] ?? [event, event];
   if (stage === "rejected" || stage === "replayed") return `${request} ${stage}`;
   if (state === "waiting") return "Joined the wait queue";
   switch (event) {
     case "lease.granted":
-      return "Lease granted after waiting";
+      return "Lease granted";
     case "lease.ended":
       return `Lease ended: ${endReason(state ?? "")}`;
     case "lease.left_queue":
@@ -174,6 +212,7 @@ export function facts(record) {
   const { fence, action, precondition, resulting_etag, provider_reference, reason } = record;
   return [
     action,
+    isWriteStep(record) && `${record.method} ${record.route}`,
     fence != null && `fence ${fence}`,
     precondition && `expected version ${version(precondition)}`,
     resulting_etag && `new version ${version(resulting_etag)}`,

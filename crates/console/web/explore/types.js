@@ -10,6 +10,8 @@
  * @property {string | null} principal
  * @property {string | null} run
  * @property {string | null} request_id
+ * @property {string | null} method
+ * @property {string | null} route
  * @property {string | null} resource
  * @property {string[]} [resources]
  * @property {string | null} action

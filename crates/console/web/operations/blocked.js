@@ -2,6 +2,7 @@
 
 import { OperationLink, RunLink } from "../components/links.js";
 import { Text } from "../components/text.js";
+import { Time } from "../components/time.js";
 import { useApi } from "../lib/poll.js";
 import { html } from "../lib/ui.js";
 
@@ -18,7 +19,16 @@ export const useQueued = (isNeeded) =>
  * @param {any} operation
  * @returns {string[]}
  */
-const resources = (operation) => [...new Set([operation, ...operation.steps].map((part) => part.resource))];
+function resources(operation) {
+  const { steps, other_resources: others = [], sources = [] } = operation;
+  return [...new Set([...[operation, ...steps].map((part) => part.resource), ...others, ...sources])];
+}
+
+/**
+ * A write that has settled stays unknown, but blocks nothing.
+ * @param {any} operation
+ */
+export const isBlocking = (operation) => operation.state === "unknown" && !operation.is_settled;
 
 /** @type {(a: string, b: string) => boolean} */
 const overlap = (a, b) => `${a}/`.startsWith(`${b}/`) || `${b}/`.startsWith(`${a}/`);
@@ -32,9 +42,10 @@ export function Blocked({ operation, queued }) {
   );
   return html`<div class="stack tight">
     <p>
-      Gateway reads and writes at, above and below <${Text} mono value=${own.join(", ")} />, and new operations there
-      if the policy sets <code>one_at_a_time</code>.
+      Gateway writes at, above and below <${Text} mono value=${own.join(", ")} />, gateway reads there unless the
+      upstream is in transparent mode, and new operations there if the policy sets <code>one_at_a_time</code>.
     </p>
+    ${operation.settles_at && html`<p>This ends when it settles at <${Time} value=${operation.settles_at} />.</p>`}
     ${waiting?.length === 0 && !queued.stale && !queued.data.next_cursor && html`<p class="muted">No operation is queued there now.</p>`}
     ${waiting?.map(
       (other) => html`<div key=${other.id}>

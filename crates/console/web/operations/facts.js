@@ -6,6 +6,7 @@ import { Text } from "../components/text.js";
 import { Time } from "../components/time.js";
 import { gatewayCall, unconfirmedResponse } from "../gateway/call.js";
 import { html } from "../lib/ui.js";
+import { furtherResources } from "./resources.js";
 
 /** @param {unknown} value */
 const code = (value) => value != null && html`<${Text} mono value=${value} />`;
@@ -22,10 +23,15 @@ export function OperationFacts({ operation, brief = false }) {
   const identifying = [
     ["Run", run && html`<${RunLink} id=${run} />`],
     ["Resource", html`<${ResourceLink} resource=${operation.resource} />`],
+    ...furtherResources(operation),
     ["Idempotency key", code(operation.key)],
     ["Business key", code(operation.business_key)],
     ["Reference", reference !== unconfirmedResponse(operation)?.location && code(reference)],
     ["Started", time(operation.started_at)],
+    [
+      operation.is_settled ? "Settled" : "Settles",
+      operation.state === "unknown" && time(operation.settles_at),
+    ],
     ["Detail", operation.detail && html`<${Text} value=${operation.detail} />`],
   ];
   const further = [
@@ -33,6 +39,7 @@ export function OperationFacts({ operation, brief = false }) {
     ["Created by", html`<${Text} value=${operation.created_by} />`],
     ["Created", time(operation.created_at)],
     ["Ended", time(operation.ended_at)],
+    ["Cancel reason", code(operation.cancel_reason)],
     ["Lease", lease && html`<${LeaseLink} id=${lease} />`],
     ["Approval", operation.approval && html`<${ApprovalLink} id=${operation.approval} />`],
     ["Rolls back", operation.undoes && html`<${OperationLink} id=${operation.undoes} />`],

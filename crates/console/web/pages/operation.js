@@ -3,18 +3,22 @@
 import { StateBadge } from "../components/badge.js";
 import { ActionButton } from "../components/dialog.js";
 import { DefinitionList, PageHeader, Section } from "../components/layout.js";
-import { Loaded, Notice } from "../components/states.js";
+import { Loaded } from "../components/states.js";
 import { JsonView, Text } from "../components/text.js";
-import { unconfirmedResponse } from "../gateway/call.js";
+import { DialogHost } from "../explore/dialog-host.js";
+import { gatewayCall, unconfirmedResponse } from "../gateway/call.js";
 import { UNCONFIRMED_TITLE, UnconfirmedResponse } from "../gateway/response.js";
+import { useResource } from "../gateway/writes.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { hasRole } from "../lib/session.js";
 import { html, useState } from "../lib/ui.js";
-import { Blocked, useQueued } from "../operations/blocked.js";
+import { Blocked, isBlocking, useQueued } from "../operations/blocked.js";
 import { OperationCommand } from "../operations/command.js";
 import { OperationFacts } from "../operations/facts.js";
 import { ResolveDialog, canResolve } from "../operations/resolve.js";
+import { StatusNotice } from "../operations/status.js";
+import { Ahead } from "../operations/waiting.js";
 
 /** @param {unknown} evidence */
 const showEvidence = (evidence) =>
@@ -55,8 +59,12 @@ export function OperationPage({ id }) {
     { signal: (summary) => [summary.unknown_operations, summary.pending_approvals] },
   );
   const { data } = query;
-  const isUnknown = data?.state === "unknown";
-  const queued = useQueued(isUnknown);
+  // Only its resource reports whether a gateway write is waiting, or still blocks others after a resend.
+  const mayBeListed = data?.state === "queued" || (data?.state === "succeeded" && data.detail);
+  const resource = useResource(mayBeListed && gatewayCall(data.command) ? data.resource : null);
+  const write = resource.data?.writes?.find((/** @type {any} */ each) => each.operation === id);
+  const isUnknown = data?.state === "unknown" || (data?.state === "succeeded" && write?.role === "blocking");
+  const queued = useQueued(Boolean(data) && isBlocking(data));
   const [resolving, setResolving] = useState(/** @type {any} */ (null));
   return html`<${PageHeader} title=${data ? `${data.action} ${data.resource}` : "Operation"}
       badge=${data && !query.stale && html`<${StateBadge} state=${data.state} />`}
@@ -65,31 +73,20 @@ export function OperationPage({ id }) {
       ${isUnknown && canResolve() && html`<${ActionButton} tone="primary" disabled=${query.stale} onClick=${() => setResolving(data)}>Resolve<//>`}
     <//>
     <${Loaded} query=${query}>${(/** @type {any} */ operation) => html`
-      ${
-        isUnknown &&
-        html`<${Notice} tone="warning">
-        This write may have taken effect, or may still.${" "}
-        ${canResolve() ? "Check the target, then resolve it." : html`To resolve it, ask for the <strong>approver</strong> role.`}
-      <//>`
-      }
-      ${
-        operation.state === "awaiting_approval" &&
-        operation.approval &&
-        html`<${Notice}>
-        Nothing has been sent. <a href=${urls.approval(operation.approval)}>Review the approval.</a>
-      <//>`
-      }
+      <${StatusNotice} operation=${operation} write=${write} />
       <div class="columns">
         <div class="stack">
           <${Section} title=${operation.started_at ? "What was sent" : "Command"}>
             <${OperationCommand} operation=${operation} />
           <//>
           <${Unconfirmed} operation=${operation} />
-          ${isUnknown && html`<${Section} title="What it blocks"><${Blocked} operation=${operation} queued=${queued} /><//>`}
+          ${operation.state === "queued" && write && html`<${Ahead} operation=${operation} resource=${resource} />`}
+          ${isBlocking(operation) && html`<${Section} title="What it blocks"><${Blocked} operation=${operation} queued=${queued} /><//>`}
           <${Result} operation=${operation} />
         </div>
         <${Section} title="Details"><${OperationFacts} operation=${operation} /><//>
       </div>
     `}<//>
-    ${resolving && html`<${ResolveDialog} operation=${resolving} isUnknown=${isUnknown} onClose=${() => setResolving(null)} />`}`;
+    ${resolving && html`<${ResolveDialog} operation=${resolving} isUnknown=${isUnknown} onClose=${() => setResolving(null)} />`}
+    <${DialogHost} />`;
 }

@@ -1,4 +1,4 @@
-// The current holders of a resource or scope, and its timeline.
+// The current holders and gateway writes of a resource or scope, and its timeline.
 
 import { PageHeader, Section } from "../components/layout.js";
 import { Loaded, NeedsRole } from "../components/states.js";
@@ -7,6 +7,7 @@ import { DialogHost } from "../explore/dialog-host.js";
 import { HolderList } from "../explore/holders.js";
 import { loadOccupancy, subtreeRoot } from "../explore/queries.js";
 import { Timeline } from "../explore/timeline/index.js";
+import { WriteList } from "../gateway/writes.js";
 import { usePoll } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { hasRole } from "../lib/session.js";
@@ -51,6 +52,12 @@ export function ResourcePage({ resource }) {
         ${(/** @type {Occupancy} */ data) => html`<${Holders} resource=${resource} receivedAt=${query.receivedAt} ...${data} />`}
       <//>
     <//>
+    ${
+      Boolean(query.data?.writes.length) &&
+      html`<${Section} title="Gateway writes">
+        <${Loaded} query=${query}>${(/** @type {Occupancy} */ data) => html`<${WriteList} writes=${data.writes} />`}<//>
+      <//>`
+    }
     ${
       isAuditor
         ? isValid && html`<${Timeline} resource=${resource} holders=${holders} />`

@@ -13,10 +13,11 @@ import { UNCONFIRMED_TITLE, UnconfirmedResponse } from "../gateway/response.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { html, useState } from "../lib/ui.js";
-import { Blocked, useQueued } from "../operations/blocked.js";
+import { Blocked, isBlocking, useQueued } from "../operations/blocked.js";
 import { OperationCommand } from "../operations/command.js";
 import { OperationFacts } from "../operations/facts.js";
 import { ResolveDialog, canResolve } from "../operations/resolve.js";
+import { Settled } from "../operations/status.js";
 
 const PAGE_SIZE = 20;
 
@@ -48,7 +49,11 @@ const UnknownCard = ({
     </div>
     <div class="stack">
       <div><p class="label">What was sent</p><${OperationCommand} operation=${operation} /></div>
-      <div><p class="label">What it blocks</p><${Blocked} operation=${operation} queued=${queued} /></div>
+      ${
+        isBlocking(operation)
+          ? html`<div><p class="label">What it blocks</p><${Blocked} operation=${operation} queued=${queued} /></div>`
+          : html`<div><p class="label">Other writes</p><p><${Settled} operation=${operation} /></p></div>`
+      }
     </div>
   </div>
   <div class="card-footer">
@@ -69,10 +74,10 @@ export function UnknownPage() {
   );
   /** @type {any[]} */
   const operations = query.data?.items ?? [];
-  const queued = useQueued(operations.length > 0);
+  const queued = useQueued(operations.some(isBlocking));
   const [resolving, setResolving] = useState(/** @type {any} */ (null));
   return html`<${PageHeader} title="Unknown outcomes"
-      description="Writes that may or may not have taken effect. No timeout clears them: check the target, then resolve them." />
+      description="Writes that may or may not have taken effect. Each stays listed until you check the target and resolve it." />
     <${Loaded} query=${query}>${(/** @type {any} */ page) => html`
       ${
         operations.length === 0 &&

@@ -1,6 +1,6 @@
 // One-sentence explanations of a timeline's bars and marks. They contain untrusted text.
 
-import { RECEIPT, describe, endReason, facts, version } from "../records.js";
+import { RECEIPT, describe, endReason, facts, version, wasNotSent } from "../records.js";
 
 /** @import { AuditRecord } from "../types.js" */
 /** @import { History, Mark, Span } from "./history.js" */
@@ -111,6 +111,9 @@ const CAUSES = { stale_fence: staleFence, stale_version: staleVersion, write_set
 export function explainMark({ kind, record, records }, history, nameOf) {
   const times = records.length > 1 ? ` ${records.length} times` : "";
   const { error } = record;
+  if (wasNotSent(record)) {
+    return { text: `Write rejected${times} (${record.method} ${record.route}): ${record.reason}.` };
+  }
   if (error && (kind === "rejected" || kind === "conflict")) {
     const { text, cause } = Object.hasOwn(CAUSES, error)
       ? CAUSES[error](record, history, nameOf)
@@ -128,10 +131,12 @@ export function explainMark({ kind, record, records }, history, nameOf) {
 }
 
 /** @param {Span} span */
-export function explainSpan({ fence, waited, granted, ended, reason }) {
+export function explainSpan({ fence, waited, step, granted, ended, reason }) {
   const end = endReason(reason ?? "");
-  if (fence === null) return ended ? `Waited and left the queue: ${end}.` : "Waiting in the queue.";
+  const origin = step ? `Automatic lease for ${step.method} ${step.route}. ` : "";
+  if (fence === null)
+    return origin + (ended ? `Waited and left the queue: ${end}.` : "Waiting in the queue.");
   const how = granted?.event === "lease.break_glass" ? " by break-glass" : waited ? " after waiting" : "";
   const why = ended?.reason ? ` (${ended.reason})` : "";
-  return ended ? `Held fence ${fence}${how}; ended: ${end}${why}.` : `Holds fence ${fence}${how}.`;
+  return origin + (ended ? `Held fence ${fence}${how}; ended: ${end}${why}.` : `Holds fence ${fence}${how}.`);
 }

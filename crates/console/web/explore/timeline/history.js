@@ -1,6 +1,6 @@
 // Reconstructs the leases and writes of one resource from its audit records.
 
-import { RECEIPT, writeIdentity, writeOutcome } from "../records.js";
+import { RECEIPT, isWriteStep, writeIdentity, writeOutcome } from "../records.js";
 import { placeReceipts } from "./late-receipts.js";
 
 /** @import { AuditRecord, Holder } from "../types.js" */
@@ -12,6 +12,7 @@ import { placeReceipts } from "./late-receipts.js";
  * @property {string} run
  * @property {number | null} fence Null if the lease was never granted.
  * @property {boolean} waited
+ * @property {AuditRecord} [step] The step of the gateway write for which the lease was taken, if it is automatic.
  * @property {AuditRecord} [queued]
  * @property {AuditRecord} [granted]
  * @property {AuditRecord} [ended]
@@ -36,16 +37,22 @@ import { placeReceipts } from "./late-receipts.js";
 function findSpans(records) {
   /** @type {Map<string, Span>} */
   const spans = new Map();
+  /** @type {AuditRecord | undefined} */
+  let step;
   for (const record of records) {
+    if (isWriteStep(record)) step = record;
     const { lease, run, stage, from_state: from, to_state: to } = record;
     if (!record.event.startsWith("lease.") || !lease || !run || stage === "rejected") continue;
     const span = spans.get(lease) ?? { lease, run, fence: null, waited: false };
     const isReplay = stage === "replayed";
+    // A lease that a run requests starts with a record of that request. An automatic one follows its write's step.
+    const isStart = !spans.has(lease) && ["lease.queued", "lease.granted"].includes(record.event);
+    if (isStart && step?.run === run && step.at === record.at) span.step = step;
     if (to === "waiting") {
       span.waited = true;
       if (!isReplay) span.queued ??= record;
     } else if (to === "held") {
-      span.waited ||= from === "waiting";
+      span.waited ||= from === "waiting" && !span.step;
       // A waiter that reconnects can be granted the lease by its retry.
       if (!isReplay || span.waited) span.granted ??= record;
     } else if (from) {
@@ -105,7 +112,10 @@ function findMarks(records, spans) {
     if (identity && writes.has(identity)) continue;
     writes.add(identity);
     const run = record.run ?? "";
-    const isAlike = last?.record.error === record.error && last?.record.fence === record.fence;
+    const isAlike =
+      last?.record.error === record.error &&
+      last?.record.fence === record.fence &&
+      (!isWriteStep(record) || last?.record.reason === record.reason);
     if (last?.kind === kind && last.run === run && isAlike) {
       last.record = record;
       last.records.push(record);
