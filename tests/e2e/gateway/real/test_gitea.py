@@ -212,15 +212,12 @@ def test_init_drafts_a_working_configuration(
     assert drafted + draft.count("# Write this route by hand") == operations
     assert drafted > 0.95 * operations
 
-    run = holder(tenant, "gitea/repos/acme/**").api
+    first, second = Run(tenant).api, Run(tenant).api
     gateway, path = make_gateway(on_free_port(draft), secrets), issues.replace("/api/v1", "")
     for _ in range(2):
-        assert result(gateway.request(run, "POST", path, ISSUE, "same")) == 201
-    assert len(gateway.request(run, "GET", f"{path}?state=open").json()) == 1
-    headers = {"If-Match": gateway.request(run, "GET", f"{path}/01").headers["etag"]}
-    for title, status in (("Edited", 201), ("Stale", 412)):
-        assert (
-            gateway.request(run, "PATCH", f"{path}/1", {"title": title}, headers=headers).status_code
-            == status
-        )
+        assert result(gateway.request(first, "POST", path, ISSUE, "same")) == 201
+    assert len(gateway.request(first, "GET", f"{path}?state=open").json()) == 1
+    assert result(gateway.request(first, "GET", f"{path}/01")) == 200
+    for run, title, status in ((second, "Edited", 201), (first, "Stale", 412)):
+        assert gateway.request(run, "PATCH", f"{path}/1", {"title": title}, "").status_code == status
     assert titles() == ["Edited"]

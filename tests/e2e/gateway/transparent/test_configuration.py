@@ -143,8 +143,8 @@ DOCUMENT = {
 
 @pytest.fixture
 def init(binaries, tmp_path):
-    def run(*args, check=True):
-        (file := tmp_path / "openapi.json").write_text(json.dumps(DOCUMENT))
+    def run(*args, document=DOCUMENT, check=True):
+        (file := tmp_path / "openapi.json").write_text(json.dumps(document))
         return binaries.cli("gateway", "init", "--openapi", file, "--name", "api", *args, check=check)
 
     return run
@@ -188,3 +188,15 @@ def test_paths_and_tags_select_the_routes_of_a_draft(init):
     for option, value in (("--path", "/repo"), ("--tag", "pulls")):
         rejected = init(option, value, check=False)
         assert rejected.returncode != 0 and value in rejected.stderr and rejected.stdout == ""
+
+
+def test_a_draft_prefers_the_authorization_header_among_equal_schemes(init):
+    in_header = {"type": "apiKey", "in": "header"}
+    schemes = {
+        "impersonation": in_header | {"name": "Sudo"},
+        "token": in_header | {"name": "Authorization", "description": 'Prepend "token" and a space.'},
+    }
+    security = {"components": {"securitySchemes": schemes}, "security": [{name: []} for name in schemes]}
+    draft = init(document=DOCUMENT | security).stdout
+    assert tomllib.loads(draft)["upstreams"]["api"]["auth"]["name"] == "Authorization"
+    assert re.search(r"# Guess: .*\nauth = ", draft)

@@ -90,16 +90,17 @@ def test_without_settle_ms_an_unknown_write_blocks_until_it_is_resolved(site, cl
     assert result(other.put("/manual")) == 200
 
 
-def test_settling_makes_earlier_reads_stale(site, client, other):
+def test_settling_makes_earlier_reads_stale(make_site):
+    site = make_site("settle_ms = 1500")
     site.upstream.script(Reply(200), Reply(500))
-    before, during = other, site.client()
-    before.get("/files/a")
-    first = client.put("/files/a")
-    during.get("/files/a")
+    client, before, during = (site.client() for _ in range(3))
+    before.get("/manual")
+    first = client.put("/manual")
+    during.get("/manual")
     assert not site.operation(first).get("is_settled")
-    assert result(during.put("/files/a")) == result(before.put("/files/a")) == STALE
-    during.get("/files/a")
-    assert result(during.put("/files/a")) == 200
+    assert result(during.put("/manual")) == result(before.put("/manual")) == STALE
+    during.get("/manual")
+    assert result(during.put("/manual")) == 200
 
 
 def test_after_a_successful_resend_a_different_write_waits_for_the_earlier_copy(site, client, other):
