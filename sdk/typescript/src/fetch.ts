@@ -16,6 +16,7 @@ const WAITABLE = [
   "approval_pending",
   "approval_required",
   "operation_in_progress",
+  "write_set_conflict",
   "no_leader",
   "overloaded",
 ];
@@ -30,8 +31,15 @@ export interface FetchOptions {
 export interface GatewayOptions extends FetchOptions {
   /** The gateway, and the base of relative URLs. Default: `RINGFENCE_GATEWAY_URL`. */
   url?: string;
-  /** Time for which to resend a request that awaits approval, another write or a leader. Default: 0. */
+  /** Time for which to resend a request that awaits approval, another write, a lease or a leader. Default: 0. */
   waitMs?: number;
+  /**
+   * Whether to add a random `Idempotency-Key` to a request that has none. Default: true.
+   *
+   * Turn it off for an upstream in transparent mode if your code or a library retries requests. The gateway
+   * recognizes a retry that has no key, but takes one with a new key for another write.
+   */
+  addKey?: boolean;
 }
 
 /**
@@ -52,6 +60,7 @@ export function guardFetch(
     const method = init?.method ?? (isRequest(input) ? input.method : "GET");
     if (READS.includes(method.toUpperCase())) return fetch(input, init);
     const [url, request] = await prepare(input, init);
+    ensureKey(request.headers);
     for (const [name, value] of Object.entries(source.headers())) request.headers.set(name, value);
     return send(fetch, url, request);
   };
@@ -60,13 +69,14 @@ export function guardFetch(
 /**
  * Returns a `fetch` that calls a gateway with the run's credential, and rejects any other origin.
  *
- * Each call without an `Idempotency-Key` is a new write. If the client that calls this function retries, as ky and
- * many API SDKs do, set that header outside the client, or each retry repeats the write.
+ * By default, each call without an `Idempotency-Key` is a new write. If the client that calls this function retries,
+ * as ky and many API SDKs do, set that header outside the client, or each retry repeats the write.
  */
 export function gatewayFetch(run: Run, options: GatewayOptions = {}): Fetch {
   const {
     url: base = process.env.RINGFENCE_GATEWAY_URL,
     waitMs = 0,
+    addKey = true,
     fetch = globalThis.fetch,
     ...rest
   } = options;
@@ -83,6 +93,8 @@ export function gatewayFetch(run: Run, options: GatewayOptions = {}): Fetch {
     if (origin !== gateway)
       throw new ConfigurationError(`${origin} is not the gateway ${gateway}; use a plain fetch for it`);
     request.headers.set("Authorization", `Bearer ${run.token}`);
+    // Reads need a key too under `every_call` approval.
+    if (addKey) ensureKey(request.headers);
     const deadline = now() + waitMs;
     for (;;) {
       const response = await send(fetch, url, request);
@@ -95,11 +107,14 @@ export function gatewayFetch(run: Run, options: GatewayOptions = {}): Fetch {
   };
 }
 
-/** Buffers the body so that a resend is identical, and adds a key. Reads need one under `every_call` approval. */
+function ensureKey(headers: Headers): void {
+  if (!headers.has("Idempotency-Key")) headers.set("Idempotency-Key", randomUUID());
+}
+
+/** Buffers the body so that a resend is identical. */
 async function prepare(input: Parameters<Fetch>[0], init?: RequestInit): Promise<[string, Prepared]> {
   const request = new Request(isRequest(input) ? await adopt(input, init) : input, init);
   const { method, headers } = request;
-  if (!headers.has("Idempotency-Key")) headers.set("Idempotency-Key", randomUUID());
   const body = request.body && (await request.arrayBuffer());
   const signal = init?.signal ?? (isRequest(input) ? input.signal : undefined);
   // Following a redirect would forward the grant to any host.
@@ -124,12 +139,10 @@ async function send(fetch: Fetch, url: string, request: Prepared): Promise<Respo
     return await fetch(url, request);
   } catch (cause) {
     if (READS.includes(request.method)) throw cause;
-    const header = request.headers.get("Idempotency-Key")!;
-    const key = header.startsWith('"') ? (parseJson(header) as string | undefined) : header;
+    const header = request.headers.get("Idempotency-Key") ?? undefined;
+    const key = header?.startsWith('"') ? (parseJson(header) as string | undefined) : header;
     const what = `${request.method} ${new URL(url).pathname} (${messageOf(cause)})`;
-    throw new OutcomeUnknown(`the outcome of ${what} is unknown; retry with the same Idempotency-Key`, {
-      key,
-      cause,
-    });
+    const advice = header ? "retry with the same Idempotency-Key" : "check the upstream before you retry";
+    throw new OutcomeUnknown(`the outcome of ${what} is unknown; ${advice}`, { key, cause });
   }
 }

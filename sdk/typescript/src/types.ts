@@ -67,10 +67,28 @@ export interface LeaseInfo extends Extensible {
   previous: PreviousHolder[];
 }
 
-/** The holders and waiters of a resource. */
+/** The holders, waiters and gateway writes of a resource. */
 export interface Resource extends Extensible {
   holders: (WriteSetEntry & { lease: string; run: string; fence: number; expires_in_ms: number })[];
   waiting: (WriteSetEntry & { lease: string; run: string; position: number })[];
+  /** Absent if there are none. */
+  writes?: ResourceWrite[];
+}
+
+/** A gateway write that blocks a resource, waits for it or was recently rejected. */
+export interface ResourceWrite extends Extensible {
+  role: "blocking" | "waiting" | "rejected";
+  operation: string;
+  state: OperationState;
+  resource: string;
+  action: string;
+  run?: string | null;
+  /** The method, path and query, if the caller may read the operation's command. */
+  request?: string | null;
+  requested_at: string;
+  /** The reason that the write blocks or was rejected. */
+  detail?: string | null;
+  settles_at?: string | null;
 }
 
 /** The conflicts among jobs, and an order that avoids them. */
@@ -121,7 +139,16 @@ export interface Operation extends OperationRequest, Extensible {
   executor?: { run: string; lease: string } | null;
   result?: OperationResult | null;
   detail?: string | null;
+  /** A gateway write without a key that was rejected has `not_sent` or `stale_read`, and the cause in `detail`. */
   cancel_reason?: string;
+  /** Further resources that a gateway request writes. */
+  other_resources?: string[];
+  /** Resources that a gateway request reads, such as the source of a copy. */
+  sources?: string[];
+  /** The time at which a gateway write of unknown outcome stops blocking other writes. */
+  settles_at?: string;
+  /** Whether the outcome is still unknown, but the operation blocks no other write. */
+  is_settled?: boolean;
   step_keys: { key: string; compensation_key: string }[];
 }
 

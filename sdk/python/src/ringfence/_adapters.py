@@ -88,8 +88,8 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 class GatewayAuth(httpx.Auth, _Httpx2Auth):
     """An `auth=` for httpx, httpx2 and requests that calls a gateway with a run's credential.
 
-    It adds a random `Idempotency-Key` to a request that has none. A request to any origin other than the
-    gateway raises `ConfigurationError` and is not sent.
+    By default, it adds a random `Idempotency-Key` to a request that has none. A request to any origin other
+    than the gateway raises `ConfigurationError` and is not sent.
 
     If neither `url` nor `RINGFENCE_GATEWAY_URL` is set, the run's gateway is the first origin that responds
     like one to a request without the credential. A hostile server can imitate that response, so set the URL
@@ -99,8 +99,11 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
         source: The run, or one of its leases.
         url: The gateway, or a list of its replicas. Only the scheme, host and port are compared.
             Default: `RINGFENCE_GATEWAY_URL`.
-        wait: Time for which to resend a request that awaits approval, another write or a leader, under the
-            same key. The last response is then returned. A streamed body is read into memory first.
+        wait: Time for which to resend a request that awaits approval, another write, a lease or a leader,
+            under the same key. The last response is then returned. A streamed body is read into memory first.
+        add_key: Whether to add the random key. Turn it off for an upstream in transparent mode if your code
+            or a library retries requests. The gateway recognizes a retry that has no key, but takes one with
+            a new key for another write.
     """
 
     def __init__(
@@ -109,15 +112,18 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
         *,
         url: str | Sequence[str] | None = None,
         wait: Duration = 0,
+        add_key: bool = True,
     ) -> None:
         self._run = source._state.run if isinstance(source, BaseLease) else source._state
         self._gateway = Gateway(self._run, url)
         self._wait_s = seconds("wait", wait)
+        self._adds_key = add_key
 
     def _authorize(self, request: Any) -> None:
         request.headers["Authorization"] = f"Bearer {self._run.session.token}"
         # Reads need a key too if the upstream has `approval = "every_call"`.
-        _ensure_key(request)
+        if self._adds_key:
+            _ensure_key(request)
 
     def sync_auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
         """Authorize a request of an httpx `Client`."""

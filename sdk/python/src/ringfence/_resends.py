@@ -14,7 +14,14 @@ from ._time import now
 from .errors import Error
 
 # The gateway's own errors that a later resend under the same key can clear.
-WAITABLE = ("approval_pending", "approval_required", "operation_in_progress", "no_leader", "overloaded")
+WAITABLE = (
+    "approval_pending",
+    "approval_required",
+    "operation_in_progress",
+    "write_set_conflict",
+    "no_leader",
+    "overloaded",
+)
 MIN_PAUSE_S = 0.5
 POLL_S = 1.0
 # httpx counts resends and probes as redirects, of which it allows 20.

@@ -47,7 +47,14 @@ class Operation(TypedDict, total=False):
         executor: The run and lease that started it.
         result: The reported `status`, `body` and `reference`.
         detail: The reason for its state, such as a cancellation.
-        cancel_reason: Why it was canceled, as a code such as `approval_expired`.
+        cancel_reason: Why it was canceled, as a code such as `approval_expired`. A gateway write without a
+            key that was rejected has `not_sent` or `stale_read`, and the cause in `detail`.
+        other_resources: Further resources that a gateway request writes. Absent if there are none.
+        sources: Resources that a gateway request reads, such as the source of a copy. Absent if there are
+            none.
+        settles_at: The time at which a gateway write of unknown outcome stops blocking other writes.
+        is_settled: Whether the outcome is still unknown, but the operation blocks no other write. Absent
+            if false.
     """
 
     id: str
@@ -67,6 +74,10 @@ class Operation(TypedDict, total=False):
     result: Json | None
     detail: str | None
     cancel_reason: str
+    other_resources: list[str]
+    sources: list[str]
+    settles_at: str
+    is_settled: bool
 
 
 class Approval(TypedDict, total=False):

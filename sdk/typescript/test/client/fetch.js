@@ -66,16 +66,27 @@ describe("gatewayFetch", { timeout: 120_000 }, () => {
     upstream.requests.filter(({ path }) => path === `/${scope}`).map(({ body }) => body);
 
   before(async () => {
-    upstream = await keep(serve((_, response) => response.end("done")));
+    upstream = await keep(
+      serve(({ path }, response) => (path.endsWith("/lost") ? response.destroy() : response.end("done"))),
+    );
     const file = join(cluster.directory, "gateway.toml");
     const config = `
       listen = "127.0.0.1:0"
+      limits.wait_ms = 100
       [upstreams.api]
       url = "${upstream.url}"
       routes = [
         { method = "GET", path = "/group/{id}", resource = "group/{id}" },
         { method = "PUT", path = "/group/{id}", resource = "group/{id}", action = "replace" },
         { method = "POST", path = "/group/{id}", resource = "group/{id}", action = "add" },
+      ]
+      [upstreams.plain]
+      mode = "transparent"
+      url = "${upstream.url}"
+      routes = [
+        { method = "GET", path = "/group/{id}", resource = "group/{id}" },
+        { method = "PUT", path = "/group/{id}", resource = "group/{id}", action = "replace" },
+        { method = "POST", path = "/group/{id}/lost", resource = "group/{id}", action = "create", creates = true },
       ]`;
     writeFileSync(file, config);
     const env = { RINGFENCE_URL: cluster.urls.join(), RINGFENCE_TOKEN: await cluster.token("gateway") };
@@ -109,6 +120,33 @@ describe("gatewayFetch", { timeout: 120_000 }, () => {
     await approve(approval);
     assert.equal((await response).status, 200);
     assert.deepEqual(received(scope), ['{"member":"bob"}']);
+  });
+
+  it("needs no lease in transparent mode, and waits for another run's", async (t) => {
+    const [run, holder, scope] = [await newRun(t), await newRun(t), newScope()];
+    const send = gatewayFetch(run, { url, waitMs: 60_000 });
+    assert.equal(await (await send(`/plain/${scope}`)).text(), "done");
+    const lease = await holder.lease(scope);
+    const response = send(`/plain/${scope}`, json("PUT", {}));
+    const rejected = async () =>
+      (await run.getResource(scope)).writes?.find(({ role }) => role === "rejected");
+    const write = await until("the write is rejected", rejected);
+    assert.equal(write.request, `PUT /plain/${scope}`);
+    assert.ok(write.detail.includes(holder.id));
+    await lease.release();
+    assert.equal((await response).status, 200);
+    assert.deepEqual(received(scope), ["", "{}"]);
+  });
+
+  it("lets a transparent upstream recognize a retry without a key", async (t) => {
+    const [run, scope] = [await newRun(t), newScope()];
+    const send = gatewayFetch(run, { url, addKey: false });
+    const create = async () => (await send(`/plain/${scope}/lost`, json("POST", {}))).json();
+    const [first, retry] = [await create(), await create()];
+    assert.deepEqual([retry.error, retry.operation], ["outcome_unknown", first.operation]);
+    assert.deepEqual(received(`${scope}/lost`), ["{}"]);
+    const { state, is_settled } = await run.getOperation(first.operation);
+    assert.deepEqual([state, is_settled], ["unknown", true]);
   });
 
   it("keeps the credential from other origins", async (t) => {
