@@ -1,5 +1,6 @@
 """The gateway guide prints what it shows, with only the ports changed, and the reference is complete."""
 
+import json
 import os
 import re
 
@@ -11,6 +12,8 @@ from harness.api import HTTP
 from reference import rust
 
 from .pages import blocks, read
+
+KEY = r"(?m)(?<!#\[serde\(skip\)\]\n)^ +(?:pub\S* )?(\w+): "
 
 
 def test_guide(tmp_path, binaries, spawn, cleanup):
@@ -29,16 +32,31 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
         assert shell.wait(120) == 0, shell.stderr
         return shell.stdout
 
-    api, check, up, *commands = guide("sh")
+    api, check, up, *commands, init = guide("sh")
+    transparent, explicit, guess = guide("toml")
     cleanup.callback(start(api).kill)
     wait_until("the API listens", lambda: HTTP.get(f"http://127.0.0.1:{ports['3000']}").status_code == 401)
-    (tmp_path / "gateway.toml").write_text(guide("toml")[0])
+    (tmp_path / "gateway.toml").write_text(transparent)
     output = run(check)
+    (tmp_path / "gateway.toml").write_text(transparent + explicit)
     cluster = start(f"exec {up.strip()} --port 0")
     wait_until("the gateway listens", lambda: "listening" in cluster.stdout or not cluster.running)
     assert cluster.running, cluster.stderr
-    assert output + run("".join(commands)) == "".join(guide("text"))
+    output += run("".join(commands))
+    assert re.fullmatch(r"\S+".join(map(re.escape, "".join(guide("text")).split("…"))), output), output
     assert cluster.stop() == 0
+
+    paths = {
+        "/projects/{id}": {"put": {}},
+        "/users": {"get": {"tags": ["users"]}},
+        "/invoices": {"get": {}},
+    }
+    document = {"openapi": "3.0.0", "servers": [{"url": "https://tracker.test"}], "paths": paths}
+    (tmp_path / "openapi.json").write_text(json.dumps(document))
+    draft = run(f"{init}cat draft.toml")
+    assert guess in draft
+    assert re.findall(r'(?m)^path = "(.*)"', draft) == ["/projects/{id}", "/users"]
+    assert "guesses are not reviewed" in run("ringfence gateway check --config draft.toml 2>&1")
 
 
 def test_reference_examples_are_valid(tmp_path, binaries):
@@ -72,7 +90,8 @@ def test_admission_example(tmp_path, cluster):
 @pytest.mark.parametrize(
     ("files", "pattern"),
     [
-        pytest.param("config/mod.rs", r"(?m)^ +(?:pub\S* )?(\w+): ", id="keys"),
+        pytest.param("config/mod.rs", KEY, id="keys"),
+        pytest.param("config/transparent.rs", KEY, id="transparent keys"),
         pytest.param("**/*.rs", r'"(ringfence_gateway_\w+)"', id="metrics"),
         pytest.param("**/*.rs", r'(?:set|header)\([^"\n]+"(ringfence-[\w-]+)"', id="headers"),
     ],
@@ -82,3 +101,15 @@ def test_reference_is_complete(files, pattern):
     spans = " ".join(re.findall(r"`([^`\n]+)`", read("reference/gateway.md")))
     assert names
     assert not names - set(re.findall(r"[\w-]+", spans.lower()))
+
+
+@pytest.mark.parametrize(
+    ("row", "constant"),
+    [("Forwarded", "STANDARD"), ("Ignored", "IGNORED"), ("Never forwarded", "NEVER_FORWARDED")],
+)
+def test_header_lists_of_transparent_mode_are_exact(row, constant):
+    [names] = re.findall(
+        rf'const {constant}: &str =\s+"([^"]+)"', rust.read("crates/gateway/src/**/headers.rs")
+    )
+    [listed] = re.findall(rf"(?m)^\| {row} \| (.*) \|$", read("reference/gateway.md"))
+    assert re.findall(r"`([^`]+)`", listed) == names.replace("\\", "").split()
