@@ -39,6 +39,7 @@ def start(make_gateway, tenant, upstream):
             method = "PUT"
             {note}
             action = "replace"
+            timeout_ms = 120000
             {put}
             [[upstreams.wiki.routes]]
             method = "POST"
@@ -108,7 +109,7 @@ def test_a_stale_write_is_explained_with_its_request_and_time(open_console, star
     write, cause = listed(reader, "rejected"), f"{writer.run.id} wrote {RESOURCE} at"
 
     page = open_console(PAGE, "auditor")
-    expect(entry(page, "Rejected")).to_contain_text(re.compile(f"PUT {NOTE}.*Not sent: {cause}.*reader"))
+    expect(entry(page, "Rejected")).to_contain_text(re.compile(f"PUT {NOTE}.*Cause: {cause}.*reader"))
     expect(time_of(entry(page, "Rejected"), write["requested_at"])).to_be_visible()
     explanation = f"Write rejected ({ROUTE}): {cause}"
     expect(page.get_by_role("list", name="Explanations")).to_contain_text(explanation)
@@ -191,6 +192,7 @@ def test_an_unknown_write_shows_when_it_settles(open_console, start, upstream):
     check_appearance(page, "transparent-unknown")
 
 
+@pytest.mark.long
 def test_a_resent_write_that_still_blocks_can_be_resolved(open_console, start, upstream):
     new_agent = start(put="repeatable = true")
     first, second = new_agent("first"), new_agent("second")
@@ -198,7 +200,7 @@ def test_a_resent_write_that_still_blocks_can_be_resolved(open_console, start, u
     assert result(put(first)) == 200
     assert result(put(second, "other")) == (409, "outcome_unknown")
 
-    page = open_console(PAGE, "approver")
+    page = open_console(PAGE, "approver", "auditor")
     expect(entry(page, "Blocking")).to_contain_text(
         re.compile("A resend succeeded.*until an approver resolves")
     )
@@ -211,6 +213,31 @@ def test_a_resent_write_that_still_blocks_can_be_resolved(open_console, start, u
     button(page, "Resolve operation").click()
     expect(notice(page)).to_have_count(0)
     assert result(put(second, "other")) == 200
+    page.get_by_role("link", name="Audit records").click()
+    expect(page.get_by_role("region", name="Verdict")).to_contain_text("The gateway started 2 attempts")
+
+
+@pytest.mark.long
+def test_waiting_for_an_identical_request_is_not_a_retry(open_console, start, upstream, background):
+    agent = start()("agent")
+    gate = upstream.hold(200)
+    requests = [background.submit(put, agent) for _ in range(2)]
+    page = open_console(f"/ui/activity?resource={RESOURCE}", "auditor")
+    expect(page.get_by_text("Write waits for an identical request").first).to_be_visible()
+    gate.set()
+    assert [result(each.result(30)) for each in requests] == [200, 200]
+    rows = timeline(page)
+    expect(rows.filter(has_text="Target applied the write")).to_have_count(2)
+    expect(rows).to_have_count(4)
+
+
+@pytest.mark.long
+def test_the_lease_of_an_approved_write_is_on_the_timeline(open_console, start):
+    agent = start('approval = "writes"')("agent")
+    agent.approve(put(agent))
+    assert result(put(agent)) == 200
+    rows = timeline(open_console(PAGE, "auditor"))
+    expect(rows.filter(has_text=f"Automatic lease for {ROUTE}")).to_have_count(1)
 
 
 @pytest.mark.parametrize("key", ["", pytest.param("mine", marks=pytest.mark.long)], ids=["keyless", "keyed"])
@@ -226,11 +253,15 @@ def test_a_rejection_quotes_the_holder_as_text(open_console, start, key):
     expect(page.get_by_role("list", name="Explanations")).to_contain_text(cause)
     expect(page.locator("main img, main b")).to_have_count(0)
     assert_no_overflow(page)
+    if key:
+        check_appearance(page, "transparent-rejection")
     open_operation(page, listed(agent, "rejected")["operation"])
     expect(notice(page)).to_contain_text(cause)
     expect(notice(page)).to_contain_text("It stays queued" if key else "had no effect")
     expect(page.locator("main img, main b")).to_have_count(0)
     assert_no_overflow(page)
+    if key:
+        check_appearance(page, "transparent-rejected-operation")
 
 
 @pytest.mark.long

@@ -1,6 +1,13 @@
 // Counts how often a write was executed, from audit records.
 
-import { RECEIPT, mergeRecords, operationState, writeIdentity, writeOutcome } from "./records.js";
+import {
+  RECEIPT,
+  isWriteStep,
+  mergeRecords,
+  operationState,
+  writeIdentity,
+  writeOutcome,
+} from "./records.js";
 
 /** @import { AuditRecord } from "./types.js" */
 
@@ -124,6 +131,14 @@ function assess({ operation, records, hasSteps }) {
   if (operation && confirmed > 1 && applied.some((record) => !record.operation && !record.key_hash)) {
     limits.push(
       "Receipts without an operation ID were matched by command. An intended repeat looks the same.",
+    );
+  }
+  const starts = records.filter(
+    (record) => isWriteStep(record) && record.stage === "accepted" && record.fence,
+  );
+  if (starts.length > 1) {
+    limits.push(
+      `The gateway started ${starts.length} attempts. The upstream may have applied one whose outcome was unknown.`,
     );
   }
   if (hasSteps) {

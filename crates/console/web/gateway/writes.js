@@ -27,7 +27,7 @@ export const useResource = (resource) => useApi(resource && `/v1/resources/${enc
 /** @param {{write: Write}} props */
 function Explanation({ write: { role, state, detail, settles_at: settlesAt } }) {
   if (role === "waiting") return "It has not been sent. It waits for a lease or for an earlier write.";
-  if (role === "rejected") return html`Not sent: <${Text} value=${detail} />`;
+  if (role === "rejected") return html`Cause: <${Text} value=${detail} />`;
   if (state === "running") return "It is being sent. Later writes wait for its response.";
   const doubt =
     state === "succeeded"
