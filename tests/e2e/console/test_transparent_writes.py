@@ -2,6 +2,7 @@
 
 import re
 
+import httpx
 import pytest
 from playwright.sync_api import expect
 
@@ -21,7 +22,7 @@ ROUTE = "PUT /wiki/notes/{name}"
 
 
 @pytest.fixture
-def start(make_gateway, tenant, upstream):
+def start(make_gateway, tenant, upstream, cleanup):
     """Start a gateway, and return a function that makes agents without a lease."""
 
     def start(options="", put="", wait_ms=60_000):
@@ -57,6 +58,8 @@ def start(make_gateway, tenant, upstream):
                 {{ resource = "notes/templates/{{/template}}", kind = "read" }},
             ]
         """)
+        # A request can be held while several pages load.
+        gateway.client = cleanup.enter_context(httpx.Client(timeout=120, trust_env=False))
         return lambda name: Agent(tenant, gateway, Run(tenant, name=name))
 
     return start
@@ -125,6 +128,7 @@ def test_a_stale_write_is_explained_with_its_request_and_time(open_console, star
     )
 
 
+@pytest.mark.long
 def test_a_waiting_write_shows_its_blocker_and_is_not_a_retry(open_console, start, upstream, background):
     new_agent = start()
     first, second = new_agent("first"), new_agent("second")
