@@ -302,6 +302,10 @@ pub(crate) static ROUTES: &[Route] = &[
     write("POST", "/v1/gateway/start", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/report", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/read", Permission::UseGateway).errors(GATEWAY_ERRORS),
+    write("POST", "/v1/gateway/write", Permission::UseGateway).errors(GATEWAY_ERRORS),
+    write("POST", "/v1/gateway/wait", Permission::UseGateway),
+    write("POST", "/v1/gateway/deliveries", Permission::UseGateway)
+        .errors(&[InvalidResource, InvalidTransition]),
     write("POST", "/v1/gateway/statement", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/freeze", Permission::Freeze).for_sessions().errors(&[InvalidTransition]),
     read("/v1/gateway/freeze", Permission::ReadTenant).for_sessions(),
@@ -414,6 +418,9 @@ const GATEWAY_ERRORS: &[ErrorCode] = &[
     InvalidResource,
     InvalidTransition,
     ErrorCode::KeyRetired,
+    LeaseEnded,
+    ErrorCode::LeaseForbidden,
+    LimitExceeded,
     ErrorCode::MutableReference,
     NotFound,
     OperationInProgress,
@@ -424,6 +431,7 @@ const GATEWAY_ERRORS: &[ErrorCode] = &[
     ScopeTooBroad,
     ErrorCode::ScopeUnknown,
     ErrorCode::StaleVersion,
+    WriteSetConflict,
 ];
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ impl State {
     /// Applies a log entry.
     ///
     /// Log time advances and due deadlines are processed before the request is evaluated. A rejected request
-    /// has no other effect.
+    /// has no other effect, except that a rejected gateway write leaves its queue and records the reason.
     pub fn apply(&mut self, command: Command) -> Outcome {
         let mut apply = ApplyContext::at(command.wall);
         if let Request::Attend(leases) = &command.request {

@@ -39,5 +39,5 @@ pub const ARCHIVE: u32 = 7;
 pub const CONSOLE: u32 = 8;
 
 /// A wait queue that a former holder cannot bypass, further keys of gateway operations, more of their responses,
-/// and the recovery of direct operations.
+/// the recovery of direct operations, and the gateway's transparent mode.
 pub const FIDELITY: u32 = 9;

@@ -56,7 +56,7 @@ pub use auth::sessions::{ActiveSession, person_token_hash};
 /// Exported for the `collections` benchmark.
 #[doc(hidden)]
 pub use collections::OrdMap;
-pub use command::gateway::GatewayRequest;
+pub use command::gateway::{GatewayRequest, WriteIds};
 pub use command::session::{NewSession, SessionHash, SessionRequest};
 pub use command::{
     Actor, BreakGlassRequest, ClientRequest, Command, Denial, Genesis, LeaseAttributes, Request, RequestKey,
@@ -73,6 +73,7 @@ pub use outcome::operation::ApprovalRefusal;
 pub use outcome::operation::ReviewedVersion;
 pub use outcome::operation::etag;
 pub use outcome::operation::{Archived, OperationRefusal, OperationReply};
+pub use outcome::write::{BlockingWrite, Change, WriteCause, WriteRefusal};
 pub use outcome::{
     ArchivedOperation, Event, GrantedLease, HeartbeatResult, Outcome, Refusal, Renewed, Reply, Success,
     WaitEnd, WaitingLease,

@@ -127,3 +127,25 @@ pub const GATEWAY_ATTEMPT_MS: core::ops::RangeInclusive<u64> = 100..=3_700_000;
 pub const MAX_GATEWAY_SENDS: usize = 100;
 /// Maximum number of resources with a gateway version. Evicting one can only cause an unnecessary 412.
 pub const MAX_GATEWAY_VERSIONS: usize = 200_000;
+/// Time for which a queued gateway write keeps its position and its automatic lease without a keepalive, in
+/// milliseconds. It exceeds the time that a gateway may take to connect to its upstream.
+pub const WRITE_PICKUP_MS: u64 = 12_000;
+/// Time that a gateway has to confirm that it sent a final response, in milliseconds. After that, an identical request
+/// without a key counts as a retry.
+pub const CONFIRM_DELIVERY_MS: u64 = 5000;
+/// Range of a gateway route's `settle_ms`, in milliseconds: 1 millisecond to 1 hour.
+pub const SETTLE_MS: core::ops::RangeInclusive<u64> = 1..=3_600_000;
+/// Maximum number of resources whose last read is tracked for one run. After an eviction, a write to a resource without
+/// a tracked read is rejected if another run has changed it since.
+pub const MAX_TRACKED_READS_PER_RUN: usize = 10_000;
+/// Number of tracked reads of all runs, above which the record of a run stops growing.
+pub const MAX_TRACKED_READS: usize = 1_000_000;
+/// Number of reads that are tracked for a run even if all runs together have reached their limit.
+pub const MIN_TRACKED_READS_PER_RUN: usize = 100;
+/// Maximum number of resources and their parents whose latest changes are tracked. Evicting one makes the reads from
+/// before its change stale.
+pub const MAX_TRACKED_CHANGES: usize = 100_000;
+/// Maximum number of scopes of lost leases per run. A run that loses more gets no automatic lease at all.
+pub const MAX_LOST_SCOPES_PER_RUN: usize = 1000;
+/// Maximum number of a run's gateway writes without a key whose final response has not been delivered.
+pub const MAX_UNDELIVERED_PER_RUN: usize = 10_000;

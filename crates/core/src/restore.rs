@@ -136,6 +136,7 @@ impl State {
     fn invalidate_gateway_versions(&mut self) {
         if self.level >= crate::level::GATEWAY {
             self.versions.invalidate(MIN_SKIP, self.last_fence);
+            self.changes.invalidate(MIN_SKIP);
         }
     }
 

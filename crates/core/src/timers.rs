@@ -41,6 +41,8 @@ impl State {
                 Timer::EndWait(lease) => self.expire_wait(lease, apply),
                 Timer::ForgetToken(token) => self.evict_token(token),
                 Timer::ForgetKey(key) => self.evict_key(key),
+                Timer::EndTicket(ticket) => self.expire_ticket(ticket, apply),
+                Timer::Settle(operation) => self.settle(operation, apply),
             }
             self.grant_waiters(apply);
         }
@@ -120,7 +122,9 @@ impl State {
             match due {
                 Timer::EndLease(lease) if at < until => self.apply_grace(lease, grace_ms),
                 Timer::EndWait(lease) => self.keep_waiter_alive(lease, self.log_ms),
+                Timer::EndTicket(ticket) => self.keep_ticket_alive(ticket, self.log_ms),
                 Timer::EndLease(_)
+                | Timer::Settle(_)
                 | Timer::EndRun(_)
                 | Timer::EndDelay(_)
                 | Timer::ForgetToken(_)

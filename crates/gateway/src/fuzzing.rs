@@ -23,6 +23,15 @@ routes = [
   { method = "POST", path = "/{n}/{s}", resource = "r/{n}/{s}", action = "write", params = { n = "integer", s = "lowercase" } },
   { method = "POST", path = "/keyed", resource = "r/{/a}", action = "write", business_key = "{/b/c}", show = ["/b"] },
 ]
+[upstreams.any]
+mode = "transparent"
+url = "http://127.0.0.1:1"
+headers = ["*"]
+routes = [
+  { method = "PUT", path = "/{*name}", resource = "files/all/{name}", action = "write" },
+  { method = "MOVE", path = "/{*name}", resource = "files/all/{name}", action = "write" },
+  { method = "POST", path = "/{n}.json", resource = "r/{n}/{query:q}", action = "write", also = [{ resource = "r/{/a/*}" }] },
+]
 "#;
 
 pub(crate) static CONFIG: LazyLock<Config> =
@@ -58,6 +67,7 @@ pub fn request(data: &[u8]) -> Option<()> {
     }
     let claim = call.claim("key").ok()?;
     call.legacy_claim(&claim);
+    call.identity(&claim);
     assert!(claim.command.as_str().len() < 64 << 10);
     assert!(RequestView::of(Some(&claim.command)).is_some_and(|view| !view.summary.is_empty()));
     Some(())
@@ -67,7 +77,7 @@ pub fn request(data: &[u8]) -> Option<()> {
 pub fn response(data: &[u8]) -> Option<()> {
     let (secret, headers, body) = split_message(data)?;
     let mask = Arc::new(Mask::new([secret]));
-    let mut first = Buffered::new(StatusCode::OK, sanitize(&headers, &mask), Some(body.to_vec()));
+    let mut first = Buffered::new(StatusCode::OK, sanitize(&headers, &mask, false), Some(body.to_vec()));
     first.retry_after();
     rewrite_links(&mut first.headers.clone(), "http://up/base", "http://gateway/api");
     let stored = serde_json::to_vec(&first.to_result(false)).ok()?;

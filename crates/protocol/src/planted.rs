@@ -82,6 +82,41 @@ pub fn has(bug: Bug) -> bool {
     cfg!(feature = "planted") && INJECTED.load(Ordering::Relaxed) == bug as u8
 }
 
+/// An injectable bug in the cluster's handling of transparent gateway writes. The exhaustive check must find each.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum WriteBug {
+    /// A response counts as delivered as soon as its outcome is reported.
+    DeliveredOnReport = 128,
+    /// A repeatable write is resent after it has settled and another write has followed.
+    ResendAfterLaterWrite,
+    /// A successful resend ends the hold, although the earlier copy may still land.
+    NoHoldAfterResend,
+    /// The settling time starts when the lease ends, although the gateway may still be sending.
+    SettleWhileSending,
+    /// A queued write is not checked for a stale read when it starts.
+    StaleCheckOnArrivalOnly,
+    /// A write that settles does not make earlier reads stale.
+    SettlingIsNoChange,
+    /// A run that lost its lease gets an automatic one.
+    LeaseAfterLoss,
+}
+
+/// Returns whether the bug is injected in this process.
+#[doc(hidden)]
+#[must_use]
+pub fn has_write_bug(bug: WriteBug) -> bool {
+    cfg!(feature = "planted") && INJECTED.load(Ordering::Relaxed) == bug as u8
+}
+
+/// Injects the bug into this process, in place of any other.
+#[doc(hidden)]
+#[cfg(feature = "planted")]
+pub fn plant_write_bug(bug: Option<WriteBug>) {
+    INJECTED.store(bug.map_or(0, |bug| bug as u8), Ordering::Relaxed);
+}
+
 /// Returns 0, because release builds ignore [`LEVELS_AHEAD`].
 #[cfg(not(feature = "planted"))]
 #[must_use]

@@ -1,5 +1,7 @@
 //! Fixtures shared by tests and benchmarks. This crate is internal and has no stable API.
 #![allow(missing_docs, clippy::unwrap_used, clippy::new_without_default, reason = "test code")]
+#[cfg(feature = "core")]
+pub mod gateway;
 #[cfg(feature = "guard")]
 pub mod guard_cost;
 #[cfg(feature = "guard")]

@@ -1,12 +1,15 @@
 //! Audit records of gateway requests.
-use super::{RECEIPT, blank, http_record, reason_text, with_result};
+use super::{AuditOutcome, RECEIPT, blank, http_record, reason_text, with_result};
 use ringfence_audit::RecordCipher;
-use ringfence_core::{GatewayRequest, Identity, RequestKind};
+use ringfence_core::{Event, GatewayRequest, Identity, RequestKind};
 use ringfence_protocol::{
-    Timestamp,
+    Fingerprint, OperationId, Problem, RunId, Timestamp,
     api::{AuditRecord, Stage},
-    gateway::AttemptOutcome,
+    gateway::{AttemptOutcome, GatewayClaim},
 };
+
+const CREATE: &str = "operation.create";
+const START: &str = "operation.start";
 
 pub(super) fn record(
     at: Timestamp,
@@ -15,20 +18,34 @@ pub(super) fn record(
     who: Option<&Identity>,
 ) -> AuditRecord {
     let post = |event, route| http_record(at, event, "POST", route);
+    let of_claim = |run: RunId, claim: GatewayClaim, fingerprint: Fingerprint, base| AuditRecord {
+        run: Some(run),
+        resource: Some(claim.resource.scope()),
+        action: Some(claim.action),
+        key_hash: Some(cipher.key_hash(who.map(|who| &who.tenant), &claim.key)),
+        fingerprint: Some(fingerprint.to_string()),
+        precondition: claim.expected_version.and_then(|version| version.as_str().parse().ok()),
+        ..base
+    };
     match request {
-        GatewayRequest::Claim(run, claim, fingerprint, _) => AuditRecord {
-            run: Some(run),
-            resource: Some(claim.resource.scope()),
-            action: Some(claim.action),
-            key_hash: Some(cipher.key_hash(who.map(|who| &who.tenant), &claim.key)),
-            fingerprint: Some(fingerprint.to_string()),
-            precondition: claim.expected_version.and_then(|version| version.as_str().parse().ok()),
-            ..post("operation.create", "/v1/gateway/claim")
-        },
+        GatewayRequest::Claim(run, claim, fingerprint, _) => {
+            of_claim(run, claim, fingerprint, post(CREATE, "/v1/gateway/claim"))
+        }
+        GatewayRequest::Write(run, write, ids) => {
+            let (method, route) = write.route.as_str().split_once(' ').unwrap_or_default();
+            let event = if write.operation.is_some() { START } else { CREATE };
+            let base = AuditRecord {
+                operation: write.operation,
+                reason: reason_text(write.withdrawal),
+                ..http_record(at, event, method, route)
+            };
+            of_claim(run, write.claim, ids.fingerprint, base)
+        }
+        GatewayRequest::Deliver(_) => post("gateway.deliveries", "/v1/gateway/deliveries"),
         GatewayRequest::Start(run, start) => AuditRecord {
             run: Some(run),
             operation: Some(start.operation),
-            ..post("operation.start", "/v1/gateway/start")
+            ..post(START, "/v1/gateway/start")
         },
         GatewayRequest::Report(report) => {
             let event = match report.outcome {
@@ -68,4 +85,52 @@ pub(super) fn receipt(at: Timestamp, request: &RequestKind) -> Option<AuditRecor
         status: report.result.status,
         ..blank(at, Stage::Completed, RECEIPT)
     })
+}
+
+/// Whether a request only confirms deliveries, which have the records of their reads and writes.
+pub(super) fn is_unaudited(request: &RequestKind) -> bool {
+    matches!(request, RequestKind::Gateway(request) if matches!(**request, GatewayRequest::Deliver(_)))
+}
+
+/// The part of a transparent write's entry that its own record does not show.
+pub(super) struct WriteStep {
+    /// The operation, if the entry created it.
+    created: Option<OperationId>,
+    rejection: Option<String>,
+}
+
+impl WriteStep {
+    pub(super) fn of(request: &RequestKind, outcome: &AuditOutcome, events: &[Event]) -> Option<Self> {
+        let RequestKind::Gateway(request) = request else { return None };
+        let GatewayRequest::Write(_, _, ids) = &**request else { return None };
+        let is_new = |event: &Event| matches!(event, Event::Operation { operation, .. } if *operation == ids.operation);
+        let rejection = match outcome {
+            AuditOutcome::Refused(refusal, _) => Some(Problem::from((**refusal).clone()).detail),
+            AuditOutcome::Nothing | AuditOutcome::Done { .. } => None,
+        };
+        Some(Self { created: events.iter().any(is_new).then_some(ids.operation), rejection })
+    }
+
+    /// Completes the record of a step. If the step both created and started or rejected the operation, returns a
+    /// separate record of the creation, as other gateway writes have.
+    pub(super) fn complete(self, record: &mut AuditRecord) -> Option<AuditRecord> {
+        let is_decided = record.fence.is_some() || self.rejection.is_some();
+        let creation = self.created.filter(|_| is_decided).map(|operation| AuditRecord {
+            stage: Stage::Accepted,
+            operation: Some(operation),
+            to_state: Some("queued".to_owned()),
+            lease: None,
+            fence: None,
+            status: None,
+            error: None,
+            reason: None,
+            ..record.clone()
+        });
+        if creation.is_some() || record.fence.is_some() {
+            START.clone_into(&mut record.event);
+        }
+        record.operation = self.created.or(record.operation);
+        record.reason = self.rejection.or(record.reason.take());
+        creation
+    }
 }

@@ -7,8 +7,9 @@ pub(super) mod keys;
 
 use ringfence_audit::{RecordCipher, hex};
 use ringfence_core::{
-    Actor, Command, Denial, Event, GrantedLease, Identity, OperationReply, OperationRequest, Recovery,
-    Refusal, Reply, Request, RequestKey, RequestKind, RetentionClasses, SessionRequest, Success, WaitEnd,
+    Actor, ClientRequest, Command, Denial, Event, GrantedLease, Identity, OperationReply, OperationRequest,
+    Recovery, Refusal, Reply, Request, RequestKey, RequestKind, RetentionClasses, SessionRequest, Success,
+    WaitEnd,
 };
 use ringfence_protocol::{
     Action, ApprovalId, ErrorCode, Fence, LeaseId, OperationId, Principal, Problem, Reason, ResourceId,
@@ -116,6 +117,9 @@ impl ReplySummary {
             Reply::Cancelled(_, of) => Self { lease: *of, ..none },
             Reply::Token(token) => Self { tenant: Some(token.tenant.clone()), ..none },
             Reply::Intent(intent) => Self::of_intent(intent),
+            Reply::Gateway(status) if status.operation.is_none() => {
+                Self { operation: status.wait.map(|wait| wait.operation), ..none }
+            }
             Reply::Gateway(status) => Self {
                 fence: status.fence,
                 ..status.operation.as_ref().map(Self::of_operation).unwrap_or_default()
@@ -163,29 +167,15 @@ impl ReplySummary {
 pub(super) fn records(command: Command, applied: AppliedEntry, cipher: &RecordCipher) -> Vec<AuditRecord> {
     let AppliedEntry { who, came, events, classes, .. } = applied;
     let at = command.wall;
-    let mut records = Vec::with_capacity(events.len().max(1));
+    let (mut records, mut creation) = (Vec::with_capacity(events.len().max(1)), None);
+    let mut is_write_step = false;
     match command.request {
+        Request::Client(client) if gateway::is_unaudited(&client.operation) => {}
         Request::Client(client) => {
-            let receipt =
-                gateway::receipt(at, &client.operation).filter(|_| matches!(came, AuditOutcome::Done { .. }));
-            let mut record = request_record(at, client.operation, cipher, who.as_ref());
-            record.request_id = record.request_id.or(client.request_id);
-            set_caller(&mut record, who, client.actor);
-            set_outcome(&mut record, came);
-            if let Some(RequestKey { key, fingerprint }) = client.key {
-                record.key_hash = Some(cipher.key_hash(record.tenant.as_ref(), &key));
-                // Keep an operation's own fingerprint, which is the one that the approver saw.
-                record.fingerprint.get_or_insert_with(|| format!("sha256:{}", hex(&fingerprint)));
-            }
-            let receipt = receipt.map(|receipt| AuditRecord {
-                tenant: record.tenant.clone(),
-                principal: record.principal.clone(),
-                run: record.run,
-                lease: record.lease,
-                ..receipt
-            });
-            records.push(record);
-            records.extend(receipt);
+            let step = gateway::WriteStep::of(&client.operation, &came, &events);
+            records.extend(client_records(at, client, who, came, cipher));
+            is_write_step = step.is_some();
+            creation = step.and_then(|step| step.complete(&mut records[0]));
         }
         Request::Denied(denial) => {
             let approval = denial.approval;
@@ -214,15 +204,54 @@ pub(super) fn records(command: Command, applied: AppliedEntry, cipher: &RecordCi
     }
     // A withdrawal accompanies a change of its approval or operation, which has its own record.
     for event in events.iter().filter(|event| !matches!(event, Event::Withdrawn { .. })) {
-        let own = records.first_mut().filter(|record| covers_event(record, event));
+        let own = match (&mut creation, event) {
+            (Some(creation), Event::Operation { operation, from: None, .. })
+                if creation.operation == Some(*operation) =>
+            {
+                Some(creation)
+            }
+            // The request did not ask for the automatic lease, so it gets a record of its own.
+            (_, Event::Granted { .. }) if is_write_step => None,
+            _ => records.first_mut().filter(|record| covers_event(record, event)),
+        };
         let caused = event_record(at, event);
         match own {
             Some(own) => merge_event(own, caused),
             None => records.push(caused),
         }
     }
+    records.splice(..0, creation);
     records.iter_mut().for_each(|record| classify(record, &classes));
     records
+}
+
+/// Builds the record of a client's request, and the receipt that a gateway's report implies.
+fn client_records(
+    at: Timestamp,
+    client: ClientRequest,
+    who: Option<Identity>,
+    came: AuditOutcome,
+    cipher: &RecordCipher,
+) -> impl Iterator<Item = AuditRecord> {
+    let receipt =
+        gateway::receipt(at, &client.operation).filter(|_| matches!(came, AuditOutcome::Done { .. }));
+    let mut record = request_record(at, client.operation, cipher, who.as_ref());
+    record.request_id = record.request_id.or(client.request_id);
+    set_caller(&mut record, who, client.actor);
+    set_outcome(&mut record, came);
+    if let Some(RequestKey { key, fingerprint }) = client.key {
+        record.key_hash = Some(cipher.key_hash(record.tenant.as_ref(), &key));
+        // Keep an operation's own fingerprint, which is the one that the approver saw.
+        record.fingerprint.get_or_insert_with(|| format!("sha256:{}", hex(&fingerprint)));
+    }
+    let receipt = receipt.map(|receipt| AuditRecord {
+        tenant: record.tenant.clone(),
+        principal: record.principal.clone(),
+        run: record.run,
+        lease: record.lease,
+        ..receipt
+    });
+    std::iter::once(record).chain(receipt)
 }
 
 /// Sets a record's retention class and deadline from policy.

@@ -261,6 +261,17 @@ fn row(operation: &Operation) -> Vec<String> {
     ]
 }
 
+/// Describes the effect of a gateway write of unknown outcome on other writes.
+fn blocking(operation: &Operation) -> Option<String> {
+    let text = match (operation.is_settled, operation.settles_at) {
+        (true, Some(at)) => format!("nothing; it settled at {at}"),
+        (true, None) => "only its own retry".to_owned(),
+        (false, Some(at)) => format!("overlapping writes until it settles at {at}"),
+        (false, None) => "overlapping writes until it is resolved with `ringfence op resolve`".to_owned(),
+    };
+    (operation.state == OperationState::Unknown).then_some(text)
+}
+
 impl Rows for Operation {
     fn header() -> &'static [&'static str] {
         &["OPERATION", "STATE", "ACTION", "RESOURCE", "KEY", "RUN", "REFERENCE"]
@@ -290,6 +301,10 @@ impl Rows for Operation {
                     .then(|| crate::cli::shared::output::escape(&value)),
             );
         }
+        line("requested at", view.as_ref().map(|_| self.created_at.to_string()));
+        self.other_resources.iter().for_each(|resource| line("also writes", Some(resource.to_string())));
+        self.sources.iter().for_each(|resource| line("also reads", Some(resource.to_string())));
+        line("blocks", view.and_then(|_| blocking(self)));
         line("fingerprint", Some(self.fingerprint.to_string()));
         line("approval", self.approval.map(|approval| approval.to_string()));
         line(

@@ -13,7 +13,7 @@ use crate::cli::{
 use clap::{Args, Subcommand};
 use http::{HeaderName, HeaderValue};
 use ringfence_client::{Call, Error};
-use ringfence_gateway::Server;
+use ringfence_gateway::{DraftOptions, Server};
 use ringfence_protocol::{Name, Reason, Role, gateway::GatewayFreeze};
 use std::{
     path::{Path, PathBuf},
@@ -36,7 +36,7 @@ pub(crate) struct GatewayArgs {
 
 #[derive(Debug, Subcommand)]
 enum GatewayCommand {
-    /// Print a draft configuration for an OpenAPI document.
+    /// Print a draft of a transparent upstream for an OpenAPI document. Comments mark what the document does not state.
     Init {
         /// OpenAPI 2 or 3 document, YAML or JSON.
         #[arg(long, value_name = "FILE")]
@@ -47,6 +47,12 @@ enum GatewayCommand {
         /// Base URL of the API. Default: the document's first server.
         #[arg(long, value_name = "URL")]
         upstream_url: Option<String>,
+        /// Include this path and those below it. `*` matches one segment, or the rest of one. May be repeated.
+        #[arg(long, value_name = "PATH")]
+        path: Vec<String>,
+        /// Include the operations with this tag. May be repeated. Default: without --path, all operations.
+        #[arg(long, value_name = "TAG")]
+        tag: Vec<String>,
     },
     Check(CheckArgs),
     /// Stop all new gateway calls of the tenant, and void its open approvals.
@@ -95,9 +101,10 @@ pub(crate) async fn run(
     };
     match args.command {
         None => serve(&args.config, connection.clone()).await,
-        Some(GatewayCommand::Init { openapi, name, upstream_url }) => {
-            let draft =
-                ringfence_gateway::draft(&read_openapi(&openapi)?, name.as_str(), upstream_url.as_deref());
+        Some(GatewayCommand::Init { openapi, name, upstream_url, path, tag }) => {
+            let options =
+                DraftOptions { name: name.as_str(), url: upstream_url.as_deref(), paths: &path, tags: &tag };
+            let draft = ringfence_gateway::draft(&read_openapi(&openapi)?, &options);
             print(draft.map_err(|error| Failure::local(&openapi.display().to_string(), error))?.trim_end())
         }
         Some(GatewayCommand::Check(request)) => check(&args.config, request, how),
@@ -130,7 +137,7 @@ async fn serve(file: &Path, mut connection: ConnectionArgs) -> Result<(), Failur
     let mut signals = Signals::listen()?;
     let _traces = ringfence_trace::init("ringfence-gateway").map_err(Failure::Usage)?;
     let server = Server::bind(file, connection.client(Role::Target)?).await?;
-    print(&format!("listening {}", server.url()))?;
+    print(&server.announcement())?;
     let stop = CancellationToken::new();
     // SIGHUP conventionally means reload, which happens by itself.
     let on_signal = async {

@@ -4,8 +4,7 @@ use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets::NOTHING};
 use ringfence_client::ApiResponse;
 use ringfence_protocol::api::{
-    CancelledLease, ClusterStatus, Heartbeats, Lease, Page, RenewedLease, Resource, Run, Step, Token,
-    WriteSetEntry,
+    CancelledLease, ClusterStatus, Heartbeats, Lease, Page, RenewedLease, Run, Step, Token, WriteSetEntry,
 };
 use std::process::ExitCode;
 
@@ -246,40 +245,6 @@ impl Rows for Token {
 
     fn footer(&self) -> Option<String> {
         self.secret.as_ref().map(|secret| format!("secret (shown this once): {secret}"))
-    }
-}
-
-impl Rows for Resource {
-    fn header() -> &'static [&'static str] {
-        &["SCOPE", "MODE", "RUN", "LEASE", "POSITION", "FENCE", "EXPIRES IN MS", "PURPOSE"]
-    }
-
-    fn rows(&self) -> Vec<Vec<String>> {
-        let holder = |holder: &ringfence_protocol::api::Holder| {
-            vec![
-                holder.scope.to_string(),
-                holder.mode.to_string(),
-                holder.run.to_string(),
-                holder.lease.to_string(),
-                "held".to_owned(),
-                holder.fence.to_string(),
-                holder.expires_in_ms.to_string(),
-                optional(holder.purpose.as_ref()),
-            ]
-        };
-        let waiter = |waiter: &ringfence_protocol::api::Waiter| {
-            let (scope, mode) = (waiter.scope.to_string(), waiter.mode.to_string());
-            let (run, lease, place) =
-                (waiter.run.to_string(), waiter.lease.to_string(), waiter.position.to_string());
-            let none = || "-".to_owned();
-            vec![scope, mode, run, lease, place, none(), none(), none()]
-        };
-        self.holders.iter().map(holder).chain(self.waiting.iter().map(waiter)).collect()
-    }
-
-    fn footer(&self) -> Option<String> {
-        let holders = if self.holders.is_empty() { "no holders; " } else { "" };
-        Some(format!("{holders}highest known fence: {}", optional(self.highest_fence.as_ref())))
     }
 }
 

@@ -3,20 +3,23 @@ use crate::http::{
     extract::{call::Call, path::ResourcePath},
     response::{ApiError, ApiResponse},
 };
-use ringfence_protocol::{ResourceId, api::Resource};
+use ringfence_protocol::{ResourceId, gateway::ResourceReport};
 
-/// Get a resource's holders and the highest fencing token retained for it.
+/// Get a resource's holders, the highest fencing token retained for it, and the gateway writes that block it.
 #[utoipa::path(get, path = "/v1/resources/{*resource}", operation_id = "get_resource", tag = "resources", params(
     ("resource" = ResourceId, Path, description = "Resource ID, with `/` separators unencoded."),
     ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
          linearizable.")),
-    responses((status = 200, body = Resource, description = "The resource and its holders, if any.")))]
+    responses((status = 200, body = ResourceReport, description = "The resource and its holders, if any.")))]
 pub(crate) async fn show(
     call: Call,
     ResourcePath(resource): ResourcePath,
-) -> Result<ApiResponse<Resource>, ApiError> {
+) -> Result<ApiResponse<ResourceReport>, ApiError> {
     let consistency = call.parameters()?.consistency()?;
-    let read = call.read(consistency, |state, subject, now| state.read_resource(subject, &resource, now));
+    let read = call.read(consistency, |state, subject, now| {
+        let leases = state.read_resource(subject, &resource, now)?;
+        Ok(ResourceReport { leases, writes: state.resource_writes(subject, &resource) })
+    });
     let (resource, index) = read.await?;
     Ok(ApiResponse::ok(resource, index))
 }

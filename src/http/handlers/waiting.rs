@@ -97,7 +97,7 @@ pub(crate) async fn follow(
     granted.ok().flatten().map_or_else(|| current_lease(call, lease), Ok)
 }
 
-async fn acquire_permit(call: &Call) -> Result<TenantPermit, ApiError> {
+pub(super) async fn acquire_permit(call: &Call) -> Result<TenantPermit, ApiError> {
     let tenant = call.tenant().await.map_err(|failure| failure.applied(Applied::Unknown))?;
     call.app.waiting.try_acquire(&tenant).ok_or_else(|| {
         let detail = format!(

@@ -141,6 +141,7 @@ impl State {
             self.end_lease(lease, EndReason::RunEnded, None, apply);
         }
         self.cancel_admission(run, apply);
+        self.run_histories.remove(run);
         apply.events.push(Event::RunOver { tenant, run, state });
     }
 

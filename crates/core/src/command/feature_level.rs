@@ -96,6 +96,10 @@ impl GatewayRequest {
             Self::Start(_, start) => start.level(),
             Self::Report(report) => report.level(),
             Self::Read(_, read) => read.level(),
+            Self::Write(_, write, _) => {
+                FIDELITY.max(write.level()).max(write.claim.level()).max(write.rules.level())
+            }
+            Self::Deliver(_) => FIDELITY,
             Self::Freeze(_) => 0,
         })
     }

@@ -1,10 +1,28 @@
 //! Requests of the gateway, and its administration.
-use super::validation::{check_range, invalid};
+use super::validation::{check_count, check_range, invalid};
 use crate::{limits, outcome::Refusal, permission::Permission};
+use alloc::boxed::Box;
 use ringfence_protocol::{
-    ApprovalId, Fingerprint, OperationId, RunId,
-    gateway::{GatewayClaim, GatewayFreeze, GatewayRead, GatewayReport, GatewayStart, is_gateway_command},
+    ApprovalId, Fingerprint, LeaseId, OperationId, RunId,
+    gateway::{
+        GatewayClaim, GatewayDeliveries, GatewayFreeze, GatewayRead, GatewayReport, GatewayStart,
+        GatewayWrite, MAX_DELIVERIES, MAX_WRITE_RESOURCES, is_gateway_command,
+    },
 };
+use serde::{Deserialize, Serialize};
+
+/// The fingerprint of a write, and the IDs for whatever it creates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteIds {
+    /// The fingerprint.
+    pub fingerprint: Fingerprint,
+    /// The ID of a new operation.
+    pub operation: OperationId,
+    /// The ID of a new approval.
+    pub approval: ApprovalId,
+    /// The ID of a new automatic lease or queue position.
+    pub lease: LeaseId,
+}
 
 /// A request of a gateway. The node has verified the credential of the run that it names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,30 +37,57 @@ pub enum GatewayRequest {
     Read(RunId, GatewayRead),
     /// Sets or lifts the freeze.
     Freeze(GatewayFreeze),
+    /// Advances a write in transparent mode.
+    Write(RunId, Box<GatewayWrite>, WriteIds),
+    /// Records the fate of responses.
+    Deliver(GatewayDeliveries),
 }
 
 impl GatewayRequest {
     pub(crate) const fn required_permission(&self) -> Permission {
         match self {
-            Self::Claim(..) | Self::Start(..) | Self::Report(_) | Self::Read(..) => Permission::UseGateway,
+            Self::Claim(..)
+            | Self::Start(..)
+            | Self::Report(_)
+            | Self::Read(..)
+            | Self::Write(..)
+            | Self::Deliver(_) => Permission::UseGateway,
             Self::Freeze(_) => Permission::Freeze,
         }
     }
 
     pub(crate) const fn grows(&self) -> bool {
-        !matches!(self, Self::Report(_) | Self::Freeze(_))
+        !matches!(self, Self::Report(_) | Self::Freeze(_) | Self::Deliver(_))
     }
 
     pub(crate) fn check(&self) -> Result<(), Refusal> {
+        let check_timeout = |timeout_ms| check_range("timeout_ms", timeout_ms, &limits::GATEWAY_ATTEMPT_MS);
+        let check_deliveries = |count| check_count("deliveries", count, 0..=MAX_DELIVERIES);
         match self {
-            Self::Claim(_, claim, ..) if !is_gateway_command(Some(&claim.command)) => {
-                Err(invalid("command", "`$gateway` must sort first among the command's members".into()))
+            Self::Claim(_, claim, ..) => check_claim(claim, 1),
+            Self::Start(_, start) => check_timeout(start.timeout_ms),
+            Self::Write(_, write, _) => {
+                check_claim(&write.claim, MAX_WRITE_RESOURCES)?;
+                check_deliveries(write.deliveries.len())?;
+                write
+                    .rules
+                    .settle_ms
+                    .map_or(Ok(()), |ms| check_range("settle_ms", ms, &limits::SETTLE_MS))?;
+                check_timeout(write.timeout_ms)
             }
-            Self::Claim(_, claim, ..) if claim.action.is_any() => {
-                Err(invalid("action", "name a single action instead of `*`".into()))
-            }
-            Self::Start(_, start) => check_range("timeout_ms", start.timeout_ms, &limits::GATEWAY_ATTEMPT_MS),
-            Self::Claim(..) | Self::Report(_) | Self::Read(..) | Self::Freeze(_) => Ok(()),
+            Self::Deliver(all) => check_deliveries(all.reads.len().max(all.writes.len())),
+            Self::Read(_, read) => check_count("sources", read.sources.len(), 0..=MAX_WRITE_RESOURCES),
+            Self::Report(_) | Self::Freeze(_) => Ok(()),
         }
     }
+}
+
+fn check_claim(claim: &GatewayClaim, max_resources: usize) -> Result<(), Refusal> {
+    if !is_gateway_command(Some(&claim.command)) {
+        return Err(invalid("command", "`$gateway` must sort first among the command's members".into()));
+    }
+    if claim.action.is_any() {
+        return Err(invalid("action", "name a single action instead of `*`".into()));
+    }
+    check_count("other_resources", claim.other_resources.len() + claim.sources.len(), 0..=max_resources - 1)
 }

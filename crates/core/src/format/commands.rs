@@ -85,5 +85,7 @@ variant_layout! {
         2 => Report(report),
         3 => Read(run, read),
         4 => Freeze(freeze),
+        6 => Write(run, write, ids),
+        7 => Deliver(deliveries),
     }
 }

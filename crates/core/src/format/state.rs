@@ -22,7 +22,7 @@ record_layout!(binary LeaseRecord {
 
 record_layout!(binary CallRecord {
     released { needs_approval, needs_subtree, starts, attempts, resend_until_ms, checked, [deadline_ms] }
-    tagged {}
+    tagged { 1 => write since 9 }
 });
 
 macro_rules! tagged_tables {
@@ -56,4 +56,7 @@ tagged_tables! {
     13 => retention_bounds,
     14 => sessions,
     15 => webhook_cursors,
+    16 => writes,
+    17 => changes,
+    18 => run_histories,
 }

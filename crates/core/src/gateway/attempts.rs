@@ -5,11 +5,11 @@ use crate::{
     auth::RequestContext,
     limits,
     outcome::{Refusal, Success, operation::OperationRefusal},
-    state::{ApplyContext, State},
+    state::{ApplyContext, State, transparent_writes::WriteRecord},
 };
 use alloc::format;
 use ringfence_protocol::{
-    Mode, OperationId,
+    LeaseId, Mode, OperationId,
     OperationState::{self, Failed, Queued, Running, Succeeded, Unknown},
     Timestamp,
     api::{CancelReason, Executor, Operation},
@@ -27,16 +27,26 @@ impl State {
         }
     }
 
-    fn status_of(&self, id: OperationId, wall: Timestamp) -> GatewayStatus {
+    /// Returns the status with the fence of the executor's lease, if the attempt may send.
+    pub(super) fn attempt_status(&self, id: OperationId, may_send: bool, wall: Timestamp) -> GatewayStatus {
+        let status = self.status_of(id, wall);
+        let executor =
+            status.operation.as_ref().and_then(|operation| operation.executor).filter(|_| may_send);
+        let lease = executor.and_then(|executor| self.leases.get(&executor.lease));
+        GatewayStatus { fence: lease.map(|lease| lease.fence), ..status }
+    }
+
+    pub(super) fn status_of(&self, id: OperationId, wall: Timestamp) -> GatewayStatus {
         self.tables.operation(id).map(|operation| self.call_status(operation, wall)).unwrap_or_default()
     }
 
     /// The first copy may never have arrived, so a resend must satisfy the current policy.
-    fn may_resend(&self, operation: &Operation, wall: Timestamp) -> bool {
+    pub(super) fn may_resend(&self, operation: &Operation, wall: Timestamp) -> bool {
         let Some(call) = self.calls.get(operation.id) else { return false };
         let approval = operation.approval.and_then(|id| self.tables.approvals.get(&id));
         operation.state == Unknown
             && call.attempts.len() < limits::MAX_GATEWAY_SENDS
+            && !self.is_overtaken(operation.id)
             && self.log_ms < call.resend_until_ms.0
             && wall.unix_ms() < call.resend_until_ms.1
             && self.requirements_of(operation).is_ok_and(|requirements| match approval {
@@ -59,20 +69,31 @@ impl State {
             if call.starts != start.starts || operation.state == Running {
                 return Err(in_progress(&operation));
             }
-            self.begin_attempt(context, operation, start, call.needs_subtree, apply)?;
+            let begun = self.begin_attempt(context, operation, start, None, apply);
+            begun.inspect_err(|refusal| self.note_stale_version(start.operation, refusal))?;
         }
-        let status = self.status_of(start.operation, apply.wall);
-        let lease =
-            status.operation.as_ref().and_then(|operation| self.leases.get(&operation.executor?.lease));
-        Ok(Success { replayed, ..reply(GatewayStatus { fence: lease.map(|lease| lease.fence), ..status }) })
+        Ok(Success { replayed, ..reply(self.attempt_status(start.operation, true, apply.wall)) })
     }
 
-    fn begin_attempt(
+    /// Records on a queued operation why it did not start, unless the cause passes by itself.
+    fn note_stale_version(&mut self, id: OperationId, refusal: &Refusal) {
+        if matches!(refusal, Refusal::Intent(cause) if matches!(**cause, OperationRefusal::StaleVersion(_)))
+            && self.level >= crate::level::FIDELITY
+            && let Some(operation) = self.tables.operation(id).filter(|operation| operation.has_not_begun())
+        {
+            let mut operation = operation.as_ref().clone();
+            operation.detail = reason("the resource changed after the version in the request was read");
+            self.tables.put(operation);
+        }
+    }
+
+    /// Starts an attempt under `lease`, or under a covering lease that the run has acquired itself.
+    pub(super) fn begin_attempt(
         &mut self,
         context: &RequestContext,
         mut operation: Operation,
         start: &GatewayStart,
-        needs_subtree: bool,
+        lease: Option<LeaseId>,
         apply: &mut ApplyContext,
     ) -> Result<(), Refusal> {
         let (id, is_resend) = (operation.id, operation.state == Unknown);
@@ -85,11 +106,7 @@ impl State {
         if !is_same_version {
             return Err(OperationRefusal::StaleVersion(operation.resource).into());
         }
-        let (lease, mode) =
-            self.covering_lease(&context.subject, &operation.resource, &operation.action, needs_subtree)?;
-        if start.needs_exclusive && mode != Mode::Exclusive {
-            return Err(OperationRefusal::VersionRequired(operation.resource).into());
-        }
+        let lease = lease.map_or_else(|| self.own_lease(context, &operation, start), Ok)?;
         self.check_order(&operation)?;
         if is_resend {
             if context.subject.run.is_some_and(|run| self.uses_other_runs_allowance(&operation, run)) {
@@ -119,6 +136,23 @@ impl State {
         Ok(())
     }
 
+    fn own_lease(
+        &self,
+        context: &RequestContext,
+        operation: &Operation,
+        start: &GatewayStart,
+    ) -> Result<LeaseId, Refusal> {
+        let Operation { tenant, resource, action, .. } = operation;
+        let run = context.subject.run.filter(|_| operation.other_resources.is_empty());
+        let run = run.ok_or_else(|| Refusal::OutOfScope(resource.clone()))?;
+        let needs_subtree = self.calls.get(operation.id).is_some_and(|call| call.needs_subtree);
+        let (lease, mode) = self.covering_lease(tenant, run, resource, action, needs_subtree)?;
+        if start.needs_exclusive && mode != Mode::Exclusive {
+            return Err(OperationRefusal::VersionRequired(resource.clone()).into());
+        }
+        Ok(lease)
+    }
+
     pub(super) fn report_attempt(
         &mut self,
         context: &RequestContext,
@@ -142,6 +176,8 @@ impl State {
         let (is_only, is_latest) =
             (call.attempts.len() == 1, call.attempts.last() == report.attempt.as_ref());
         let resource = operation.resource.clone();
+        let was_sending = is_latest && self.finish_sending(id);
+        let was_unknown = operation.state == Unknown;
         operation.detail = None;
         match report.outcome {
             AttemptOutcome::Succeeded => {
@@ -160,6 +196,9 @@ impl State {
                 self.keep_unconfirmed(&mut operation, report.result);
                 (operation.state, operation.detail) = (Unknown, reason(&detail));
                 self.store_operation(operation, apply);
+                if was_sending && was_unknown {
+                    self.hold_unknown(id, apply);
+                }
             }
             AttemptOutcome::Failed | AttemptOutcome::NoEffect | AttemptOutcome::Unknown => {}
         }
@@ -173,6 +212,11 @@ impl State {
     fn requeue(&mut self, operation: Operation, apply: &mut ApplyContext) {
         let Operation { id, tenant, resource, expected_version, .. } = operation.clone();
         self.return_to_queue(operation, apply);
+        if self.write_record(id).is_some()
+            || self.level >= crate::level::FIDELITY && !self.is_gateway_call(id)
+        {
+            return self.calls.clear_attempts(id);
+        }
         let version = self.versions.sample(&tenant, &resource);
         self.calls.update(id, |call| {
             call.attempts.clear();
@@ -186,7 +230,7 @@ impl State {
             return;
         }
         if operation.state == Running || matches!(before, Some(Running | Unknown)) {
-            self.versions.advance(&operation.tenant, &operation.resource);
+            self.advance_versions(operation);
         }
         if operation.state.is_terminal() {
             self.calls.remove(operation.id);
@@ -195,6 +239,13 @@ impl State {
                 .then_some(self.log_ms.saturating_add(limits::RECORD_RETENTION_MS));
             self.calls.update(operation.id, |call| call.deadline_ms = deadline_ms);
         }
+    }
+
+    pub(super) fn advance_versions(&mut self, operation: &Operation) {
+        let creates = self.write_record(operation.id).is_some_and(WriteRecord::creates);
+        operation
+            .resources()
+            .for_each(|resource| self.versions.advance(&operation.tenant, resource, creates));
     }
 
     pub(crate) fn expire_gateway_calls(&mut self, apply: &mut ApplyContext) {

@@ -9,15 +9,25 @@ use crate::{
     state::{ApplyContext, State, digest::KeyId},
 };
 use ringfence_protocol::{
-    Action, ApprovalId, Fingerprint, LeaseId, Mode, OperationId, OperationState, ResourceId, Tenant,
+    Action, ApprovalId, Fingerprint, LeaseId, Mode, OperationId, OperationState, ResourceId, RunId, Tenant,
     api::{ApprovalRule, Authority, CancelReason, ClaimOutcome, CreateOperation, Json, Operation, RunState},
     gateway::{DETAILS, GatewayClaim},
 };
 
 fn operation_request(claim: GatewayClaim) -> CreateOperation {
-    let GatewayClaim { resource, action, command, expected_version, business_key, .. } = claim;
+    let GatewayClaim {
+        resource,
+        action,
+        command,
+        expected_version,
+        business_key,
+        other_resources,
+        sources,
+        ..
+    } = claim;
     let mut request = CreateOperation::new(resource, action, Some(command));
     (request.expected_version, request.business_key) = (expected_version, business_key);
+    (request.other_resources, request.sources) = (other_resources, sources);
     request
 }
 
@@ -35,12 +45,16 @@ impl State {
         claim: GatewayClaim,
         fingerprint: Fingerprint,
         (id, approval): (OperationId, ApprovalId),
+        needs_lease: bool,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let (key, needs_approval, needs_subtree) =
             (claim.key.clone(), claim.needs_approval, claim.needs_subtree);
         let claim = Claim { id, approval, fingerprint, spec: operation_request(claim) };
-        self.check_allowed(&context.subject, &claim.spec.resource, &[])?;
+        let CreateOperation { resource, action, other_resources, sources, .. } = &claim.spec;
+        for resource in other_resources.iter().chain(sources).chain([resource]) {
+            self.check_allowed(&context.subject, resource, &[])?;
+        }
         if self.tables.operation(id).is_some() {
             return Err(Refusal::IdTaken);
         }
@@ -49,7 +63,9 @@ impl State {
         // A replay needs no lease.
         let bound = self.bound_operation(key_id, &claim);
         if bound.is_none() && !self.is_operation_key(&owner, key_id) {
-            self.covering_lease(&context.subject, &claim.spec.resource, &claim.spec.action, needs_subtree)?;
+            if let Some(run) = context.subject.run.filter(|_| needs_lease) {
+                self.covering_lease(context.subject.tenant()?, run, resource, action, needs_subtree)?;
+            }
             self.release_business_key(&context.subject, &claim, apply)?;
         }
         let known =
@@ -100,7 +116,10 @@ impl State {
             return;
         };
         let has_view = |command: &serde_json::Value| !command[DETAILS]["view"].is_null();
-        if has_view(&claimed) && !has_view(&stored) && has_same_details(operation, claim) {
+        if has_view(&claimed)
+            && !has_view(&stored)
+            && has_same_details(operation, claim.spec.command.as_ref())
+        {
             stored[DETAILS] = claimed[DETAILS].clone();
             let mut operation = operation.clone();
             (operation.command, operation.outcome) = (Some((&stored).into()), None);
@@ -138,24 +157,21 @@ impl State {
         Ok(())
     }
 
+    /// Returns a lease that the run has acquired itself, and that permits a write.
     pub(super) fn covering_lease(
         &self,
-        subject: &Subject,
+        tenant: &Tenant,
+        run: RunId,
         resource: &ResourceId,
         action: &Action,
         needs_subtree: bool,
     ) -> Result<(LeaseId, Mode), Refusal> {
         let scope = resource.scope();
-        let may_write = subject
-            .run
-            .and_then(|run| self.runs.get(&run))
-            .is_some_and(|run| run.authority == Authority::Write);
+        let may_write = self.runs.get(&run).is_some_and(|run| run.authority == Authority::Write);
         let mut refusal = Refusal::OutOfScope(resource.clone());
-        let held =
-            self.index(subject.tenant()?).into_iter().flat_map(|index| index.held().overlapping(&scope));
-        for (_, id) in held.flat_map(|(_, holders)| holders.iter()) {
-            let lease =
-                self.leases.get(&id).filter(|lease| lease.is_held() && Some(lease.run) == subject.run);
+        let held = self.index(tenant).into_iter().flat_map(|index| index.held().overlapping(&scope));
+        for id in held.flat_map(|(_, holders)| holders.of(run)).filter(|id| !self.is_automatic(*id)) {
+            let lease = self.leases.get(&id);
             let Some(entry) =
                 lease.and_then(|lease| lease.write_set.iter().find(|entry| entry.scope.covers(resource)))
             else {

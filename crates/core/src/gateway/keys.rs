@@ -13,16 +13,19 @@ use crate::{
         records::{RecordedResult, RequestRecord, Timer},
     },
 };
-use ringfence_protocol::{OperationId, OperationState, api::Operation, gateway::request_digest};
+use ringfence_protocol::{
+    OperationId, OperationState,
+    api::{Json, Operation},
+    gateway::request_digest,
+};
 
 fn request_of(claim: &Claim) -> Digest {
     Digest::of(&(claim.fingerprint, &claim.spec.business_key))
 }
 
 /// Whether the parts of the request that are outside the fingerprint agree, as far as both sides record them.
-pub(super) fn has_same_details(operation: &Operation, claim: &Claim) -> bool {
-    let [stored, claimed] =
-        [&operation.command, &claim.spec.command].map(|command| request_digest(command.as_ref()?));
+pub(super) fn has_same_details(operation: &Operation, command: Option<&Json>) -> bool {
+    let [stored, claimed] = [operation.command.as_ref(), command].map(|command| request_digest(command?));
     stored.zip(claimed).is_none_or(|(stored, claimed)| stored == claimed)
 }
 
@@ -47,7 +50,7 @@ impl State {
             || !matches!(operation.state, OperationState::Queued | OperationState::Unknown)
             || operation.fingerprint != claim.fingerprint
             || context.subject.principal.as_ref() != Some(&operation.created_by)
-            || !has_same_details(operation, claim)
+            || !has_same_details(operation, claim.spec.command.as_ref())
         {
             return Ok(());
         }

@@ -7,6 +7,7 @@ mod claim;
 mod keys;
 mod ordering;
 mod results;
+mod transparent;
 
 use crate::{
     auth::{RequestContext, Subject, done},
@@ -45,7 +46,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         match request {
             GatewayRequest::Claim(run, claim, fingerprint, ids) => {
-                self.claim_call(self.on_behalf_of(context, run)?, claim, fingerprint, ids, apply)
+                self.claim_call(self.on_behalf_of(context, run)?, claim, fingerprint, ids, true, apply)
             }
             GatewayRequest::Start(run, start) => {
                 self.start_attempt(&self.on_behalf_of(context, run)?, &start, apply)
@@ -53,6 +54,12 @@ impl State {
             GatewayRequest::Report(report) => self.report_attempt(context, report, apply),
             GatewayRequest::Read(run, read) => {
                 self.authorize_read(&self.on_behalf_of(context, run)?.subject, &read).map(reply)
+            }
+            GatewayRequest::Write(run, write, ids) => self.step_write(context, run, *write, ids, apply),
+            GatewayRequest::Deliver(deliveries) => {
+                self.record_reads(context.subject.tenant()?, deliveries.reads);
+                self.record_deliveries(context.subject.tenant()?, deliveries.writes);
+                Ok(reply(GatewayStatus::default()))
             }
             GatewayRequest::Freeze(freeze) => {
                 let (tenant, events) = (context.subject.tenant()?, apply.events.len());

@@ -1,8 +1,18 @@
 //! The order of reads and writes on overlapping resources.
 use crate::{
     auth::Subject,
-    outcome::{Refusal, operation::OperationRefusal},
-    state::{State, operation_tables::OperationIndex, versions::ancestors},
+    collections::OrdSet,
+    outcome::{
+        Refusal,
+        operation::OperationRefusal,
+        write::{BlockingWrite, WriteCause, WriteRefusal},
+    },
+    state::{
+        State,
+        operation_tables::OperationIndex,
+        transparent_writes::{Hold, WriteRecord},
+        versions::ancestors,
+    },
 };
 use alloc::{format, string::String, sync::Arc};
 use core::ops::Bound;
@@ -14,55 +24,140 @@ use ringfence_protocol::{
 };
 use sha2::{Digest, Sha256};
 
+/// Returns the members of an index at, above and below a resource. `key` and `parts` convert its keys.
+fn overlapping_in<'a, K: Ord + Clone>(
+    index: &'a OrdSet<(K, OperationId)>,
+    (tenant, resource): (&'a Tenant, &'a ResourceId),
+    key: fn(Tenant, ResourceId) -> K,
+    parts: fn(&K) -> Option<(&Tenant, &ResourceId)>,
+) -> impl Iterator<Item = OperationId> + 'a {
+    let from = move |first: ResourceId| {
+        let start = Bound::Included((key(tenant.clone(), first), OperationId::from_bits(0)));
+        index.range::<(K, OperationId), _>((start, Bound::Unbounded)).map_while(move |(key, id)| {
+            parts(key).filter(|(owner, _)| *owner == tenant).map(|(_, other)| (other.as_str(), *id))
+        })
+    };
+    let above = ancestors(resource)
+        .filter_map(|path| Some((path, path.parse().ok()?)))
+        .flat_map(move |(path, parent)| from(parent).take_while(move |(other, _)| *other == path));
+    let prefixed =
+        from(resource.clone()).map_while(|(other, id)| Some((other.strip_prefix(resource.as_str())?, id)));
+    above.chain(prefixed.filter(|(rest, _)| rest.is_empty() || rest.starts_with('/'))).map(|(_, id)| id)
+}
+
+fn is_at_or_above(upper: &ResourceId, lower: &ResourceId) -> bool {
+    lower.as_str().strip_prefix(upper.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
 impl State {
-    /// Returns the unfinished operations at, above and below a resource.
-    fn overlapping<'a>(
+    /// Returns the unfinished operations at, above and below a resource, unless they have settled.
+    pub(super) fn overlapping<'a>(
         &'a self,
         tenant: &'a Tenant,
         resource: &'a ResourceId,
     ) -> impl Iterator<Item = &'a Arc<Operation>> {
-        let index = |resource| OperationIndex::Open(tenant.clone(), resource);
-        let above = ancestors(resource)
-            .filter_map(|path| path.parse().ok())
-            .flat_map(move |path| self.tables.listed(index(path), None));
-        let start = Bound::Included((index(resource.clone()), OperationId::from_bits(0)));
-        let prefixed =
-            self.tables.lists.range::<(OperationIndex, OperationId), _>((start, Bound::Unbounded)).map_while(
-                move |(index, id)| {
-                    let OperationIndex::Open(owner, other) = index else { return None };
-                    Some((other.as_str().strip_prefix(resource.as_str()).filter(|_| owner == tenant)?, *id))
-                },
-            );
-        above.chain(
-            prefixed
-                .filter(|(rest, _)| rest.is_empty() || rest.starts_with('/'))
-                .filter_map(|(_, id)| self.tables.operation(id)),
-        )
+        let ids = overlapping_in(&self.tables.lists, (tenant, resource), OperationIndex::Open, |index| {
+            if let OperationIndex::Open(tenant, resource) = index { Some((tenant, resource)) } else { None }
+        });
+        ids.filter_map(|id| self.tables.operation(id))
+    }
+
+    /// Returns the holds at, above and below a resource that have outlasted their operations.
+    pub(super) fn overlapping_holds<'a>(
+        &'a self,
+        tenant: &'a Tenant,
+        resource: &'a ResourceId,
+    ) -> impl Iterator<Item = (OperationId, &'a Hold)> {
+        let index = (!self.writes.held.is_empty()).then_some(&self.writes.held);
+        let ids = index
+            .map(|index| overlapping_in(index, (tenant, resource), |a, b| (a, b), |(a, b)| Some((a, b))));
+        let ids = ids.into_iter().flatten().filter(|id| !self.is_gateway_call(*id));
+        ids.filter_map(|id| Some((id, self.writes.holds.get(&id)?)))
+    }
+
+    /// Returns the first overlapping write that may still land, or that is ahead in the queue of transparent writes.
+    fn earlier_write<'a>(&'a self, operation: &'a Operation) -> Option<(&'a ResourceId, &'a Arc<Operation>)> {
+        let (record, is_direct) = (self.write_record(operation.id), !self.is_gateway_call(operation.id));
+        // The resend of a write that has not settled is what the others wait for.
+        let is_queued = record.is_some() && (operation.has_not_begun() || operation.is_settled);
+        let position = self.write_position(operation.id).unwrap_or(u64::MAX);
+        let creates = |id| self.write_record(id).is_some_and(WriteRecord::creates);
+        operation.ordered_resources().find_map(|resource| {
+            let conflicts = |other: &&Arc<Operation>| {
+                let is_earlier = !other.has_not_begun()
+                    || (is_queued && self.write_position(other.id).is_some_and(|other| other < position));
+                // A create changes no existing member of its collection.
+                let is_ordered = || match (creates(operation.id), creates(other.id)) {
+                    (true, true) => false,
+                    (true, false) => other.ordered_resources().any(|it| is_at_or_above(it, resource)),
+                    (false, true) => other.ordered_resources().any(|it| is_at_or_above(resource, it)),
+                    (false, false) => true,
+                };
+                other.id != operation.id
+                    && is_earlier
+                    && (!is_direct || self.is_gateway_call(other.id))
+                    && is_ordered()
+            };
+            Some((resource, self.overlapping(&operation.tenant, resource).find(conflicts)?))
+        })
+    }
+
+    fn hold_blocker(&self, operation: &Operation) -> Option<WriteRefusal> {
+        let record = self.write_record(operation.id);
+        operation.ordered_resources().find_map(|resource| {
+            // A late copy of an identical write changes nothing.
+            let (id, hold) = self.overlapping_holds(&operation.tenant, resource).find(|(_, hold)| {
+                record.is_none_or(|record| {
+                    record.identity != hold.identity
+                        && (!record.creates() || hold.resources.iter().any(|it| is_at_or_above(it, resource)))
+                })
+            })?;
+            let cause = WriteCause::Write(BlockingWrite {
+                operation: id,
+                state: OperationState::Succeeded,
+                action: hold.action.clone(),
+                run: Some(hold.run),
+                requested_at: hold.requested_at,
+                is_bounded: hold.until.is_some(),
+            });
+            Some(WriteRefusal { operation: Some(operation.id), resource: resource.clone(), cause })
+        })
+    }
+
+    /// Returns the write that a transparent one must wait for.
+    pub(super) fn order_blocker(&self, operation: &Operation) -> Option<WriteRefusal> {
+        let Some((resource, other)) = self.earlier_write(operation) else {
+            return self.hold_blocker(operation);
+        };
+        let cause = WriteCause::Write(BlockingWrite {
+            operation: other.id,
+            state: other.state,
+            action: other.action.clone(),
+            run: other.executor.map(|executor| executor.run).or(other.run),
+            requested_at: other.created_at,
+            is_bounded: self.is_gateway_call(other.id)
+                && (other.state != OperationState::Unknown || other.settles_at.is_some()),
+        });
+        Some(WriteRefusal { operation: Some(operation.id), resource: resource.clone(), cause })
     }
 
     /// Rejects a start while another overlapping write may still land, if either of them is a gateway write.
     pub(crate) fn check_order(&self, operation: &Operation) -> Result<(), Refusal> {
-        let is_direct = !self.is_gateway_call(operation.id);
-        if is_direct && (self.level < crate::level::ARCHIVE || self.calls.is_empty()) {
+        let has_calls = !self.calls.is_empty() || !self.writes.holds.is_empty();
+        if !self.is_gateway_call(operation.id) && (self.level < crate::level::ARCHIVE || !has_calls) {
             return Ok(());
         }
-        let mut others =
-            operation.resources().flat_map(|resource| self.overlapping(&operation.tenant, resource));
-        match others.find(|other| {
-            other.id != operation.id
-                && !other.has_not_begun()
-                && (!is_direct || self.is_gateway_call(other.id))
-        }) {
-            None => Ok(()),
-            Some(other) if other.state == OperationState::Unknown => {
+        match self.earlier_write(operation) {
+            None => self.hold_blocker(operation).map_or(Ok(()), |blocker| Err(blocker.into())),
+            Some((_, other)) if other.state == OperationState::Unknown => {
                 Err(OperationRefusal::OutcomeUnknown(other.id).into())
             }
-            Some(other) => Err(in_progress(other)),
+            Some((_, other)) => Err(in_progress(other)),
         }
     }
 
     pub(super) fn authorize_read(
-        &self,
+        &mut self,
         subject: &Subject,
         read: &GatewayRead,
     ) -> Result<GatewayStatus, Refusal> {
@@ -72,7 +167,7 @@ impl State {
                 ..GatewayStatus::default()
             });
         };
-        self.check_allowed(subject, resource, &[])?;
+        read.sources.iter().chain([resource]).try_for_each(|it| self.check_allowed(subject, it, &[]))?;
         let tenant = subject.tenant()?;
         if !read.despite_unknown
             && let Some(write) =
@@ -80,7 +175,13 @@ impl State {
         {
             return Err(OperationRefusal::OutcomeUnknown(write.id).into());
         }
-        Ok(GatewayStatus { version: Some(self.current_tag(tenant, resource)), ..GatewayStatus::default() })
+        let run = subject.run.filter(|_| read.is_tracked);
+        let read_version = run.and_then(|run| self.sample_read(tenant, run, resource));
+        Ok(GatewayStatus {
+            version: Some(self.current_tag(tenant, resource)),
+            read_version,
+            ..GatewayStatus::default()
+        })
     }
 
     pub(super) fn current_tag(&self, tenant: &Tenant, resource: &ResourceId) -> String {

@@ -6,7 +6,7 @@ pub(crate) mod renewals;
 use crate::{
     auth::{RequestContext, done, effective_run},
     command::{LeaseRequest, Terms},
-    limits,
+    level, limits,
     outcome::{Event, GrantedLease, ObjectKind, Refusal, Reply, Success, WaitEnd, operation::OperationReply},
     queue::blockers::LeaseRequestRef,
     state::{
@@ -162,7 +162,11 @@ impl State {
         key: Option<KeyId>,
         apply: &mut ApplyContext,
     ) {
-        let previous = self.previous(run, &request.write_set);
+        let mut previous = Vec::new();
+        if !self.is_automatic(request.id) {
+            previous = self.previous(run, &request.write_set);
+            request.write_set.iter().for_each(|entry| self.run_histories.record_grant(run, &entry.scope));
+        }
         let fence = self.take_fence();
         let LeaseRequest { id, write_set, terms, attributes } = request;
         let record = self.runs.get_mut(&run).expect("leases are only granted to active runs");
@@ -308,6 +312,7 @@ impl State {
             run.leases.remove(&lease);
             run.ended.insert(lease);
         }
+        self.note_end(lease, (run, &write_set), reason);
         self.live_leases -= 1;
         self.live_entries -= write_set.len() as u64;
         self.ended_entries += write_set.len() as u64;
@@ -336,6 +341,20 @@ impl State {
             false => EvictionClass::Unclean,
         };
         self.ended_leases.insert(remember_until, lease, ending);
+    }
+
+    /// Records the loss of a lease that an active run acquired itself, which keeps it from automatic leases there.
+    fn note_end(&mut self, lease: LeaseId, (run, write_set): (RunId, &[WriteSetEntry]), reason: EndReason) {
+        let was_automatic = self.writes.leases.remove(&lease).is_some();
+        if !reason.is_clean()
+            && reason != EndReason::RunEnded
+            && !was_automatic
+            && self.level >= level::FIDELITY
+        {
+            write_set
+                .iter()
+                .for_each(|entry| self.run_histories.record_loss(run, &entry.scope, lease, reason));
+        }
     }
 
     /// Builds the API view of a held, waiting or ended lease.

@@ -58,7 +58,7 @@ impl State {
         Ok(live.renew())
     }
 
-    /// Renews all leases of a run, in ID order.
+    /// Renews all leases that a run has acquired itself, in ID order.
     pub(crate) fn heartbeat(
         &mut self,
         context: &RequestContext,
@@ -69,7 +69,8 @@ impl State {
         if record.state != RunState::Active {
             return Err(Refusal::RunEnded(run));
         }
-        let leases: Vec<LeaseId> = record.leases.iter().copied().collect();
+        let leases: Vec<LeaseId> =
+            record.leases.iter().copied().filter(|lease| !self.is_automatic(*lease)).collect();
         let mut beats =
             HeartbeatResult { ended: self.lost_leases(run, progress), ..HeartbeatResult::default() };
         let run_ends_ms = record.deadline_ms;
@@ -141,7 +142,9 @@ impl State {
             return EndReason::Expired;
         };
         let rare = record.rare.as_deref();
-        if rare.and_then(|rare| rare.hold_until_ms) == Some(record.deadline_ms) {
+        if self.is_automatic(lease) {
+            EndReason::Released
+        } else if rare.and_then(|rare| rare.hold_until_ms) == Some(record.deadline_ms) {
             EndReason::MaxHold
         } else if rare.and_then(|rare| rare.stall.as_ref()).map(|stall| stall.until_ms)
             == Some(record.deadline_ms)

@@ -31,7 +31,11 @@ const MAX_UNKNOWN_LISTED: usize = 100;
 impl State {
     /// Stores an operation and emits an event if its state changed.
     pub(crate) fn store_operation(&mut self, mut operation: Operation, apply: &mut ApplyContext) {
-        let before = self.tables.operation(operation.id).map(|before| before.state);
+        let stored = self.tables.operation(operation.id).map(Arc::clone);
+        let before = stored.as_ref().map(|before| before.state);
+        if operation.state != OperationState::Unknown {
+            (operation.settles_at, operation.is_settled) = (None, false);
+        }
         if before != Some(operation.state) {
             apply.events.push(Event::Operation {
                 tenant: operation.tenant.clone(),
@@ -51,10 +55,14 @@ impl State {
             }
         }
         let (id, state) = (operation.id, operation.state);
-        if before != Some(state) {
+        if before == Some(state) {
+            self.tables.put(operation);
+        } else {
+            let call = self.calls.get(id).filter(|call| call.write.is_some()).cloned();
             self.track_gateway_call(&operation, before);
+            self.tables.put(operation);
+            self.follow_transition(id, stored.as_deref(), call.as_ref(), apply);
         }
-        self.tables.put(operation);
         self.settle_admission(id, state, apply);
     }
 
@@ -153,6 +161,10 @@ impl State {
         if let Some(end) = record.end() {
             return Err(Refusal::LeaseEnded { lease, reason: end.reason });
         }
+        // Such a write can have several leases, which its start has checked.
+        if self.write_record(operation.id).is_some() && !operation.other_resources.is_empty() {
+            return Ok(run);
+        }
         let writes = self.runs.get(&run).is_some_and(|run| run.authority == Authority::Write);
         for part in parts_of_operation(operation) {
             let entry = record.write_set.iter().find(|entry| entry.scope.covers(part.resource));
@@ -214,6 +226,9 @@ impl State {
         operation.state = OperationState::Running;
         operation.executor = Some(Executor { run, lease, by_creator: context.subject.run.is_none() });
         operation.started_at = Some(apply.wall);
+        if self.level >= crate::level::FIDELITY && self.is_gateway_call(id) {
+            operation.detail = None;
+        }
         self.store_operation(operation, apply);
         Ok(id)
     }

@@ -12,7 +12,9 @@ use crate::{
 };
 use alloc::vec::Vec;
 use core::ops::Range;
-use ringfence_protocol::{Action, ApprovalId, OperationId, ResourceId, name::BusinessKey};
+use ringfence_protocol::{
+    Action, ApprovalId, OperationId, ResourceId, gateway::GatewayClaim, name::BusinessKey,
+};
 
 /// A way in which a request can refer to an archived operation.
 #[derive(Debug, Clone, Copy)]
@@ -28,17 +30,27 @@ pub enum OperationRef<'a> {
 }
 
 /// Returns the references in a request, and the actor whose keys they are.
-fn references(request: &ClientRequest) -> Option<(Actor, [Option<OperationRef<'_>>; 3])> {
+fn references<'a>(
+    state: &'a State,
+    request: &'a ClientRequest,
+) -> Option<(Actor, [Option<OperationRef<'a>>; 3])> {
     use OperationRef::{Approval, BusinessKey, Id, Key};
     if let RequestKind::Gateway(call) = &request.operation {
+        let of_claim = |run, claim: &'a GatewayClaim, key| {
+            let business =
+                claim.business_key.as_ref().map(|key| BusinessKey(key, &claim.resource, &claim.action));
+            Some((Actor::Run(run), [Some(Key(key)), business, None]))
+        };
         return match &**call {
-            GatewayRequest::Claim(run, claim, ..) => {
-                let business =
-                    claim.business_key.as_ref().map(|key| BusinessKey(key, &claim.resource, &claim.action));
-                Some((Actor::Run(*run), [Some(Key(&claim.key)), business, None]))
+            GatewayRequest::Claim(run, claim, ..) => of_claim(*run, claim, &claim.key),
+            GatewayRequest::Write(run, write, _) => {
+                of_claim(*run, &write.claim, state.key_of_write(*run, write))
             }
             GatewayRequest::Report(report) => Some((request.actor, [Some(Id(report.operation)), None, None])),
-            GatewayRequest::Start(..) | GatewayRequest::Read(..) | GatewayRequest::Freeze(_) => None,
+            GatewayRequest::Start(..)
+            | GatewayRequest::Read(..)
+            | GatewayRequest::Freeze(_)
+            | GatewayRequest::Deliver(_) => None,
         };
     }
     let RequestKind::Intent(intent) = &request.operation else { return None };
@@ -73,7 +85,7 @@ impl State {
     #[must_use]
     pub fn lookups_for(&self, request: &ClientRequest) -> Vec<LookupKey> {
         if !self.archive_cache.uncached.is_empty()
-            && let Some((actor, references)) = references(request)
+            && let Some((actor, references)) = references(self, request)
             && let Ok(subject) = self.subject(&actor)
         {
             return references

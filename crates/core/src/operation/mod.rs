@@ -22,7 +22,7 @@ mod retention;
 
 use crate::{
     approval::allowances,
-    auth::{RequestContext, owner_of},
+    auth::{RequestContext, done, owner_of},
     command::operation::OperationRequest,
     outcome::{ObjectKind, Refusal, Reply, Success, operation::OperationReply},
     state::{ApplyContext, State, records::RecordedResult},
@@ -69,6 +69,10 @@ impl State {
                 self.check_same_executor(context, operation)?;
             }
             return Ok(done);
+        }
+        if let Some(operation) = self.resolve_hold(context, &intent) {
+            self.record_key(context, &owner, RecordedResult::Operation(operation));
+            return self.recorded_reply(context, RecordedResult::Operation(operation)).map(done);
         }
         if let Some(operation) = self.replay_archived_outcome(context, &intent)? {
             let reply = self.archived_reply(operation, None)?;

@@ -1,6 +1,7 @@
 //! Command outcomes: responses, errors and events.
 pub(crate) mod operation;
 pub(crate) mod problem;
+pub(crate) mod write;
 
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use operation::{OperationRefusal, OperationReply};
@@ -233,7 +234,7 @@ pub enum Event {
     },
 }
 
-/// The reason a request was rejected. A rejected request only advances log time.
+/// The reason a request was rejected. A rejected request only advances log time, unless it is a gateway write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
     /// The cluster has not been initialized.

@@ -1,5 +1,5 @@
 //! Operation, approval and policy errors, and their API messages.
-use super::{GrantedLease, Refusal};
+use super::{GrantedLease, Refusal, write::WriteRefusal};
 use alloc::{boxed::Box, format, string::String, sync::Arc, vec::Vec};
 use ringfence_protocol::{
     Action, ErrorCode, OperationId, OperationState, Principal, Problem, ResourceId, Scope,
@@ -75,6 +75,8 @@ pub enum OperationRefusal {
     VersionRequired(ResourceId),
     /// The archive lookup that came with the request is incomplete.
     LookupOutdated,
+    /// A write in transparent mode cannot start, or holds back this one. Requires feature level 9.
+    Write(Box<WriteRefusal>),
 }
 
 /// The reason an approval cannot be used or given.
@@ -164,6 +166,7 @@ impl From<OperationRefusal> for Problem {
             OperationRefusal::StaleVersion(resource) | OperationRefusal::VersionRequired(resource) => {
                 problem.resource = Some(resource.as_str().into());
             }
+            OperationRefusal::Write(refusal) => refusal.add_members(&mut problem),
             OperationRefusal::NotAdmitted(_)
             | OperationRefusal::KeyMissing
             | OperationRefusal::LookupOutdated
@@ -257,6 +260,7 @@ impl OperationRefusal {
                 format!("the policies are now at version {current}; read them again and retry"),
             ),
             Self::Approval(refusal) => refusal.code_and_detail(),
+            Self::Write(refusal) => refusal.code_and_detail(),
             Self::StaleVersion(resource) => (
                 ErrorCode::StaleVersion,
                 format!("{resource} does not have the expected version; read it again"),

@@ -74,11 +74,13 @@ const fn default_approval_rule(is_rollback: bool) -> ApprovalRule {
     if is_rollback { ApprovalRule::PerOperation } else { ApprovalRule::None }
 }
 
-fn parts<'a>(whole: Part<'a>, steps: &'a [Step]) -> Vec<Part<'a>> {
+fn parts<'a>(whole: Part<'a>, steps: &'a [Step], others: &'a [ResourceId]) -> Vec<Part<'a>> {
     // If there are steps, the top-level action only names them and is not executed.
     let is_done = steps.is_empty();
     let steps = steps.iter().enumerate().flat_map(|(at, step)| parts_of_step(at, step));
-    is_done.then_some(whole).into_iter().chain(steps).collect()
+    let others: Vec<_> =
+        others.iter().map(|resource| Part { resource, field: whole.field.clone(), ..whole }).collect();
+    is_done.then_some(whole).into_iter().chain(steps).chain(others).collect()
 }
 
 /// Returns a step and its compensation. The same lease, policy and approval must cover both.
@@ -123,7 +125,7 @@ impl<'a> From<&'a CreateOperation> for PolicyInput<'a> {
             field: "command".to_string(),
         };
         Self {
-            parts: parts(whole, &request.steps),
+            parts: parts(whole, &request.steps, &request.other_resources),
             top_level: (!request.steps.is_empty()).then_some((&request.resource, &request.action)),
             has_business_key: request.business_key.is_some(),
             is_rollback: request.undoes.is_some(),
@@ -151,7 +153,7 @@ pub(crate) fn parts_of_operation(operation: &Operation) -> Vec<Part<'_>> {
         takes_back: false,
         field: "command".to_string(),
     };
-    parts(whole, &operation.steps)
+    parts(whole, &operation.steps, &operation.other_resources)
 }
 
 /// An offline policy evaluator, which needs no cluster.

@@ -108,23 +108,37 @@ impl State {
         had(&blocker.entry.scope) && waiter.write_set.iter().any(keeps_back)
     }
 
-    /// Rejects a request that overlaps a held or waiting lease of the same run, in any mode.
+    /// Returns a lease that a run has acquired itself on an overlapping scope.
+    pub(crate) fn own_overlap<'a>(
+        &'a self,
+        tenant: &Tenant,
+        run: RunId,
+        scope: &'a Scope,
+    ) -> Option<(LeaseId, &'a Scope)> {
+        self.index(tenant)?.held().overlapping(scope).find_map(|(held, holders)| {
+            Some((holders.of(run).find(|lease| !self.is_automatic(*lease))?, held))
+        })
+    }
+
+    /// Rejects a request that overlaps a held or waiting lease of the same run, in any mode. An automatic lease ends by
+    /// itself, so a request can wait for it.
     pub(crate) fn check_self_overlap(&self, request: LeaseRequestRef<'_>) -> Result<(), Refusal> {
         let (Some(tenant), Some(run)) = (self.tenants.get(request.tenant), self.runs.get(&request.run))
         else {
             return Ok(());
         };
         for entry in request.write_set {
-            for (scope, holders) in tenant.index.held().overlapping(&entry.scope) {
-                if let Some(lease) = holders.of(request.run) {
-                    return Err(Refusal::AlreadyHeld { lease, scope: scope.clone() });
-                }
+            if let Some((lease, scope)) = self.own_overlap(request.tenant, request.run, &entry.scope) {
+                return Err(Refusal::AlreadyHeld { lease, scope: scope.clone() });
             }
         }
         // Most runs have no waiting leases, so the queue scan can be skipped.
         for entry in request.write_set.iter().filter(|_| !run.waiting.is_empty()) {
             for (scope, line) in tenant.lines.overlapping(&entry.scope) {
-                if let Some((_, _, place)) = line.iter().find(|(_, _, place)| place.run == request.run) {
+                if let Some((_, _, place)) = line
+                    .iter()
+                    .find(|(_, _, place)| place.run == request.run && !self.is_automatic(place.lease))
+                {
                     return Err(Refusal::AlreadyWaiting { lease: place.lease, scope: scope.clone() });
                 }
             }

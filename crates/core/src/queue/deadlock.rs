@@ -2,7 +2,7 @@
 //!
 //! Detection runs when a request would join the wait queue, which is the only time a cycle can form. The
 //! graph's nodes are runs, not leases, because a run that waits for one lease keeps its others. Lock delays
-//! are excluded because they expire on their own.
+//! and automatic leases are excluded because they end on their own.
 use super::blockers::LeaseRequestRef;
 use crate::state::{State, wait_queue::Seq};
 use alloc::{
@@ -35,6 +35,7 @@ impl State {
                 return Some(trace_cycle(&found.runs, run));
             }
             let waiting = self.runs.get(&run).into_iter().flat_map(|record| &record.waiting);
+            let waiting = waiting.filter(|lease| !self.is_automatic(**lease));
             for waiter in waiting.filter_map(|lease| self.waiters.get(lease)) {
                 let (tenant, write_set) = (&waiter.tenant, &*waiter.write_set);
                 let behind = LeaseRequestRef { tenant, run, write_set, place: Some(waiter.seq) };
@@ -50,6 +51,9 @@ impl State {
         let Some(tenant) = self.tenants.get(request.tenant) else { return new };
         let CycleSearch { runs, visited_scopes: visited } = found;
         let mut tell = |waits_for, lease, scope: &Scope| {
+            if self.is_automatic(lease) {
+                return;
+            }
             runs.entry(waits_for).or_insert_with(|| {
                 new.push(waits_for);
                 WaitsFor { run: request.run, waits_for, lease, scope: scope.clone() }
@@ -62,10 +66,17 @@ impl State {
                     holders.iter().for_each(|(run, lease)| tell(run, lease, scope));
                 }
             }
-            // All earlier conflicting waiters are reachable through the immediate predecessors.
+            // All earlier conflicting waiters are reachable through the immediate predecessors, unless one is excluded.
             for (scope, line) in tenant.lines.overlapping(&entry.scope) {
-                let ahead = line.immediate_predecessors(request.place.unwrap_or(Seq::MAX), entry.mode);
-                ahead.for_each(|(_, place)| tell(place.run, place.lease, scope));
+                let (position, mut is_excluded) = (request.place.unwrap_or(Seq::MAX), false);
+                for (_, place) in line.immediate_predecessors(position, entry.mode) {
+                    is_excluded |= self.is_automatic(place.lease);
+                    tell(place.run, place.lease, scope);
+                }
+                if is_excluded {
+                    line.ahead(position, entry.mode)
+                        .for_each(|(_, place)| tell(place.run, place.lease, scope));
+                }
             }
         }
         new

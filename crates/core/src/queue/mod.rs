@@ -73,12 +73,24 @@ impl State {
         let tenant = self.runs.get(&run).map(|record| record.tenant.clone()).ok_or(Refusal::RunEnded(run))?;
         let arriving = LeaseRequestRef { tenant: &tenant, run, write_set: &request.write_set, place: None };
         self.may_wait(arriving)?;
-        self.check_waiter_quota(&tenant)?;
         if let Some(cycle) = self.find_cycle(arriving) {
             return Err(Refusal::Deadlock(cycle));
         }
-        let LeaseRequest { id, write_set, terms, attributes } = request;
+        let id = request.id;
         let key = self.record_key(context, &Owner::Run(run), RecordedResult::Lease(id));
+        self.add_waiter(tenant, run, request, key, apply);
+        Ok(done(self.waiting_reply(id, apply.wall).expect("the lease was just queued")))
+    }
+
+    pub(crate) fn add_waiter(
+        &mut self,
+        tenant: Tenant,
+        run: RunId,
+        request: LeaseRequest,
+        key: Option<KeyId>,
+        apply: &mut ApplyContext,
+    ) {
+        let LeaseRequest { id, write_set, terms, attributes } = request;
         let seq = if planted::has(Bug::QueueOvertaking) { Seq::MAX - self.next_seq } else { self.next_seq };
         self.next_seq += 1;
         let waiter = WaiterRecord {
@@ -104,10 +116,9 @@ impl State {
         self.enqueue(id, &waiter);
         self.live_entries += waiter.write_set.len() as u64;
         self.waiters.insert(id, waiter);
-        Ok(done(self.waiting_reply(id, apply.wall).expect("the lease was just queued")))
     }
 
-    fn may_wait(&self, request: LeaseRequestRef<'_>) -> Result<(), Refusal> {
+    pub(crate) fn may_wait(&self, request: LeaseRequestRef<'_>) -> Result<(), Refusal> {
         let waiting = self.runs.get(&request.run).map_or(0, |run| run.waiting.len());
         if waiting >= limits::MAX_WAITERS_PER_RUN {
             return Err(Refusal::LimitExceeded(format!(
@@ -132,7 +143,7 @@ impl State {
                 limits::MAX_WAITERS_PER_SCOPE,
                 entry.scope
             ))),
-            None => Ok(()),
+            None => self.check_waiter_quota(request.tenant),
         }
     }
 
@@ -179,6 +190,7 @@ impl State {
             return;
         };
         self.release_key(&waiter, why);
+        self.writes.leases.remove(&lease);
         apply.freed.push((waiter.tenant.clone(), waiter.write_set.clone()));
         apply.events.push(Event::LeftQueue {
             tenant: waiter.tenant.clone(),
@@ -228,6 +240,7 @@ impl State {
     pub(crate) fn keep_waiters_alive(&mut self, leases: &[LeaseId], now_ms: u64) {
         for lease in leases {
             self.keep_waiter_alive(*lease, now_ms);
+            self.keep_ticket_alive(*lease, now_ms);
         }
     }
 
@@ -252,6 +265,7 @@ impl State {
             if let Some(waiter) = self.waiters.get_mut(lease) {
                 waiter.is_absent = true;
             }
+            self.shorten_ticket(*lease);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Attempts and deadlines of the gateway operations that have not finished.
+use super::transparent_writes::WriteRecord;
 use crate::collections::{OrdMap, OrdSet};
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{OperationId, name::Version};
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,8 @@ pub(crate) struct CallRecord {
     pub(crate) checked: Option<(Version, u64)>,
     /// When a running attempt becomes unknown, or a queued operation is canceled.
     pub(crate) deadline_ms: Option<u64>,
+    /// Set in transparent mode.
+    pub(crate) write: Option<Box<WriteRecord>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +52,12 @@ impl Calls {
         change(&mut record);
         self.deadlines.extend(record.deadline_ms.map(|at| (at, id)));
         self.records.insert(id, record);
+    }
+
+    pub(crate) fn clear_attempts(&mut self, id: OperationId) {
+        if let Some(record) = self.records.get_mut(&id) {
+            record.attempts.clear();
+        }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<(u64, OperationId)> {

@@ -9,7 +9,7 @@ pub(crate) type Holder = (RunId, LeaseId);
 
 /// The holders of one scope.
 ///
-/// All use the same mode, because different modes are incompatible and a run cannot hold a scope twice.
+/// All use the same mode, because different modes are incompatible, even within a run.
 /// Compatible holders are therefore skipped in constant time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Holders {
@@ -53,16 +53,15 @@ impl Holders {
         held.into_iter().flat_map(|held| self.iter().map(move |holder| (held, holder)))
     }
 
-    /// Returns the lease with which `run` holds the scope.
-    pub(crate) fn of(&self, run: RunId) -> Option<LeaseId> {
-        match self {
-            Self::Empty => None,
-            Self::One(_, (holder, lease)) => (*holder == run).then_some(*lease),
-            Self::Many(_, holders) => {
-                let own = (run, LeaseId::from_bits(0))..=(run, LeaseId::from_bits(u128::MAX));
-                holders.range(own).next().map(|(_, lease)| *lease)
-            }
-        }
+    /// Returns the leases with which `run` holds the scope. All but one of them are automatic.
+    pub(crate) fn of(&self, run: RunId) -> impl Iterator<Item = LeaseId> + '_ {
+        let own = (run, LeaseId::from_bits(0))..=(run, LeaseId::from_bits(u128::MAX));
+        let (one, many) = match self {
+            Self::Empty => (None, None),
+            Self::One(_, (holder, lease)) => ((*holder == run).then_some(*lease), None),
+            Self::Many(_, holders) => (None, Some(holders.range(own).map(|(_, lease)| *lease))),
+        };
+        one.into_iter().chain(many.into_iter().flatten())
     }
 
     pub(crate) fn insert(&mut self, mode: Mode, holder: Holder) {
@@ -123,7 +122,7 @@ mod tests {
                 prop_assert_eq!(holders.is_empty(), set.is_empty());
                 for run in 0..3 {
                     let first = set.iter().find(|held| held.0 == RunId::from_bits(run));
-                    prop_assert_eq!(holders.of(RunId::from_bits(run)), first.map(|held| held.1));
+                    prop_assert_eq!(holders.of(RunId::from_bits(run)).next(), first.map(|held| held.1));
                 }
             }
         }

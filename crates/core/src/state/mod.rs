@@ -1,13 +1,16 @@
 //! The replicated state and command dispatch.
 pub(crate) mod archive;
 pub(crate) mod archive_cache;
+pub(crate) mod changes;
 pub(crate) mod ended_leases;
 pub(crate) mod gateway_calls;
 pub(crate) mod holders;
 pub(crate) mod operation_tables;
 pub(crate) mod records;
+pub(crate) mod run_history;
 pub(crate) mod scope_index;
 pub(crate) mod sessions;
+pub(crate) mod transparent_writes;
 pub(crate) mod versions;
 pub(crate) mod wait_queue;
 
@@ -19,6 +22,7 @@ use crate::{
 };
 use alloc::{sync::Arc, vec::Vec};
 use archive_cache::ArchiveCache;
+use changes::Changes;
 use digest::KeyId;
 use ended_leases::EndedLeases;
 use gateway_calls::Calls;
@@ -32,9 +36,11 @@ use ringfence_protocol::{
     api::WriteSetEntry,
     planted::{self, Bug},
 };
+use run_history::RunHistories;
 use scope_index::ScopeIndex;
 use serde::{Deserialize, Serialize};
 use sessions::Sessions;
+use transparent_writes::TransparentWrites;
 use versions::Versions;
 use wait_queue::Seq;
 
@@ -109,6 +115,15 @@ pub struct State {
     /// For each webhook, the audit record up to which it has nothing left to deliver.
     #[serde(skip)]
     pub(crate) webhook_cursors: OrdMap<Name, u64>,
+    /// Automatic leases, queued writes and holds.
+    #[serde(skip)]
+    pub(crate) writes: TransparentWrites,
+    /// The changes that can make a tracked read stale.
+    #[serde(skip)]
+    pub(crate) changes: Changes,
+    /// The tracked reads, lost leases and undelivered responses of active runs.
+    #[serde(skip)]
+    pub(crate) run_histories: RunHistories,
 
     /// The archive entries read from disk for the current request. Empty between requests.
     #[serde(skip)]

@@ -49,11 +49,11 @@ pub(crate) enum OperationIndex {
     Run(RunId),
     Resource(Tenant, ResourceId),
     Business(Tenant, BusinessKey),
-    /// Unfinished operations, by resource.
+    /// Unfinished operations that have not settled, by resource.
     Open(Tenant, ResourceId),
     /// Unstarted operations with an approval in any state, by resource.
     Judged(Tenant, ResourceId),
-    /// Running and unknown operations, by their executor's lease.
+    /// Running and unknown operations that have not settled, by their executor's lease.
     Under(LeaseId),
 }
 
@@ -110,16 +110,15 @@ pub(crate) fn index_keys_of(operation: &Operation) -> Vec<OperationIndex> {
     lists.extend(operation.business_key.clone().map(|key| OperationIndex::Business(tenant(), key)));
     for resource in operation.resources() {
         lists.push(OperationIndex::Resource(tenant(), resource.clone()));
-        if !operation.state.is_terminal() {
-            lists.push(OperationIndex::Open(tenant(), resource.clone()));
-        }
         if operation.approval.is_some() && operation.has_not_begun() {
             lists.push(OperationIndex::Judged(tenant(), resource.clone()));
         }
     }
-    let is_open = matches!(operation.state, OperationState::Running | OperationState::Unknown);
-    let running = operation.executor.filter(|_| is_open);
-    lists.extend(running.map(|executor| OperationIndex::Under(executor.lease)));
+    if !operation.state.is_terminal() && !operation.is_settled {
+        lists.extend(operation.ordered_resources().map(|it| OperationIndex::Open(tenant(), it.clone())));
+        let running = operation.executor.filter(|_| !operation.has_not_begun());
+        lists.extend(running.map(|executor| OperationIndex::Under(executor.lease)));
+    }
     lists
 }
 
@@ -145,7 +144,8 @@ pub(crate) fn weight(operation: &Operation) -> u64 {
         .map(|step| STEP_BYTES + step.command.as_str().len() + step.compensation.command.as_str().len());
     let result = operation.result.as_ref().map_or(0, |result| text(&result.body));
     let texts = text(&operation.command) + text(&operation.evidence) + result;
-    (OPERATION_BYTES + texts + steps.sum::<usize>()) as u64
+    let others = (operation.other_resources.len() + operation.sources.len()) * STEP_BYTES;
+    (OPERATION_BYTES + texts + others + steps.sum::<usize>()) as u64
 }
 
 impl OperationTables {

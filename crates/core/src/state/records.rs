@@ -238,4 +238,6 @@ pub(crate) enum Timer {
     EndWait(LeaseId),
     ForgetToken(TokenId),
     ForgetKey(KeyId),
+    EndTicket(LeaseId),
+    Settle(OperationId),
 }

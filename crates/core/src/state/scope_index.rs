@@ -172,8 +172,8 @@ mod tests {
         let [(_, holders)] = nodes.as_slice() else { panic!("one scope is held") };
         assert_eq!(holders.incompatible(Mode::Optimistic).count(), 0);
         assert_eq!(holders.incompatible(Mode::Shared).count(), 10_000);
-        assert_eq!(holders.of(RunId::from_bits(77)), Some(LeaseId::from_bits(77)));
-        assert_eq!(holders.of(RunId::from_bits(10_000)), None);
+        assert_eq!(holders.of(RunId::from_bits(77)).next(), Some(LeaseId::from_bits(77)));
+        assert_eq!(holders.of(RunId::from_bits(10_000)).next(), None);
     }
 
     #[test]

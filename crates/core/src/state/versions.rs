@@ -30,7 +30,12 @@ pub(crate) fn ancestors(resource: &ResourceId) -> impl Iterator<Item = &str> {
 }
 
 impl Versions {
-    pub(crate) fn advance(&mut self, tenant: &Tenant, resource: &ResourceId) {
+    pub(crate) const fn counter(&self) -> u64 {
+        self.counter
+    }
+
+    /// Records a change. With `is_below`, it makes a new child, and the existing ones are unchanged.
+    pub(crate) fn advance(&mut self, tenant: &Tenant, resource: &ResourceId, is_below: bool) {
         self.counter += 1;
         for path in ancestors(resource).chain([resource.as_str()]) {
             let key = Digest::of(&(tenant, path));
@@ -38,7 +43,7 @@ impl Versions {
             self.by_age.remove(&(entry.at_or_below, key));
             self.by_age.insert((self.counter, key));
             entry.at_or_below = self.counter;
-            if path == resource.as_str() {
+            if path == resource.as_str() && !is_below {
                 entry.at = self.counter;
             }
         }
@@ -89,7 +94,7 @@ mod tests {
         for (written, overlaps) in [("a/b", true), ("a/b/c", true), ("a/b/c/d", true), ("a/b/cd", false)] {
             let mut versions = Versions::default();
             let version = versions.sample(&tenant, &read);
-            versions.advance(&tenant, &written.parse().unwrap());
+            versions.advance(&tenant, &written.parse().unwrap(), false);
             assert_eq!(versions.is_current(&tenant, &read, version), !overlaps, "{written}");
             versions.evict_to(0);
             assert!(!versions.is_current(&tenant, &read, version));

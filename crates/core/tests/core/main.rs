@@ -16,5 +16,6 @@ mod restore;
 mod rules;
 mod sessions;
 mod streams;
+mod transparent;
 
 use ringfence_testkit::world;

@@ -1,7 +1,7 @@
 //! Reading the configuration, and applying defaults.
 use super::{
-    Auth, Config, ConfigError, Exec, Idempotency, Parameter, ParameterType, Route, Upstream, VersionSource,
-    Versioning, validate,
+    Auth, Config, ConfigError, Exec, GUESS, Idempotency, Parameter, ParameterType, Route, Upstream,
+    VersionSource, Versioning, validate,
 };
 use ringfence_input::file::{read_config, resolve};
 use std::path::{Path, PathBuf};
@@ -27,6 +27,13 @@ impl Config {
             message: error.message().to_owned(),
         })?;
         config.listen = config.listen.replace("localhost:", "127.0.0.1:");
+        let guesses = text.lines().zip(1..).filter(|(line, _)| line.trim_start().starts_with(GUESS));
+        config.guesses = guesses.map(|(_, number)| number).collect();
+        config.spool_dir = config.spool_dir.map(|path| resolve(directory, &path)).transpose()?;
+        for upstream in config.upstreams.values_mut() {
+            upstream.listen =
+                upstream.listen.take().map(|address| address.replace("localhost:", "127.0.0.1:"));
+        }
         for path in config.files() {
             *path = resolve(directory, path)?;
         }
@@ -83,6 +90,7 @@ impl Upstream {
                 retention_ms: GUARD_RETENTION_MS,
             });
         }
+        self.apply_transparent_defaults();
         for route in &mut self.routes {
             route.method.make_ascii_uppercase();
             route.query.extend_from_slice(&self.query);

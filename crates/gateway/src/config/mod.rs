@@ -1,16 +1,30 @@
 //! The keys of `gateway.toml`. Paths are relative to the file.
 pub(crate) mod auth;
+mod doubts;
 mod error;
 mod load;
+mod transparent;
 mod validate;
 mod warnings;
 
 pub(crate) use auth::{Auth, read_secret};
 pub use error::{ConfigError, SecretError};
+pub(crate) use transparent::{Also, Kind, Mode};
 
-use ringfence_protocol::Action;
+use ringfence_protocol::{Action, gateway::AttemptOutcome};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+
+/// The start of a comment in which a draft marks what its document does not state.
+pub(crate) const GUESS: &str = "# Guess:";
+/// The size above which the body of a request goes to disk in transparent mode.
+pub(crate) const MEMORY_REQUEST_BYTES: usize = 1 << 20;
+/// The same for a route that reads fields of the body, which must then fit.
+pub(crate) const MAX_PARSED_BYTES: usize = 8 << 20;
+/// The size above which a response goes to disk, or is no longer held back, in transparent mode.
+pub(crate) const MEMORY_RESPONSE_BYTES: usize = 8 << 20;
+/// The default limit of a body in transparent mode.
+const SPOOLED_BYTES: u64 = 5 << 30;
 
 /// The configuration of a gateway.
 #[derive(Debug, Clone, Deserialize)]
@@ -25,11 +39,16 @@ pub struct Config {
     pub(crate) insecure_plaintext: bool,
     /// URL that agents use, for rewritten links. Default: from the `Host` header.
     pub(crate) public_url: Option<String>,
+    /// Directory for large bodies. Default: the system's temporary directory.
+    pub(crate) spool_dir: Option<PathBuf>,
     /// Size and time limits.
     #[serde(default)]
     pub(crate) limits: Limits,
     /// The upstreams, by the first segment of the path.
     pub(crate) upstreams: BTreeMap<String, Upstream>,
+    /// The numbers of the lines that start with [`GUESS`].
+    #[serde(skip)]
+    guesses: Vec<usize>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -45,13 +64,15 @@ pub(crate) struct Tls {
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Limits {
     /// Maximum request body.
-    pub(crate) request_bytes: usize,
+    request_bytes: Option<u64>,
     /// Maximum response to a write, and maximum SSH output. Reads are streamed without a limit.
-    pub(crate) response_bytes: usize,
+    response_bytes: Option<u64>,
+    /// Maximum size of all bodies in the spool directory.
+    pub(crate) spool_bytes: u64,
     /// Maximum client connections. Not reloaded.
     pub(crate) connections: usize,
-    /// How long a write waits for an overlapping one that is running.
-    pub(crate) wait_ms: u64,
+    /// How long a write waits for an overlapping one that is running, or in transparent mode for a lease.
+    wait_ms: Option<u64>,
     /// How long a shutdown waits for calls in progress.
     pub(crate) drain_ms: u64,
 }
@@ -59,12 +80,32 @@ pub(crate) struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            request_bytes: 1 << 20,
-            response_bytes: 8 << 20,
+            request_bytes: None,
+            response_bytes: None,
+            spool_bytes: 16 << 30,
             connections: 1024,
-            wait_ms: 5000,
+            wait_ms: None,
             drain_ms: 60_000,
         }
+    }
+}
+
+impl Limits {
+    pub(crate) fn request_bytes(&self, is_spooled: bool) -> u64 {
+        self.request_bytes.unwrap_or(if is_spooled { SPOOLED_BYTES } else { 1 << 20 })
+    }
+
+    pub(crate) fn response_bytes(&self, is_spooled: bool) -> u64 {
+        self.response_bytes.unwrap_or(if is_spooled { SPOOLED_BYTES } else { 8 << 20 })
+    }
+
+    /// Returns the limit of a response that is kept in memory.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.response_bytes(false).try_into().unwrap_or(usize::MAX)
+    }
+
+    pub(crate) fn wait(&self, is_transparent: bool) -> Duration {
+        Duration::from_millis(self.wait_ms.unwrap_or(if is_transparent { 20_000 } else { 5000 }))
     }
 }
 
@@ -73,6 +114,23 @@ impl Default for Limits {
 pub(crate) struct Upstream {
     /// `http://` or `https://` base URL, or `ssh://user@host:port`.
     pub(crate) url: String,
+    /// Whether the gateway takes leases, tracks reads and recognizes retries for the client.
+    #[serde(default)]
+    pub(crate) mode: Mode,
+    /// Address of a listener on which this upstream has no path prefix. Not reloaded.
+    pub(crate) listen: Option<String>,
+    /// URL at which agents reach that listener, for rewritten links. Default: from the `Host` header.
+    pub(crate) public_url: Option<String>,
+    /// Values of the `Host` header that select this upstream on the main listener.
+    #[serde(default)]
+    pub(crate) hosts: Vec<String>,
+    /// Default for the routes.
+    pub(crate) settle_ms: Option<u64>,
+    /// Default for the routes.
+    pub(crate) key_header: Option<String>,
+    /// Request headers that are left out on every route.
+    #[serde(default)]
+    pub(crate) ignore_headers: Vec<String>,
     /// The credential.
     pub(crate) auth: Option<Auth>,
     /// CA certificates. Default: those of the system.
@@ -123,6 +181,7 @@ pub(crate) enum Approval {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are the keys of a file")]
 pub(crate) struct Route {
     /// GET and HEAD are reads. A GET route also serves HEAD.
     pub(crate) method: String,
@@ -158,6 +217,25 @@ pub(crate) struct Route {
     pub(crate) timeout_ms: Option<u64>,
     /// A read that can prove that an unknown write succeeded.
     pub(crate) lookup: Option<Lookup>,
+    /// Overrides whether the method is a read.
+    pub(crate) kind: Option<Kind>,
+    /// Whether each call makes a new object. Such calls run in parallel.
+    pub(crate) creates: bool,
+    /// Whether two copies of a request have the effect of one, which makes a resend safe.
+    pub(crate) repeatable: bool,
+    /// How long the upstream can keep working on a request. Default: an unknown write blocks until it is resolved.
+    pub(crate) settle_ms: Option<u64>,
+    /// Overrides whether a write is checked against the run's last read, or whether a read counts as that.
+    pub(crate) stale_check: Option<bool>,
+    /// Further objects that a request names.
+    pub(crate) also: Vec<Also>,
+    /// Request headers that are left out instead of rejected. A name may end with `*`.
+    pub(crate) ignore_headers: Vec<String>,
+    /// A further header in which the client sends its idempotency key.
+    pub(crate) key_header: Option<String>,
+    /// Set on the HTTP routes of a transparent upstream.
+    #[serde(skip)]
+    pub(crate) is_faithful: bool,
     /// Set on the routes that are derived from SSH commands.
     #[serde(skip)]
     pub(crate) exec: Option<Exec>,
@@ -261,6 +339,27 @@ pub(crate) struct Statuses {
     pub(crate) failed: Vec<u16>,
     pub(crate) no_effect: Vec<u16>,
     pub(crate) unknown: Vec<u16>,
+    /// Tests of the body of a response that would be a success. The first that matches decides.
+    pub(crate) body: Vec<BodyTest>,
+}
+
+impl Statuses {
+    fn codes(&self) -> Vec<u16> {
+        [&self.succeeded[..], &self.failed, &self.no_effect, &self.unknown].concat()
+    }
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct BodyTest {
+    /// JSON pointer to a value. Without `equals`, any value matches but `null`, `false` and an empty one.
+    pub(crate) pointer: Option<String>,
+    /// The value at `pointer`.
+    pub(crate) equals: Option<serde_json::Value>,
+    /// Text to find anywhere in the body, instead of `pointer`.
+    pub(crate) contains: Option<String>,
+    /// The outcome if the test matches.
+    pub(crate) outcome: AttemptOutcome,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -289,7 +388,13 @@ impl Upstream {
 
 impl Route {
     pub(crate) fn is_read(&self) -> bool {
-        matches!(self.method.as_str(), "GET" | "HEAD")
+        let is_safe = matches!(self.method.as_str(), "GET" | "HEAD")
+            || (self.is_faithful && transparent::SAFE_METHODS.contains(&self.method.as_str()));
+        self.kind.map_or(is_safe, |kind| kind == Kind::Read)
+    }
+
+    pub(crate) fn takes_body(&self) -> bool {
+        self.is_faithful || !matches!(self.method.as_str(), "GET" | "HEAD")
     }
 
     pub(crate) fn timeout_ms(&self) -> u64 {

@@ -1,31 +1,66 @@
 //! Checks of the configuration that its types cannot express.
-use super::{Auth, Config, ConfigError, Route, Upstream, VersionSource, read_secret};
+use super::{
+    Auth, BodyTest, Config, ConfigError, Route, Statuses, Upstream, VersionSource, read_secret, transparent,
+};
 use crate::syntax::{
     headers::{RESERVED, is_listed},
-    template::{expand, parameter_name},
+    template::{expand, parameter_name, placeholders, split_parameter},
 };
 use http::{HeaderName, Method, Uri};
-use ringfence_protocol::ResourceId;
+use ringfence_protocol::{ResourceId, gateway::AttemptOutcome};
 use std::{collections::BTreeSet, net::SocketAddr};
 
-fn ensure(condition: bool, message: &str) -> Result<(), ConfigError> {
+pub(super) fn ensure(condition: bool, message: &str) -> Result<(), ConfigError> {
     if condition { Ok(()) } else { Err(ConfigError::invalid(message.to_owned())) }
 }
 
-pub(super) fn listener(config: &Config) -> Result<(), ConfigError> {
-    let address: SocketAddr = config.listen.parse().map_err(|_| {
+fn listen_address(config: &Config, listen: &str) -> Result<(), ConfigError> {
+    let address: SocketAddr = listen.parse().map_err(|_| {
         ConfigError::invalid("`listen` must be an IP address and a port, such as 127.0.0.1:7300")
     })?;
     ensure(
         address.ip().is_loopback() || config.tls.is_some() || config.insecure_plaintext,
         "`listen` is not a loopback address; set [tls], or `insecure_plaintext = true`",
+    )
+}
+
+/// Checks the ways in which clients reach an upstream. `taken` has the addresses and hosts of the others.
+fn entrances(config: &Config, upstream: &Upstream, taken: &mut BTreeSet<String>) -> Result<(), ConfigError> {
+    if let Some(listen) = &upstream.listen {
+        listen_address(config, listen)?;
+        ensure(
+            listen.ends_with(":0") || taken.insert(listen.clone()),
+            "`listen` is already in use; choose another port",
+        )?;
+    }
+    ensure(
+        upstream.public_url.is_none() || upstream.listen.is_some(),
+        "`public_url` of an upstream needs its `listen`",
     )?;
+    for host in &upstream.hosts {
+        let is_valid = host.parse::<http::uri::Authority>().is_ok() && !host.contains(['@', '*']);
+        ensure(is_valid, "`hosts` must list host names, optionally with a port, such as `api.example.test`")?;
+        ensure(
+            taken.insert(host.to_ascii_lowercase()),
+            &format!("`{host}` is listed twice; remove it from `hosts`"),
+        )?;
+    }
+    Ok(())
+}
+
+pub(super) fn listener(config: &Config) -> Result<(), ConfigError> {
+    listen_address(config, &config.listen)?;
+    let mut taken = BTreeSet::from([config.listen.clone()]);
+    for (name, upstream) in &config.upstreams {
+        entrances(config, upstream, &mut taken)
+            .map_err(|error| error.within(format_args!("upstreams.{name}")))?;
+    }
     ensure(
         (1..=1_000_000).contains(&config.limits.connections),
         "`limits.connections` must be from 1 to 1000000",
     )?;
     ensure(
-        config.limits.wait_ms.max(config.limits.drain_ms) <= 3_600_000,
+        config.limits.wait_ms.unwrap_or(0).max(config.limits.drain_ms) <= 3_600_000,
         "`limits.wait_ms` and `limits.drain_ms` must be at most 3600000",
     )
 }
@@ -74,7 +109,9 @@ pub(super) fn upstream(name: &str, upstream: &Upstream) -> Result<(), ConfigErro
         let shape: Vec<_> = route
             .path
             .split('/')
-            .map(|part| if parameter_name(part).is_some() { Err(part.starts_with("{*")) } else { Ok(part) })
+            .map(|part| {
+                split_parameter(part).map_or(Ok(part), |(_, suffix)| Err((part.starts_with("{*"), suffix)))
+            })
             .collect();
         let is_on_host = upstream
             .free_form
@@ -82,22 +119,35 @@ pub(super) fn upstream(name: &str, upstream: &Upstream) -> Result<(), ConfigErro
             .is_none_or(|host| format!("{}/", route.resource).starts_with(&format!("{}/", host.resource)));
         ensure(seen.insert((&route.method, shape)), "the route is declared twice")
             .and(ensure(is_on_host, "`resource` must be at or below `free_form.resource`"))
+            .and_then(|()| transparent::check(upstream, route))
+            .and_then(|()| path(route))
             .and_then(|()| templates(route))
             .and_then(|()| options(route))
+            .and_then(|()| statuses(&route.status))
             .map_err(|error| error.within(format_args!("{} {}", route.method, route.path)))?;
     }
     Ok(())
 }
 
-fn templates(route: &Route) -> Result<(), ConfigError> {
-    let parts: Vec<_> = route.path.split('/').collect();
+fn path(route: &Route) -> Result<(), ConfigError> {
+    let is_plain = |text: &str| !text.contains(['{', '}', '?', '*']);
+    let is_valid = |part: &str| match split_parameter(part) {
+        Some((name, "")) => is_plain(name),
+        Some((name, suffix)) => {
+            route.is_faithful && !part.starts_with("{*") && is_plain(name) && is_plain(suffix)
+        }
+        None => is_plain(part),
+    };
     ensure(
         route.path.starts_with('/')
-            && parts.iter().all(|part| !parameter_name(part).unwrap_or(part).contains(['{', '}', '?', '*']))
-            && parts.iter().rev().skip(1).all(|part| !part.starts_with("{*")),
+            && route.path.split('/').all(is_valid)
+            && route.path.rsplit('/').skip(1).all(|part| !part.starts_with("{*")),
         "`path` must start with `/`, and consist of literal segments, `{name}` and a final `{*name}`",
-    )?;
-    let mut names: Vec<_> = parts.into_iter().filter_map(parameter_name).collect();
+    )
+}
+
+fn templates(route: &Route) -> Result<(), ConfigError> {
+    let mut names: Vec<_> = route.path.split('/').filter_map(parameter_name).collect();
     ensure(BTreeSet::from_iter(&names).len() == names.len(), "a parameter appears twice in `path`")?;
     if route.exec.is_some() {
         names.extend(route.params.keys().map(String::as_str));
@@ -108,7 +158,9 @@ fn templates(route: &Route) -> Result<(), ConfigError> {
     )?;
     let sample = |template: &str| {
         expand(template, |name| {
-            if names.contains(&name) || (name.starts_with('/') && !route.is_read()) {
+            let is_of_request =
+                route.is_faithful && (name.starts_with("header:") || name.starts_with("query:"));
+            if names.contains(&name) || is_of_request || (name.starts_with('/') && route.takes_body()) {
                 Ok("x".to_owned())
             } else {
                 Err(ConfigError::invalid(format!(
@@ -117,11 +169,20 @@ fn templates(route: &Route) -> Result<(), ConfigError> {
             }
         })
     };
+    for resource in route.also.iter().map(|also| &also.resource).chain([&route.resource]) {
+        ensure(
+            sample(resource)?
+                .parse::<ResourceId>()
+                .is_ok_and(|id| id.as_str().contains('/') && !id.as_str().contains('~')),
+            "`resource` must be a resource ID with at least two segments, such as `tickets/{project}`",
+        )?;
+    }
     ensure(
-        sample(&route.resource)?
-            .parse::<ResourceId>()
-            .is_ok_and(|id| id.as_str().contains('/') && !id.as_str().contains('~')),
-        "`resource` must be a resource ID with at least two segments, such as `tickets/{project}`",
+        route
+            .also
+            .iter()
+            .all(|also| placeholders(&also.resource).iter().filter(|name| name.contains("/*")).count() <= 1),
+        "only one pointer in a `resource` of `also` can have `*`",
     )?;
     let argv = route.exec.as_ref().and_then(|exec| exec.argv.as_ref());
     ensure(
@@ -157,7 +218,7 @@ fn options(route: &Route) -> Result<(), ConfigError> {
         "a write needs an `action`, such as `create`",
     )?;
     ensure((100..=3_600_000).contains(&route.timeout_ms()), "`timeout_ms` must be from 100 to 3600000")?;
-    for name in &route.headers {
+    for name in route.headers.iter().filter(|_| !route.is_faithful) {
         ensure(
             name.parse::<HeaderName>().is_ok() && !is_listed(RESERVED, name),
             &format!("the header `{name}` cannot be forwarded; remove it from `headers`"),
@@ -191,13 +252,23 @@ fn options(route: &Route) -> Result<(), ConfigError> {
     ensure(
         !route.show.iter().flatten().any(|shown| route.hide.iter().any(|hidden| overlap(shown, hidden))),
         "`hide` overlaps `show` or an argument of an SSH command, which are always shown; remove the entry",
-    )?;
-    let codes =
-        [&route.status.succeeded[..], &route.status.failed, &route.status.no_effect, &route.status.unknown]
-            .concat();
+    )
+}
+
+fn statuses(status: &Statuses) -> Result<(), ConfigError> {
+    let codes = status.codes();
     ensure(
         BTreeSet::from_iter(&codes).len() == codes.len()
             && codes.iter().all(|code| (200..600).contains(code)),
         "`status` must list each code once, from 200 to 599",
+    )?;
+    let is_valid = |test: &BodyTest| match (&test.pointer, &test.contains) {
+        (Some(pointer), None) => pointer.starts_with('/'),
+        (None, Some(text)) => !text.is_empty() && test.equals.is_none(),
+        _ => false,
+    };
+    ensure(
+        status.body.iter().all(|test| is_valid(test) && test.outcome != AttemptOutcome::Succeeded),
+        "each test in `status.body` needs either a `pointer`, such as `/ok`, or `contains`, and an `outcome` other than \"succeeded\"",
     )
 }

@@ -1,8 +1,8 @@
 //! Settings that are valid, but probably not what the operator wants.
 use super::{
-    Auth, Config, VersionSource,
+    Auth, Config, GUESS, VersionSource,
     auth::{Basic, Oauth2},
-    read_secret,
+    doubts, read_secret,
 };
 use crate::mask::MIN_SECRET_BYTES;
 use std::collections::BTreeSet;
@@ -26,6 +26,13 @@ impl Config {
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
+        if let Some(first) = self.guesses.first() {
+            warnings.push(format!(
+                "{} of the draft's guesses are not reviewed, starting at line {first}; check the setting below each \
+                 `{GUESS}` comment, and delete the comment",
+                self.guesses.len()
+            ));
+        }
         for (name, upstream) in &self.upstreams {
             let files = upstream
                 .auth
@@ -45,6 +52,12 @@ impl Config {
                     "upstreams.{name}: the secret in {} is {problem}; replace it with a long random one",
                     file.display()
                 ));
+            }
+            if upstream.is_transparent() {
+                warnings.extend(
+                    doubts::of(upstream).into_iter().map(|doubt| format!("upstreams.{name}: {doubt}")),
+                );
+                continue;
             }
             if upstream.is_s3()
                 && upstream.routes.iter().any(|route| route.version_source() == VersionSource::Gateway)

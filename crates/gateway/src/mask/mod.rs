@@ -3,10 +3,13 @@
 //! A match is overwritten with as many bytes, so lengths stay valid. The replacement starts with [`MARKER`], by which
 //! a write that would store it is recognized. This covers accidental echoes, not an upstream that transforms a secret
 //! on request.
+mod inspect;
 mod pattern;
 mod spelling;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use inspect::{Inspector, SEARCHABLE_CODINGS, decompress};
 
 use pattern::{Pattern, WRAPPED_LINE_BYTES};
 use spelling::Input;
@@ -81,6 +84,20 @@ impl Mask {
         Self { patterns, successors }
     }
 
+    /// Returns the first position from `start` at which a match could begin. Most bytes of a large body stop here.
+    fn skip(&self, bytes: &[u8], mut start: usize) -> usize {
+        let successors: &[_] = &self.successors;
+        while start + 1 < bytes.len() {
+            if let Some(row) = &successors[bytes[start] as usize]
+                && row[bytes[start + 1] as usize]
+            {
+                break;
+            }
+            start += 1;
+        }
+        start
+    }
+
     /// Returns the end and the pattern of the longest match that starts at `start`.
     fn match_at(&self, input: &Input<'_>, start: usize) -> Option<(usize, &Pattern)> {
         let successors = self.successors[usize::from(input.bytes[start])].as_ref()?;
@@ -96,7 +113,9 @@ impl Mask {
 
     pub(crate) fn finds(&self, bytes: &[u8]) -> bool {
         let input = Input::new(bytes);
-        (0..bytes.len()).any(|start| self.match_at(&input, start).is_some())
+        let starts =
+            std::iter::successors(Some(self.skip(bytes, 0)), |start| Some(self.skip(bytes, start + 1)));
+        starts.take_while(|start| *start < bytes.len()).any(|start| self.match_at(&input, start).is_some())
     }
 
     /// Returns the masked bytes, or `None` if they contain no secret.
@@ -130,12 +149,24 @@ impl StreamMask {
         self.has_masked
     }
 
+    /// Whether the last bytes could begin a secret.
+    const fn is_holding_back(&self) -> bool {
+        self.input.len() > self.returned
+    }
+
     /// Takes a chunk and returns the bytes that are now decided.
     pub(crate) fn scan(&mut self, chunk: &[u8], is_last: bool) -> Vec<u8> {
         self.input.extend_from_slice(chunk);
         let input = Input::new(&self.input);
         let mut output = Vec::with_capacity(self.input.len() - self.returned);
-        for (start, byte) in self.input.iter().enumerate().skip(self.returned) {
+        loop {
+            let mut start = self.returned + output.len();
+            if self.replacement.is_empty() {
+                let candidate = self.mask.skip(&self.input, start);
+                output.extend_from_slice(&self.input[start..candidate]);
+                start = candidate;
+            }
+            let Some(byte) = self.input.get(start) else { break };
             let found = self.mask.match_at(&input, start);
             if input.was_exhausted() && !is_last {
                 break;

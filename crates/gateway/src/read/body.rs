@@ -1,54 +1,73 @@
 //! The streamed body of a read.
-use crate::mask::StreamMask;
-use futures_util::stream;
+use crate::mask::{Inspector, StreamMask};
+use axum::body::Body;
+use futures_util::{StreamExt, stream};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// The reason for aborting a response whose headers were sent.
+/// The reason for aborting a response.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BodyError {
     #[error(transparent)]
     Upstream(#[from] hyper::Error),
     #[error("aborted a read: it contains the upstream's secret, and its headers were already sent")]
-    LateSecret,
+    Secret,
+    #[error("aborted a read: the cluster did not record it")]
+    Unrecorded(#[from] ringfence_client::Error),
 }
 
 /// How long a body without a length is held back, in total and during a pause. It may be an event stream.
 const STREAM_HOLD: Duration = Duration::from_secs(1);
 const STREAM_PAUSE: Duration = Duration::from_millis(250);
 
-/// The body of a read, masked as it arrives.
-pub(super) struct MaskedBody {
+/// The treatment of secrets in a body.
+pub(super) enum Filter {
+    Mask(StreamMask),
+    /// Fails instead of altering the body.
+    Inspect(Box<Inspector>),
+}
+
+/// The body of a read, searched for secrets as it arrives.
+pub(super) struct FilteredBody {
     body: Incoming,
-    mask: StreamMask,
+    filter: Filter,
     has_ended: bool,
 }
 
-impl MaskedBody {
-    pub(super) const fn new(body: Incoming, mask: StreamMask) -> Self {
-        Self { body, mask, has_ended: false }
+impl FilteredBody {
+    pub(super) const fn new(body: Incoming, filter: Filter) -> Self {
+        Self { body, filter, has_ended: false }
     }
 
-    pub(super) fn has_masked(&self) -> bool {
-        self.mask.has_masked()
+    pub(super) const fn has_masked(&self) -> bool {
+        matches!(&self.filter, Filter::Mask(mask) if mask.has_masked())
+    }
+
+    pub(super) const fn has_ended(&self) -> bool {
+        self.has_ended
     }
 
     /// Returns the next bytes. Cancel safe.
-    async fn next(&mut self) -> hyper::Result<Vec<u8>> {
+    async fn next(&mut self) -> Result<Vec<u8>, BodyError> {
         let frame = self.body.frame().await.transpose()?;
-        self.has_ended = frame.is_none();
+        self.has_ended = frame.is_none() || self.body.is_end_stream();
         let chunk = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
-        Ok(self.mask.scan(&chunk, self.has_ended))
+        match &mut self.filter {
+            Filter::Mask(mask) => Ok(mask.scan(&chunk, self.has_ended)),
+            Filter::Inspect(inspector) => {
+                inspector.scan(&chunk, self.has_ended).map_err(|_| BodyError::Secret)
+            }
+        }
     }
 
-    /// Collects the beginning, and usually the whole, so that the headers can say whether it was masked.
+    /// Collects the beginning, and usually the whole, so that the headers can say whether it has a secret.
     pub(super) async fn hold_back(
         &mut self,
         max_bytes: usize,
         timeout: Duration,
-    ) -> (Vec<u8>, Option<hyper::Error>) {
+    ) -> (Vec<u8>, Option<BodyError>) {
         let is_sized = self.body.size_hint().exact().is_some();
         let (total, pause) = if is_sized { (timeout, timeout) } else { (STREAM_HOLD, STREAM_PAUSE) };
         let (deadline, mut held) = (Instant::now() + total, Vec::new());
@@ -62,21 +81,41 @@ impl MaskedBody {
         (held, None)
     }
 
+    /// Returns the result of [`Self::hold_back`] and the rest. `before_end` runs before the last bytes are sent.
+    ///
     /// An error aborts the connection, so that the agent cannot take a partial or altered body for the original.
-    pub(super) fn into_stream(
+    pub(super) fn into_body(
         self,
+        held: Vec<u8>,
+        error: Option<BodyError>,
         is_marked: bool,
-    ) -> impl stream::Stream<Item = Result<Vec<u8>, BodyError>> {
-        stream::try_unfold(self, move |mut body| async move {
-            if body.has_ended {
-                return Ok(None);
-            }
-            let chunk = body.next().await?;
-            if body.mask.has_masked() && !is_marked {
-                tracing::warn!("{}", BodyError::LateSecret);
-                return Err(BodyError::LateSecret);
-            }
-            Ok(Some((chunk, body)))
-        })
+        before_end: impl Future<Output = Result<(), BodyError>> + Send + 'static,
+    ) -> Body {
+        let rest = stream::try_unfold(
+            (self, error, Some(before_end)),
+            move |(mut body, error, mut before_end)| async move {
+                if let Some(error) = error {
+                    // Lets the headers go out first, as they would have without the gateway.
+                    tokio::task::yield_now().await;
+                    return Err(error);
+                }
+                if body.has_ended {
+                    return Ok(None);
+                }
+                let chunk = match body.next().await {
+                    Ok(_) if body.has_masked() && !is_marked => Err(BodyError::Secret),
+                    other => other,
+                };
+                if let Err(error @ BodyError::Secret) = &chunk {
+                    tracing::warn!("{error}");
+                }
+                let chunk = chunk?;
+                if let Some(before_end) = before_end.take_if(|_| body.has_ended) {
+                    before_end.await?;
+                }
+                Ok(Some((chunk, (body, None, before_end))))
+            },
+        );
+        Body::from_stream(stream::iter([Ok(held)]).chain(rest))
     }
 }

@@ -1,6 +1,7 @@
 //! Reads: authorized and audited by the cluster, then streamed.
 mod body;
 mod routes;
+mod transparent;
 
 pub(crate) use routes::list_routes;
 
@@ -12,13 +13,9 @@ use crate::{
     syntax::headers::set,
     upstream::{Context, Http},
 };
-use axum::{
-    body::Body,
-    response::{IntoResponse, Response},
-};
-use body::MaskedBody;
-use futures_util::{StreamExt, stream};
-use ringfence_protocol::{ErrorCode, Problem, Reason, gateway::GatewayRead};
+use axum::response::{IntoResponse, Response};
+use body::{Filter, FilteredBody};
+use ringfence_protocol::{ErrorCode, Problem, gateway::GatewayRead};
 use std::time::Duration;
 
 pub(crate) async fn read(
@@ -26,11 +23,16 @@ pub(crate) async fn read(
     http: &Http,
     despite_unknown: bool,
 ) -> Result<Response, Problem> {
-    let Context { cluster, secrets, limits, call } = context;
+    let Context { cluster, secrets, limits, call, .. } = context;
+    if call.route.is_faithful {
+        return transparent::read(context, http).await;
+    }
     let request = GatewayRead {
         resource: Some(call.resource()?),
-        route: Reason::shortened(&format!("{} /{}{}", call.method, call.name, call.route.path)),
+        route: call.route_name(),
         despite_unknown,
+        is_tracked: false,
+        sources: Vec::new(),
     };
     // The version is sampled first: a write during the read must invalidate it.
     let status = cluster.call("read", &request).await.map_err(|error| {
@@ -46,35 +48,26 @@ pub(crate) async fn read(
             "the resource has changed since the version in If-Match; read it without that header",
         ));
     }
-    let (head, body) =
-        http.fetch(context, call.method.clone(), &call.target, call.headers.clone()).await?.into_parts();
+    let (head, body) = http.forward(context).await?.into_parts();
     if is_encoded(&head.headers) {
         return Err(unavailable(
             "the upstream compressed its response despite `Accept-Encoding: identity`, so secrets cannot be masked",
         ));
     }
     let mask = secrets.mask();
-    let mut headers = sanitize(&head.headers, &mask);
+    let mut headers = sanitize(&head.headers, &mask, false);
     if let Some(version) = status.version.filter(|_| {
         call.route.version_source() == VersionSource::Gateway
             && (head.status.is_success() || head.status == 404)
     }) {
         set_etag(&mut headers, &version);
     }
-    let mut body = MaskedBody::new(body, StreamMask::new(mask));
+    let mut body = FilteredBody::new(body, Filter::Mask(StreamMask::new(mask)));
     let (held, error) =
-        body.hold_back(limits.response_bytes, Duration::from_millis(call.route.timeout_ms())).await;
+        body.hold_back(limits.buffered_bytes(), Duration::from_millis(call.route.timeout_ms())).await;
     if body.has_masked() {
         set(&mut headers, MASKED_HEADER, &true);
     }
-    let rest = match error {
-        Some(error) => stream::once(async {
-            // Lets the headers go out first, as they would have without the gateway.
-            tokio::task::yield_now().await;
-            Err(error.into())
-        })
-        .left_stream(),
-        None => body.into_stream(headers.contains_key(MASKED_HEADER)).right_stream(),
-    };
-    Ok((head.status, headers, Body::from_stream(stream::iter([Ok(held)]).chain(rest))).into_response())
+    let body = body.into_body(held, error, headers.contains_key(MASKED_HEADER), async { Ok(()) });
+    Ok((head.status, headers, body).into_response())
 }

@@ -16,6 +16,8 @@ pub(crate) async fn list_routes(cluster: &Cluster<'_>, config: &Config) -> Resul
         resource: None,
         route: Reason::shortened("GET /_ringfence/routes"),
         despite_unknown: true,
+        is_tracked: false,
+        sources: Vec::new(),
     };
     let allow = cluster.call("read", &request).await.map_err(|error| rejection(&error))?.allow;
     let mut routes = Vec::new();
@@ -24,11 +26,18 @@ pub(crate) async fn list_routes(cluster: &Cluster<'_>, config: &Config) -> Resul
             if allow.as_ref().is_none_or(|allow| {
                 allow.iter().any(|scope| may_cover(scope, &route.resource, route.path.contains("{*")))
             }) {
-                routes.push(json!({
+                let mut listed = json!({
                     "method": route.method, "path": format!("/{name}{}", route.path), "description": route.description,
                     "protocol": if route.exec.is_some() { "ssh" } else { "http" }, "resource": route.resource,
                     "action": route.action, "params": route.params, "query": route.query, "approval": upstream.approval,
-                }));
+                });
+                if upstream.is_transparent() {
+                    listed["mode"] = json!(upstream.mode);
+                }
+                if route.is_read() != matches!(route.method.as_str(), "GET" | "HEAD") {
+                    listed["kind"] = if route.is_read() { "read" } else { "write" }.into();
+                }
+                routes.push(listed);
             }
         }
     }

@@ -1,6 +1,13 @@
 //! Request bodies, identified by their content rather than their formatting.
-use super::{json, multipart, names};
-use crate::syntax::encoding::hex;
+use super::{
+    digest::{Digester, Digests},
+    json, multipart, names,
+};
+use crate::{
+    config::MAX_PARSED_BYTES,
+    spool::{Payload, Spooled},
+    syntax::encoding::{hex, sha256},
+};
 use bytes::Bytes;
 use ringfence_protocol::{ErrorCode, Problem, api::Json, json::value_from_slice};
 use serde_json::{Map, Value};
@@ -19,9 +26,22 @@ pub(crate) enum Format {
     Opaque,
 }
 
+/// A body as it was received.
+pub(crate) struct Upload {
+    pub(crate) payload: Payload,
+    /// Set if they were computed on arrival.
+    pub(crate) digests: Option<Digests>,
+}
+
 #[derive(Clone)]
 pub(crate) struct Body {
+    /// Empty if the body is on disk.
     pub(crate) bytes: Bytes,
+    pub(crate) spooled: Option<Spooled>,
+    /// Set for HTTP in transparent mode.
+    pub(crate) digests: Option<Digests>,
+    /// The reason that the fields cannot be read. Transparent mode reports it only if a route needs them.
+    unreadable: Option<Box<Problem>>,
     pub(crate) format: Format,
     pub(super) content_type: String,
     /// The members of a JSON or form body, otherwise null. Its numbers may be rounded.
@@ -32,7 +52,7 @@ pub(crate) struct Body {
     pub(super) is_legacy: bool,
     /// The digest as 0.1.1 computed it.
     digest: String,
-    /// The digest of the parts of a multipart body.
+    /// The digest of the parts of a multipart body, and in transparent mode of any opaque body.
     pub(super) parts_digest: Option<String>,
 }
 
@@ -125,6 +145,9 @@ impl Body {
         });
         Ok(Self {
             parts_digest,
+            spooled: None,
+            digests: None,
+            unreadable: None,
             bytes,
             format,
             content_type: content_type.to_owned(),
@@ -133,6 +156,56 @@ impl Body {
             is_legacy: false,
             digest: hex(&digest.finalize()),
         })
+    }
+
+    /// Accepts any body. One that is too large or not what its type says is opaque.
+    pub(super) fn inspect(content_type: &str, upload: Upload) -> Self {
+        let (bytes, spooled) = match upload.payload {
+            Payload::Memory(bytes) => (bytes, None),
+            Payload::Disk(spooled) => (Bytes::new(), Some(spooled)),
+        };
+        let digests = upload.digests.unwrap_or_else(|| {
+            let mut digester = Digester::new(content_type);
+            digester.update(&bytes);
+            digester.finish()
+        });
+        let parsed = if spooled.is_some() {
+            let detail = format!(
+                "this route reads fields of the body, which must not exceed {MAX_PARSED_BYTES} bytes"
+            );
+            Err(Problem::new(ErrorCode::BodyTooLarge, detail))
+        } else {
+            Self::parse(content_type, bytes.clone())
+        };
+        let mut body = parsed.unwrap_or_else(|problem| Self {
+            bytes,
+            spooled,
+            digests: None,
+            unreadable: Some(Box::new(problem)),
+            format: Format::Opaque,
+            content_type: content_type.to_owned(),
+            fields: Value::Null,
+            is_exact: false,
+            is_legacy: false,
+            digest: String::new(),
+            parts_digest: None,
+        });
+        if body.format == Format::Opaque {
+            body.parts_digest = Some(digests.content.clone());
+        }
+        Self { digests: Some(digests), ..body }
+    }
+
+    pub(crate) fn payload(&self) -> Payload {
+        self.spooled.clone().map_or_else(|| Payload::Memory(self.bytes.clone()), Payload::Disk)
+    }
+
+    pub(crate) fn length(&self) -> u64 {
+        self.payload().length()
+    }
+
+    pub(crate) fn sha256(&self) -> String {
+        self.digests.as_ref().map_or_else(|| sha256(&self.bytes), |digests| digests.bytes.clone())
     }
 
     /// Returns the body's share of the fingerprint.
@@ -147,7 +220,8 @@ impl Body {
 
     /// Returns the body if it is text that the upstream reads as UTF-8.
     pub(crate) fn text(&self) -> Option<&str> {
-        let text = str::from_utf8(&self.bytes).ok().filter(|text| !text.contains('\0'))?;
+        let text =
+            str::from_utf8(&self.bytes).ok().filter(|text| !text.contains('\0') && self.spooled.is_none())?;
         reads_as_utf8(&self.content_type, &self.bytes, self.format).then_some(text)
     }
 
@@ -164,6 +238,9 @@ impl Body {
 
     /// Returns a field that a decision depends on. In a form, `/a/b` also finds `a[b]`.
     pub(super) fn field(&self, pointer: &str) -> Result<Option<&Value>, Problem> {
+        if let Some(problem) = &self.unreadable {
+            return Err((**problem).clone());
+        }
         if self.fields.is_null() && !self.bytes.is_empty() {
             return Err(Problem::new(
                 ErrorCode::UnsupportedMediaType,

@@ -71,7 +71,23 @@ impl Call<'_> {
             business_key: business_key.transpose()?,
             needs_approval: self.upstream.approval != crate::config::Approval::Policy,
             needs_subtree: self.route.is_free_form(),
+            other_resources: self.further_resources().0.to_vec(),
+            sources: self.further_resources().1.to_vec(),
         })
+    }
+
+    /// Identifies a request that has no key. Unlike the fingerprint, it treats a reformatted body as another request.
+    pub(crate) fn identity(&self, claim: &GatewayClaim) -> Fingerprint {
+        let (command, content) = (claim.command.value(), self.body.digests.as_ref().map(|it| &it.content));
+        let parts = json!([
+            command[MARKER],
+            command[DETAILS]["digest"],
+            content,
+            claim.resource,
+            claim.action,
+            claim.business_key
+        ]);
+        format!("sha256:{}", digest(&parts)).parse().expect("a SHA-256 digest")
     }
 
     /// Returns the claim that 0.1.1 made for this request, if it has another resource, business key or fingerprint.
@@ -88,6 +104,14 @@ impl Call<'_> {
     fn fingerprint_input(&self) -> Result<Value, Problem> {
         let request = format!("{} /{}{}", self.method, self.name, self.canonical);
         let mut input = json!({"request": request, "body_sha256": self.body.digest()});
+        if self.route.is_faithful {
+            input["headers"] = self.significant_headers().into();
+            let (others, sources) = self.further_resources();
+            if !(others.is_empty() && sources.is_empty()) {
+                input["objects_sha256"] = digest(&json!([others, sources])).into();
+            }
+            return Ok(input);
+        }
         let key_header = self.route.idempotency.as_ref().map_or("", |keys| &keys.header);
         for name in self.headers.keys().map(http::HeaderName::as_str).filter(|name| {
             !matches!(*name, "accept" | "content-type" | "if-match") && !name.eq_ignore_ascii_case(key_header)
@@ -115,7 +139,10 @@ impl Call<'_> {
             self.target.split_once('?').map(|(_, text)| query::normalize(text)),
             accept.iter().map(|value| hex(value.as_bytes())).collect::<Vec<_>>(),
             self.headers.get("if-match").is_some_and(|tag| tag == "*"),
-            self.headers.contains_key("content-type").then(|| self.body.normalized_type()),
+            self.headers.contains_key("content-type").then(|| {
+                let is_opaque = self.route.is_faithful && self.body.format == Format::Opaque;
+                if is_opaque { self.unbounded_type() } else { self.body.normalized_type() }
+            }),
             content,
         ]))
     }

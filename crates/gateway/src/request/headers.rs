@@ -1,12 +1,8 @@
 //! The fate of each request header: forwarded, consumed by the gateway, rejected, or dropped and reported.
 use crate::config::{Auth, Route, Upstream, VersionSource};
-use crate::syntax::{
-    encoding::hex,
-    headers::{RESERVED, is_listed, single, tokens},
-};
+use crate::syntax::headers::{METHOD_OVERRIDES, RESERVED, is_listed, single, tokens};
 use http::HeaderMap;
 use ringfence_protocol::Problem;
-use sha2::{Digest, Sha256};
 
 /// Headers that the gateway acts on or replaces.
 const CONSUMED: &str = "accept-encoding authorization connection content-length expect host idempotency-key if-match \
@@ -16,8 +12,6 @@ const CONSUMED: &str = "accept-encoding authorization connection content-length 
 const SIGNIFICANT: &str = "*api-version *dry-run *dryrun *on-behalf-of accept-profile as-user content-* depth destination \
     digest if if-range if-unmodified-since impersonate-* lock-token notion-version overwrite prefer range repr-digest \
     ringfence-if-version ringfence-preview stripe-* sudo x-amz-* x-goog-* x-http-method* x-method-override x-ms-*";
-/// These could turn a read into a write, so only their exact names forward them.
-const METHOD_OVERRIDES: &str = "x-http-method x-method-override";
 /// S3 stores these with an object. Elsewhere, they only address caches.
 const STORED_BY_S3: &str = "cache-control expires";
 /// The exceptions to `SIGNIFICANT` and to wildcards: telemetry, and credentials that the gateway replaces.
@@ -93,7 +87,7 @@ pub(super) fn select(upstream: &Upstream, route: &Route, headers: &HeaderMap) ->
 }
 
 /// Rejects a body that still has a framing of its own, or that differs from the digest that the gateway replaces.
-pub(super) fn check_payload(headers: &HeaderMap, body: &[u8]) -> Result<(), Problem> {
+pub(super) fn check_payload(headers: &HeaderMap, sha256: impl FnOnce() -> String) -> Result<(), Problem> {
     const DIGEST: &str = "x-amz-content-sha256";
     if !matches!(&tokens(headers, "transfer-encoding").join(",")[..], "" | "chunked") {
         return Err(unsupported("transfer-encoding", "a `Transfer-Encoding` other than `chunked`"));
@@ -102,7 +96,7 @@ pub(super) fn check_payload(headers: &HeaderMap, body: &[u8]) -> Result<(), Prob
         Some(value) if value.starts_with("STREAMING-") => {
             Err(unsupported(DIGEST, "the `aws-chunked` encoding of the body"))
         }
-        Some(value) if value.len() == 64 && !value.eq_ignore_ascii_case(&hex(&Sha256::digest(body))) => {
+        Some(value) if value.len() == 64 && !value.eq_ignore_ascii_case(&sha256()) => {
             Err(Problem::invalid_field(
                 DIGEST,
                 format!("the body does not match `{DIGEST}`; send the request again"),

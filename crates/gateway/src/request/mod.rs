@@ -1,6 +1,10 @@
 //! Turns an agent's request into a checked call. Nothing here does I/O.
+mod address;
 pub(crate) mod body;
 pub(crate) mod claim;
+pub(crate) mod digest;
+mod explain;
+mod faithful;
 pub(crate) mod headers;
 pub(crate) mod json;
 mod multipart;
@@ -11,21 +15,25 @@ mod query;
 mod tests;
 mod view;
 
+pub(crate) use address::{Address, Via};
+pub use explain::explain;
+
 use crate::{
     config::{Approval, Config, Route, Upstream, VersionSource},
     mask::{MARKER, contains_mask},
+    spool::Payload,
     syntax::{headers::single as header, template},
 };
-use body::{Body, scalar};
+use body::{Body, Upload, scalar};
 use bytes::Bytes;
+use faithful::objects::Objects;
 use headers::Selection;
-use http::{HeaderMap, HeaderValue, Method, Request, request::Parts};
-use ringfence_protocol::{Action, ErrorCode, Problem, ResourceId, name::Version};
-use serde_json::{Value, json};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, request::Parts};
+use ringfence_protocol::{Action, ErrorCode, Problem, Reason, ResourceId, name::Version};
 use std::collections::BTreeMap;
 
-/// Resend period for an upstream whose versions never recur.
-const VERSIONED_RESEND_MS: u64 = 86_400_000;
+/// Resend period if a late copy is harmless at any time.
+const MAX_RESEND_MS: u64 = 86_400_000;
 
 const ONE_ETAG: &str = "send the one ETag of your last read in If-Match";
 
@@ -39,6 +47,7 @@ pub(crate) struct Call<'a> {
     pub(crate) name: &'a str,
     pub(crate) upstream: &'a Upstream,
     pub(crate) route: &'a Route,
+    pub(crate) address: Address<'a>,
     pub(crate) method: Method,
     /// Path and query to send.
     pub(crate) target: String,
@@ -54,19 +63,42 @@ pub(crate) struct Call<'a> {
     /// Path and query as the fingerprint has them.
     canonical: String,
     spelled_path: String,
+    /// Set for HTTP in transparent mode.
+    objects: Option<Objects>,
 }
 
 impl<'a> Call<'a> {
+    /// Parses a request to the main listener.
     pub(crate) fn parse(config: &'a Config, head: &Parts, bytes: Bytes) -> Result<Self, Problem> {
-        let full = head.uri.path().strip_prefix('/').unwrap_or_default();
-        let (name, rest) = full.find('/').map_or((full, "/"), |slash| full.split_at(slash));
-        let (name, upstream) = config.upstreams.get_key_value(name).ok_or_else(path::no_route)?;
+        let address = Address::of(config, None, &head.uri, &head.headers).ok_or_else(path::no_route)?;
+        Self::at(address, head, Upload { payload: Payload::Memory(bytes), digests: None })
+    }
+
+    pub(crate) fn at(address: Address<'a>, head: &Parts, upload: Upload) -> Result<Self, Problem> {
+        match upload.payload {
+            Payload::Memory(bytes) if !address.upstream.is_faithful() => {
+                Self::parse_explicit(address, head, bytes)
+            }
+            Payload::Memory(_) | Payload::Disk(_) => Self::parse_faithful(address, head, upload),
+        }
+    }
+
+    /// Returns the route of a request in transparent mode, after the checks that need no body.
+    pub(crate) fn check_head(address: Address<'a>, head: &Parts) -> Result<&'a Route, Problem> {
+        let rest = address.strip(head.uri.path()).ok_or_else(path::no_route)?;
+        let route = faithful::path::find(&address.upstream.routes, &head.method, rest)?.route;
+        faithful::headers::select(address.upstream, route, &head.headers).map(|_| route)
+    }
+
+    fn parse_explicit(address: Address<'a>, head: &Parts, bytes: Bytes) -> Result<Self, Problem> {
+        let Address { name, upstream, .. } = address;
+        let rest = address.strip(head.uri.path()).ok_or_else(path::no_route)?;
         let matched = path::find(&upstream.routes, &head.method, rest)?;
         let route = matched.route;
         let sorted_query = query::check(route, head.uri.query().unwrap_or_default())?;
         let Selection { forwarded: mut headers, dropped } = headers::select(upstream, route, &head.headers)?;
-        headers::check_payload(&head.headers, &bytes)?;
-        if route.is_read() && !bytes.is_empty() {
+        headers::check_payload(&head.headers, || crate::syntax::encoding::sha256(&bytes))?;
+        if route.is_read() && !route.takes_body() && !bytes.is_empty() {
             return Err(Problem::invalid_field("body", "a read cannot have a body"));
         }
         // Some clients send JSON without a type. Adding it makes the upstream read the body as the gateway does.
@@ -86,6 +118,8 @@ impl<'a> Call<'a> {
             name,
             upstream,
             route,
+            address,
+            objects: None,
             method: head.method.clone(),
             target: matched.path + &head.uri.query().map(|query| format!("?{query}")).unwrap_or_default(),
             canonical: matched.canonical + &sorted_query,
@@ -239,16 +273,57 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
+    /// Returns the value of a placeholder, if the request has one.
+    fn optional_value(&self, name: &str) -> Result<Option<String>, Problem> {
+        let value = match name.split_once(':').filter(|_| self.route.is_faithful) {
+            _ if name.starts_with('/') => self.body.scalar(name)?,
+            Some(("header", name)) => header(&self.headers, name)?.map(str::to_owned),
+            Some(("query", name)) => query::value(self.target.split_once('?').unwrap_or_default().1, name)?,
+            _ => return Ok(self.params.get(name).cloned()),
+        };
+        // In a resource, an empty value would name the parent.
+        Ok(value.filter(|value| !self.route.is_faithful || !value.trim_matches('/').is_empty()))
+    }
+
     /// Returns the value of a placeholder.
     pub(crate) fn value(&self, name: &str) -> Result<String, Problem> {
-        let value =
-            if name.starts_with('/') { self.body.scalar(name)? } else { self.params.get(name).cloned() };
-        value.ok_or_else(|| {
+        self.optional_value(name)?.ok_or_else(|| {
             Problem::invalid_field(name, format!("this route requires a string or number at `{name}`"))
         })
     }
 
+    /// Returns the other resources that the request writes, and those that it only reads.
+    pub(crate) fn further_resources(&self) -> (&[ResourceId], &[ResourceId]) {
+        self.objects.as_ref().map_or((&[], &[]), |objects| (&objects.others, &objects.sources))
+    }
+
+    /// Returns the method and the route's template, for the audit journal.
+    pub(crate) fn route_name(&self) -> Reason {
+        Reason::shortened(&format!("{} /{}{}", self.method, self.name, self.route.path))
+    }
+
+    /// Returns the time limit of an attempt. A body on disk adds one second for each MiB.
+    pub(crate) fn timeout_ms(&self) -> u64 {
+        let transfer_ms = self.body.spooled.as_ref().map_or(0, |_| (self.body.length() >> 20) * 1000);
+        (self.route.timeout_ms() + transfer_ms).min(3_600_000)
+    }
+
+    /// Rejects a `WebDAV` listing whose paths the client would not recognize. A sync would take it for empty.
+    pub(crate) fn check_listing(&self, status: StatusCode) -> Result<(), Problem> {
+        if status != StatusCode::MULTI_STATUS || self.address.prefix() == self.upstream.base_path() {
+            return Ok(());
+        }
+        Err(Problem::invalid_field(
+            "path",
+            "the paths in this listing differ from those at the gateway; in its configuration, give the upstream a \
+             `listen` address of its own and a `url` without a path, and use that address",
+        ))
+    }
+
     pub(crate) fn resource(&self) -> Result<ResourceId, Problem> {
+        if let Some(objects) = &self.objects {
+            return Ok(objects.resource.clone());
+        }
         let name = template::expand(&self.route.resource, |name| self.value(name))?;
         // `a/../b` would be leased below `a`, but written elsewhere.
         if name.split('/').any(|segment| matches!(segment, "" | "." | "..")) {
@@ -265,14 +340,17 @@ impl<'a> Call<'a> {
         !self.route.is_read() || self.upstream.approval == Approval::EveryCall
     }
 
+    fn has_unique_version(&self) -> bool {
+        self.version.is_some() && self.route.version.as_ref().is_some_and(|version| version.unique)
+    }
+
     /// Returns how long after the first send a resend is safe, or 0.
     pub(crate) fn resend_within_ms(&self) -> u64 {
-        let is_versioned =
-            self.version.is_some() && self.route.version.as_ref().is_some_and(|version| version.unique);
-        if is_versioned || self.route.is_read() {
-            VERSIONED_RESEND_MS
-        } else {
-            self.route.idempotency.as_ref().map_or(0, |keys| keys.retention_ms / 2)
+        match &self.route.idempotency {
+            _ if self.has_unique_version() || self.route.is_read() => MAX_RESEND_MS,
+            Some(keys) => keys.retention_ms / 2,
+            None if self.route.repeatable => MAX_RESEND_MS,
+            None => 0,
         }
     }
 
@@ -292,38 +370,4 @@ impl<'a> Call<'a> {
         shlex::try_join(words.iter().map(String::as_str))
             .map_err(|error| Problem::invalid_field("command", error.to_string()))
     }
-}
-
-/// Describes how the gateway would handle a request, without sending anything.
-///
-/// # Errors
-/// The problem that the gateway would respond with.
-pub fn explain(config: &Config, request: Request<Bytes>) -> Result<Value, Problem> {
-    let (head, body) = request.into_parts();
-    let call = Call::parse(config, &head, body)?;
-    let mut plan = json!({"route": format!("{} {}", call.route.method, call.route.path), "sent_to": format!("{}{}", call.upstream.url, call.target), "resource": call.resource()?, "kind": if call.is_operation() { "write" } else { "read" }, "version_checked_by": call.route.version_source()});
-    if call.is_operation() {
-        let claim = call.claim("")?;
-        let recovery = match (call.resend_within_ms(), &call.route.lookup) {
-            (1.., _) => "resend",
-            (0, Some(_)) => "lookup",
-            (0, None) => "resolve by hand",
-        };
-        for (name, value) in [
-            ("action", json!(claim.action)),
-            ("approval", json!(call.upstream.approval)),
-            ("business_key", json!(claim.business_key)),
-            ("command", json!(claim.command)),
-            ("after_lost_response", json!(recovery)),
-        ] {
-            plan[name] = value;
-        }
-    }
-    if call.route.exec.is_some() {
-        plan["remote_command"] = call.command_line()?.into();
-    }
-    if !call.dropped_headers.is_empty() {
-        plan["dropped_headers"] = call.dropped_headers.join(", ").into();
-    }
-    Ok(plan)
 }

@@ -59,18 +59,25 @@ fn fits(route: &Route, segments: &[String]) -> bool {
         })
 }
 
+/// Chooses among the routes that fit. A literal segment wins over a parameter, and a parameter over a wildcard.
+pub(super) fn best_route<'a>(
+    routes: &'a [Route],
+    method: &Method,
+    fits: impl Fn(&Route) -> bool,
+) -> Option<&'a Route> {
+    let serves_head = |route: &Route| route.method == "GET" && method == Method::HEAD && route.is_read();
+    let candidates =
+        routes.iter().filter(|route| (route.method == method.as_str() || serves_head(route)) && fits(route));
+    let rank = |part: &str| {
+        (part.starts_with('{'), part.starts_with("{*"), part.starts_with('{') && part.ends_with('}'))
+    };
+    candidates.min_by_key(|route| route.path.split('/').map(rank).collect::<Vec<_>>())
+}
+
 pub(super) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Result<Matched<'a>, Problem> {
     let raw: Vec<_> = path.split('/').collect();
     let segments: Vec<_> = raw.iter().copied().map(decode).collect::<Result<_, _>>()?;
-    let candidates = routes.iter().filter(|route| {
-        (route.method == method.as_str() || (route.method == "GET" && method == Method::HEAD))
-            && fits(route, &segments)
-    });
-    // A literal segment wins over a parameter, and a parameter over a wildcard.
-    let rank = |route: &&Route| {
-        route.path.split('/').map(|part| (part.starts_with('{'), part.starts_with("{*"))).collect::<Vec<_>>()
-    };
-    let route = candidates.min_by_key(rank).ok_or_else(no_route)?;
+    let route = best_route(routes, method, |route| fits(route, &segments)).ok_or_else(no_route)?;
     let (mut params, mut sent, mut canonical) = (BTreeMap::new(), Vec::new(), Vec::new());
     let mut spelled = Vec::new();
     for (index, part) in route.path.split('/').enumerate() {
@@ -124,7 +131,7 @@ pub(super) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Resu
     })
 }
 
-pub(super) fn no_route() -> Problem {
+pub(crate) fn no_route() -> Problem {
     Problem::new(
         ErrorCode::NotFound,
         "no gateway route matches this method and path; GET /_ringfence/routes lists them",

@@ -31,6 +31,36 @@ pub(super) fn check(route: &Route, text: &str) -> Result<String, Problem> {
     Ok(query)
 }
 
+/// Checks the names of a query in transparent mode, which allows any unless the route lists them.
+pub(super) fn check_names(route: &Route, text: &str) -> Result<(), Problem> {
+    let allows_any = route.query.is_empty() || route.query.iter().any(|allowed| allowed == "*");
+    let pairs = text.split('&').flat_map(|pair| pair.split(';').enumerate());
+    // Some servers also split at semicolons, and some frameworks take `_method` for the method.
+    let names =
+        pairs.filter(|(index, pair)| *index == 0 || pair.contains('=')).map(|(_, pair)| name_of(pair));
+    let mut rejected = names.filter(|name| !name.is_empty() && !route.query.contains(name));
+    rejected.find(|name| !allows_any || name == "_method").map_or(Ok(()), |name| {
+        let detail =
+            format!("this route does not allow the query parameter `{name}`; add it to the route's `query`");
+        Err(Problem::invalid_field(name, detail))
+    })
+}
+
+/// Returns the value of a parameter that a decision depends on.
+pub(super) fn value(text: &str, name: &str) -> Result<Option<String>, Problem> {
+    let others = text.split(['&', ';']).map(name_of).filter(|other| names::fold(other) == names::fold(name));
+    let value =
+        form_urlencoded::parse(text.as_bytes()).find(|(other, _)| other == name).map(|(_, value)| value);
+    // Servers disagree on which of several values counts.
+    if others.count() > usize::from(value.is_some()) {
+        return Err(Problem::invalid_field(
+            name,
+            format!("send the query parameter `{name}` once, in this spelling"),
+        ));
+    }
+    Ok(value.map(String::from))
+}
+
 fn name_of(pair: &str) -> String {
     form_urlencoded::parse(pair.as_bytes()).next().unwrap_or_default().0.into_owned()
 }

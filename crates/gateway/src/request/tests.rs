@@ -1,8 +1,10 @@
 //! Properties of random requests, judged by models of real servers that share no code with the gateway.
 use super::*;
 use crate::{fuzzing::CONFIG, testing::check};
+use http::Request;
 use proptest::{collection::vec, prelude::*, sample::select};
 use ringfence_protocol::gateway::{MARKER as FINGERPRINTED, RequestView, request_digest};
+use serde_json::Value;
 use std::cell::Cell;
 
 const JSON: &str = "application/json";

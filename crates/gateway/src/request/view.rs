@@ -215,8 +215,8 @@ impl Call<'_> {
             view.request = Some(format!("{} {}{}", self.method, self.upstream.url, self.target));
             let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
             view.headers = self.headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect();
-            if !self.body.bytes.is_empty() {
-                view.body_bytes = Some(self.body.bytes.len() as u64);
+            if self.body.length() > 0 {
+                view.body_bytes = Some(self.body.length());
                 view.body_type = Some(self.body.content_type.clone()).filter(|text| !text.is_empty());
             }
             let effect = format!("{} {}", self.action(), self.resource()?);
@@ -228,6 +228,10 @@ impl Call<'_> {
                 shortened(&self.target, SUMMARY_COMMAND_BYTES),
                 body_summary(&view, self.body.format, omitted)
             );
+        }
+        if let [first, more @ ..] = self.further_resources().1 {
+            let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
+            view.summary += &format!(", reading {first}{more}");
         }
         fit(&mut view, omitted);
         Ok(view)

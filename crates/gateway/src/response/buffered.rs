@@ -1,4 +1,9 @@
 //! An upstream's response to a write, and the form in which it is stored for replay.
+use crate::{
+    config::{BodyTest, MEMORY_RESPONSE_BYTES},
+    mask::decompress,
+    spool::{Payload, Spooled},
+};
 use axum::{
     body::Body,
     response::{IntoResponse, Response},
@@ -7,7 +12,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use ringfence_protocol::{
     api::OperationResult,
-    gateway::{STORED_VERSION, UNCONFIRMED},
+    gateway::{AttemptOutcome, STORED_VERSION, UNCONFIRMED},
 };
 use serde_json::{Map, Value, json};
 use std::time::{Duration, SystemTime};
@@ -22,6 +27,8 @@ pub(crate) struct Buffered {
     pub(crate) headers: HeaderMap,
     /// `None` if it was too large, compressed or incomplete.
     pub(crate) body: Option<Vec<u8>>,
+    /// The body, if it is too large for memory.
+    pub(crate) spooled: Option<Spooled>,
     /// Whether the end of the response arrived.
     pub(crate) is_complete: bool,
     /// Whether it shows that the upstream does not deduplicate, although the configuration says so.
@@ -40,7 +47,31 @@ fn from_latin1(value: &Value) -> Option<HeaderValue> {
 
 impl Buffered {
     pub(crate) const fn new(status: StatusCode, headers: HeaderMap, body: Option<Vec<u8>>) -> Self {
-        Self { status, headers, body, is_complete: true, forbids_resend: false }
+        Self { status, headers, body, spooled: None, is_complete: true, forbids_resend: false }
+    }
+
+    /// Returns the body without its content coding.
+    pub(crate) fn decompressed(&self) -> Option<Vec<u8>> {
+        let (coding, body) = (super::content_coding(&self.headers), self.body.as_ref()?);
+        decompress(&coding, body, MEMORY_RESPONSE_BYTES.max(body.len()))
+    }
+
+    /// Returns the outcome of the first test that matches. If the body cannot be tested, the outcome is unknown.
+    pub(crate) fn test(&self, tests: &[BodyTest]) -> Option<AttemptOutcome> {
+        tests.first()?;
+        let Some(body) = self.decompressed() else { return Some(AttemptOutcome::Unknown) };
+        let json: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let is_set =
+            |value: &Value| ![json!(null), json!(false), json!(""), json!([]), json!({})].contains(value);
+        let matches = |test: &&BodyTest| match (&test.pointer, &test.contains) {
+            (Some(pointer), _) => json.pointer(pointer).is_some_and(|value| {
+                test.equals.as_ref().map_or_else(|| is_set(value), |equal| equal == value)
+            }),
+            (None, text) => {
+                text.as_ref().is_some_and(|text| memchr::memmem::find(&body, text.as_bytes()).is_some())
+            }
+        };
+        tests.iter().find(matches).map(|test| test.outcome)
     }
 
     /// Returns how long the upstream asked its clients to wait.
@@ -124,6 +155,7 @@ impl Buffered {
             status: StatusCode::from_u16(status).ok()?,
             headers,
             body,
+            spooled: None,
             is_complete: stored["incomplete"] != true,
             forbids_resend: stored["forbids_resend"] == true,
         })
@@ -131,7 +163,14 @@ impl Buffered {
 
     pub(crate) fn into_response(mut self) -> Option<Response> {
         self.headers.remove("content-length");
-        Some((self.status, self.headers, Body::from(self.body?)).into_response())
+        let body = match self.spooled.map(Payload::Disk) {
+            Some(payload) => {
+                self.headers.insert("content-length", payload.length().into());
+                payload.into_body()
+            }
+            None => Body::from(self.body?),
+        };
+        Some((self.status, self.headers, body).into_response())
     }
 }
 

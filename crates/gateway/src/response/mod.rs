@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// Marks a response in which a secret was replaced.
 pub(crate) const MASKED_HEADER: &str = "ringfence-masked";
-const DROPPED_HEADERS: &str = "accept-ranges alt-svc authentication-info authorization connection idempotency-replayed \
+const DROPPED_HEADERS: &str = "alt-svc authentication-info authorization connection idempotency-replayed \
     keep-alive proxy-* set-cookie set-cookie2 strict-transport-security te trailer transfer-encoding upgrade \
     www-authenticate";
 
@@ -63,15 +63,42 @@ pub(crate) fn problem_with(
     response
 }
 
-/// Whether a body is compressed, so that the mask cannot search it. The HTTP client removes only `chunked`.
-pub(crate) fn is_encoded(headers: &HeaderMap) -> bool {
+/// Gives an error of the gateway the status and headers with which a client retries it only if that can help.
+pub(crate) fn advise_on_retry(response: &mut Response) {
+    let Some(mut problem) = response.extensions_mut().remove::<Problem>() else { return };
+    if matches!(problem.error, ErrorCode::WriteSetConflict | ErrorCode::OperationInProgress) {
+        (problem.status, problem.retry_after_ms) = (503, Some(1000));
+        let (head, body) = self::problem(&problem).into_parts();
+        response.headers_mut().extend(head.headers);
+        (*response.status_mut(), *response.body_mut()) = (head.status, body);
+    }
+    // Some libraries retry a 409 unless one of these forbids it.
+    for name in ["stripe-should-retry", "x-should-retry"] {
+        set(response.headers_mut(), name, &matches!(problem.status, 429 | 503));
+    }
+    response.extensions_mut().insert(problem);
+}
+
+/// Returns the `Content-Encoding`, or nothing if the body is not compressed.
+pub(crate) fn content_coding(headers: &HeaderMap) -> String {
+    let codings = tokens(headers, "content-encoding").into_iter().filter(|coding| coding != "identity");
+    codings.collect::<Vec<_>>().join(",")
+}
+
+/// Whether a `Transfer-Encoding` remains on a body. The HTTP client removes only `chunked`.
+pub(crate) fn has_transfer_coding(headers: &HeaderMap) -> bool {
     let mut transfer = tokens(headers, "transfer-encoding");
     transfer.pop_if(|last| last == "chunked");
-    transfer.iter().chain(&tokens(headers, "content-encoding")).any(|encoding| encoding != "identity")
+    transfer.iter().any(|coding| coding != "identity")
+}
+
+/// Whether a body is compressed, so that the mask cannot search it.
+pub(crate) fn is_encoded(headers: &HeaderMap) -> bool {
+    has_transfer_coding(headers) || !content_coding(headers).is_empty()
 }
 
 /// Drops cookies and hop-by-hop headers, and masks the others.
-pub(crate) fn sanitize(headers: &HeaderMap, mask: &Arc<Mask>) -> HeaderMap {
+pub(crate) fn sanitize(headers: &HeaderMap, mask: &Arc<Mask>, has_ranges: bool) -> HeaderMap {
     let mut hop_by_hop = tokens(headers, "connection");
     // `Transfer-Encoding` overrides a length (RFC 9112, section 6.3).
     hop_by_hop.extend(headers.contains_key("transfer-encoding").then(|| "content-length".to_owned()));
@@ -79,6 +106,7 @@ pub(crate) fn sanitize(headers: &HeaderMap, mask: &Arc<Mask>) -> HeaderMap {
     for (header, value) in headers {
         let name = header.as_str();
         if is_listed(DROPPED_HEADERS, name)
+            || (name == "accept-ranges" && !has_ranges)
             || hop_by_hop.iter().any(|option| option == name)
             || (name.starts_with("ringfence-") && name != "ringfence-version")
         {

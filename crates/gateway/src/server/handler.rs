@@ -1,42 +1,59 @@
 //! Dispatch of one request.
 use super::{
     Active, Shared,
-    ingress::{credential, key, read_body},
+    ingress::{client_key, credential, key},
+    upload::{discard, forwards_credential, read_body},
 };
 use crate::{
     cluster::{Cluster, rejection},
-    config::Upstream,
+    config::MEMORY_REQUEST_BYTES,
     read,
-    request::Call,
+    request::{Address, Call, Via, body::Upload, path::no_route},
     response,
     syntax::headers::single as header,
     upstream::Context,
-    write::Write,
+    write::{Session, Write},
 };
 use axum::response::{IntoResponse, Response};
-use http::Request;
+use http::{Request, request::Parts};
 use hyper::body::Incoming;
 use ringfence_protocol::{ErrorCode, Problem};
 use ringfence_trace::Span;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) async fn handle(shared: Arc<Shared>, request: Request<Incoming>) -> Response {
+/// One request, and the configuration that was active when it arrived.
+struct Exchange<'a> {
+    shared: &'a Shared,
+    active: &'a Active,
+    head: Parts,
+    /// Cancelled when the client disconnects or the gateway stops.
+    abandoned: CancellationToken,
+}
+
+/// `listener` is the name of an upstream if the request came to its own listener.
+pub(super) async fn handle(
+    shared: Arc<Shared>,
+    listener: Option<Arc<str>>,
+    request: Request<Incoming>,
+    abandoned: CancellationToken,
+) -> Response {
     let (active, started) = (Arc::clone(&shared.active.borrow()), Instant::now());
-    let upstream =
-        request.uri().path().split('/').nth(1).and_then(|name| active.config.upstreams.get_key_value(name));
-    let format = response::ClientFormat::of(request.headers());
-    let result = match request.uri().path() {
-        "/healthz" => Ok("ok\n".into_response()),
-        "/metrics" => Ok(shared.metrics.render().into_response()),
-        "/readyz" => ready(&shared).await,
+    let (head, body) = request.into_parts();
+    let address = Address::of(&active.config, listener.as_deref(), &head.uri, &head.headers);
+    let format = response::ClientFormat::of(&head.headers);
+    let result = match (address, head.uri.path()) {
+        (None, "/healthz") => Ok("ok\n".into_response()),
+        (None, "/metrics") => Ok(shared.metrics.render().into_response()),
+        (None, "/readyz") => ready(&shared).await,
         _ => {
-            let name = upstream.map_or("", |(name, _)| name.as_str());
-            let span = Span::server(request.headers(), || format!("{} /{name}", request.method()));
-            let result =
-                span.scope(proxy(&shared, &active, upstream.map(|(_, upstream)| upstream), request)).await;
+            let name = address.map_or("", |address| address.name);
+            let span = Span::server(&head.headers, || format!("{} /{name}", head.method));
+            let exchange = Exchange { shared: &shared, active: &active, head, abandoned };
+            let result = span.scope(exchange.proxy(address, body)).await;
             span.set_status(
                 result.as_ref().map_or_else(|problem| problem.status.try_into().ok(), |it| Some(it.status())),
             );
@@ -44,9 +61,12 @@ pub(super) async fn handle(shared: Arc<Shared>, request: Request<Incoming>) -> R
         }
     };
     let mut response = result.unwrap_or_else(|problem| response::problem(&problem));
+    if address.is_some_and(|address| address.upstream.is_transparent()) {
+        response::advise_on_retry(&mut response);
+    }
     format.into_iter().for_each(|format| format.apply(&mut response));
-    if let Some((name, _)) = upstream {
-        metrics::histogram!("ringfence_gateway_request_seconds", "upstream" => name.clone(), "status" => response.status().as_str().to_owned()).record(started.elapsed());
+    if let Some(Address { name, .. }) = address {
+        metrics::histogram!("ringfence_gateway_request_seconds", "upstream" => name.to_owned(), "status" => response.status().as_str().to_owned()).record(started.elapsed());
     }
     response
 }
@@ -69,61 +89,91 @@ async fn ready(shared: &Shared) -> Result<Response, Problem> {
     Ok("ok\n".into_response())
 }
 
-async fn proxy(
-    shared: &Shared,
-    active: &Active,
-    upstream: Option<&Upstream>,
-    request: Request<Incoming>,
-) -> Result<Response, Problem> {
-    let ((head, body), config) = (request.into_parts(), &active.config);
-    let credential = credential(&head.headers, upstream).ok_or_else(|| {
-        Problem::new(
-            ErrorCode::Unauthenticated,
-            "send a run credential as the API token, such as `Authorization: Bearer CREDENTIAL`",
-        )
-    })?;
-    let cluster = Cluster { client: &shared.client, credential: &credential };
-    if head.uri.path() == "/_ringfence/routes" {
-        return read::list_routes(&cluster, config).await;
+impl Exchange<'_> {
+    async fn proxy(&self, address: Option<Address<'_>>, mut body: Incoming) -> Result<Response, Problem> {
+        let Self { shared, active, head, .. } = self;
+        let credential =
+            credential(&head.headers, address.map(|address| address.upstream)).ok_or_else(|| {
+                Problem::new(
+                    ErrorCode::Unauthenticated,
+                    "send a run credential as the API token, such as `Authorization: Bearer CREDENTIAL`",
+                )
+            })?;
+        let cluster = Cluster { client: &shared.client, credential: &credential };
+        if head.uri.path() == "/_ringfence/routes" {
+            return read::list_routes(&cluster, &active.config).await;
+        }
+        let upload = self.receive(address, &cluster, &mut body).await;
+        if upload.is_err() && address.is_some_and(|address| address.upstream.is_transparent()) {
+            discard(head, body).await;
+        }
+        let (upload, address) = (upload?, address.ok_or_else(no_route)?);
+        let call = Call::at(address, head, upload)?;
+        if credential.starts_with("eyJ") && call.contains(&credential) {
+            return Err(forwards_credential());
+        }
+        let base = self.base_url(address)?;
+        let mut response = match self.forward(&call, &cluster).await {
+            Ok(response) => response,
+            // A caller without a credential must not fill the log.
+            Err(problem) if problem.status == 401 => return Err(problem),
+            Err(problem) => response::problem(&problem),
+        };
+        shared.dropped_headers.report(&call, response.headers_mut());
+        response::rewrite_links(response.headers_mut(), &call.upstream.url, &base);
+        Ok(response)
     }
-    let call = Call::parse(config, &head, read_body(body, config.limits.request_bytes).await?)?;
-    if credential.starts_with("eyJ") && call.contains(&credential) {
-        return Err(Problem::invalid_field(
-            "credential",
-            "the run credential would be forwarded to the upstream; send it only as the API token",
-        ));
+
+    async fn receive(
+        &self,
+        address: Option<Address<'_>>,
+        cluster: &Cluster<'_>,
+        body: &mut Incoming,
+    ) -> Result<Upload, Problem> {
+        let (limits, spool) = (self.active.config.limits, &self.active.spool);
+        let Some(address) = address.filter(|address| address.upstream.is_faithful()) else {
+            let max_bytes = limits.request_bytes(false);
+            return read_body(&self.head, body, spool.writer(usize::MAX, max_bytes), None).await;
+        };
+        // A large body must not arrive only to be rejected.
+        let route = Call::check_head(address, &self.head)?;
+        if !route.is_read() || !hyper::body::Body::is_end_stream(body) {
+            self.shared.credentials.check(cluster).await?;
+        }
+        let memory_bytes =
+            if route.reads_fields() { crate::config::MAX_PARSED_BYTES } else { MEMORY_REQUEST_BYTES };
+        let writer = spool.writer(memory_bytes, limits.request_bytes(true));
+        read_body(&self.head, body, writer, Some(cluster.credential)).await
     }
-    let host = header(&head.headers, "host")?.unwrap_or(&config.listen);
-    let base = config
-        .public_url
-        .clone()
-        .unwrap_or_else(|| format!("{}://{host}", if active.tls.is_some() { "https" } else { "http" }));
-    let context = Context {
-        cluster: &cluster,
-        secrets: &active.secrets[call.name],
-        limits: config.limits,
-        call: &call,
-    };
-    let backend = &active.backends[call.name];
-    let result = match backend.as_http().filter(|_| !call.is_operation()) {
-        Some(http) => {
+
+    /// Returns the URL at which the client reaches the upstream's `url`.
+    fn base_url(&self, address: Address<'_>) -> Result<String, Problem> {
+        let config = &self.active.config;
+        let host = header(&self.head.headers, "host")?.unwrap_or(&config.listen);
+        let public = match address.via {
+            Via::Prefix => config.public_url.as_deref(),
+            Via::Listener => address.upstream.public_url.as_deref(),
+            Via::Host => None,
+        };
+        let own = || format!("{}://{host}", if self.active.tls.is_some() { "https" } else { "http" });
+        Ok(public.map_or_else(own, |url| url.trim_end_matches('/').to_owned()) + &address.prefix())
+    }
+
+    async fn forward(&self, call: &Call<'_>, cluster: &Cluster<'_>) -> Result<Response, Problem> {
+        let Self { shared, active, head, abandoned } = self;
+        let (secrets, backend) = (&active.secrets[call.name], &active.backends[call.name]);
+        let context = Context { cluster, secrets, limits: active.config.limits, spool: &active.spool, call };
+        if let Some(http) = backend.as_http().filter(|_| !call.is_operation()) {
             let anyway = header(&head.headers, "ringfence-read-anyway")?
                 .is_some_and(|value| value.eq_ignore_ascii_case("true"));
-            read::read(context, http, anyway).await
+            return read::read(context, http, anyway).await;
         }
-        None => Box::pin(Write { context, backend }.run(&key(&head.headers, &call)?)).await,
-    };
-    let mut response = match result {
-        Ok(response) => response,
-        // A caller without a credential must not fill the log.
-        Err(problem) if problem.status == 401 => return Err(problem),
-        Err(problem) => response::problem(&problem),
-    };
-    shared.dropped_headers.report(&call, response.headers_mut());
-    response::rewrite_links(
-        response.headers_mut(),
-        &call.upstream.url,
-        &format!("{}/{}", base.trim_end_matches('/'), call.name),
-    );
-    Ok(response)
+        if !call.upstream.is_transparent() {
+            return Box::pin(Write { context, backend, session: None }.run(&key(&head.headers, call)?)).await;
+        }
+        shared.credentials.check(cluster).await?;
+        let key = client_key(&head.headers, call)?;
+        let session = Session::new(call, key.as_deref(), abandoned.clone(), Arc::clone(&shared.deliveries))?;
+        Box::pin(Write { context, backend, session: Some(&session) }.run_transparent(&session)).await
+    }
 }

@@ -1,17 +1,12 @@
-//! The parts of a request that are addressed to the gateway itself, and the reading of its body.
-use super::CLIENT_TIMEOUT;
+//! The parts of a request that are addressed to the gateway itself.
 use crate::{
     config::{Auth, Upstream},
     request::Call,
-    syntax::headers::single as header,
+    syntax::{encoding::sha256, headers::single as header},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use bytes::Bytes;
 use http::HeaderMap;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
-use hyper::body::{Body, Incoming};
 use ringfence_protocol::{ErrorCode, Problem, idempotency::IdempotencyKey};
-use tokio::time::timeout;
 
 /// Finds the run credential wherever the upstream's client library puts its API token.
 pub(super) fn credential(headers: &HeaderMap, upstream: Option<&Upstream>) -> Option<String> {
@@ -22,6 +17,12 @@ pub(super) fn credential(headers: &HeaderMap, upstream: Option<&Upstream>) -> Op
         .find_map(|name| headers.get(name))?
         .to_str()
         .ok()?;
+    let value = match upstream.and_then(|upstream| upstream.auth.as_ref()) {
+        Some(Auth::Header(own)) => {
+            value.strip_prefix(&own.prefix).filter(|_| own.prefix.ends_with('=')).unwrap_or(value)
+        }
+        _ => value,
+    };
     let (scheme, token) = value.rsplit_once(' ').unwrap_or(("", value));
     if !scheme.eq_ignore_ascii_case("basic") {
         return Some(token.to_owned());
@@ -44,30 +45,15 @@ pub(super) fn key(headers: &HeaderMap, call: &Call<'_>) -> Result<IdempotencyKey
     }
 }
 
-pub(super) async fn read_body(body: Incoming, limit: usize) -> Result<Bytes, Problem> {
-    let too_large = || {
-        Problem::new(
-            ErrorCode::BodyTooLarge,
-            format!("the body exceeds {limit} bytes (`limits.request_bytes`)"),
-        )
-    };
-    if body.size_hint().lower() > limit as u64 {
-        return Err(too_large());
-    }
-    match timeout(CLIENT_TIMEOUT, Limited::new(body, limit).collect()).await {
-        Ok(Ok(body)) if body.trailers().is_some_and(|trailers| !trailers.is_empty()) => {
-            Err(Problem::invalid_field(
-                "trailer",
-                "the gateway does not forward a trailer; remove it, or send it as a header",
-            ))
+/// Returns the key of a request in transparent mode, if it has one. Any text that the upstream would accept is a key.
+pub(super) fn client_key(headers: &HeaderMap, call: &Call<'_>) -> Result<Option<String>, Problem> {
+    for name in call.route.key_headers() {
+        if let Some(text) = header(headers, name)?.filter(|text| !text.is_empty()) {
+            let key = IdempotencyKey::from_header(text.as_bytes());
+            return Ok(Some(key.map_or_else(|_| sha256(text.as_bytes()), |key| key.as_str().to_owned())));
         }
-        Ok(Ok(body)) => Ok(body.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
-        Ok(Err(_)) | Err(_) => Err(Problem::invalid_field(
-            "body",
-            "the body did not arrive completely within 30 s; send the request again",
-        )),
     }
+    Ok(None)
 }
 
 #[cfg(test)]

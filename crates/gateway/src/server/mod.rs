@@ -3,11 +3,16 @@ mod dropped_headers;
 mod handler;
 mod ingress;
 mod reload;
+mod upload;
 
 pub use reload::check;
 
-use crate::config::ConfigError;
+use crate::{
+    cluster::{Deliveries, KnownCredentials, PendingDelivery},
+    config::ConfigError,
+};
 use dropped_headers::DroppedHeaderLog;
+use futures_util::future::{join, join_all, join3};
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
@@ -23,6 +28,7 @@ use std::{
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore, watch},
+    task::JoinError,
     time::{sleep, timeout},
 };
 use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
@@ -30,10 +36,15 @@ use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
 /// Time limit for a TLS handshake, for request headers (including idle time), and for a request body.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Time limit at shutdown for confirming the last responses.
+const LAST_CONFIRMATIONS: Duration = Duration::from_secs(2);
+
 struct Shared {
     client: Client,
     active: watch::Sender<Arc<Active>>,
     dropped_headers: DroppedHeaderLog,
+    credentials: KnownCredentials,
+    deliveries: Arc<Deliveries>,
     metrics: PrometheusHandle,
     tasks: TaskTracker,
     draining: CancellationToken,
@@ -53,11 +64,18 @@ pub enum StartError {
     Metrics(#[from] metrics_exporter_prometheus::BuildError),
 }
 
-/// A gateway that is bound to its address.
+struct Listener {
+    /// The upstream that has this listener to itself.
+    upstream: Option<Arc<str>>,
+    url: String,
+    socket: TcpListener,
+}
+
+/// A gateway that is bound to its addresses.
 pub struct Server {
     file: PathBuf,
-    url: String,
-    listener: TcpListener,
+    /// The main listener is the first.
+    listeners: Vec<Listener>,
     shared: Arc<Shared>,
 }
 
@@ -69,13 +87,13 @@ impl Server {
     pub async fn bind(file: &Path, client: Client) -> Result<Self, StartError> {
         let active = Active::load(file, None)?;
         active.log_warnings();
-        let failed = |error| StartError::Listen(active.config.listen.clone(), error);
-        let listener = TcpListener::bind(&active.config.listen).await.map_err(failed)?;
-        let url = format!(
-            "{}://{}",
-            if active.tls.is_some() { "https" } else { "http" },
-            listener.local_addr().map_err(failed)?
-        );
+        let (scheme, mut listeners) = (if active.tls.is_some() { "https" } else { "http" }, Vec::new());
+        for (upstream, address) in active.listeners() {
+            let failed = |error| StartError::Listen(address.to_owned(), error);
+            let socket = TcpListener::bind(address).await.map_err(failed)?;
+            let url = format!("{scheme}://{}", socket.local_addr().map_err(failed)?);
+            listeners.push(Listener { upstream: upstream.map(Arc::from), url, socket });
+        }
         let metrics = PrometheusBuilder::new()
             .set_buckets(&[0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0])
             .and_then(PrometheusBuilder::install_recorder)?;
@@ -95,49 +113,79 @@ impl Server {
             client,
             active: watch::Sender::new(Arc::new(active)),
             dropped_headers: DroppedHeaderLog::default(),
+            credentials: KnownCredentials::default(),
+            deliveries: Arc::default(),
             metrics,
             tasks: TaskTracker::new(),
             draining: CancellationToken::new(),
         };
-        Ok(Self { file: file.to_owned(), url, listener, shared: Arc::new(shared) })
+        Ok(Self { file: file.to_owned(), listeners, shared: Arc::new(shared) })
     }
 
-    /// Returns the URL of the listener.
+    /// Returns the URL of the main listener.
     #[must_use]
     pub fn url(&self) -> &str {
-        &self.url
+        &self.listeners[0].url
+    }
+
+    /// Returns one line for each listener. The main one is the first.
+    #[must_use]
+    pub fn announcement(&self) -> String {
+        let own = self
+            .listeners
+            .iter()
+            .filter_map(|it| Some(format!("\nupstream {} {}", it.upstream.as_ref()?, it.url)));
+        own.fold(format!("listening {}", self.url()), |text, line| text + &line)
     }
 
     /// Serves until `stop` is cancelled, then waits for the calls in progress.
     pub async fn run(self, stop: CancellationToken) {
-        let Self { file, listener, shared, .. } = self;
+        let Self { file, listeners, shared } = self;
+        let permits = Arc::new(Semaphore::new(shared.active.borrow().config.limits.connections));
+        let stopped = CancellationToken::new();
         let upkeep = async {
             loop {
                 sleep(Duration::from_secs(5)).await;
                 shared.metrics.run_upkeep();
             }
         };
-        stop.run_until_cancelled(futures_util::future::join3(
-            accept(listener, &shared),
-            reload::follow(&file, &shared.active),
-            upkeep,
-        ))
-        .await;
-        shared.draining.cancel();
-        shared.tasks.close();
-        let limit = Duration::from_millis(shared.active.borrow().config.limits.drain_ms);
-        if timeout(limit, shared.tasks.wait()).await.is_err() {
-            tracing::warn!("stopping with calls in progress; unfinished writes will become unknown");
-        }
+        let serving = async {
+            stop.run_until_cancelled(join3(
+                join_all(listeners.into_iter().map(|listener| accept(listener, &permits, &shared))),
+                reload::follow(&file, &shared.active),
+                upkeep,
+            ))
+            .await;
+            shared.draining.cancel();
+            shared.tasks.close();
+            let limit = Duration::from_millis(shared.active.borrow().config.limits.drain_ms);
+            if timeout(limit, shared.tasks.wait()).await.is_err() {
+                tracing::warn!("stopping with calls in progress; unfinished writes will become unknown");
+            }
+            stopped.cancel();
+        };
+        let confirming = async {
+            shared.deliveries.flush_when_due(&shared.client, &stopped).await;
+            drop(timeout(LAST_CONFIRMATIONS, shared.deliveries.flush(&shared.client)).await);
+        };
+        join(serving, confirming).await;
     }
 }
 
-async fn accept(listener: TcpListener, shared: &Arc<Shared>) -> Infallible {
-    let permits = Arc::new(Semaphore::new(shared.active.borrow().config.limits.connections));
+async fn accept(listener: Listener, permits: &Arc<Semaphore>, shared: &Arc<Shared>) -> Infallible {
     loop {
-        let permit = Arc::clone(&permits).acquire_owned().await.expect("the semaphore is never closed");
-        match listener.accept().await {
-            Ok((stream, _)) => drop(shared.tasks.spawn(serve(stream, Arc::clone(shared), Arc::new(permit)))),
+        match listener.socket.accept().await {
+            // An idle listener must not hold a permit. Further connections wait in the backlog.
+            Ok((stream, _)) => {
+                let permit =
+                    Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed");
+                shared.tasks.spawn(serve(
+                    stream,
+                    listener.upstream.clone(),
+                    Arc::clone(shared),
+                    Arc::new(permit),
+                ));
+            }
             Err(error) => {
                 tracing::error!(%error, "failed to accept a connection");
                 sleep(Duration::from_millis(100)).await;
@@ -146,7 +194,12 @@ async fn accept(listener: TcpListener, shared: &Arc<Shared>) -> Infallible {
     }
 }
 
-async fn serve(stream: TcpStream, shared: Arc<Shared>, permit: Arc<OwnedSemaphorePermit>) -> Option<()> {
+async fn serve(
+    stream: TcpStream,
+    upstream: Option<Arc<str>>,
+    shared: Arc<Shared>,
+    permit: Arc<OwnedSemaphorePermit>,
+) -> Option<()> {
     stream.set_nodelay(true).ok()?;
     let tls = shared.active.borrow().tls.clone();
     let stream = match tls {
@@ -155,11 +208,22 @@ async fn serve(stream: TcpStream, shared: Arc<Shared>, permit: Arc<OwnedSemaphor
     };
     // Each request is a task, so that a write is reported even if the agent disconnects. It keeps the permit.
     let service = service_fn(|request| {
-        let (response, permit) = (handler::handle(Arc::clone(&shared), request), Arc::clone(&permit));
-        shared.tasks.spawn(Box::pin(async move {
+        let (abandoned, permit) = (shared.draining.child_token(), Arc::clone(&permit));
+        let response = handler::handle(Arc::clone(&shared), upstream.clone(), request, abandoned.clone());
+        let task = shared.tasks.spawn(Box::pin(async move {
             let _permit = permit;
             response.await
-        }))
+        }));
+        // hyper drops this future when the client disconnects, and otherwise writes its result at once.
+        let connected = abandoned.drop_guard();
+        async move {
+            let _connected = connected;
+            let mut response = task.await?;
+            if let Some(delivery) = response.extensions_mut().remove::<Arc<PendingDelivery>>() {
+                delivery.confirm();
+            }
+            Ok::<_, JoinError>(response)
+        }
     });
     let mut connection = pin!(
         http1::Builder::new()

@@ -2,6 +2,7 @@
 use crate::{
     config::{Auth, Config, ConfigError, Tls, read_secret},
     mask::Secrets,
+    spool::Spool,
     upstream::Backend,
 };
 use ringfence_input::file::{read_config, read_pem};
@@ -28,6 +29,7 @@ pub(super) struct Active {
     /// The secrets of each upstream. They outlive a reload, so that a rotated one stays masked.
     pub(super) secrets: BTreeMap<String, Arc<Secrets>>,
     pub(super) tls: Option<TlsAcceptor>,
+    pub(super) spool: Spool,
     files: Vec<(PathBuf, Option<String>)>,
 }
 
@@ -75,7 +77,23 @@ impl Active {
                 .map_err(|error| error.within(format_args!("upstreams.{name}")).within(file.display()))?;
             backends.insert(name.clone(), backend);
         }
-        Ok(Self { config, backends, secrets, tls, files })
+        let spool =
+            Spool::new(config.spool_dir.as_deref(), config.limits.spool_bytes, previous.map(|it| &it.spool));
+        if let Some(directory) = &config.spool_dir {
+            spool.create_file().map_err(|error| {
+                let context = format!("failed to create a file in `spool_dir` ({})", directory.display());
+                ConfigError::from(error).within(context).within(file.display())
+            })?;
+        }
+        Ok(Self { config, backends, secrets, tls, spool, files })
+    }
+
+    /// Returns each address to listen on, with the name of its upstream unless it is the main one.
+    pub(super) fn listeners(&self) -> Vec<(Option<&str>, &str)> {
+        let upstreams = self.config.upstreams.iter();
+        let own =
+            upstreams.filter_map(|(name, upstream)| Some((Some(name.as_str()), upstream.listen.as_deref()?)));
+        std::iter::once((None, self.config.listen.as_str())).chain(own).collect()
     }
 
     pub(super) fn log_warnings(&self) {
@@ -94,7 +112,7 @@ pub(super) async fn follow(file: &Path, active: &watch::Sender<Arc<Active>>) -> 
             continue;
         }
         let loaded = Active::load(file, Some(&current)).and_then(|new| {
-            if (&new.config.listen, new.tls.is_some()) == (&current.config.listen, current.tls.is_some()) {
+            if (new.listeners(), new.tls.is_some()) == (current.listeners(), current.tls.is_some()) {
                 Ok(new)
             } else {
                 Err(ConfigError::invalid("changing `listen`, or turning TLS on or off, requires a restart"))

@@ -8,6 +8,24 @@ pub(crate) const RESERVED: &str = "accept-encoding authorization connection cont
     host idempotency-key if-match proxy-authorization range ringfence-* te transfer-encoding upgrade x-amz-security-token \
     x-api-key x-http-method-override";
 
+/// Headers that transparent mode never forwards. They carry the run's credential, or concern only one connection.
+pub(crate) const NEVER_FORWARDED: &str = "authorization connection content-length expect host http2-settings keep-alive \
+    proxy-* ringfence-* te traceparent tracestate trailer transfer-encoding upgrade x-amz-content-sha256 x-amz-date \
+    x-amz-security-token x-api-key";
+/// Headers of HTTP and `WebDAV` that transparent mode forwards on every route.
+pub(crate) const STANDARD: &str = "accept accept-* cache-control content-* date depth destination digest expires \
+    idempotency-key if if-* last-event-id lock-token origin overwrite pragma prefer range referer repr-digest timeout \
+    user-agent want-*";
+/// These could turn a read into a write, so only their exact names forward them.
+pub(crate) const METHOD_OVERRIDES: &str = "x-http-method x-http-method-override x-method-override";
+
+/// Whether a name is in a configured list, whose entries may end with `*`.
+pub(crate) fn matches_any(entries: &[String], name: &str) -> bool {
+    entries
+        .iter()
+        .any(|entry| entry.strip_suffix('*').map_or_else(|| entry == name, |prefix| name.starts_with(prefix)))
+}
+
 /// Whether a name is in a space-separated list. An entry may start or end with `*`.
 pub(crate) fn is_listed(list: &str, name: &str) -> bool {
     list.split(' ').any(|entry| match (entry.strip_prefix('*'), entry.strip_suffix('*')) {

@@ -19,7 +19,22 @@ pub(crate) fn expand<E>(
     Ok(text + &rest.replace("}}", "}"))
 }
 
-/// Returns the name in a path segment of the form `{name}` or `{*name}`.
+/// Returns the names of a template's placeholders.
+pub(crate) fn placeholders(template: &str) -> Vec<String> {
+    let mut names = Vec::new();
+    let Ok(_) = expand(template, |name| {
+        names.push(name.to_owned());
+        Ok::<_, std::convert::Infallible>(String::new())
+    });
+    names
+}
+
+/// Returns the name and the suffix in a path segment of the form `{name}`, `{name}suffix` or `{*name}`.
+pub(crate) fn split_parameter(segment: &str) -> Option<(&str, &str)> {
+    let (name, suffix) = segment.strip_prefix('{')?.split_once('}')?;
+    Some((name.trim_start_matches('*'), suffix))
+}
+
 pub(crate) fn parameter_name(segment: &str) -> Option<&str> {
-    Some(segment.strip_prefix('{')?.strip_suffix('}')?.trim_start_matches('*'))
+    split_parameter(segment).map(|(name, _)| name)
 }

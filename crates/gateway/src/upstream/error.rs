@@ -27,6 +27,8 @@ pub(crate) enum UpstreamError {
     Signing(#[from] aws_sigv4::http_request::SigningError),
     #[error(transparent)]
     Request(#[from] http::Error),
+    #[error("the body has no room for the operation ID")]
+    Body,
     #[error("the lease has ended")]
     NoGrant,
     #[error("the cluster issued no approval statement")]

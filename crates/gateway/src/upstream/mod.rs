@@ -13,6 +13,7 @@ use crate::{
     mask::Secrets,
     request::Call,
     response::{Buffered, unavailable},
+    spool::Spool,
 };
 use error::UpstreamError;
 use ringfence_protocol::{Fence, OperationId, Problem, api::Executor, gateway::AttemptOutcome};
@@ -27,7 +28,14 @@ pub(crate) struct Context<'a> {
     pub(crate) cluster: &'a Cluster<'a>,
     pub(crate) secrets: &'a Secrets,
     pub(crate) limits: Limits,
+    pub(crate) spool: &'a Spool,
     pub(crate) call: &'a Call<'a>,
+}
+
+impl Context<'_> {
+    pub(crate) fn wait_limit(&self) -> Duration {
+        self.limits.wait(self.call.upstream.is_transparent())
+    }
 }
 
 pub(crate) enum Backend {
@@ -86,15 +94,12 @@ impl Backend {
         }
     }
 
-    pub(crate) async fn connect(
-        &self,
-        context: Context<'_>,
-        operation: OperationId,
-    ) -> Result<Connection<'_>, Problem> {
+    pub(crate) async fn connect(&self, context: Context<'_>) -> Result<Connection<'_>, Problem> {
         match self {
             Self::Http(http) => {
-                let prepare = http.prepare(context, http::outgoing::body_of(context.call, operation)?);
-                reach(context, CONNECT_TIMEOUT, prepare).await.map(Connection::Http)
+                // The operation may not exist yet, but any ID shows whether the body has room for one.
+                http::outgoing::body_of(context.call, OperationId::from_bits(0))?;
+                reach(context, CONNECT_TIMEOUT, http.prepare(context)).await.map(Connection::Http)
             }
             #[cfg(feature = "ssh")]
             Self::Ssh(ssh) => {

@@ -166,7 +166,7 @@ impl Session {
                 Ok(None) | Err(_) => break,
             };
             bytes += data.len();
-            if bytes <= context.limits.response_bytes {
+            if bytes <= context.limits.buffered_bytes() {
                 output[stream].extend_from_slice(&data);
             }
         }
@@ -184,7 +184,7 @@ impl Session {
             (AttemptOutcome::Failed, StatusCode::UNPROCESSABLE_ENTITY)
         };
         set(&mut headers, "content-type", "application/json");
-        let body = (bytes <= context.limits.response_bytes).then(|| body.to_string().into());
+        let body = (bytes <= context.limits.buffered_bytes()).then(|| body.to_string().into());
         Ok(Sent { outcome, response: Some(Buffered::new(status, headers, body)) })
     }
 }

@@ -1,8 +1,8 @@
 //! One attempt: connect, start at the cluster, send, and report the outcome.
-use super::Write;
+use super::{Session, Write};
 use crate::{
     cluster::rejection,
-    upstream::{Attempt, Sent},
+    upstream::{Attempt, Connection, Sent},
 };
 use ringfence_protocol::{
     OperationState, Problem,
@@ -13,64 +13,89 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Time to report an outcome before the cluster declares it unknown.
-const REPORT_MARGIN_MS: u64 = 2000;
+pub(super) const REPORT_MARGIN_MS: u64 = 2000;
+
+/// Returns a number that JSON represents exactly.
+pub(super) fn random_id() -> u64 {
+    rand::random::<u64>() >> (u64::BITS - f64::MANTISSA_DIGITS)
+}
+
+/// An attempt that the cluster has committed, and on whose connection nothing has been sent.
+pub(super) struct Started<'a> {
+    pub(super) connection: Connection<'a>,
+    pub(super) operation: Operation,
+    pub(super) status: GatewayStatus,
+    pub(super) attempt: u64,
+    pub(super) deadline: Instant,
+}
+
+/// The result of asking the cluster to start an attempt.
+pub(super) enum Begun<'a> {
+    Started(Box<Started<'a>>),
+    /// The operation is in a state in which it cannot be sent. Only transparent mode has not ruled that out before.
+    Found(Box<GatewayStatus>),
+}
 
 impl Write<'_> {
-    /// Sends the write at most once. An error means that this attempt sent nothing.
-    pub(super) async fn attempt(
-        &self,
-        operation: &Operation,
-        starts: u32,
-    ) -> Result<(Sent, GatewayStatus), Problem> {
-        let (call, timeout_ms) = (self.context.call, self.context.call.route.timeout_ms());
-        let connection = self.backend.connect(self.context, operation.id).await?;
+    /// Returns the time by which an attempt that starts now must end.
+    pub(super) fn attempt_deadline(&self) -> Instant {
+        Instant::now() + Duration::from_millis(self.context.call.timeout_ms())
+    }
+
+    /// Connects and starts an attempt of a claimed operation. An error means that nothing was sent.
+    pub(super) async fn start(&self, operation: &Operation, starts: u32) -> Result<Begun<'_>, Problem> {
+        if let Some(session) = self.session {
+            return self.begin(session).await;
+        }
+        let call = self.context.call;
+        let connection = self.backend.connect(self.context).await?;
         let start = GatewayStart {
             operation: operation.id,
-            attempt: rand::random::<u64>() >> (u64::BITS - f64::MANTISSA_DIGITS),
+            attempt: random_id(),
             starts,
-            timeout_ms: timeout_ms + REPORT_MARGIN_MS,
+            timeout_ms: call.timeout_ms() + REPORT_MARGIN_MS,
             resend_within_ms: call.resend_within_ms(),
             expected_version: call.version.clone(),
             checks_version: self.has_gateway_version(),
             needs_exclusive: call.needs_exclusive,
             needs_grant: call.upstream.guarded,
         };
-        let deadline = Instant::now() + Duration::from_millis(timeout_ms);
-        let started = match self.context.cluster.call("start", &start).await {
-            Ok(started) => started,
+        let (attempt, deadline) = (start.attempt, self.attempt_deadline());
+        match self.context.cluster.call("start", &start).await {
+            Ok(status) => {
+                let operation = operation.clone();
+                Ok(Begun::Started(Box::new(Started { connection, operation, status, attempt, deadline })))
+            }
             Err(error) => {
                 // If the start was committed after all, the resource would otherwise stay blocked.
                 if error.may_have_happened() {
-                    self.report(operation, Some(start.attempt), &Sent::NOTHING).await;
+                    self.report(operation, Some(attempt), &Sent::NOTHING).await;
                 }
-                return Err(rejection(&error));
+                Err(rejection(&error))
             }
-        };
-        let sent = match (started.operation, started.fence) {
+        }
+    }
+
+    /// Sends the write at most once, and reports the outcome.
+    pub(super) async fn send(&self, started: Box<Started<'_>>) -> (Sent, GatewayStatus) {
+        let Started { connection, operation, status, attempt, deadline } = *started;
+        let is_wanted = Instant::now() < deadline && !self.session.is_some_and(Session::is_abandoned);
+        let sent = match (status.operation, status.fence) {
             (
                 Some(Operation {
                     state: OperationState::Running, executor: Some(executor), approval, ..
                 }),
                 Some(fence),
-            ) if Instant::now() < deadline => {
+            ) if is_wanted => {
+                let (operation, grant, is_approved) = (operation.id, status.token, approval.is_some());
                 connection
-                    .send(
-                        self.context,
-                        &Attempt {
-                            operation: operation.id,
-                            executor,
-                            fence,
-                            grant: started.token,
-                            is_approved: approval.is_some(),
-                            deadline,
-                        },
-                    )
+                    .send(self.context, &Attempt { operation, executor, fence, grant, is_approved, deadline })
                     .await
             }
             _ => Sent::NOTHING,
         };
-        let status = self.report(operation, Some(start.attempt), &sent).await;
-        Ok((sent, status))
+        let status = self.report(&operation, Some(attempt), &sent).await;
+        (sent, status)
     }
 
     /// Returns a status without an operation if the report failed.
@@ -101,9 +126,11 @@ impl Write<'_> {
                 .map(|response| response.to_result(needs_version))
                 .unwrap_or_default(),
         };
-        self.context.cluster.report(report).await.unwrap_or_else(|error| {
+        let status = self.context.cluster.report(report).await.unwrap_or_else(|error| {
             tracing::warn!(operation = %operation.id, outcome, %error, "failed to report an outcome");
             GatewayStatus::default()
-        })
+        });
+        self.session.inspect(|session| session.note(&status));
+        status
     }
 }

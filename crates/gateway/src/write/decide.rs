@@ -96,6 +96,8 @@ pub(super) const fn is_settled(outcome: AttemptOutcome, state: Option<OperationS
 
 /// The responses to a write of unknown outcome, and the resends that this request may still make.
 pub(super) struct Resends {
+    /// The first whole response that this request received.
+    pub(super) first: Option<Buffered>,
     /// The response to the latest attempt.
     pub(super) last: Option<Buffered>,
     /// The response that says most about the write.
@@ -107,7 +109,7 @@ pub(super) struct Resends {
 impl Resends {
     /// `stored` is the response that an earlier request left with the operation.
     pub(super) const fn new(stored: Option<Buffered>, max_wait: Duration) -> Self {
-        Self { last: None, informative: stored, count: 0, wait_left: max_wait }
+        Self { first: None, last: None, informative: stored, count: 0, wait_left: max_wait }
     }
 
     pub(super) fn record(&mut self, response: Option<Buffered>) {
@@ -116,6 +118,9 @@ impl Resends {
         // An accepted request says more about the write than a later error.
         if response.is_some() && (is_accepted(&response) || !is_accepted(&self.informative)) {
             self.informative.clone_from(&response);
+        }
+        if self.first.is_none() {
+            self.first = response.clone().filter(|response| response.is_complete);
         }
         self.last = response;
     }

@@ -3,6 +3,9 @@ mod attempt;
 mod decide;
 mod recover;
 mod responses;
+mod transparent;
+
+pub(crate) use transparent::Session;
 
 use crate::{
     cluster::rejection,
@@ -12,9 +15,10 @@ use crate::{
     syntax::headers::set,
     upstream::{Backend, Context, Sent},
 };
+use attempt::{Begun, Started};
 use axum::response::Response;
 use decide::{Relation, Step};
-use responses::{labelled, replay, without_body};
+use responses::{Key, labelled, replay, without_body};
 use ringfence_client::OperationFilter;
 use ringfence_protocol::{
     ErrorCode, OperationState, Problem, REPLAYED_HEADER,
@@ -25,20 +29,22 @@ use ringfence_protocol::{
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
+const NOT_SENT: &str = "the request was not sent; retry it, with the same key if it has one";
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Write<'a> {
     pub(crate) context: Context<'a>,
     pub(crate) backend: &'a Backend,
+    /// Set in transparent mode.
+    pub(crate) session: Option<&'a Session>,
 }
 
 impl Write<'_> {
     /// Runs a write to its end. Not cancel safe: the caller must keep polling even if the agent disconnects.
     pub(crate) async fn run(&self, key: &IdempotencyKey) -> Result<Response, Problem> {
         let claim = self.claim(key).await?;
-        let (deadline, mut pause) =
-            (Instant::now() + Duration::from_millis(self.context.limits.wait_ms), FIRST_PAUSE);
+        let (deadline, mut pause) = (Instant::now() + self.context.wait_limit(), FIRST_PAUSE);
         loop {
             match self.advance(&claim).await {
                 Err(problem)
@@ -54,6 +60,19 @@ impl Write<'_> {
             }
             pause = (pause * 2).min(MAX_PAUSE);
         }
+    }
+
+    /// Like [`Self::run`]. The cluster claims the write with its first attempt, and queues it while it is blocked.
+    pub(crate) async fn run_transparent(&self, session: &Session) -> Result<Response, Problem> {
+        let result = match self.begin(session).await? {
+            Begun::Started(started) => Ok(self.execute(started).await),
+            Begun::Found(status) => self.proceed(&session.claim, *status).await,
+        };
+        let mut response = result.unwrap_or_else(|problem| response::problem(&problem));
+        if let Some(delivery) = session.delivery() {
+            response.extensions_mut().insert(delivery);
+        }
+        Ok(response)
     }
 
     /// Builds the claim. If 0.1.1 recorded the same write in another form, the claim must have that form too.
@@ -83,48 +102,57 @@ impl Write<'_> {
     }
 
     fn has_gateway_version(&self) -> bool {
-        self.context.call.route.version_source() == VersionSource::Gateway
+        self.session.is_none() && self.context.call.route.version_source() == VersionSource::Gateway
     }
 
     async fn advance(&self, claim: &GatewayClaim) -> Result<Response, Problem> {
-        let mut status =
-            self.context.cluster.call("claim", claim).await.map_err(|error| rejection(&error))?;
+        let status = self.context.cluster.call("claim", claim).await.map_err(|error| rejection(&error))?;
+        self.proceed(claim, status).await
+    }
+
+    /// Acts on the state of a claimed operation.
+    async fn proceed(&self, claim: &GatewayClaim, mut status: GatewayStatus) -> Result<Response, Problem> {
         let operation = status
             .operation
             .take()
             .ok_or_else(|| Problem::new(ErrorCode::Internal, "the cluster returned no operation"))?;
         match decide::next_step(operation.state, Relation::of(&operation, claim)) {
-            Step::Execute => self.execute(&operation, status).await,
+            Step::Execute => match self.start(&operation, status.starts).await? {
+                Begun::Started(started) => Ok(self.execute(started).await),
+                Begun::Found(_) => Err(response::unavailable(NOT_SENT)),
+            },
             Step::Recover => Ok(self.recover(&operation, status, None).await),
             Step::Replay => Ok(replay(&operation)),
             Step::ReplayOtherRequest => {
                 Ok(responses::replay_of_other_request(&operation, self.has_gateway_version()))
             }
             Step::Reject(rejection) => {
-                // The gateway may have generated the key.
-                let key = self.context.call.route.key_optional.then_some(claim.key.as_str());
+                let key = match self.session {
+                    Some(session) if !session.has_key => Key::None,
+                    None if self.context.call.route.key_optional => Key::Generated(&claim.key),
+                    Some(_) | None => Key::Client,
+                };
                 Err(responses::rejected(&operation, rejection, key))
             }
         }
     }
 
-    async fn execute(&self, operation: &Operation, status: GatewayStatus) -> Result<Response, Problem> {
-        let (sent, status) = self.attempt(operation, status.starts).await?;
+    async fn execute(&self, started: Box<Started<'_>>) -> Response {
+        let operation = started.operation.clone();
+        let (sent, status) = self.send(started).await;
         if decide::is_settled(sent.outcome, status.operation.as_ref().map(|operation| operation.state)) {
-            return Ok(self.settled(operation, sent, &status));
+            return self.settled(&operation, sent, &status);
         }
-        let mut response = self.recover(operation, status, sent.response).await;
+        let mut response = self.recover(&operation, status, sent.response).await;
         set(response.headers_mut(), REPLAYED_HEADER, &false);
-        Ok(response)
+        response
     }
 
     fn settled(&self, claimed: &Operation, sent: Sent, status: &GatewayStatus) -> Response {
         let operation = status.operation.as_ref().unwrap_or(claimed);
         let mut response = match sent.response {
             Some(response) => response.into_response().unwrap_or_else(|| without_body(operation)),
-            None => {
-                response::problem(&response::unavailable("the request was not sent; retry with the same key"))
-            }
+            None => response::problem(&response::unavailable(NOT_SENT)),
         };
         // The status has no version if the report was retried.
         let stored = || operation.result.as_ref().and_then(Buffered::from_result)?.headers.remove("etag");

@@ -1,17 +1,17 @@
 //! Settling an unknown outcome, by resends and then by a lookup.
 use super::{
     Write,
+    attempt::Begun,
     decide::Resends,
     responses::{self, labelled, replay},
 };
 use crate::{response::Buffered, syntax::headers::set, upstream::Sent};
 use axum::response::Response;
 use ringfence_protocol::{
-    ErrorCode, OperationState,
+    ErrorCode, OperationState, Problem,
     api::Operation,
     gateway::{AttemptOutcome, GatewayStatus},
 };
-use std::time::Duration;
 use tokio::time::sleep;
 
 fn succeeded(status: &GatewayStatus) -> Option<&Operation> {
@@ -27,15 +27,19 @@ impl Write<'_> {
         last: Option<Buffered>,
     ) -> Response {
         let stored = operation.result.as_ref().and_then(Buffered::unconfirmed);
-        let mut resends = Resends::new(stored, Duration::from_millis(self.context.limits.wait_ms));
+        let mut resends = Resends::new(stored, self.context.limits.wait(false));
         resends.record(last);
-        let mut lacks_lease = false;
+        let mut refusal = None;
         while let Some(pause) = resends.next_pause(status.may_resend) {
             sleep(pause).await;
-            let (sent, after) = match self.attempt(operation, status.starts).await {
-                Ok(attempt) => attempt,
+            let (sent, after) = match self.start(operation, status.starts).await {
+                Ok(Begun::Started(started)) => self.send(started).await,
+                Ok(Begun::Found(found)) => {
+                    status = *found;
+                    break;
+                }
                 Err(problem) => {
-                    lacks_lease = problem.error == ErrorCode::OutOfScope;
+                    refusal = Some(problem);
                     break;
                 }
             };
@@ -58,19 +62,44 @@ impl Write<'_> {
         if let Some(current) = succeeded(&status) {
             return replay(current);
         }
-        let Resends { last, informative, .. } = resends;
-        // A client would take a 2xx or 3xx for success, and a 4xx for a definite failure.
-        let upstream_error =
-            last.clone().filter(|last| last.status.is_server_error()).and_then(Buffered::into_response);
-        let mut response =
-            upstream_error.unwrap_or_else(|| responses::unsettled(operation, informative.as_ref()));
-        if let Some(wait) = last.as_ref().and_then(|last| last.headers.get("retry-after")) {
-            response.headers_mut().insert("retry-after", wait.clone());
-        }
-        // As with `out_of_scope`, this header asks the agent for a lease.
-        if lacks_lease {
-            set(response.headers_mut(), "ringfence-action", &operation.action);
-        }
+        let response = match &self.session {
+            Some(session) => {
+                let is_new_write = !session.has_key && self.context.call.route.repeatable;
+                unknown_transparent(operation, resends, status.may_resend || is_new_write, refusal.as_ref())
+            }
+            None => unknown_explicit(operation, resends, refusal.as_ref()),
+        };
         labelled(response, operation, OperationState::Unknown, false)
     }
+}
+
+/// Returns what the upstream first responded, as the client would have got it without the gateway.
+fn unknown_transparent(
+    operation: &Operation,
+    resends: Resends,
+    may_resend: bool,
+    refusal: Option<&Problem>,
+) -> Response {
+    resends.first.and_then(Buffered::into_response).unwrap_or_else(|| {
+        let is_forbidden = resends.informative.as_ref().is_some_and(|response| response.forbids_resend);
+        let helps = may_resend && !is_forbidden && refusal.is_none_or(|refusal| refusal.retryable);
+        responses::unknown_without_response(operation, helps, refusal)
+    })
+}
+
+fn unknown_explicit(operation: &Operation, resends: Resends, refusal: Option<&Problem>) -> Response {
+    let Resends { last, informative, .. } = resends;
+    // A client would take a 2xx or 3xx for success, and a 4xx for a definite failure.
+    let upstream_error =
+        last.clone().filter(|last| last.status.is_server_error()).and_then(Buffered::into_response);
+    let mut response =
+        upstream_error.unwrap_or_else(|| responses::unsettled(operation, informative.as_ref()));
+    if let Some(wait) = last.as_ref().and_then(|last| last.headers.get("retry-after")) {
+        response.headers_mut().insert("retry-after", wait.clone());
+    }
+    // As with `out_of_scope`, this header asks the agent for a lease.
+    if refusal.is_some_and(|refusal| refusal.error == ErrorCode::OutOfScope) {
+        set(response.headers_mut(), "ringfence-action", &operation.action);
+    }
+    response
 }

@@ -46,18 +46,64 @@ fn holds_business_key(operation: &Operation) -> Problem {
     )
 }
 
-fn canceled(operation: &Operation) -> Problem {
+/// The origin of a request's idempotency key.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Key<'a> {
+    Client,
+    /// The gateway may have made it, and the client must send it with a retry.
+    Generated(&'a str),
+    /// The cluster recognizes a retry without one.
+    None,
+}
+
+/// The error in transparent mode for an unknown outcome, if the upstream gave no response to pass on.
+pub(super) fn unknown_without_response(
+    operation: &Operation,
+    retry_helps: bool,
+    refusal: Option<&Problem>,
+) -> Response {
+    let advice = if retry_helps {
+        "retry the request, which is safe"
+    } else {
+        "check the upstream, and run `ringfence op resolve` before sending this request again"
+    };
+    let refusal =
+        refusal.map(|refusal| format!(" (it was not resent: {})", refusal.detail)).unwrap_or_default();
+    let mut problem = unknown(operation);
+    problem.detail = format!(
+        "{}, sent at {}, may have taken effect{refusal}; {advice}",
+        operation.id, operation.created_at
+    );
+    if retry_helps {
+        (problem.status, problem.retryable, problem.retry_after_ms) = (503, true, Some(1000));
+    }
+    response::problem(&problem)
+}
+
+fn canceled(operation: &Operation, key: Key<'_>) -> Problem {
     let code = match operation.cancel_reason {
         Some(CancelReason::ApprovalExpired) => ErrorCode::ApprovalExpired,
         Some(CancelReason::ApprovalDenied) => ErrorCode::ApprovalDenied,
+        Some(CancelReason::StaleRead) => ErrorCode::StaleVersion,
+        Some(CancelReason::NotSent) if matches!(key, Key::None) => ErrorCode::Busy,
         _ => ErrorCode::Canceled,
     };
     let why = operation.detail.as_ref().map_or("", |detail| detail.as_str());
-    about(operation, code, &format!("was not sent ({why}); a new request needs a new key"))
+    let advice = if let Key::None = key {
+        "the next such request is a new write"
+    } else {
+        "a new request needs a new key"
+    };
+    about(operation, code, &format!("was not sent ({why}); {advice}"))
 }
 
-/// Explains a rejection. `key` is the idempotency key, if the agent may not know it.
-pub(super) fn rejected(operation: &Operation, rejection: Rejection, key: Option<&str>) -> Problem {
+/// Explains a rejection.
+pub(super) fn rejected(operation: &Operation, rejection: Rejection, key: Key<'_>) -> Problem {
+    let retry = match key {
+        Key::Client => "retry with the same key".to_owned(),
+        Key::Generated(key) => format!("retry with the same key (Idempotency-Key: {key})"),
+        Key::None => "send the same request again later".to_owned(),
+    };
     let conflict = |detail| about(operation, ErrorCode::FingerprintConflict, detail);
     match rejection {
         Rejection::KeyReused => conflict(
@@ -68,15 +114,14 @@ pub(super) fn rejected(operation: &Operation, rejection: Rejection, key: Option<
              new key",
         ),
         Rejection::BusinessKeyHeld => holds_business_key(operation),
-        Rejection::Canceled => canceled(operation),
+        Rejection::Canceled => canceled(operation, key),
         Rejection::AwaitingApproval => {
             let approval = operation.approval.map(|id| id.to_string()).unwrap_or_default();
-            let key = key.map(|key| format!(" (Idempotency-Key: {key})")).unwrap_or_default();
-            let detail = format!("is waiting for approval {approval}; retry with the same key{key}");
+            let detail = format!("is waiting for approval {approval}; {retry}");
             about(operation, ErrorCode::ApprovalPending, &detail)
         }
         Rejection::InProgress => {
-            about(operation, ErrorCode::OperationInProgress, "is in progress; retry with the same key")
+            about(operation, ErrorCode::OperationInProgress, &format!("is in progress; {retry}"))
         }
         Rejection::Unknown => unknown(operation),
     }

@@ -41,6 +41,14 @@ pub struct CreateOperation {
     /// The operation that this one rolls back.
     #[serde(default)]
     pub undoes: Option<OperationId>,
+    /// Further resources that a gateway request writes. Only the cluster sets them.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub other_resources: Vec<ResourceId>,
+    /// Resources that a gateway request reads. Only the cluster sets them.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub sources: Vec<ResourceId>,
 }
 
 impl CreateOperation {
@@ -56,6 +64,8 @@ impl CreateOperation {
             lease: None,
             steps: Vec::new(),
             undoes: None,
+            other_resources: Vec::new(),
+            sources: Vec::new(),
         }
     }
 
@@ -307,6 +317,10 @@ pub enum CancelReason {
     Replaced,
     /// The exclusive holder of the resource canceled the operation to take its business key.
     Preempted,
+    /// A gateway request without a key was rejected, or had no effect. `detail` gives the cause.
+    NotSent,
+    /// A gateway request without a key was based on a read that another run's write made stale.
+    StaleRead,
     /// A reason that this build does not know.
     // The cluster never stores this variant, so add new ones directly above it.
     #[serde(other)]
@@ -326,6 +340,8 @@ impl CancelReason {
             Self::NotResent => "the request was not resent within a day",
             Self::Replaced => "a newer request took its business key",
             Self::Preempted => "another lease holder preempted it before it started",
+            Self::NotSent => "the gateway did not send it",
+            Self::StaleRead => "it was based on a stale read",
         }
     }
 }
@@ -395,6 +411,18 @@ pub struct Operation {
     #[doc(hidden)]
     #[serde(skip)]
     pub is_resumed: bool,
+    /// Further resources that a gateway request writes, such as the destination of a move. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_resources: Vec<ResourceId>,
+    /// Resources that a gateway request reads, such as the source of a copy. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sources: Vec<ResourceId>,
+    /// The time at which a gateway write of unknown outcome stops blocking others. Present only with `settle_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settles_at: Option<Timestamp>,
+    /// Whether the outcome is unknown, but the operation blocks nothing. Omitted if false.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_settled: bool,
 }
 
 impl Operation {
@@ -437,6 +465,10 @@ impl Operation {
             ended_at: None,
             cancel_reason: None,
             is_resumed: false,
+            other_resources: request.other_resources,
+            sources: request.sources,
+            settles_at: None,
+            is_settled: false,
         }
     }
 
@@ -446,9 +478,24 @@ impl Operation {
         matches!(self.state, OperationState::AwaitingApproval | OperationState::Queued)
     }
 
-    /// Returns the operation's own resource and those of its steps.
+    /// Returns the resources that the operation writes: its own, those of its steps, and `other_resources`.
     pub fn resources(&self) -> impl Iterator<Item = &ResourceId> {
-        core::iter::once(&self.resource).chain(self.steps.iter().map(|step| &step.resource))
+        let steps = self.steps.iter().map(|step| &step.resource);
+        core::iter::once(&self.resource).chain(steps).chain(&self.other_resources)
+    }
+
+    /// Returns the resources on which the operation is ordered with others: those that it writes, and its sources.
+    #[doc(hidden)]
+    pub fn ordered_resources(&self) -> impl Iterator<Item = &ResourceId> {
+        self.resources().chain(&self.sources)
+    }
+
+    /// Returns whether the operation writes a resource, or a parent or child of it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn overlaps(&self, other: &ResourceId) -> bool {
+        self.resources()
+            .any(|own| own.as_str().split('/').zip(other.as_str().split('/')).all(|(a, b)| a == b))
     }
 
     /// Returns each resource that has an expected version, with that version.

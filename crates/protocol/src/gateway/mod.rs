@@ -1,12 +1,18 @@
 //! Messages between the gateway and the cluster.
 //!
 //! The Rust types are internal. The requests are stored in the Raft log, with the layouts in `format::layouts`.
+mod transparent;
 mod view;
 
+pub use transparent::{
+    GatewayDeliveries, GatewayWait, GatewayWrite, MAX_DELIVERIES, MAX_WRITE_RESOURCES, ReadCheck,
+    ReadDelivery, ResourceReport, ResourceWrite, WriteDelivery, WriteEffect, WriteRole, WriteRules,
+    WriteWait,
+};
 pub use view::RequestView;
 
 use crate::{
-    Action, Fence, OperationId, Reason, ResourceId, Scope,
+    Action, Fence, OperationId, Reason, ResourceId, RunId, Scope,
     api::{Json, Operation, OperationResult},
     name::{BusinessKey, Version},
 };
@@ -69,6 +75,12 @@ pub struct GatewayClaim {
     pub needs_approval: bool,
     /// Whether the lease must be exclusive and cover everything below the resource.
     pub needs_subtree: bool,
+    /// Further resources that the request writes. Only transparent mode has any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_resources: Vec<ResourceId>,
+    /// Resources that the request reads, such as the source of a copy. Only transparent mode has any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sources: Vec<ResourceId>,
 }
 
 /// Starts one attempt to send a write.
@@ -140,6 +152,12 @@ pub struct GatewayRead {
     pub route: Reason,
     /// Whether to read although the outcome of a write is unknown.
     pub despite_unknown: bool,
+    /// Whether the run's later writes are checked against this read, once the gateway reports its delivery.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_tracked: bool,
+    /// Further resources that the request reads.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sources: Vec<ResourceId>,
 }
 
 /// Requests the approval statement for a guarded upstream.
@@ -173,6 +191,15 @@ pub struct GatewayStatus {
     pub allow: Option<Vec<Scope>>,
     /// The grant or approval statement, if requested.
     pub token: Option<String>,
+    /// Set if the write is blocked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait: Option<WriteWait>,
+    /// The version to report with the delivery of a tracked read, unless the run's last read is still current.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_version: Option<u64>,
+    /// The run of the credential, in transparent mode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<RunId>,
 }
 
 /// The emergency freeze of a tenant.

@@ -51,7 +51,7 @@ impl LocalGateway {
     }
 
     pub(super) fn start(&self, server: Server) -> Result<(), Failure> {
-        print(&format!("listening {}", server.url()))?;
+        print(&server.announcement())?;
         self.task.spawn(server.run(self.stop.clone()));
         Ok(())
     }

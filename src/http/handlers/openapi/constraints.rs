@@ -15,6 +15,8 @@ const RANGES: &[(&str, &str, RangeInclusive<u64>)] = &[
     ("ApproveRun", "count", 1..=limits::MAX_OPERATIONS_PER_ALLOWANCE),
     ("AuditReceipt", "status", 0..=u16::MAX as u64),
     ("CreateRun", "lifetime_ms", limits::LIFETIME_MS),
+    ("ForRun_GatewayWrite", "request/properties/timeout_ms", limits::GATEWAY_ATTEMPT_MS),
+    ("WriteRules", "settle_ms", limits::SETTLE_MS),
     ("ForRun_GatewayStart", "request/properties/timeout_ms", limits::GATEWAY_ATTEMPT_MS),
     ("Policies", "retention_days/additionalProperties", limits::CLASS_DAYS),
     ("PolicyRule", "approve_within_ms", limits::APPROVE_WITHIN_MS),

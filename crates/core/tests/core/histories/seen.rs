@@ -47,6 +47,7 @@ fn intent_refusal(refusal: &OperationRefusal) -> No {
         | OperationRefusal::KeyRetired
         | OperationRefusal::Full
         | OperationRefusal::LookupOutdated
+        | OperationRefusal::Write(_)
         | OperationRefusal::StaleVersion(_)
         | OperationRefusal::VersionRequired(_)
         | OperationRefusal::NotAdmitted(_)

@@ -12,7 +12,6 @@ use aws_sigv4::{
     },
     sign::v4,
 };
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Request, Uri};
 use percent_encoding::percent_decode_str;
@@ -40,7 +39,7 @@ impl Scheme for AwsSigv4 {
 }
 
 impl Signer {
-    pub(super) fn sign(&self, request: &mut Request<Bytes>) -> Result<(), UpstreamError> {
+    pub(super) fn sign(&self, request: &mut Request<()>, sha256: String) -> Result<(), UpstreamError> {
         let Self { keys, region, service } = self;
         let mut settings = SigningSettings::default();
         if service == "s3" {
@@ -61,12 +60,8 @@ impl Signer {
         let headers =
             request.headers().iter().filter_map(|(name, value)| Some((name.as_str(), value.to_str().ok()?)));
         let uri = if service == "s3" { s3_canonical_uri(request.uri()) } else { request.uri().to_string() };
-        let signable = SignableRequest::new(
-            request.method().as_str(),
-            uri,
-            headers,
-            SignableBody::Bytes(request.body()),
-        )?;
+        let signable =
+            SignableRequest::new(request.method().as_str(), uri, headers, SignableBody::Precomputed(sha256))?;
         // The library traces the canonical request, which includes the session token.
         let signed = tracing::subscriber::with_default(tracing::subscriber::NoSubscriber::new(), || {
             sign(signable, &parameters)

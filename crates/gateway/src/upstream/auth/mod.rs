@@ -8,14 +8,12 @@ use crate::{
     config::{Auth, read_secret},
     mask::Secrets,
 };
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Request};
-use http_body_util::Full;
 use std::path::Path;
 
 /// The connections to an upstream that are reused.
-pub(super) type Pool = hyper_util::client::legacy::Client<ringfence_connect::Connector, Full<Bytes>>;
+pub(super) type Pool = hyper_util::client::legacy::Client<ringfence_connect::Connector, axum::body::Body>;
 
 /// A way to obtain an upstream's credential.
 pub(super) trait Scheme: Send + Sync {
@@ -54,11 +52,16 @@ impl Credential {
         Ok(Self::Header(name.parse().map_err(http::Error::from)?, value))
     }
 
-    pub(super) fn apply(&self, request: &mut Request<Bytes>) -> Result<(), UpstreamError> {
+    /// `sha256` returns the hash of the body.
+    pub(super) fn apply(
+        &self,
+        request: &mut Request<()>,
+        sha256: impl FnOnce() -> String,
+    ) -> Result<(), UpstreamError> {
         match self {
             Self::None => {}
             Self::Header(name, value) => drop(request.headers_mut().insert(name, value.clone())),
-            Self::Aws(signer) => signer.sign(request)?,
+            Self::Aws(signer) => signer.sign(request, sha256())?,
         }
         Ok(())
     }

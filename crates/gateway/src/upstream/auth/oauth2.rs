@@ -5,7 +5,7 @@ use crate::{
     mask::Secrets,
 };
 use futures_util::future::BoxFuture;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Limited};
 use oauth2::{
     AuthType, ClientId, ClientSecret, RequestTokenError, Scope, TokenResponse, TokenUrl, basic::BasicClient,
 };
@@ -80,8 +80,12 @@ impl<'a> oauth2::AsyncHttpClient<'a> for TokenEndpoint {
 
     fn call(&'a self, request: oauth2::HttpRequest) -> Self::Future {
         Box::pin(async move {
-            let (head, body) =
-                self.0.request(request.map(Full::from)).await.map_err(io::Error::other)?.into_parts();
+            let (head, body) = self
+                .0
+                .request(request.map(axum::body::Body::from))
+                .await
+                .map_err(io::Error::other)?
+                .into_parts();
             let body = Limited::new(body, 2 * MAX_SECRET_BYTES).collect().await.map_err(io::Error::other)?;
             Ok(http::Response::from_parts(head, body.to_bytes().into()))
         })

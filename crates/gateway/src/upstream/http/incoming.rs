@@ -1,10 +1,12 @@
 //! Buffering and masking of an HTTP upstream's response.
 use crate::{
-    config::{Limits, VersionSource},
-    mask::Mask,
+    config::{MEMORY_RESPONSE_BYTES, VersionSource},
+    mask::{Inspector, Mask},
     request::Call,
-    response::{Buffered, MASKED_HEADER, is_encoded, sanitize},
+    response::{Buffered, MASKED_HEADER, content_coding, has_transfer_coding, is_encoded, sanitize},
+    spool::Payload,
     syntax::headers::set,
+    upstream::Context,
 };
 use http::Response;
 use http_body_util::BodyExt;
@@ -13,25 +15,54 @@ use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
 /// Reads a response to its end, even if the body is discarded: until then, the upstream may still be working.
-pub(super) async fn receive(limits: Limits, response: Response<Incoming>, deadline: Instant) -> Buffered {
-    let (head, mut incoming) = response.into_parts();
-    let mut body = (!is_encoded(&head.headers)).then(Vec::new);
+pub(super) async fn receive(
+    context: Context<'_>,
+    response: Response<Incoming>,
+    deadline: Instant,
+) -> Buffered {
+    let ((head, mut incoming), is_faithful) = (response.into_parts(), context.call.route.is_faithful);
+    let is_usable =
+        if is_faithful { !has_transfer_coding(&head.headers) } else { !is_encoded(&head.headers) };
+    let memory_bytes = if is_faithful { MEMORY_RESPONSE_BYTES } else { usize::MAX };
+    let mut writer =
+        is_usable.then(|| context.spool.writer(memory_bytes, context.limits.response_bytes(is_faithful)));
+    // The mask reaches neither a compressed body nor one on disk.
+    let mut inspector =
+        is_faithful.then(|| Inspector::new(context.secrets.mask(), &content_coding(&head.headers)));
+    let mut has_secret = false;
     let read_all = async {
         while let Some(frame) = incoming.frame().await {
             let chunk = frame.ok()?.into_data().unwrap_or_default();
-            body.take_if(|body| body.len() + chunk.len() > limits.response_bytes);
-            body.iter_mut().for_each(|body| body.extend_from_slice(&chunk));
+            has_secret = has_secret || inspector.as_mut().is_some_and(|it| it.scan(&chunk, false).is_err());
+            if let Some(open) = &mut writer
+                && let Err(error) = open.push(&chunk).await
+            {
+                tracing::warn!(upstream = context.call.name, %error, "discarded the body of a response");
+                writer = None;
+            }
         }
         Some(())
     };
     let is_complete = timeout_at(deadline, read_all).await.is_ok_and(|end| end.is_some());
-    Buffered { is_complete, ..Buffered::new(head.status, head.headers, body.filter(|_| is_complete)) }
+    has_secret = has_secret || inspector.is_some_and(|mut inspector| inspector.scan(&[], true).is_err());
+    let mut response = Buffered { is_complete, ..Buffered::new(head.status, head.headers, None) };
+    let Some(writer) = writer.filter(|_| is_complete) else { return response };
+    match writer.finish().await {
+        Ok(Payload::Memory(bytes)) => response.body = Some(bytes.into()),
+        Ok(Payload::Disk(spooled)) if !has_secret => response.spooled = Some(spooled),
+        Ok(Payload::Disk(_)) | Err(_) => {}
+    }
+    if has_secret {
+        response.body = response.decompressed();
+        response.headers.remove("content-encoding");
+    }
+    response
 }
 
 /// Removes the secrets from a response, before it is stored or returned.
 pub(super) fn masked(call: &Call<'_>, mask: &Arc<Mask>, mut response: Buffered) -> Buffered {
-    response.headers = sanitize(&response.headers, mask);
-    if call.route.version_source() == VersionSource::Gateway {
+    response.headers = sanitize(&response.headers, mask, call.route.is_faithful);
+    if call.route.version_source() == VersionSource::Gateway && !call.route.is_faithful {
         response.headers.remove("etag");
     }
     if let Some(body) = response.body.as_deref().and_then(|body| mask.apply(body)) {

@@ -6,9 +6,11 @@ use super::{
 use crate::{
     request::json,
     response::Buffered,
+    spool::Payload,
     syntax::{encoding::encode, template::expand},
     upstream::Context,
 };
+use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
 use ringfence_protocol::{OperationId, json::is_strict_json};
 use std::time::Duration;
@@ -24,9 +26,12 @@ impl Http {
         let target = expand(&lookup.path, |name| value(name).map(|value| encode(&value)))
             .ok()
             .filter(|target| !target.contains("/.."))?;
-        let response = self.fetch(context, Method::GET, &target, HeaderMap::new()).await.ok()?;
+        let response = self
+            .fetch(context, Method::GET, &target, HeaderMap::new(), Payload::Memory(Bytes::new()))
+            .await
+            .ok()?;
         let deadline = Instant::now() + Duration::from_millis(call.route.timeout_ms());
-        let response = receive(context.limits, response, deadline).await;
+        let response = receive(context, response, deadline).await;
         let expected = lookup
             .expect
             .iter()

@@ -19,8 +19,8 @@ use super::{
 use crate::{
     config::{ConfigError, Upstream},
     mask::Secrets,
+    spool::Payload,
 };
-use bytes::Bytes;
 use http::{HeaderMap, Method, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::{
@@ -66,22 +66,30 @@ impl Http {
         }
     }
 
-    /// Sends a read and returns once the response headers have arrived.
-    pub(crate) async fn fetch(
+    /// Sends the client's read, and returns once the response headers have arrived.
+    pub(crate) async fn forward(&self, context: Context<'_>) -> Result<Response<Incoming>, Problem> {
+        let call = context.call;
+        self.fetch(context, call.method.clone(), &call.target, call.headers.clone(), call.body.payload())
+            .await
+    }
+
+    async fn fetch(
         &self,
         context: Context<'_>,
         method: Method,
         target: &str,
         headers: HeaderMap,
+        body: Payload,
     ) -> Result<Response<Incoming>, Problem> {
         let call = context.call;
         let span = ringfence_trace::Span::client(|| format!("upstream {}", call.name));
-        let exchange = reach(context, Duration::from_millis(call.route.timeout_ms()), async {
+        let exchange = reach(context, Duration::from_millis(call.timeout_ms()), async {
             let credential = self.credential(context.secrets).await?;
-            let request = outgoing::build(call, method, target, headers, Bytes::new(), &credential)?;
+            let request =
+                || outgoing::build(call, method.clone(), target, headers.clone(), body.clone(), &credential);
             // The pooled connection may have been closed, and a read is safe to retry.
-            let response = match self.pool.request(request.clone()).await {
-                Err(error) if !error.is_connect() => self.pool.request(request).await?,
+            let response = match self.pool.request(request()?).await {
+                Err(error) if !error.is_connect() => self.pool.request(request()?).await?,
                 first => first?,
             };
             self.note_status(response.status()).await;

@@ -4,7 +4,7 @@ use ringfence_protocol::{ErrorCode, gateway::AttemptOutcome};
 use serde_json::Value;
 
 fn json_of(response: &Buffered) -> Value {
-    response.body.as_ref().and_then(|body| serde_json::from_slice(body).ok()).unwrap_or_default()
+    response.decompressed().and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_default()
 }
 
 pub(super) fn classify(declared: &Statuses, is_guarded: bool, response: &Buffered) -> AttemptOutcome {
@@ -30,6 +30,9 @@ pub(super) fn classify(declared: &Statuses, is_guarded: bool, response: &Buffere
     };
     let outcome =
         lists.into_iter().find(|(codes, _)| codes.contains(&status)).map_or(default, |(_, outcome)| outcome);
+    if outcome == Succeeded {
+        return response.test(&declared.body).unwrap_or(Succeeded);
+    }
     if !is_guarded || outcome != Failed {
         return outcome;
     }
@@ -117,6 +120,29 @@ mod tests {
                 [outcome, Failed]
             );
         }
+    }
+
+    #[test]
+    fn the_first_matching_body_test_overrides_a_success() {
+        use AttemptOutcome::Failed;
+        let declared: Statuses = toml::from_str(
+            r#"body = [
+                { pointer = "/ok", equals = false, outcome = "failed" },
+                { pointer = "/errors", outcome = "unknown" },
+                { contains = "<Error>", outcome = "unknown" },
+            ]"#,
+        )
+        .unwrap();
+        for (status, body, outcome) in [
+            (200, r#"{"ok": false, "errors": [1]}"#, Failed),
+            (200, r#"{"ok": true, "errors": []}"#, Succeeded),
+            (200, r#"{"errors": [1]}"#, Unknown),
+            (200, "<Error></Error>", Unknown),
+            (500, r#"{"ok": false}"#, Unknown),
+        ] {
+            assert_eq!(classify(&declared, false, &response(status, body)), outcome, "{body}");
+        }
+        assert_eq!(classify(&declared, false, &Buffered { body: None, ..response(200, "") }), Unknown);
     }
 
     #[test]

@@ -1,28 +1,28 @@
 //! The request that is sent to an HTTP upstream. Nothing here does I/O.
 use crate::{
     request::{Call, body::Format, json},
-    syntax::headers::set,
+    spool::Payload,
+    syntax::{encoding::sha256, headers::set},
     upstream::{Attempt, auth::Credential, error::UpstreamError},
 };
-use bytes::Bytes;
+use axum::body::Body;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
-use http_body_util::Full;
 use ringfence_protocol::{GRANT_HEADER, OperationId, Problem};
 
 /// Returns the body to send, with the operation ID added if a lookup needs it.
-pub(crate) fn body_of(call: &Call<'_>, operation: OperationId) -> Result<Bytes, Problem> {
+pub(crate) fn body_of(call: &Call<'_>, operation: OperationId) -> Result<Payload, Problem> {
     let Some(pointer) = call.route.lookup.as_ref().and_then(|lookup| lookup.insert_at.as_ref()) else {
-        return Ok(call.body.bytes.clone());
+        return Ok(call.body.payload());
     };
     let text = call.body.text().filter(|_| call.body.format == Format::Json);
-    text.and_then(|text| json::insert(text, pointer, &operation.to_string())).map(Bytes::from).ok_or_else(
-        || {
+    text.and_then(|text| json::insert(text, pointer, &operation.to_string()))
+        .map(|text| Payload::Memory(text.into()))
+        .ok_or_else(|| {
             Problem::invalid_field(
                 pointer,
                 format!("send a JSON object without {pointer}, which the gateway sets"),
             )
-        },
-    )
+        })
 }
 
 pub(super) fn build(
@@ -30,25 +30,30 @@ pub(super) fn build(
     method: Method,
     target: &str,
     mut headers: HeaderMap,
-    body: Bytes,
+    body: Payload,
     credential: &Credential,
-) -> Result<Request<Full<Bytes>>, UpstreamError> {
+) -> Result<Request<Body>, UpstreamError> {
     let mut request =
-        Request::builder().method(method).uri(format!("{}{target}", call.upstream.url)).body(body)?;
+        Request::builder().method(method).uri(format!("{}{target}", call.upstream.url)).body(())?;
     request.uri().authority().into_iter().for_each(|host| set(&mut headers, "host", host));
-    set(&mut headers, "accept-encoding", "identity");
+    if !call.route.is_faithful {
+        set(&mut headers, "accept-encoding", "identity");
+    }
     if !headers.contains_key("user-agent") {
         set(&mut headers, "user-agent", "ringfence-gateway");
     }
-    if !request.method().is_safe() {
-        set(&mut headers, "content-length", &request.body().len());
+    if !request.method().is_safe() || body.length() > 0 {
+        set(&mut headers, "content-length", &body.length());
     }
     ringfence_trace::inject(&mut headers);
     *request.headers_mut() = headers;
-    credential.apply(&mut request)?;
+    credential.apply(&mut request, || match &body {
+        Payload::Memory(bytes) => sha256(bytes),
+        Payload::Disk(_) => call.body.sha256(),
+    })?;
     // After signing, because later proxies append to it.
     request.headers_mut().append("via", HeaderValue::from_static("1.1 ringfence"));
-    Ok(request.map(Full::new))
+    Ok(request.map(|()| body.into_body()))
 }
 
 /// Returns the agent's headers, and those that identify the attempt.
@@ -82,7 +87,7 @@ mod tests {
         let credential =
             Credential::Header(http::header::AUTHORIZATION, HeaderValue::from_static("Bearer upstream"));
         let body = body_of(&call, OperationId::from_bits(1)).unwrap();
-        assert_eq!(body, "text");
+        assert!(matches!(&body, Payload::Memory(bytes) if bytes == "text"));
         let sent =
             build(&call, call.method.clone(), &call.target, call.headers.clone(), body, &credential).unwrap();
         assert_eq!(sent.uri(), "http://127.0.0.1:1/files/a%20b?x=1&x=2");

@@ -3,7 +3,7 @@ use super::{
     Http,
     incoming::{masked, receive},
     outcome::{Preview, classify, classify_preview},
-    outgoing::{build, write_headers},
+    outgoing::{body_of, build, write_headers},
 };
 use crate::{
     request::Call,
@@ -18,9 +18,8 @@ use crate::{
         },
     },
 };
-use bytes::Bytes;
+use axum::body::Body;
 use http::{HeaderMap, Request};
-use http_body_util::Full;
 use hyper::client::conn::http1;
 use ringfence_protocol::{
     APPROVAL_HEADER, PREVIEW_HEADER,
@@ -34,8 +33,7 @@ use tower::ServiceExt;
 pub(crate) struct Prepared<'a> {
     http: &'a Http,
     credential: Credential,
-    body: Bytes,
-    sender: http1::SendRequest<Full<Bytes>>,
+    sender: http1::SendRequest<Body>,
     _driver: JoinSet<hyper::Result<()>>,
 }
 
@@ -43,7 +41,6 @@ impl Http {
     pub(in crate::upstream) async fn prepare(
         &self,
         context: Context<'_>,
-        body: Bytes,
     ) -> Result<Prepared<'_>, UpstreamError> {
         let credential = self.credential(context.secrets).await?;
         let url: http::Uri = context.call.upstream.url.parse().map_err(http::Error::from)?;
@@ -51,7 +48,7 @@ impl Http {
         let (sender, connection) = http1::handshake(stream).await?;
         let mut driver = JoinSet::new();
         driver.spawn(connection);
-        Ok(Prepared { http: self, credential, body, sender, _driver: driver })
+        Ok(Prepared { http: self, credential, sender, _driver: driver })
     }
 }
 
@@ -70,10 +67,10 @@ impl Prepared<'_> {
                 ControlFlow::Break(sent) => return Ok(sent),
             }
         }
-        let mut request = self.build(call, headers)?;
+        let mut request = self.build(call, attempt, headers)?;
         *request.uri_mut() = request.uri().path_and_query().cloned().map(Into::into).unwrap_or_default();
         let response = match timeout_at(attempt.deadline, self.sender.try_send_request(request)).await {
-            Ok(Ok(response)) => receive(context.limits, response, attempt.deadline).await,
+            Ok(Ok(response)) => receive(context, response, attempt.deadline).await,
             Ok(Err(mut error)) => {
                 // hyper returns the request if it did not start to write it.
                 let kind = if error.take_message().is_some() { NotSent } else { MaybeSent };
@@ -86,9 +83,14 @@ impl Prepared<'_> {
         Ok(sent(context, attempt, statement.as_deref(), outcome, response))
     }
 
-    fn build(&self, call: &Call<'_>, headers: HeaderMap) -> Result<Request<Full<Bytes>>, SendError> {
-        build(call, call.method.clone(), &call.target, headers, self.body.clone(), &self.credential)
-            .map_err(NotSent)
+    fn build(
+        &self,
+        call: &Call<'_>,
+        attempt: &Attempt,
+        headers: HeaderMap,
+    ) -> Result<Request<Body>, SendError> {
+        let body = body_of(call, attempt.operation).map_err(|_| NotSent(UpstreamError::Body))?;
+        build(call, call.method.clone(), &call.target, headers, body, &self.credential).map_err(NotSent)
     }
 
     /// Obtains the approval statement, which must name the command as the guard derives it.
@@ -103,8 +105,10 @@ impl Prepared<'_> {
         let call = context.call;
         set(&mut headers, PREVIEW_HEADER, "true");
         let response =
-            match timeout_at(attempt.deadline, self.http.pool.request(self.build(call, headers)?)).await {
-                Ok(Ok(response)) => receive(context.limits, response, attempt.deadline).await,
+            match timeout_at(attempt.deadline, self.http.pool.request(self.build(call, attempt, headers)?))
+                .await
+            {
+                Ok(Ok(response)) => receive(context, response, attempt.deadline).await,
                 Ok(Err(error)) if error.is_connect() => return Err(NotSent(error.into())),
                 Ok(Err(error)) => return Err(MaybeSent(error.into())),
                 Err(_) => return Err(MaybeSent(UpstreamError::Timeout)),

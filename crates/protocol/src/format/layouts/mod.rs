@@ -10,7 +10,9 @@ use {
     super::cancel_text::{stored_detail, stored_reason, with_typed_reason},
     crate::{
         api::{CreateOperation, Operation, Policies, PolicyRule},
-        gateway::{GatewayClaim, GatewayRead, GatewayReport, GatewayStart, GatewayStatus},
+        gateway::{
+            GatewayClaim, GatewayRead, GatewayReport, GatewayStart, GatewayStatus, GatewayWrite, WriteRules,
+        },
     },
 };
 
@@ -32,6 +34,7 @@ record_layout!(with_json Token {
 record_layout!(with_json CreateOperation {
     released { resource, action, command, expected_version, business_key, lease, steps, [undoes] }
     tagged {}
+    omitted { other_resources, sources }
 });
 
 #[cfg(feature = "json")]
@@ -44,6 +47,10 @@ record_layout!(with_json Operation {
     tagged {
         1 => cancel_reason since 9 as stored_reason,
         2 => is_resumed since 9,
+        3 => other_resources since 9,
+        4 => sources since 9,
+        5 => settles_at since 9,
+        6 => is_settled since 9,
     }
     after_read { with_typed_reason }
 });
@@ -68,7 +75,10 @@ record_layout!(with_json PolicyRule {
 #[cfg(feature = "json")]
 record_layout!(with_json GatewayClaim {
     released { key, resource, action, command, expected_version, [business_key], needs_approval, needs_subtree }
-    tagged {}
+    tagged {
+        1 => other_resources since 9,
+        2 => sources since 9,
+    }
 });
 
 #[cfg(feature = "json")]
@@ -89,12 +99,34 @@ record_layout!(with_json GatewayReport {
 #[cfg(feature = "json")]
 record_layout!(with_json GatewayRead {
     released { [resource], route, despite_unknown }
-    tagged {}
+    tagged {
+        1 => is_tracked since 9,
+        2 => sources since 9,
+    }
 });
 
 #[cfg(feature = "json")]
 record_layout!(with_json GatewayStatus {
     released { operation, starts, may_resend, fence, version, allow, [token] }
+    tagged {
+        1 => wait since 9,
+        2 => read_version since 9,
+    }
+    omitted { run }
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json GatewayWrite {
+    released {
+        claim, has_key, identity, route, rules, request, step, operation, attempt, timeout_ms, resend_within_ms,
+        needs_grant, [withdrawal], deliveries
+    }
+    tagged {}
+});
+
+#[cfg(feature = "json")]
+record_layout!(with_json WriteRules {
+    released { effect, read_check, is_resendable, deduplicates, covers_children, [settle_ms] }
     tagged {}
 });
 

@@ -1,4 +1,6 @@
 //! `/v1/gateway`: the calls that a gateway makes on behalf of runs, and the emergency freeze.
+pub(crate) mod transparent;
+
 use super::archive;
 use crate::{
     http::{
@@ -32,6 +34,15 @@ pub(crate) async fn claim(
     Json(body): Json<ForRun<GatewayClaim>>,
 ) -> Result<ApiResponse<GatewayStatus>, ApiError> {
     let (run, mut claim) = (run_of(&call, &body.credential).await?, body.request);
+    let fingerprint = prepare_claim(&call, &mut claim).await?;
+    let ids = (OperationId::from_bits(ids::ulid_bits()), ApprovalId::from_bits(ids::ulid_bits()));
+    let mut response = write(&call, GatewayRequest::Claim(run, claim, fingerprint, ids)).await?;
+    redact_reused(&call, run, &mut response.body).await?;
+    Ok(response)
+}
+
+/// Validates a claim, removes what the log does not need, and returns its fingerprint.
+async fn prepare_claim(call: &Call, claim: &mut GatewayClaim) -> Result<Fingerprint, ApiError> {
     IdempotencyKey::from_text(&claim.key)
         .map_err(|error| ApiError::new(ErrorCode::IdempotencyKeyInvalid, error.to_string()))?;
     // The shown fields are left out, so that a retry still matches after they are reconfigured.
@@ -43,16 +54,17 @@ pub(crate) async fn claim(
     let details = command.get_mut(DETAILS).and_then(|details| details.as_object_mut());
     if details.and_then(|details| details.remove("view")).is_some() {
         let needs_approval =
-            call.read(Consistency::Stale, |state, _, _| Ok(state.needs_approval(&tenant, &claim)));
+            call.read(Consistency::Stale, |state, _, _| Ok(state.needs_approval(&tenant, claim)));
         if !needs_approval.await?.0 {
             claim.command = (&command).into();
         }
     }
-    let ids = (OperationId::from_bits(ids::ulid_bits()), ApprovalId::from_bits(ids::ulid_bits()));
-    let mut response = write(&call, GatewayRequest::Claim(run, claim, fingerprint, ids)).await?;
-    // A business key can lead to the operation of another principal.
-    if let Some(operation) = response
-        .body
+    Ok(fingerprint)
+}
+
+/// A business key can lead to the operation of another principal.
+async fn redact_reused(call: &Call, run: RunId, status: &mut GatewayStatus) -> Result<(), ApiError> {
+    if let Some(operation) = status
         .operation
         .as_mut()
         .filter(|operation| operation.outcome == Some(ringfence_protocol::api::ClaimOutcome::Reused))
@@ -63,7 +75,7 @@ pub(crate) async fn claim(
             .map_err(ApiError::of_run)?;
         archive::redact_for(&subject, operation);
     }
-    Ok(response)
+    Ok(())
 }
 
 /// Start one attempt to send a claimed write.
@@ -77,16 +89,21 @@ pub(crate) async fn start(
     let needs_grant = body.request.needs_grant;
     let mut response =
         write(&call, GatewayRequest::Start(run_of(&call, &body.credential).await?, body.request)).await?;
-    if let Some(executor) =
-        response.body.operation.as_ref().and_then(|operation| operation.executor).filter(|_| needs_grant)
-    {
+    if needs_grant {
+        add_grant(&call, &mut response.body).await?;
+    }
+    Ok(response)
+}
+
+async fn add_grant(call: &Call, status: &mut GatewayStatus) -> Result<(), ApiError> {
+    if let Some(executor) = status.operation.as_ref().and_then(|operation| operation.executor) {
         let read = call.read(Consistency::Linearizable, |state, _, now| {
             Ok(GrantInput::read(state, executor.lease, now))
         });
         let (lease, _) = read.await.map_err(|_| Unavailable::Uncertain)?;
-        response.body.token = lease.map(|lease| signing::sign_grant(&call.issuer(), &lease)).transpose()?;
+        status.token = lease.map(|lease| signing::sign_grant(&call.issuer(), &lease)).transpose()?;
     }
-    Ok(response)
+    Ok(())
 }
 
 /// Report the outcome of an attempt, even if its run has ended.
@@ -108,7 +125,10 @@ pub(crate) async fn read(
     call: Call,
     Json(body): Json<ForRun<GatewayRead>>,
 ) -> Result<ApiResponse<GatewayStatus>, ApiError> {
-    write(&call, GatewayRequest::Read(run_of(&call, &body.credential).await?, body.request)).await
+    let run = run_of(&call, &body.credential).await?;
+    let mut response = write(&call, GatewayRequest::Read(run, body.request)).await?;
+    response.body.run = response.body.read_version.and(Some(run));
+    Ok(response)
 }
 
 /// Sign the approval of a running gateway operation for a guarded upstream.

@@ -1,9 +1,15 @@
 //! The gateway's requests to the cluster.
+mod credentials;
+pub(crate) mod deliveries;
+
+pub(crate) use credentials::KnownCredentials;
+pub(crate) use deliveries::{Deliveries, PendingDelivery};
+
 use ringfence_client::{Call, Client, Error, OperationFilter};
 use ringfence_protocol::{
     ErrorCode, LeaseId, Problem,
     api::{LeaseState, Operation},
-    gateway::{ForRun, GatewayReport, GatewayStatus},
+    gateway::{ForRun, GatewayReport, GatewayStatus, GatewayWait},
     problem::Applied,
 };
 use ringfence_trace::Span;
@@ -29,26 +35,21 @@ impl Cluster<'_> {
     ) -> Result<GatewayStatus, Error> {
         let body = ForRun { credential: self.credential.to_owned(), request };
         // The cluster ignores the key, but with one the client reports whether an earlier try went unanswered.
-        self.send(name, Call::post(format!("/v1/gateway/{name}"), &body)).await
+        send(self.client, name, Call::post(format!("/v1/gateway/{name}"), &body)).await
     }
 
-    async fn send(&self, name: &str, mut call: Call) -> Result<GatewayStatus, Error> {
-        let span = Span::client(|| format!("ringfence {name}"));
-        if let Some(value) = span.traceparent() {
-            call = call.traceparent(value);
-        }
-        let result = self.client.ask(call).await;
-        let status = result
-            .as_ref()
-            .map_or_else(|error| Some(error.problem()?.status), |response| Some(response.status));
-        span.set_status(status.and_then(|status| status.try_into().ok()));
-        Ok(result?.body)
+    /// Waits at a node until a blocked write can make progress.
+    pub(crate) async fn wait(&self, request: &GatewayWait) -> Result<GatewayStatus, Error> {
+        let body = ForRun { credential: self.credential.to_owned(), request };
+        let call =
+            Call::read_only_post("/v1/gateway/wait", &body).waiting(Duration::from_millis(request.wait_ms));
+        send(self.client, "wait", call).await
     }
 
     pub(crate) async fn report(&self, mut report: GatewayReport) -> Result<GatewayStatus, Error> {
         let deadline = tokio::time::Instant::now() + REPORT_WITHIN;
         loop {
-            match self.send("report", Call::renewal("/v1/gateway/report", &report)).await {
+            match send(self.client, "report", Call::renewal("/v1/gateway/report", &report)).await {
                 Ok(status) => return Ok(status),
                 Err(error)
                     if error.code() == Some(ErrorCode::BodyTooLarge) && report.result.body.is_some() =>
@@ -95,6 +96,18 @@ impl Cluster<'_> {
     }
 }
 
+async fn send(client: &Client, name: &str, mut call: Call) -> Result<GatewayStatus, Error> {
+    let span = Span::client(|| format!("ringfence {name}"));
+    if let Some(value) = span.traceparent() {
+        call = call.traceparent(value);
+    }
+    let result = client.ask(call).await;
+    let status =
+        result.as_ref().map_or_else(|error| Some(error.problem()?.status), |response| Some(response.status));
+    span.set_status(status.and_then(|status| status.try_into().ok()));
+    Ok(result?.body)
+}
+
 /// Converts the failure of a request that precedes any send.
 pub(crate) fn rejection(error: &Error) -> Problem {
     match error.problem() {
@@ -107,7 +120,7 @@ pub(crate) fn rejection(error: &Error) -> Problem {
         Some(problem) if problem.error != ErrorCode::OutcomeUncertain => problem.clone(),
         _ => Problem::new(
             ErrorCode::NoLeader,
-            "the cluster is unavailable, so this request was not sent; retry with the same key",
+            "the cluster is unavailable, so this request was not sent; retry it, with the same key if it has one",
         )
         .with_applied(Applied::No),
     }

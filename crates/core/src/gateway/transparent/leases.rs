@@ -1,0 +1,212 @@
+//! Automatic leases: ordinary leases that the cluster requests for a write, and releases when it can no longer land.
+use super::Step;
+use crate::{
+    command::{LeaseAttributes, LeaseRequest, Terms, validation::check_min_segments},
+    limits,
+    outcome::{
+        Refusal, WaitEnd,
+        write::{WriteCause, WriteRefusal},
+    },
+    queue::blockers::{BlockerKind, LeaseRequestRef},
+    state::{ApplyContext, State, records::Timer, transparent_writes::WriteRecord},
+};
+use alloc::{format, vec::Vec};
+use ringfence_protocol::{
+    LeaseId, Mode, OperationId, Reason, ResourceId, RunId, Scope,
+    api::{Actions, Authority, Operation, WriteSetEntry},
+    planted::{self, WriteBug},
+    problem::EndReason,
+};
+
+/// The terms that policy sees. The lease lasts as long as its write, so rules about a holder's renewals are met.
+const POLICY_TERMS: Terms = Terms { max_hold_ms: Some(1000), stall_ms: Some(1000), ..Terms::ttl(1000) };
+/// Time by which the lease outlasts the deadline that normally releases it.
+const SLACK_MS: u64 = 1000;
+
+fn subtree(resource: &ResourceId) -> Option<Scope> {
+    format!("{resource}/**").parse().ok()
+}
+
+fn request_for(id: LeaseId, write_set: &[WriteSetEntry], terms: Terms) -> LeaseRequest {
+    LeaseRequest { id, write_set: write_set.into(), terms, attributes: LeaseAttributes::default() }
+}
+
+impl State {
+    pub(crate) fn is_automatic(&self, lease: LeaseId) -> bool {
+        self.writes.leases.contains_key(&lease)
+    }
+
+    /// Returns a write's automatic lease, if it is waiting or held.
+    pub(super) fn automatic_lease(&self, id: OperationId) -> Option<LeaseId> {
+        self.write_record(id)?.progress.lease.filter(|lease| self.is_automatic(*lease))
+    }
+
+    /// Returns a lease of the run that covers some of a write, and the resources that none covers.
+    pub(super) fn coverage<'a>(
+        &self,
+        run: RunId,
+        operation: &'a Operation,
+    ) -> Result<(Option<LeaseId>, Vec<&'a ResourceId>), Refusal> {
+        let needs_subtree = self.calls.get(operation.id).is_some_and(|call| call.needs_subtree);
+        let (mut covering, mut uncovered) = (None, Vec::new());
+        for resource in operation.resources() {
+            match self.covering_lease(&operation.tenant, run, resource, &operation.action, needs_subtree) {
+                Ok((lease, _)) => covering = covering.or(Some(lease)),
+                Err(Refusal::OutOfScope(_)) => uncovered.push(resource),
+                Err(refusal) => return Err(refusal),
+            }
+        }
+        Ok((covering, uncovered))
+    }
+
+    /// Returns the lease under which a write will run. It is still waiting if the write has a blocker.
+    pub(super) fn secure_lease(
+        &mut self,
+        step: &Step<'_>,
+        operation: &Operation,
+        apply: &mut ApplyContext,
+    ) -> Result<LeaseId, Refusal> {
+        let (covering, uncovered) = self.coverage(step.run, operation)?;
+        if let Some(lease) = covering.filter(|_| uncovered.is_empty()) {
+            self.release_automatic_lease(operation.id, apply);
+            return Ok(lease);
+        }
+        let write_set = self.automatic_write_set(step, operation, &uncovered)?;
+        let current = self.automatic_lease(operation.id).filter(|lease| {
+            let held = self.leases.get(lease).map(|record| &record.write_set);
+            let entries = held.or_else(|| self.waiters.get(lease).map(|waiter| &waiter.write_set));
+            entries.is_some_and(|entries| **entries == *write_set)
+        });
+        if let Some(lease) = current {
+            self.mark_reconnected(&[lease], apply);
+            self.grant_waiters(apply);
+            return Ok(lease);
+        }
+        self.release_automatic_lease(operation.id, apply);
+        self.grant_waiters(apply);
+        // The gateway limits the wait, and the ticket's keepalives end it if the gateway fails.
+        let terms = Terms { wait_ms: limits::RECORD_RETENTION_MS, ..Terms::ttl(limits::WRITE_PICKUP_MS) };
+        let (id, run, tenant) = (step.new_lease, step.run, &operation.tenant);
+        let mut request = request_for(id, &write_set, terms);
+        request.attributes.purpose =
+            Some(Reason::shortened(&format!("{} as {}", step.write.route, operation.id)));
+        self.may_lease(run, &request)?;
+        self.check_lease_quota(tenant, &request)?;
+        let arriving = LeaseRequestRef { tenant, run, write_set: &write_set, place: None };
+        let is_blocked = self.blockers_of(arriving).next().is_some();
+        if is_blocked {
+            self.may_wait(arriving)?;
+        }
+        self.writes.leases.insert(id, operation.id);
+        self.update_write(operation.id, |record| record.progress.lease = Some(id));
+        if is_blocked {
+            self.add_waiter(tenant.clone(), run, request, None, apply);
+        } else {
+            self.grant(run, request, None, apply);
+        }
+        Ok(id)
+    }
+
+    fn automatic_write_set(
+        &self,
+        step: &Step<'_>,
+        operation: &Operation,
+        resources: &[&ResourceId],
+    ) -> Result<Vec<WriteSetEntry>, Refusal> {
+        let mut entries: Vec<WriteSetEntry> = Vec::new();
+        for resource in resources {
+            let entry = self.automatic_entry(step, operation, resource)?;
+            if !entries.iter().any(|other| other.scope.contains(&entry.scope)) {
+                entries.retain(|other| !entry.scope.contains(&other.scope));
+                entries.push(entry);
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Returns the strongest entry for a resource that the run's `allow` list and the policies permit.
+    fn automatic_entry(
+        &self,
+        step: &Step<'_>,
+        operation: &Operation,
+        resource: &ResourceId,
+    ) -> Result<WriteSetEntry, Refusal> {
+        let (run, action) = (step.run, &operation.action);
+        if self.runs.get(&run).is_none_or(|run| run.authority != Authority::Write) {
+            return Err(Refusal::ActionNotPermitted { resource: resource.clone(), action: action.clone() });
+        }
+        check_min_segments(&resource.scope())?;
+        let needs_subtree = step.write.claim.needs_subtree;
+        let whole = subtree(resource).filter(|_| needs_subtree || step.write.rules.covers_children);
+        // Otherwise a paused holder could resume and write.
+        if let Some(lost) = self.run_histories.lost(run, whole.as_ref().unwrap_or(&resource.scope()))
+            && !planted::has_write_bug(WriteBug::LeaseAfterLoss)
+        {
+            let cause = WriteCause::LeaseLost(lost.lease, lost.reason);
+            return Err(
+                WriteRefusal { operation: Some(operation.id), resource: resource.clone(), cause }.into()
+            );
+        }
+        // The lease would wait for the run's own. `check_children` then protects the others.
+        let whole =
+            whole.filter(|scope| needs_subtree || self.own_overlap(&operation.tenant, run, scope).is_none());
+        let scopes: Vec<_> = whole.into_iter().chain((!needs_subtree).then(|| resource.scope())).collect();
+        let creates = self.write_record(operation.id).is_some_and(WriteRecord::creates);
+        let modes = [(!creates).then_some(Mode::Exclusive), (!needs_subtree).then_some(Mode::Optimistic)];
+        let actions = Actions::new(Vec::from([action.clone()])).unwrap_or(Actions::ANY);
+        let mut refusal = Refusal::OutOfScope(resource.clone());
+        for (mode, scope) in
+            modes.into_iter().flatten().flat_map(|mode| scopes.iter().map(move |it| (mode, it)))
+        {
+            let entry = WriteSetEntry { scope: scope.clone(), mode, actions: actions.clone() };
+            let request = request_for(step.new_lease, core::slice::from_ref(&entry), POLICY_TERMS);
+            match self
+                .may_lease(run, &request)
+                .and_then(|()| self.check_lease_policy(&operation.tenant, &request))
+            {
+                Ok(()) => return Ok(entry),
+                Err(other) => refusal = other,
+            }
+        }
+        Err(refusal)
+    }
+
+    /// Rejects a write that would change a child on which another run has a lease.
+    pub(super) fn check_children(&self, run: RunId, operation: &Operation) -> Result<(), Refusal> {
+        let covers_children = self.write_record(operation.id).is_some_and(|it| it.rules.covers_children);
+        for resource in operation.resources().filter(|_| covers_children) {
+            let Some(scope) = subtree(resource) else { continue };
+            let write_set = [WriteSetEntry { scope, mode: Mode::Optimistic, actions: Actions::ANY }];
+            let request =
+                LeaseRequestRef { tenant: &operation.tenant, run, write_set: &write_set, place: None };
+            let held = self
+                .blockers_of(request)
+                .filter(|blocker| blocker.kind != BlockerKind::Ahead && !self.is_automatic(blocker.lease));
+            if let Some(conflict) = held.filter_map(|it| self.conflict(it)).find(|it| it.run != run) {
+                return Err(self.lease_refusal(operation, conflict).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a held automatic lease last until shortly after `until_ms`, or until its run ends.
+    pub(super) fn keep_automatic_lease(&mut self, id: OperationId, until_ms: u64) {
+        let Some(lease) = self.automatic_lease(id) else { return };
+        let Some(record) = self.leases.get_mut(&lease) else { return };
+        let run_ends_ms = self.runs.get(&record.run).map_or(record.deadline_ms, |run| run.deadline_ms);
+        self.deadlines.remove(&(record.deadline_ms, Timer::EndLease(lease)));
+        record.deadline_ms = until_ms.saturating_add(SLACK_MS).min(run_ends_ms);
+        self.deadlines.insert((record.deadline_ms, Timer::EndLease(lease)));
+    }
+
+    pub(super) fn release_automatic_lease(&mut self, id: OperationId, apply: &mut ApplyContext) {
+        if let Some(lease) = self.automatic_lease(id) {
+            self.drop_automatic_lease(lease, apply);
+        }
+    }
+
+    pub(super) fn drop_automatic_lease(&mut self, lease: LeaseId, apply: &mut ApplyContext) {
+        self.leave_queue(lease, WaitEnd::Canceled, apply);
+        self.end_lease(lease, EndReason::Released, None, apply);
+    }
+}

@@ -1,0 +1,290 @@
+//! Transparent mode: the cluster does for a client what a client that knows ringfence does itself.
+//!
+//! One command claims a write, takes a lease for it, checks the run's reads and starts an attempt. A blocked write
+//! keeps a queue position, and the gateway sends the command again once [`State::write_wait`] finds no blocker.
+mod leases;
+mod reads;
+mod report;
+mod retries;
+mod settling;
+mod waiting;
+
+use super::{keys::has_same_details, reply};
+use crate::{
+    auth::RequestContext,
+    command::gateway::WriteIds,
+    outcome::{
+        Refusal, Reply, Success,
+        operation::OperationRefusal,
+        write::{WriteCause, WriteRefusal},
+    },
+    state::{
+        ApplyContext, State,
+        digest::Digest,
+        transparent_writes::{WriteProgress, WriteRecord},
+    },
+};
+use alloc::{boxed::Box, sync::Arc};
+use ringfence_protocol::{
+    Fingerprint, LeaseId, OperationId, OperationState, Problem, Reason, RunId, Tenant,
+    api::{CancelReason, Json, Operation, OperationResult, RunState},
+    gateway::{AttemptOutcome, DETAILS, GatewayReport, GatewayStart, GatewayStatus, GatewayWrite, WriteWait},
+};
+
+/// One step of a request, and the run for which the gateway makes it.
+struct Step<'a> {
+    context: &'a RequestContext,
+    run: RunId,
+    write: &'a GatewayWrite,
+    /// The ID for a new automatic lease or ticket.
+    new_lease: LeaseId,
+}
+
+/// Whether an operation may be sent as this request. The gateway explains any difference to the client.
+fn is_same_request(operation: &Operation, step: &Step<'_>, fingerprint: Fingerprint) -> bool {
+    let destination = |command: &Json| command.value()[DETAILS]["destination"].take();
+    let approved = operation.approval.and(operation.command.as_ref()).map(destination);
+    operation.fingerprint == fingerprint
+        && step.context.subject.principal.as_ref() == Some(&operation.created_by)
+        && has_same_details(operation, Some(&step.write.claim.command))
+        && approved
+            .is_none_or(|approved| approved.is_null() || approved == destination(&step.write.claim.command))
+}
+
+fn cancel_reason(refusal: &Refusal) -> CancelReason {
+    if let Refusal::Intent(refusal) = refusal
+        && let OperationRefusal::Write(write) = &**refusal
+        && let WriteCause::StaleRead(_) = write.cause
+    {
+        return CancelReason::StaleRead;
+    }
+    CancelReason::NotSent
+}
+
+impl State {
+    pub(crate) fn write_record(&self, id: OperationId) -> Option<&WriteRecord> {
+        self.calls.get(id)?.write.as_deref()
+    }
+
+    /// Whether a run can still have a history. That of an ended run was deleted, and must not return.
+    fn is_active_in(&self, tenant: &Tenant, run: RunId) -> bool {
+        self.runs.get(&run).is_some_and(|run| run.tenant == *tenant && run.state == RunState::Active)
+    }
+
+    fn update_write(&mut self, id: OperationId, change: impl FnOnce(&mut WriteRecord)) {
+        if self.write_record(id).is_some() {
+            self.calls.update(id, |call| call.write.as_deref_mut().map_or((), change));
+        }
+    }
+
+    /// Unlike other requests, a rejected step has an effect: the write leaves the queue, and its operation says why.
+    pub(super) fn step_write(
+        &mut self,
+        gateway: &RequestContext,
+        run: RunId,
+        mut write: GatewayWrite,
+        ids: WriteIds,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let tenant = gateway.subject.tenant()?;
+        self.record_deliveries(tenant, core::mem::take(&mut write.deliveries));
+        let mut operation = write.operation;
+        let result = self.on_behalf_of(gateway, run).and_then(|context| {
+            let step = Step { context: &context, run, write: &write, new_lease: ids.lease };
+            self.claim_and_advance(&step, ids, &mut operation, apply)
+        });
+        if let (Err(refusal), Some(id)) = (&result, operation)
+            && self.tables.operation(id).is_some_and(|operation| operation.tenant == *tenant)
+            && self.write_record(id).is_some_and(|record| {
+                (record.run, record.request) == (run, write.request) && write.step >= record.next_step
+            })
+        {
+            self.abandon_write(id, cancel_reason(refusal), &Problem::from(refusal.clone()).detail, apply);
+        }
+        result
+    }
+
+    fn claim_and_advance(
+        &mut self,
+        step: &Step<'_>,
+        ids: WriteIds,
+        claimed: &mut Option<OperationId>,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let Step { context, run, write, .. } = *step;
+        let identity = (!write.has_key && write.operation.is_none()).then(|| Digest::of(&write.identity));
+        if let Some(earlier) = identity.and_then(|identity| self.awaited_delivery(run, identity, self.log_ms))
+        {
+            return follow(step, earlier);
+        }
+        let mut claim = write.claim.clone();
+        claim.key = self.key_of_write(run, write).into();
+        self.check_new_write(step, &claim)?;
+        let own = RequestContext::new(context.subject.clone(), context.wall, None);
+        let done =
+            self.claim_call(own, claim, ids.fingerprint, (ids.operation, ids.approval), false, apply)?;
+        let found = if let Reply::Gateway(status) = &done.reply { status.operation.as_ref() } else { None };
+        let Some(operation) = found.filter(|operation| self.is_gateway_call(operation.id)) else {
+            self.await_delivery(run, identity);
+            return Ok(done);
+        };
+        let is_same = is_same_request(operation, step, ids.fingerprint);
+        if !is_same && operation.state != OperationState::Running {
+            return Ok(done);
+        }
+        let (id, outcome) = (operation.id, operation.outcome);
+        if is_same {
+            *claimed = Some(id);
+        }
+        let mut advanced = self.advance_write(step, id, apply)?;
+        if let Reply::Gateway(status) = &mut advanced.reply {
+            advanced.replayed |= done.replayed && status.fence.is_none();
+            status.operation.iter_mut().for_each(|operation| operation.outcome = outcome);
+        }
+        Ok(advanced)
+    }
+
+    fn advance_write(
+        &mut self,
+        step: &Step<'_>,
+        id: OperationId,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let (write, operation) = (step.write, self.operation_of(&step.context.subject, id).map(Arc::clone)?);
+        let record = self.write_record(id);
+        let is_own = record.is_some_and(|record| (record.run, record.request) == (step.run, write.request));
+        let attempts = self.calls.get(id).map_or(&[][..], |call| &call.attempts);
+        if write.withdrawal.is_some() && attempts.contains(&write.attempt) {
+            let report = GatewayReport {
+                operation: id,
+                resource: operation.resource.clone(),
+                attempt: Some(write.attempt),
+                outcome: AttemptOutcome::NoEffect,
+                result: OperationResult::default(),
+            };
+            return self.report_attempt(step.context, report, apply);
+        }
+        if attempts.contains(&write.attempt) || (is_own && record.is_some_and(|it| write.step < it.next_step))
+        {
+            let may_send =
+                operation.state == OperationState::Running && attempts.last() == Some(&write.attempt);
+            return Ok(Success { replayed: true, ..reply(self.attempt_status(id, may_send, apply.wall)) });
+        }
+        if operation.state == OperationState::Running
+            || (!is_own && record.is_some_and(|record| record.progress.ticket.is_some()))
+        {
+            return follow(step, id);
+        }
+        if !is_own {
+            self.attach_request(step, &operation, apply);
+        }
+        self.update_write(id, |record| record.next_step = write.step);
+        // The gateway decides on a resend from the stored response, which it has not seen before the first step.
+        let may_start = operation.state == OperationState::Queued
+            || (write.operation.is_some() && self.may_resend(&operation, apply.wall));
+        if operation.state != OperationState::Unknown || may_start {
+            self.check_reads(step.run, &operation)?;
+        }
+        if may_start {
+            return self.start_or_queue(step, &operation, apply);
+        }
+        self.leave_write_queue(id, apply);
+        Ok(reply(self.status_of(id, apply.wall)))
+    }
+
+    /// Makes a request the one that executes an operation.
+    fn attach_request(&mut self, step: &Step<'_>, operation: &Operation, apply: &mut ApplyContext) {
+        let (run, write, id) = (step.run, step.write, operation.id);
+        if self.write_record(id).is_some_and(|earlier| earlier.run != run) {
+            self.release_automatic_lease(id, apply);
+        }
+        let record = WriteRecord {
+            run,
+            request: write.request,
+            next_step: write.step,
+            has_key: write.has_key,
+            identity: Digest::of(&write.identity),
+            rules: write.rules.clone(),
+            basis: operation.resources().map(|resource| self.run_histories.basis(run, resource)).collect(),
+            progress: self.write_record(id).map_or_else(WriteProgress::default, |earlier| earlier.progress),
+        };
+        self.expect_retry(operation, &record);
+        self.calls.update(id, |call| call.write = Some(Box::new(record)));
+    }
+
+    fn start_or_queue(
+        &mut self,
+        step: &Step<'_>,
+        operation: &Operation,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let (write, id) = (step.write, operation.id);
+        if let Some(why) = &write.withdrawal {
+            if let Some(blocker) = self.write_blocker(operation) {
+                return Err(blocker.into());
+            }
+            self.update_write(id, |record| record.next_step = write.step.saturating_add(1));
+            self.abandon_write(id, CancelReason::NotSent, why.as_str(), apply);
+            return Ok(reply(self.status_of(id, apply.wall)));
+        }
+        let lease = self.secure_lease(step, operation, apply)?;
+        if let Some(blocker) = self.write_blocker(operation) {
+            let is_bounded = self.is_bounded(&blocker).ok_or(blocker)?;
+            let ticket = Some(self.issue_ticket(id, step.new_lease));
+            let wait = Some(WriteWait { operation: id, ticket, is_bounded });
+            return Ok(reply(GatewayStatus { wait, ..self.status_of(id, apply.wall) }));
+        }
+        self.check_children(step.run, operation)?;
+        let start = GatewayStart {
+            operation: id,
+            attempt: write.attempt,
+            starts: 0,
+            timeout_ms: write.timeout_ms,
+            resend_within_ms: write.resend_within_ms,
+            expected_version: write.claim.expected_version.clone(),
+            checks_version: false,
+            needs_exclusive: false,
+            needs_grant: write.needs_grant,
+        };
+        self.begin_attempt(step.context, operation.clone(), &start, Some(lease), apply)?;
+        let until_ms = self.log_ms.saturating_add(write.timeout_ms);
+        self.update_write(id, |record| {
+            (record.next_step, record.progress.sending_until_ms) =
+                (write.step.saturating_add(1), Some(until_ms));
+        });
+        self.remove_ticket(id);
+        self.keep_automatic_lease(id, until_ms);
+        self.void_replaced_retries(step.run, operation);
+        Ok(reply(self.attempt_status(id, true, apply.wall)))
+    }
+
+    /// Ends a request that sent nothing. An operation without a key or an approval has no further use.
+    fn abandon_write(&mut self, id: OperationId, reason: CancelReason, why: &str, apply: &mut ApplyContext) {
+        self.leave_write_queue(id, apply);
+        let has_key = self.write_record(id).is_none_or(|record| record.has_key);
+        let Some(operation) = self.tables.operation(id).filter(|operation| operation.has_not_begun()) else {
+            return;
+        };
+        let mut operation = operation.as_ref().clone();
+        operation.detail = Some(Reason::shortened(why));
+        if has_key || (operation.approval.is_some() && reason != CancelReason::StaleRead) {
+            return self.tables.put(operation);
+        }
+        self.supersede_approval_of(&operation, None, apply);
+        operation.state = OperationState::Canceled;
+        (operation.cancel_reason, operation.ended_at) = (Some(reason), Some(apply.wall));
+        self.store_operation(operation, apply);
+    }
+}
+
+/// Makes a request wait for an identical one.
+fn follow(step: &Step<'_>, operation: OperationId) -> Result<Success, Refusal> {
+    if step.write.withdrawal.is_some() {
+        let resource = step.write.claim.resource.clone();
+        return Err(
+            WriteRefusal { operation: None, resource, cause: WriteCause::Identical(operation) }.into()
+        );
+    }
+    let wait = Some(WriteWait { operation, ticket: None, is_bounded: true });
+    Ok(Success { replayed: true, ..reply(GatewayStatus { wait, ..GatewayStatus::default() }) })
+}

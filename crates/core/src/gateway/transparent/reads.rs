@@ -1,0 +1,101 @@
+//! Detection of writes that are based on a stale read.
+use super::Step;
+use crate::{
+    auth::owner_of,
+    outcome::{
+        Refusal,
+        write::{Change, WriteCause, WriteRefusal},
+    },
+    state::{ApplyContext, State, digest::KeyId, run_history::Basis},
+};
+use alloc::vec::Vec;
+use core::iter::once;
+use ringfence_protocol::{
+    ResourceId, RunId, Tenant,
+    api::Operation,
+    gateway::{GatewayClaim, ReadCheck, ReadDelivery},
+    planted::{self, WriteBug},
+};
+
+impl State {
+    /// Returns the version that the gateway must confirm once a read has succeeded, or `None` if the run's last read
+    /// is still current. The read does not count before then, because a failed one must not clear a stale one.
+    pub(crate) fn sample_read(&mut self, tenant: &Tenant, run: RunId, resource: &ResourceId) -> Option<u64> {
+        let version = self.changes.sample();
+        let basis = self.run_histories.basis(run, resource);
+        let is_current =
+            matches!(basis, Basis::Read(last) if self.changes.check(tenant, resource, run, last).is_ok());
+        (!is_current).then_some(version)
+    }
+
+    pub(crate) fn record_reads(&mut self, tenant: &Tenant, reads: Vec<ReadDelivery>) {
+        for ReadDelivery { run, resource, version, is_partial } in reads {
+            if self.is_active_in(tenant, run)
+                && (!is_partial || self.run_histories.basis(run, &resource) == Basis::Unread)
+            {
+                self.run_histories.record_read(run, &resource, version);
+            }
+        }
+    }
+
+    /// Records that an operation has taken effect, or may have.
+    pub(super) fn record_change(&mut self, operation: &Operation, creates: bool, apply: &ApplyContext) {
+        let Some(executor) = operation.executor.filter(|_| self.changes.is_active()) else { return };
+        let change = Change { operation: operation.id, run: executor.run, at: apply.wall };
+        for resource in operation.resources() {
+            self.changes.record(&operation.tenant, resource, creates, change);
+        }
+    }
+
+    fn check_basis(
+        &self,
+        (tenant, run): (&Tenant, RunId),
+        resource: &ResourceId,
+        basis: Basis,
+        rule: ReadCheck,
+    ) -> Result<(), WriteCause> {
+        match (basis, rule) {
+            (_, ReadCheck::Off) | (Basis::Unread, ReadCheck::IfRead) => Ok(()),
+            (Basis::Unread | Basis::Evicted(_), ReadCheck::Required) => Err(WriteCause::Unread),
+            (Basis::Read(version), _) => {
+                self.changes.check(tenant, resource, run, version).map_err(WriteCause::StaleRead)
+            }
+            (Basis::Evicted(version), ReadCheck::IfRead) => {
+                self.changes.check(tenant, resource, run, version).map_err(|_| WriteCause::StaleRead(None))
+            }
+        }
+    }
+
+    /// Checks the reads that the run had made when the request arrived.
+    pub(super) fn check_reads(&self, run: RunId, operation: &Operation) -> Result<(), Refusal> {
+        let Some(record) = self.write_record(operation.id) else { return Ok(()) };
+        if planted::has_write_bug(WriteBug::StaleCheckOnArrivalOnly) && record.next_step > 0 {
+            return Ok(());
+        }
+        for (resource, basis) in operation.resources().zip(&record.basis) {
+            self.check_basis((&operation.tenant, run), resource, *basis, record.rules.read_check).map_err(
+                |cause| WriteRefusal { operation: Some(operation.id), resource: resource.clone(), cause },
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Rejects a new write before its claim, if it would exceed a limit or ask an approver about a stale change.
+    pub(super) fn check_new_write(&self, step: &Step<'_>, claim: &GatewayClaim) -> Result<(), Refusal> {
+        let (tenant, owner) = (step.context.subject.tenant()?, owner_of(&step.context.subject));
+        if claim.business_key.is_some() || self.is_operation_key(&owner, KeyId::new(&owner, &claim.key)) {
+            return Ok(());
+        }
+        self.check_retry_capacity(step)?;
+        for resource in once(&claim.resource).chain(&claim.other_resources) {
+            let basis = self.run_histories.basis(step.run, resource);
+            if let Err(cause) =
+                self.check_basis((tenant, step.run), resource, basis, step.write.rules.read_check)
+                && self.needs_approval(tenant, claim)
+            {
+                return Err(WriteRefusal { operation: None, resource: resource.clone(), cause }.into());
+            }
+        }
+        Ok(())
+    }
+}

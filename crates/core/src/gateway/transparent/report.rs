@@ -1,0 +1,77 @@
+//! The gateway writes that explain the state of a resource to a person.
+use crate::{
+    auth::Subject,
+    state::{State, operation_tables::OperationIndex},
+};
+use alloc::{collections::BTreeSet, string::String, vec::Vec};
+use ringfence_protocol::{
+    OperationState, ResourceId,
+    api::{CancelReason, Operation},
+    gateway::{MARKER, ResourceWrite, WriteRole},
+};
+
+const MAX_LISTED: usize = 100;
+const MAX_REJECTED: usize = 5;
+
+fn describe(subject: &Subject, role: WriteRole, operation: &Operation) -> ResourceWrite {
+    let command = operation.command.as_ref().filter(|_| subject.may_inspect(Some(&operation.created_by)));
+    ResourceWrite {
+        role,
+        operation: operation.id,
+        state: operation.state,
+        resource: operation.resource.clone(),
+        action: operation.action.clone(),
+        run: operation.executor.map(|executor| executor.run).or(operation.run),
+        requested_at: operation.created_at,
+        request: command.and_then(|command| command.value()[MARKER]["request"].as_str().map(String::from)),
+        detail: operation.detail.clone(),
+        settles_at: operation.settles_at,
+    }
+}
+
+impl State {
+    /// Returns the gateway writes that block a resource, those that wait for it, and its latest rejected ones.
+    #[must_use]
+    pub fn resource_writes(&self, subject: &Subject, resource: &ResourceId) -> Vec<ResourceWrite> {
+        let tenant = subject.tenant.as_ref().filter(|_| self.check_allowed(subject, resource, &[]).is_ok());
+        let Some(tenant) = tenant else { return Vec::new() };
+        let is_queued = |operation: &Operation| {
+            self.write_record(operation.id).is_some_and(|record| record.progress.ticket.is_some())
+        };
+        let open = || self.overlapping(tenant, resource).filter(|it| self.is_gateway_call(it.id));
+        let blocking =
+            open().filter(|it| !it.has_not_begun()).map(|it| describe(subject, WriteRole::Blocking, it));
+        let settling = self.overlapping_holds(tenant, resource).map(|(id, hold)| ResourceWrite {
+            role: WriteRole::Blocking,
+            operation: id,
+            state: OperationState::Succeeded,
+            resource: hold.resources[0].clone(),
+            action: hold.action.clone(),
+            run: Some(hold.run),
+            requested_at: hold.requested_at,
+            request: self
+                .tables
+                .operation(id)
+                .and_then(|it| describe(subject, WriteRole::Blocking, it).request),
+            detail: "another copy may still land".parse().ok(),
+            settles_at: hold.until.map(|(_, at)| at),
+        });
+        let waiting = open().filter(|it| is_queued(it)).map(|it| describe(subject, WriteRole::Waiting, it));
+        let own = self.tables.listed(OperationIndex::Resource(tenant.clone(), resource.clone()), None);
+        let is_rejected = |it: &Operation| {
+            matches!(it.cancel_reason, Some(CancelReason::NotSent | CancelReason::StaleRead))
+                || (it.has_not_begun() && it.detail.is_some() && self.is_gateway_call(it.id))
+        };
+        let rejected: Vec<_> = own.filter(|it| is_rejected(it)).collect();
+        let latest = rejected[rejected.len().saturating_sub(MAX_REJECTED)..].iter();
+        let mut seen = BTreeSet::new();
+        blocking
+            .chain(settling)
+            .chain(waiting)
+            .take(MAX_LISTED)
+            .chain(latest.map(|it| describe(subject, WriteRole::Rejected, it)))
+            .filter(|write| seen.insert(write.operation))
+            .filter(|write| self.check_allowed(subject, &write.resource, &[]).is_ok())
+            .collect()
+    }
+}

@@ -1,0 +1,120 @@
+//! Recognition of retries that have no key.
+//!
+//! An identical request of the same run continues the earlier operation until a gateway confirms that it has sent the
+//! final response. The confirmation is positive, so that a replica that dies before it responds causes no second effect.
+use super::Step;
+use crate::{
+    limits,
+    outcome::Refusal,
+    state::{State, digest::Digest, run_history::Undelivered, transparent_writes::WriteRecord},
+};
+use alloc::{format, vec::Vec};
+use ringfence_protocol::{
+    OperationId, OperationState, RunId, Tenant,
+    api::{CancelReason, Operation},
+    gateway::{GatewayWrite, WriteDelivery, WriteEffect},
+    planted::{self, WriteBug},
+};
+
+impl State {
+    fn undelivered(&self, run: RunId, identity: Digest) -> Option<&Undelivered> {
+        self.run_histories.get(run)?.undelivered.get(&identity)
+    }
+
+    /// Returns the key under which a write is claimed: that of the operation which it retries, or its own.
+    pub(crate) fn key_of_write<'a>(&'a self, run: RunId, write: &'a GatewayWrite) -> &'a str {
+        let earlier = self.undelivered(run, Digest::of(&write.identity)).filter(|earlier| {
+            !write.has_key && write.operation.is_none() && !self.is_overtaken(earlier.operation)
+        });
+        earlier.map_or(&write.claim.key, |earlier| &earlier.key)
+    }
+
+    /// Returns the finished operation of an identical request, while its gateway may be sending the response.
+    pub(super) fn awaited_delivery(&self, run: RunId, identity: Digest, log_ms: u64) -> Option<OperationId> {
+        let earlier = self.undelivered(run, identity)?;
+        (log_ms < earlier.confirm_by_ms).then_some(earlier.operation)
+    }
+
+    /// Records that a gateway is about to send a final response.
+    pub(super) fn await_delivery(&mut self, run: RunId, identity: Option<Digest>) {
+        let confirm_by_ms = self.log_ms.saturating_add(limits::CONFIRM_DELIVERY_MS);
+        if let Some(identity) = identity.filter(|identity| self.undelivered(run, *identity).is_some())
+            && let Some(earlier) = self.run_histories.of(run).undelivered.get_mut(&identity)
+        {
+            earlier.confirm_by_ms = confirm_by_ms;
+        }
+    }
+
+    pub(super) fn check_retry_capacity(&self, step: &Step<'_>) -> Result<(), Refusal> {
+        let count = self.run_histories.get(step.run).map_or(0, |history| history.undelivered.len());
+        if step.write.has_key || count < limits::MAX_UNDELIVERED_PER_RUN {
+            return Ok(());
+        }
+        Err(Refusal::LimitExceeded(format!(
+            "{} writes per run without a key or a delivered response; send keys, or use a new run",
+            limits::MAX_UNDELIVERED_PER_RUN
+        )))
+    }
+
+    /// Makes identical requests of the run continue this operation.
+    pub(super) fn expect_retry(&mut self, operation: &Operation, record: &WriteRecord) {
+        if !record.has_key {
+            let replaces = (record.rules.effect == WriteEffect::Replace).then(|| operation.resource.clone());
+            let entry = Undelivered {
+                operation: operation.id,
+                key: operation.key.clone(),
+                confirm_by_ms: 0,
+                replaces,
+            };
+            self.run_histories.of(record.run).undelivered.insert(record.identity, entry);
+        }
+    }
+
+    /// Makes the next identical request a new write.
+    pub(super) fn close_retry(&mut self, run: RunId, identity: Digest, operation: OperationId) {
+        if self.undelivered(run, identity).is_some_and(|earlier| earlier.operation == operation) {
+            self.run_histories.of(run).undelivered.remove(&identity);
+        }
+    }
+
+    /// Keeps a run that sets a value, then another and then the first again from getting a replay for the last write.
+    pub(super) fn void_replaced_retries(&mut self, run: RunId, later: &Operation) {
+        let entries = self.run_histories.get(run).into_iter().flat_map(|history| &history.undelivered);
+        let replaced = entries.filter(|(_, earlier)| {
+            earlier.replaces.as_ref().is_some_and(|replaced| later.overlaps(replaced))
+                && !self.is_gateway_call(earlier.operation)
+        });
+        for (identity, operation) in replaced.map(|(key, it)| (*key, it.operation)).collect::<Vec<_>>() {
+            self.close_retry(run, identity, operation);
+        }
+    }
+
+    /// Updates the retry of a write that has ended.
+    pub(super) fn end_retry(&mut self, operation: &Operation, record: &WriteRecord) {
+        let is_denied = operation.cancel_reason == Some(CancelReason::ApprovalDenied);
+        let is_resolved = operation.resolved_by.is_some();
+        let has_no_response = (operation.state == OperationState::Canceled && !is_denied)
+            || (operation.state == OperationState::Failed && is_resolved);
+        if has_no_response || planted::has_write_bug(WriteBug::DeliveredOnReport) {
+            self.close_retry(record.run, record.identity, operation.id);
+        } else if !is_denied && !is_resolved {
+            self.await_delivery(record.run, (!record.has_key).then_some(record.identity));
+        }
+    }
+
+    pub(crate) fn record_deliveries(&mut self, tenant: &Tenant, deliveries: Vec<WriteDelivery>) {
+        for WriteDelivery { run, identity, operation, was_sent } in deliveries {
+            if !self.is_active_in(tenant, run) || self.is_gateway_call(operation) {
+                continue;
+            }
+            let identity = Digest::of(&identity);
+            if was_sent {
+                self.close_retry(run, identity, operation);
+            } else if let Some(earlier) = self.run_histories.of(run).undelivered.get_mut(&identity)
+                && earlier.operation == operation
+            {
+                earlier.confirm_by_ms = 0;
+            }
+        }
+    }
+}

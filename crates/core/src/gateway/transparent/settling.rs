@@ -1,0 +1,208 @@
+//! The consequences of a write's outcome: its lease, the hold on its resources, and the end of that hold.
+use crate::{
+    auth::RequestContext,
+    command::operation::OperationRequest,
+    state::{
+        ApplyContext, State,
+        gateway_calls::CallRecord,
+        records::Timer,
+        transparent_writes::{Hold, WriteRecord},
+    },
+};
+use alloc::{format, sync::Arc};
+use ringfence_protocol::{
+    OperationId,
+    OperationState::{AwaitingApproval, Canceled, Failed, Queued, Running, Succeeded, Unknown},
+    Reason,
+    api::{CancelReason, Operation},
+    planted::{self, WriteBug},
+};
+
+/// Time for which a write without `settle_ms` keeps its lease, so that a resend need not queue behind its own waiters.
+const RESEND_WINDOW_MS: u64 = 5000;
+
+impl State {
+    /// Reacts to a stored change of state. `call` is the operation's record from before, if it is a transparent write.
+    pub(crate) fn follow_transition(
+        &mut self,
+        id: OperationId,
+        before: Option<&Operation>,
+        call: Option<&CallRecord>,
+        apply: &mut ApplyContext,
+    ) {
+        if call.is_none() && !self.changes.is_active() {
+            return;
+        }
+        let Some(operation) = self.tables.operation(id).map(Arc::clone) else { return };
+        let record = call.and_then(|call| call.write.as_deref());
+        // Settling has already counted the write as a change.
+        let is_counted = operation.resolved_by.is_some() && before.is_some_and(|before| before.is_settled);
+        if operation.state == Succeeded && !is_counted {
+            self.record_change(&operation, record.is_some_and(WriteRecord::creates), apply);
+        }
+        let Some((call, record)) = call.zip(record) else { return };
+        match operation.state {
+            Running => {}
+            Unknown => self.hold_unknown(id, apply),
+            Queued if before.is_some_and(|before| !before.has_not_begun()) => {
+                self.remove_hold(id);
+                self.abandon_write(id, CancelReason::NotSent, "the attempt had no effect", apply);
+            }
+            Succeeded | Failed | Canceled => self.end_write(&operation, record, call.attempts.len(), apply),
+            AwaitingApproval | Queued | _ => self.leave_write_queue(id, apply),
+        }
+    }
+
+    fn end_write(
+        &mut self,
+        operation: &Operation,
+        record: &WriteRecord,
+        copies: usize,
+        apply: &mut ApplyContext,
+    ) {
+        let id = operation.id;
+        let other_copy_may_land = operation.state == Succeeded
+            && operation.resolved_by.is_none()
+            && copies > 1
+            && !record.creates()
+            && (record.rules.settle_ms.is_some() || !record.rules.deduplicates)
+            && !planted::has_write_bug(WriteBug::NoHoldAfterResend);
+        if !other_copy_may_land {
+            self.remove_hold(id);
+        } else if record.progress.sending_until_ms.is_some() {
+            self.put_hold(operation, record, apply);
+        }
+        if let Some(hold) = self.writes.holds.get(&id) {
+            let end = hold.until.map_or_else(|| "it is resolved".into(), |(_, at)| format!("{at}"));
+            let mut operation = operation.clone();
+            let detail = format!("another copy may still land, so different writes wait until {end}");
+            operation.detail = Some(Reason::shortened(&detail));
+            self.tables.put(operation);
+        }
+        if let Some(ticket) = record.progress.ticket {
+            self.drop_ticket(ticket);
+        }
+        if let Some(lease) = record.progress.lease {
+            self.drop_automatic_lease(lease, apply);
+        }
+        self.end_retry(operation, record);
+    }
+
+    /// Records that the gateway has finished sending the latest copy. Returns whether that is news.
+    pub(crate) fn finish_sending(&mut self, id: OperationId) -> bool {
+        let was_sending = self.write_record(id).is_some_and(|it| it.progress.sending_until_ms.is_some());
+        self.update_write(id, |record| record.progress.sending_until_ms = None);
+        was_sending
+    }
+
+    /// Holds back overlapping writes until the latest copy of an unknown one has settled.
+    pub(crate) fn hold_unknown(&mut self, id: OperationId, apply: &mut ApplyContext) {
+        let operation = self.tables.operation(id).filter(|it| it.state == Unknown && !it.is_settled);
+        let Some((mut operation, record)) =
+            operation.map(|it| it.as_ref().clone()).zip(self.write_record(id).cloned())
+        else {
+            return;
+        };
+        if record.creates() {
+            return self.settle(id, apply);
+        }
+        self.put_hold(&operation, &record, apply);
+        let until = self.writes.holds.get(&id).and_then(|hold| hold.until);
+        operation.settles_at = until.map(|(_, at)| at);
+        let may_resend = self.may_resend(&operation, apply.wall);
+        self.tables.put(operation);
+        match until {
+            Some((until_ms, _)) => self.keep_automatic_lease(id, until_ms),
+            None if may_resend => self.keep_automatic_lease(id, self.log_ms.saturating_add(RESEND_WINDOW_MS)),
+            None => self.release_automatic_lease(id, apply),
+        }
+    }
+
+    fn put_hold(&mut self, operation: &Operation, record: &WriteRecord, apply: &ApplyContext) {
+        let id = operation.id;
+        let sending_until_ms = record
+            .progress
+            .sending_until_ms
+            .filter(|_| !planted::has_write_bug(WriteBug::SettleWhileSending));
+        let sent_ms = sending_until_ms.unwrap_or(0).max(self.log_ms);
+        let until_ms = record.rules.settle_ms.map(|settle_ms| sent_ms.saturating_add(settle_ms));
+        let hold = Hold {
+            tenant: operation.tenant.clone(),
+            resources: operation.ordered_resources().cloned().collect(),
+            action: operation.action.clone(),
+            run: record.run,
+            identity: record.identity,
+            requested_at: operation.created_at,
+            until: until_ms.map(|until_ms| (until_ms, apply.wall.plus_ms(until_ms - self.log_ms))),
+        };
+        self.remove_hold(id);
+        self.deadlines.extend(until_ms.map(|until_ms| (until_ms, Timer::Settle(id))));
+        self.writes.held.extend(hold.resources.iter().map(|it| ((hold.tenant.clone(), it.clone()), id)));
+        self.writes.holds.insert(id, hold);
+    }
+
+    fn remove_hold(&mut self, id: OperationId) {
+        let Some(hold) = self.writes.holds.remove(&id) else { return };
+        if let Some((until_ms, _)) = hold.until {
+            self.deadlines.remove(&(until_ms, Timer::Settle(id)));
+        }
+        for resource in hold.resources {
+            self.writes.held.remove(&((hold.tenant.clone(), resource), id));
+        }
+    }
+
+    /// Ends the hold of a write that can no longer land. If it is unknown, it counts as a change from now on.
+    pub(crate) fn settle(&mut self, id: OperationId, apply: &mut ApplyContext) {
+        self.remove_hold(id);
+        let Some(operation) = self.tables.operation(id).filter(|operation| operation.state == Unknown) else {
+            return;
+        };
+        let mut operation = operation.as_ref().clone();
+        operation.is_settled = true;
+        let creates = self.write_record(id).is_some_and(WriteRecord::creates);
+        if !planted::has_write_bug(WriteBug::SettlingIsNoChange) {
+            self.record_change(&operation, creates, apply);
+        }
+        self.advance_versions(&operation);
+        let version = self.versions.counter();
+        self.update_write(id, |record| record.progress.settled_version = Some(version));
+        self.tables.put(operation);
+        if self.write_record(id).is_some_and(|record| record.progress.ticket.is_none()) {
+            self.release_automatic_lease(id, apply);
+        }
+    }
+
+    /// Whether a repeatable write has settled and another has followed it. A further copy would be a second effect.
+    pub(crate) fn is_overtaken(&self, id: OperationId) -> bool {
+        let Some((call, record)) = self.calls.get(id).zip(self.write_record(id)) else { return false };
+        let operation = self.tables.operation(id).filter(|operation| operation.is_settled);
+        let Some((operation, version)) = operation.zip(record.progress.settled_version) else { return false };
+        let is_repeatable = !record.rules.deduplicates && record.rules.is_resendable;
+        let is_exhausted =
+            call.attempts.len() >= crate::limits::MAX_GATEWAY_SENDS || call.resend_until_ms.0 <= self.log_ms;
+        let is_untouched = |resource| self.versions.is_current(&operation.tenant, resource, version);
+        is_repeatable
+            && (is_exhausted || !operation.ordered_resources().all(is_untouched))
+            && !planted::has_write_bug(WriteBug::ResendAfterLaterWrite)
+    }
+
+    /// Ends the hold of a write whose resend succeeded, if the request resolves it as such.
+    pub(crate) fn resolve_hold(
+        &mut self,
+        context: &RequestContext,
+        request: &OperationRequest,
+    ) -> Option<OperationId> {
+        let OperationRequest::Resolve { operation: id, resolution } = request else { return None };
+        let hold = self.writes.holds.get(id).filter(|_| !self.is_gateway_call(*id))?;
+        let is_resolved =
+            context.subject.tenant.as_ref() == Some(&hold.tenant) && resolution.state.state() == Succeeded;
+        is_resolved.then_some(())?;
+        self.remove_hold(*id);
+        if let Some(operation) = self.tables.operation(*id) {
+            let mut operation = operation.as_ref().clone();
+            (operation.detail, operation.evidence) = (None, Some(resolution.evidence.clone()));
+            self.tables.put(operation);
+        }
+        Some(*id)
+    }
+}

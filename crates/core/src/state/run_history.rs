@@ -1,0 +1,137 @@
+//! The reads, lost leases and undelivered responses of an active run, from which transparent mode protects it.
+use super::digest::Digest;
+use crate::{
+    collections::{OrdMap, OrdSet},
+    limits,
+};
+use alloc::{string::String, vec::Vec};
+use ringfence_protocol::{LeaseId, OperationId, ResourceId, RunId, Scope, problem::EndReason};
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of reacquired parts of one lost scope. Further parts still count as lost.
+const MAX_REGAINED: usize = 32;
+
+/// A run's knowledge of a resource, as a version of [`Changes`](super::changes::Changes).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Basis {
+    Unread,
+    Read(u64),
+    /// The record has overflowed. If the run read the resource, it did so at this version or later.
+    Evicted(u64),
+}
+
+/// A scope on which a lease ended without a release.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LostLease {
+    pub(crate) lease: LeaseId,
+    pub(crate) reason: EndReason,
+    /// The parts of the scope that the run has acquired since.
+    regained: Vec<Scope>,
+}
+
+/// A write without a key whose final response has not reached the client.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Undelivered {
+    pub(crate) operation: OperationId,
+    pub(crate) key: String,
+    /// The log time until which a gateway may still confirm that it has sent the response.
+    pub(crate) confirm_by_ms: u64,
+    /// The resource, if the write replaces its state.
+    pub(crate) replaces: Option<ResourceId>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RunHistory {
+    reads: OrdMap<Digest, u64>,
+    reads_by_age: OrdSet<(u64, Digest)>,
+    /// The lowest version of any evicted read.
+    evicted_read: Option<u64>,
+    lost: OrdMap<Scope, LostLease>,
+    /// A lost lease that did not fit `lost`. It counts for every resource.
+    lost_overflow: Option<LostLease>,
+    /// By the identity of the request.
+    pub(crate) undelivered: OrdMap<Digest, Undelivered>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RunHistories {
+    runs: OrdMap<RunId, RunHistory>,
+    /// The number of reads of all runs.
+    reads: usize,
+}
+
+impl RunHistories {
+    pub(crate) fn get(&self, run: RunId) -> Option<&RunHistory> {
+        self.runs.get(&run)
+    }
+
+    pub(crate) fn of(&mut self, run: RunId) -> &mut RunHistory {
+        self.runs.get_or_default(&run)
+    }
+
+    pub(crate) fn remove(&mut self, run: RunId) {
+        self.reads -= self.runs.remove(&run).map_or(0, |history| history.reads.len());
+    }
+
+    pub(crate) fn basis(&self, run: RunId, resource: &ResourceId) -> Basis {
+        let Some(history) = self.get(run) else { return Basis::Unread };
+        let read = history.reads.get(&Digest::of(resource)).copied().map(Basis::Read);
+        read.or(history.evicted_read.map(Basis::Evicted)).unwrap_or(Basis::Unread)
+    }
+
+    pub(crate) fn record_read(&mut self, run: RunId, resource: &ResourceId, version: u64) {
+        let is_full = self.reads >= limits::MAX_TRACKED_READS;
+        let limit =
+            if is_full { limits::MIN_TRACKED_READS_PER_RUN } else { limits::MAX_TRACKED_READS_PER_RUN };
+        let (history, key) = (self.runs.get_or_default(&run), Digest::of(resource));
+        let count = history.reads.len();
+        let earlier = history.reads.remove(&key);
+        if let Some(earlier) = earlier {
+            history.reads_by_age.remove(&(earlier, key));
+        } else if count >= limit
+            && let Some((oldest, key)) = history.reads_by_age.pop_first()
+        {
+            history.reads.remove(&key);
+            history.evicted_read = Some(history.evicted_read.map_or(oldest, |lowest| lowest.min(oldest)));
+        }
+        let version = earlier.map_or(version, |earlier| earlier.max(version));
+        history.reads.insert(key, version);
+        history.reads_by_age.insert((version, key));
+        self.reads += history.reads.len() - count;
+    }
+
+    pub(crate) fn record_loss(&mut self, run: RunId, scope: &Scope, lease: LeaseId, reason: EndReason) {
+        let (history, lost) = (self.of(run), LostLease { lease, reason, regained: Vec::new() });
+        if history.lost.len() < limits::MAX_LOST_SCOPES_PER_RUN || history.lost.contains_key(scope) {
+            history.lost.insert(scope.clone(), lost);
+        } else {
+            history.lost_overflow = Some(lost);
+        }
+    }
+
+    /// Records that a run has acquired a scope itself.
+    pub(crate) fn record_grant(&mut self, run: RunId, granted: &Scope) {
+        let Some(history) = self.get(run) else { return };
+        let overlapping = history.lost.iter().map(|(scope, _)| scope).filter(|scope| scope.overlaps(granted));
+        for scope in overlapping.cloned().collect::<Vec<_>>() {
+            let lost = &mut self.of(run).lost;
+            if granted.contains(&scope) {
+                lost.remove(&scope);
+            } else if let Some(LostLease { regained, .. }) = lost.get_mut(&scope)
+                && regained.len() < MAX_REGAINED
+                && !regained.contains(granted)
+            {
+                regained.push(granted.clone());
+            }
+        }
+    }
+
+    /// Returns a lease on part of `wanted` that the run lost and has not acquired again.
+    pub(crate) fn lost(&self, run: RunId, wanted: &Scope) -> Option<&LostLease> {
+        let history = self.get(run)?;
+        let is_lost = |(scope, lost): &(&Scope, &LostLease)| {
+            scope.overlaps(wanted) && !lost.regained.iter().any(|regained| regained.contains(wanted))
+        };
+        history.lost.iter().find(is_lost).map(|(_, lost)| lost).or(history.lost_overflow.as_ref())
+    }
+}

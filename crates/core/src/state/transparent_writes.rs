@@ -1,0 +1,75 @@
+//! The automatic leases, queue positions and holds of writes in transparent mode.
+use super::{digest::Digest, run_history::Basis, wait_queue::Seq};
+use crate::collections::{OrdMap, OrdSet};
+use alloc::vec::Vec;
+use ringfence_protocol::{
+    Action, LeaseId, OperationId, ResourceId, RunId, Tenant, Timestamp,
+    gateway::{WriteEffect, WriteRules},
+};
+use serde::{Deserialize, Serialize};
+
+/// The latest client request for an unfinished operation, and what the cluster keeps for it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WriteRecord {
+    pub(crate) run: RunId,
+    pub(crate) request: u64,
+    /// Steps of this request with a lower number are delayed copies.
+    pub(crate) next_step: u32,
+    pub(crate) has_key: bool,
+    pub(crate) identity: Digest,
+    pub(crate) rules: WriteRules,
+    /// The run's last read of each written resource when the request arrived. A later read did not inform it.
+    pub(crate) basis: Vec<Basis>,
+    pub(crate) progress: WriteProgress,
+}
+
+/// The part of a [`WriteRecord`] that passes from one request to the next.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WriteProgress {
+    /// The automatic lease. It may be waiting, held or ended.
+    pub(crate) lease: Option<LeaseId>,
+    pub(crate) ticket: Option<LeaseId>,
+    /// The deadline of the latest attempt, until it is reported. The gateway may be sending for that long.
+    pub(crate) sending_until_ms: Option<u64>,
+    /// The counter of [`Versions`](super::versions::Versions) when the unknown outcome settled.
+    pub(crate) settled_version: Option<u64>,
+}
+
+impl WriteRecord {
+    pub(crate) fn creates(&self) -> bool {
+        self.rules.effect == WriteEffect::Create
+    }
+}
+
+/// The queue position of a blocked write. It has the ID of the automatic lease, if there is one, so that the
+/// keepalives of lease waiters cover it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Ticket {
+    pub(crate) operation: OperationId,
+    pub(crate) seq: Seq,
+    pub(crate) until_ms: u64,
+}
+
+/// A copy of a write that may still land. The hold can outlast its operation, if a resend succeeds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hold {
+    pub(crate) tenant: Tenant,
+    /// The operation's own resource is the first.
+    pub(crate) resources: Vec<ResourceId>,
+    pub(crate) action: Action,
+    pub(crate) run: RunId,
+    pub(crate) identity: Digest,
+    pub(crate) requested_at: Timestamp,
+    /// The log time and wall time at which the copy has settled. Without them, a person must end the hold.
+    pub(crate) until: Option<(u64, Timestamp)>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TransparentWrites {
+    /// The automatic leases that are waiting or held.
+    pub(crate) leases: OrdMap<LeaseId, OperationId>,
+    pub(crate) tickets: OrdMap<LeaseId, Ticket>,
+    pub(crate) holds: OrdMap<OperationId, Hold>,
+    /// The keys of `holds`, by resource.
+    pub(crate) held: OrdSet<((Tenant, ResourceId), OperationId)>,
+}

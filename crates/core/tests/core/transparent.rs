@@ -1,0 +1,156 @@
+//! Writes in transparent mode beside ordinary leases, at their limits, and across snapshots and feature levels.
+use ringfence_core::{Actor, Refusal, Reply, Request, RequestKind, State, Terms, level, limits};
+use ringfence_protocol::{
+    ErrorCode, LeaseId, Mode, RunId,
+    gateway::{AttemptOutcome, WriteEffect},
+};
+use ringfence_testkit::{
+    gateway::{ClientWrite, GATEWAY, SETTLE_MS, read, world},
+    world::{World, acquire_operation, entry},
+};
+use std::collections::BTreeMap;
+
+fn request(world: &mut World, run: RunId, resource: &str) -> ClientWrite {
+    let number = u64::try_from(world.id()).unwrap();
+    ClientWrite::new(run, number, resource, number)
+}
+
+/// Makes a write that nothing blocks.
+fn write(world: &mut World, run: RunId, resource: &str) -> Result<(), ErrorCode> {
+    let mut write = request(world, run, resource);
+    write.step(world).map_err(|problem| problem.error)?.fence.unwrap();
+    write.report(world, AttemptOutcome::Succeeded).unwrap();
+    write.confirm(world, true);
+    Ok(())
+}
+
+fn wait_for_lease(world: &mut World, run: RunId, scope: &str) -> Result<LeaseId, Refusal> {
+    let id = LeaseId::from_bits(world.id());
+    let mut acquire = acquire_operation(id, None, &[entry(scope, Mode::Exclusive)], 60_000);
+    if let RequestKind::Acquire { terms, .. } = &mut acquire {
+        *terms = Terms { wait_ms: 60_000, ..*terms };
+    }
+    world.ask(Actor::Run(run), None, acquire).reply.map(|_| id)
+}
+
+#[test]
+fn writes_and_lease_requests_share_one_queue() {
+    let (mut world, [first, second]) = world();
+    let mut writes = [(); 3].map(|()| request(&mut world, first, "docs/a"));
+    writes[0].step(&mut world).unwrap().fence.unwrap();
+    let wait = writes[1].step(&mut world).unwrap().wait.unwrap();
+    let lease = wait_for_lease(&mut world, second, "docs/a").unwrap();
+    let last = writes[2].step(&mut world).unwrap().wait.unwrap();
+    writes[0].report(&mut world, AttemptOutcome::Succeeded);
+    assert!(writes[1].wait(&world, wait).is_none() && world.state.is_waiting(lease));
+    writes[1].step(&mut world).unwrap().fence.unwrap();
+    writes[1].report(&mut world, AttemptOutcome::Failed);
+    assert!(!world.state.is_waiting(lease) && !writes[2].wait(&world, last).unwrap().is_bounded);
+    world.release(Actor::Run(second), lease).unwrap();
+    assert!(writes[2].step(&mut world).unwrap().fence.is_some());
+}
+
+#[test]
+fn writes_under_the_runs_own_lease_start_in_order_of_arrival() {
+    let (mut world, [run, _]) = world();
+    world.exclusive(run, "docs/a/**", 60_000).unwrap();
+    let mut writes = ["docs/a", "docs/a/b", "docs/a"].map(|resource| request(&mut world, run, resource));
+    let waits: Vec<_> = writes.iter_mut().map(|write| write.step(&mut world).unwrap().wait).collect();
+    assert_eq!(world.state.stats().live_leases, 1);
+    writes[0].report(&mut world, AttemptOutcome::Succeeded);
+    assert!(writes[2].step(&mut world).unwrap().wait.is_some());
+    assert!(writes[1].wait(&world, waits[1].unwrap()).is_none());
+}
+
+#[test]
+fn an_automatic_lease_is_not_the_runs_own() {
+    let (mut world, [first, second]) = world();
+    world.exclusive(second, "docs/b", 60_000).unwrap();
+    let [mut running, mut waiting] =
+        ["docs/a", "docs/b"].map(|resource| request(&mut world, first, resource));
+    running.step(&mut world).unwrap().fence.unwrap();
+    waiting.step(&mut world).unwrap().wait.unwrap();
+    // Neither is a deadlock or an overlap, because the running write ends by itself.
+    wait_for_lease(&mut world, second, "docs/a").unwrap();
+    let heartbeat = RequestKind::Heartbeat { run: first, progress: BTreeMap::new() };
+    let reply = world.ask(Actor::Run(first), None, heartbeat).reply.unwrap().reply;
+    assert!(matches!(reply, Reply::Beats(beats) if beats.renewed.is_empty()));
+    wait_for_lease(&mut world, first, "docs/a").unwrap();
+}
+
+#[test]
+fn a_lost_lease_counts_until_the_run_acquires_that_resource() {
+    let (mut world, [run, _]) = world();
+    world.exclusive(run, "docs/a/**", 1000).unwrap();
+    world.tick(1000);
+    world.tick(2 * limits::LEASE_RETENTION_MS);
+    assert_eq!(world.state.stats().ended_leases, 0);
+    let lease = world.exclusive(run, "docs/a/b", 1000).unwrap();
+    world.release(Actor::Run(run), lease.id).unwrap();
+    let results = ["docs/a/b", "docs/a/c", "docs/d"].map(|resource| write(&mut world, run, resource));
+    assert_eq!(results, [Ok(()), Err(ErrorCode::LeaseEnded), Ok(())]);
+}
+
+#[test]
+fn after_an_overflow_only_a_changed_resource_is_in_doubt() {
+    let (mut world, [reader, other]) = world();
+    read(&mut world, reader, "docs/first");
+    write(&mut world, other, "docs/first").unwrap();
+    for number in 0..limits::MAX_TRACKED_READS_PER_RUN {
+        read(&mut world, reader, &format!("docs/{number}"));
+    }
+    assert_eq!(write(&mut world, reader, "docs/first"), Err(ErrorCode::StaleVersion));
+    assert_eq!(write(&mut world, reader, "docs/untouched"), Ok(()));
+    read(&mut world, reader, "docs/first");
+    assert_eq!(write(&mut world, reader, "docs/first"), Ok(()));
+}
+
+#[test]
+fn a_read_during_the_wait_does_not_excuse_a_queued_write() {
+    let (mut world, [reader, other]) = world();
+    read(&mut world, reader, "docs/a");
+    let [mut first, mut stale] = [other, reader].map(|run| request(&mut world, run, "docs/a"));
+    first.step(&mut world).unwrap().fence.unwrap();
+    stale.step(&mut world).unwrap().wait.unwrap();
+    first.report(&mut world, AttemptOutcome::Succeeded);
+    read(&mut world, reader, "docs/a");
+    assert_eq!(stale.step(&mut world).unwrap_err().error, ErrorCode::StaleVersion);
+    assert_eq!(world.state.stats().live_leases, 0);
+}
+
+#[test]
+fn a_value_that_is_set_again_after_another_is_not_replayed() {
+    let (mut world, [run, _]) = world();
+    for (number, content, was_sent) in [(1, 7, false), (2, 8, true), (3, 7, true)] {
+        let mut write = ClientWrite::new(run, number, "docs/a", content).with_effect(WriteEffect::Replace);
+        assert!(write.step(&mut world).unwrap().fence.is_some(), "{number}");
+        write.report(&mut world, AttemptOutcome::Succeeded);
+        write.confirm(&mut world, was_sent);
+    }
+}
+
+#[test]
+fn a_snapshot_keeps_queues_holds_and_reads_and_nothing_is_left_behind() {
+    let (mut world, [first, second]) = world();
+    read(&mut world, second, "docs/a");
+    let [mut unknown, mut waiting] = [first, second].map(|run| request(&mut world, run, "docs/a"));
+    unknown.step(&mut world).unwrap();
+    waiting.step(&mut world).unwrap().wait.unwrap();
+    unknown.report(&mut world, AttemptOutcome::Unknown);
+    assert_eq!(State::from_bytes(&world.state.to_bytes()).as_ref(), Ok(&world.state));
+    for step_ms in [SETTLE_MS, limits::WRITE_PICKUP_MS + 1000] {
+        world.tick(step_ms);
+        assert_eq!(world.state.check_invariants(), Ok(()));
+    }
+    let stats = world.state.stats();
+    assert_eq!((stats.live_leases, stats.waiters), (0, 0));
+}
+
+#[test]
+fn a_write_needs_its_feature_level() {
+    let (_, [run, _]) = world();
+    let step = RequestKind::Gateway(Box::new(ClientWrite::new(run, 1, "docs/a", 1).next_step()));
+    let mut world = World::new();
+    world.apply(Request::RaiseLevel(level::CONSOLE));
+    assert!(matches!(world.ask(GATEWAY, None, step).reply, Err(Refusal::InvalidTransition(_))));
+}

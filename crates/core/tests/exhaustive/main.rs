@@ -1,0 +1,95 @@
+//! A search of every interleaving of two runs' writes in transparent mode, on the real `State::apply`.
+#![expect(clippy::unwrap_used, reason = "what a test builds on ends it where it fails")]
+mod model;
+mod upstream;
+
+use model::{Action, Event, Model, Scenario};
+use ringfence_protocol::{
+    gateway::WriteEffect::{Create, Modify, Replace},
+    planted::{WriteBug, plant_write_bug},
+};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::{Mutex, PoisonError},
+};
+use upstream::Violation;
+
+/// An injected bug applies to the whole process.
+static INJECTION: Mutex<()> = Mutex::new(());
+
+const BLIND: Scenario = Scenario {
+    effect: Modify,
+    reads: false,
+    has_keys: false,
+    needs_approval: false,
+    has_holder: false,
+    timeout_ms: 4000,
+    requests: 2,
+    faults: 1,
+    ticks: 1,
+};
+const READ_FIRST: Scenario = Scenario { reads: true, ..BLIND };
+const REPEATABLE: Scenario = Scenario { effect: Replace, ..BLIND };
+const CREATE: Scenario = Scenario { effect: Create, ..BLIND };
+const HOLDER: Scenario = Scenario { has_holder: true, timeout_ms: 14_000, ticks: 2, ..BLIND };
+const APPROVED: Scenario = Scenario { needs_approval: true, ..READ_FIRST };
+const KEYED: Scenario = Scenario { has_keys: true, reads: true, ..REPEATABLE };
+
+/// Visits every state, shortest paths first. Returns what happened anywhere, or a violation and the path to it.
+#[expect(clippy::print_stdout, reason = "the size of the search is part of its result")]
+fn search(scenario: Scenario) -> Result<BTreeSet<Event>, (Violation, Vec<Action>)> {
+    let (mut seen, mut events) = (BTreeSet::new(), BTreeSet::new());
+    let mut open = VecDeque::from([(Model::new(scenario), Vec::new())]);
+    while let Some((model, path)) = open.pop_front() {
+        for action in model.actions() {
+            let (mut next, path) = (model.clone(), || [&path[..], &[action]].concat());
+            events.extend(next.perform(action).map_err(|violation| (violation, path()))?);
+            if seen.insert(next.fingerprint()) {
+                assert_eq!(next.world.state.check_invariants(), Ok(()), "{scenario:?} {:?}", path());
+                open.push_back((next, path()));
+            }
+        }
+    }
+    println!("{} states: {scenario:?}", seen.len());
+    Ok(events)
+}
+
+fn check(scenarios: &[Scenario]) {
+    let _alone = INJECTION.lock().unwrap_or_else(PoisonError::into_inner);
+    plant_write_bug(None);
+    let found =
+        scenarios.iter().map(|scenario| search(*scenario).unwrap_or_else(|it| panic!("{scenario:?} {it:?}")));
+    // A search in which nothing was ever rejected or replayed would prove little.
+    assert_eq!(found.flatten().collect::<BTreeSet<_>>(), BTreeSet::from(Event::ALL));
+}
+
+#[test]
+fn no_interleaving_with_one_fault_breaks_a_guarantee() {
+    // A write needs two ticks to settle after a crash.
+    check(&[Scenario { ticks: 2, ..READ_FIRST }, REPEATABLE, CREATE, HOLDER, APPROVED, KEYED]);
+}
+
+#[test]
+fn no_interleaving_within_the_large_bound_breaks_a_guarantee() {
+    let bounds = |it: Scenario| {
+        [Scenario { requests: 3, ticks: it.ticks + 1, ..it }, Scenario { faults: 2, ticks: 1, ..it }]
+    };
+    check([READ_FIRST, REPEATABLE, CREATE, HOLDER, APPROVED, KEYED].map(bounds).as_flattened());
+}
+
+#[test]
+fn each_injected_bug_is_found() {
+    let _alone = INJECTION.lock().unwrap_or_else(PoisonError::into_inner);
+    for (bug, scenario, expected) in [
+        (WriteBug::DeliveredOnReport, CREATE, Violation::SecondEffect),
+        (WriteBug::ResendAfterLaterWrite, REPEATABLE, Violation::SecondEffect),
+        (WriteBug::NoHoldAfterResend, REPEATABLE, Violation::OutOfOrder),
+        (WriteBug::SettleWhileSending, HOLDER, Violation::OutOfOrder),
+        (WriteBug::StaleCheckOnArrivalOnly, READ_FIRST, Violation::StaleOverwrite),
+        (WriteBug::SettlingIsNoChange, READ_FIRST, Violation::StaleOverwrite),
+        (WriteBug::LeaseAfterLoss, HOLDER, Violation::WriteAfterLostLease),
+    ] {
+        plant_write_bug(Some(bug));
+        assert_eq!(search(scenario).map_err(|(violation, _)| violation), Err(expected), "{bug:?}");
+    }
+}

@@ -1,0 +1,62 @@
+//! The upstream and the guarantees, checked only by the copies that land.
+use ringfence_protocol::{OperationId, gateway::WriteEffect};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Violation {
+    SecondEffect,
+    OutOfOrder,
+    StaleOverwrite,
+    WriteAfterLostLease,
+    Unapproved,
+}
+
+/// One copy of a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct WriteCopy {
+    pub(crate) client: usize,
+    pub(crate) operation: OperationId,
+    /// The number of attempts that the cluster started before this one.
+    pub(crate) start: usize,
+    /// The number of copies that had landed when the client read.
+    pub(crate) read: Option<usize>,
+}
+
+#[derive(Debug, Clone, Default, Hash)]
+pub(crate) struct Upstream {
+    /// The copies on their way, each with the time after which `settle_ms` says that it cannot land.
+    pub(crate) in_flight: Vec<(WriteCopy, u64)>,
+    pub(crate) landed: Vec<WriteCopy>,
+}
+
+impl Upstream {
+    pub(crate) fn land(&mut self, index: usize, effect: WriteEffect) -> Result<(), Violation> {
+        let (copy, _) = self.in_flight.remove(index);
+        let mut others = self.landed.iter().filter(|other| other.client != copy.client);
+        if effect != WriteEffect::Create && others.any(|other| other.start > copy.start) {
+            return Err(Violation::OutOfOrder);
+        }
+        // Copies of a repeatable write have one effect, unless another write lands between them.
+        let is_second = match effect {
+            WriteEffect::Replace => {
+                let mut since = self.landed.iter().skip_while(|other| other.operation != copy.operation);
+                since.any(|other| other.client != copy.client)
+            }
+            WriteEffect::Create | WriteEffect::Modify => {
+                self.landed.iter().any(|other| other.client == copy.client)
+            }
+        };
+        if is_second {
+            return Err(Violation::SecondEffect);
+        }
+        let has_missed = |read: usize| {
+            let (seen, unseen) = self.landed.split_at(read);
+            let is_new = |other: &WriteCopy| !seen.iter().any(|seen| seen.operation == other.operation);
+            unseen.iter().any(|other| other.client != copy.client && is_new(other))
+        };
+        if copy.read.is_some_and(has_missed) {
+            return Err(Violation::StaleOverwrite);
+        }
+        self.landed.push(copy);
+        Ok(())
+    }
+}

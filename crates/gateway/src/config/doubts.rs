@@ -1,0 +1,98 @@
+//! Warnings about transparent routes that may not describe their upstream correctly.
+use super::{Parameter, ParameterType, Route, Upstream};
+use crate::syntax::{
+    template::{parameter_name, placeholders},
+    verbs::names_an_effect,
+};
+
+const MAX_EXAMPLES: usize = 3;
+
+/// A test for a route, and the warning if it applies.
+type Doubt<'a> = (&'a dyn Fn(&Route) -> bool, &'a str);
+
+fn is_lowercase(route: &Route, name: &str) -> bool {
+    matches!(route.params.get(name), Some(Parameter::Typed(ParameterType::Lowercase)))
+}
+
+/// Returns the resource template without the names of its placeholders.
+fn shape(route: &Route) -> Vec<&str> {
+    route.resource.split('/').map(|part| if part.contains('{') { "{}" } else { part }).collect()
+}
+
+/// Returns the segments of the resource up to each placeholder, and whether it ignores case.
+fn case_rules(route: &Route) -> Vec<(Vec<&str>, bool)> {
+    let names = route
+        .resource
+        .split('/')
+        .enumerate()
+        .filter_map(|(index, part)| Some((index, parameter_name(part)?)));
+    let names = names.filter(|(_, name)| {
+        !matches!(route.params.get(*name), Some(Parameter::Typed(ParameterType::Integer)))
+    });
+    names.map(|(index, name)| (shape(route)[..index].to_vec(), is_lowercase(route, name))).collect()
+}
+
+/// Returns one sentence for each kind of doubt, with the first routes that it applies to.
+pub(super) fn of(upstream: &Upstream) -> Vec<String> {
+    let routes = &upstream.routes;
+    let shapes: Vec<_> = routes.iter().map(|route| (route, shape(route))).collect();
+    let folded: std::collections::BTreeSet<_> =
+        routes.iter().flat_map(case_rules).filter(|rule| rule.1).collect();
+    let is_collection = |route: &Route| {
+        let member = [shape(route), vec!["{}"]].concat();
+        shapes.iter().any(|(_, other)| *other == member)
+    };
+    let is_coarse = |route: &Route| {
+        let (used, own) = (placeholders(&route.resource), shape(route));
+        route.path.split('/').filter_map(parameter_name).any(|name| !used.iter().any(|it| it == name))
+            && shapes
+                .iter()
+                .any(|(other, shape)| !other.is_read() && other.checks_stale_reads() && *shape == own)
+    };
+    let doubts: [Doubt<'_>; 5] = [
+        (
+            &|route| !route.is_read() && !route.creates && route.settle_ms.is_none(),
+            "one 5xx or timeout blocks the resource until a person resolves it; set `settle_ms`",
+        ),
+        (
+            &|route| route.is_read() && route.kind.is_none() && names_an_effect(&route.path),
+            "the path suggests an effect, but the route is a read; set `kind` to \"write\" or \"read\"",
+        ),
+        (
+            &|route| {
+                route.method == "POST"
+                    && !route.is_read()
+                    && !route.creates
+                    && route.stale_check.is_none()
+                    && is_collection(route)
+            },
+            "each call blocks its whole collection and makes reads of the members stale; if it makes a new object, set `creates = true`",
+        ),
+        (
+            &|route| {
+                case_rules(route)
+                    .into_iter()
+                    .any(|(before, ignores)| !ignores && folded.contains(&(before, true)))
+            },
+            "a parameter is \"lowercase\" on other routes but not here, so one object has two resource IDs",
+        ),
+        (
+            &|route| {
+                route.is_read()
+                    && route.stale_check.is_none()
+                    && route.checks_stale_reads()
+                    && is_coarse(route)
+            },
+            "the resource leaves out a path parameter, so reading one object clears a stale read of another; add it, or set `stale_check`",
+        ),
+    ];
+    let describe = |(applies, text): Doubt<'_>| {
+        let names: Vec<_> =
+            routes.iter().filter(|it| applies(it)).map(|it| format!("{} {}", it.method, it.path)).collect();
+        let more = names.len().checked_sub(MAX_EXAMPLES).filter(|more| *more > 0);
+        let more = more.map(|more| format!(" and {more} more")).unwrap_or_default();
+        (!names.is_empty())
+            .then(|| format!("{}{more}: {text}", names[..names.len().min(MAX_EXAMPLES)].join(", ")))
+    };
+    doubts.into_iter().filter_map(describe).collect()
+}

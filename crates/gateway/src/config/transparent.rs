@@ -1,0 +1,187 @@
+//! The keys that only transparent mode has, their defaults, and their checks.
+use super::{Approval, ConfigError, Route, Upstream, validate::ensure};
+use crate::syntax::{
+    headers::{NEVER_FORWARDED, STANDARD, is_listed, matches_any},
+    template::placeholders,
+};
+use http::HeaderName;
+use serde::{Deserialize, Serialize};
+
+/// Methods other than GET and HEAD that are reads in transparent mode.
+pub(super) const SAFE_METHODS: [&str; 5] = ["OPTIONS", "PROPFIND", "QUERY", "REPORT", "SEARCH"];
+/// The headers in which clients send a key of their own accord.
+const KEY_HEADERS: [&str; 2] = ["idempotency-key", "amz-sdk-invocation-id"];
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Mode {
+    /// The client takes leases, and sends keys and versions.
+    #[default]
+    Explicit,
+    /// The gateway does that for the client.
+    Transparent,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Kind {
+    Read,
+    #[default]
+    Write,
+}
+
+/// A further object that the requests of a route name.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Also {
+    /// Resource template. A `*` in one pointer stands for each item of an array.
+    pub(crate) resource: String,
+    /// Whether the request reads or writes the object.
+    #[serde(default)]
+    pub(crate) kind: Kind,
+    /// Whether a request may lack the value.
+    #[serde(default)]
+    pub(crate) optional: bool,
+}
+
+impl Upstream {
+    pub(crate) fn is_transparent(&self) -> bool {
+        self.mode == Mode::Transparent
+    }
+
+    /// Whether requests pass as they are. The gateway builds SSH commands itself.
+    pub(crate) fn is_faithful(&self) -> bool {
+        self.is_transparent() && !self.url.starts_with("ssh:")
+    }
+
+    /// Returns the path of `url`, which is empty or starts with a slash.
+    pub(crate) fn base_path(&self) -> &str {
+        self.url.match_indices('/').nth(2).map_or("", |(start, _)| &self.url[start..])
+    }
+
+    /// Whether a `Host` header names this upstream. An entry without a port matches any.
+    pub(crate) fn has_host(&self, host: &str) -> bool {
+        let name =
+            host.rsplit_once(':').filter(|(_, port)| !port.contains(']')).map_or(host, |(name, _)| name);
+        self.hosts.iter().any(|own| own.eq_ignore_ascii_case(host) || own.eq_ignore_ascii_case(name))
+    }
+
+    pub(super) fn apply_transparent_defaults(&mut self) {
+        let is_faithful = self.is_faithful();
+        for route in &mut self.routes {
+            route.is_faithful = is_faithful;
+            route.settle_ms = route.settle_ms.or(self.settle_ms);
+            route.key_header = route.key_header.take().or_else(|| self.key_header.clone());
+            route.ignore_headers.extend_from_slice(&self.ignore_headers);
+            route.ignore_headers.iter_mut().for_each(|name| name.make_ascii_lowercase());
+            if is_faithful {
+                let (declared, status) = (route.status.codes(), &mut route.status);
+                let is_new = |code: &u16| !declared.contains(code);
+                status.succeeded.extend([202, 303].into_iter().filter(is_new));
+                // These say that the request was not executed.
+                status.failed.extend([301, 307, 308, 501, 505].into_iter().filter(is_new));
+            }
+        }
+    }
+}
+
+impl Route {
+    /// For a write, whether it is checked against the run's last read. For a read, whether it counts as that.
+    pub(crate) fn checks_stale_reads(&self) -> bool {
+        let by_default = if self.is_read() {
+            self.method == "GET"
+        } else {
+            !self.creates && matches!(self.method.as_str(), "PUT" | "PATCH" | "DELETE" | "MOVE" | "COPY")
+        };
+        self.stale_check.unwrap_or(by_default)
+    }
+
+    /// Returns the headers that can carry the client's key, in order of preference.
+    pub(crate) fn key_headers(&self) -> impl Iterator<Item = &str> {
+        let native = self.idempotency.as_ref().map(|keys| keys.header.as_str());
+        self.key_header.as_deref().into_iter().chain(native).chain(KEY_HEADERS)
+    }
+
+    fn placeholders(&self) -> impl Iterator<Item = String> {
+        let lookup = self.lookup.iter().flat_map(|lookup| lookup.expect.values().chain([&lookup.path]));
+        let templates =
+            self.also.iter().map(|also| &also.resource).chain([&self.resource]).chain(&self.business_key);
+        templates.chain(lookup).flat_map(|template| placeholders(template))
+    }
+
+    /// Whether a template uses a header, which then has no meaning of its own.
+    pub(crate) fn reads_header(&self, name: &str) -> bool {
+        self.placeholders()
+            .any(|it| it.strip_prefix("header:").is_some_and(|it| it.eq_ignore_ascii_case(name)))
+    }
+
+    /// Whether a decision depends on a field of the body.
+    pub(crate) fn reads_fields(&self) -> bool {
+        self.placeholders().any(|name| name.starts_with('/'))
+            || self.show.as_ref().is_some_and(|show| !show.is_empty())
+            || self.version.as_ref().is_some_and(|version| version.pointer.is_some())
+            || self.lookup.as_ref().is_some_and(|lookup| lookup.insert_at.is_some())
+    }
+}
+
+pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
+    let used = [
+        ("creates", route.creates),
+        ("repeatable", route.repeatable),
+        ("settle_ms", route.settle_ms.is_some()),
+        ("stale_check", route.stale_check.is_some()),
+        ("also", !route.also.is_empty()),
+        ("ignore_headers", !route.ignore_headers.is_empty()),
+        ("key_header", route.key_header.is_some()),
+    ];
+    if !upstream.is_transparent() {
+        let key = used.into_iter().find(|(_, is_used)| *is_used).map(|(key, _)| key);
+        return key.map_or(Ok(()), |key| {
+            Err(ConfigError::invalid(format!("`{key}` needs `mode = \"transparent\"` on the upstream")))
+        });
+    }
+    ensure(
+        upstream.approval != Approval::EveryCall,
+        "transparent mode never blocks a read; use `approval = \"writes\"`, and `kind = \"write\"` for a sensitive read",
+    )?;
+    ensure(
+        !(route.creates && route.repeatable),
+        "two copies of a create make two objects; remove `creates` or `repeatable`",
+    )?;
+    ensure(
+        !(route.is_read() && (route.creates || route.repeatable)),
+        "`creates` and `repeatable` describe writes; set `kind = \"write\"`",
+    )?;
+    ensure(
+        route.settle_ms.is_none_or(|ms| (1..=3_600_000).contains(&ms)),
+        "`settle_ms` must be from 1 to 3600000",
+    )?;
+    let requires_read = route
+        .version
+        .as_ref()
+        .is_some_and(|it| it.required == Some(true) && it.source == super::VersionSource::Gateway);
+    ensure(
+        route.is_read() || !(requires_read && route.stale_check == Some(false)),
+        "`version.required` needs the stale check; remove `stale_check = false`, or set `version.source`",
+    )?;
+    for name in route.headers.iter().chain(&route.ignore_headers).chain(&route.key_header) {
+        ensure(name.parse::<HeaderName>().is_ok(), &format!("`{name}` is not a header name"))?;
+    }
+    for name in
+        route.placeholders().filter_map(|name| Some(name.strip_prefix("header:")?.to_ascii_lowercase()))
+    {
+        ensure(
+            (is_listed(STANDARD, &name) || matches_any(&route.headers, &name))
+                && !is_listed(NEVER_FORWARDED, &name),
+            &format!(
+                "a template uses the header `{name}`, which the route does not forward; add it to `headers`"
+            ),
+        )?;
+    }
+    let is_own = |name: &&String| !name.ends_with('*') && is_listed(NEVER_FORWARDED, name);
+    route.headers.iter().find(is_own).map_or(Ok(()), |name| {
+        Err(ConfigError::invalid(format!(
+            "the header `{name}` cannot be forwarded; remove it from `headers`"
+        )))
+    })
+}

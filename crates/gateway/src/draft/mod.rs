@@ -1,0 +1,183 @@
+//! A first configuration from an OpenAPI 2 or 3 document.
+//!
+//! What the document states becomes a setting. Anything else follows a comment that starts with [`GUESS`], and
+//! `gateway check` warns until the operator has removed those comments.
+mod auth;
+mod effect;
+mod parameters;
+#[cfg(test)]
+mod tests;
+
+use crate::{
+    config::GUESS,
+    syntax::template::{expand, split_parameter},
+};
+use parameters::Parameters;
+use ringfence_protocol::ResourceId;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+const METHODS: [&str; 7] = ["get", "head", "options", "post", "put", "patch", "delete"];
+const HEADER: &str = "# Draft. Delete the routes that agents must not use, and give routes that reach the same object the same resource.
+# Review each comment that marks a guess, correct the line below it if necessary, and then delete the comment.
+listen = \"127.0.0.1:7300\"
+";
+
+/// The upstream to draft, and the part of the document to include.
+#[derive(Debug, Default)]
+pub struct DraftOptions<'a> {
+    /// The name of the upstream.
+    pub name: &'a str,
+    /// The base URL. Default: the document's first server.
+    pub url: Option<&'a str>,
+    /// Paths to include, with everything below them. A `*` segment matches any, and a final `*` any ending.
+    pub paths: &'a [String],
+    /// Tags whose operations to include.
+    pub tags: &'a [String],
+}
+
+/// One method of one path.
+struct Endpoint<'a> {
+    document: &'a Value,
+    method: &'static str,
+    path: &'a str,
+    item: &'a Value,
+    operation: &'a Value,
+}
+
+fn quoted(text: &str) -> String {
+    Value::from(text.replace(char::is_control, " ")).to_string()
+}
+
+fn guess(reason: &str, setting: &str) -> String {
+    format!("{GUESS} {}\n{setting}\n", reason.replace(char::is_control, " "))
+}
+
+/// Follows references within the document.
+fn resolve<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
+    let target = |value: &&'a Value| document.pointer(value["$ref"].as_str()?.strip_prefix('#')?);
+    std::iter::successors(Some(value), target).take(16).last().unwrap_or(value)
+}
+
+fn server(document: &Value) -> Option<String> {
+    let first = &document["servers"][0];
+    let current = first["url"].as_str().and_then(|url| {
+        expand(url, |name| first["variables"][name]["default"].as_str().map(str::to_owned).ok_or(())).ok()
+    });
+    let swagger = || {
+        let has_https = document["schemes"].as_array().is_none_or(|all| all.contains(&"https".into()));
+        let (scheme, base) = (if has_https { "https" } else { "http" }, document["basePath"].as_str());
+        Some(format!("{scheme}://{}{}", document["host"].as_str()?, base.unwrap_or_default()))
+    };
+    current.or_else(swagger).filter(|url| url.starts_with("http"))
+}
+
+fn is_below(path: &str, pattern: &str) -> bool {
+    let mut segments = path.trim_matches('/').split('/');
+    pattern.trim_matches('/').split('/').all(|part| {
+        let segment = if part == "**" { Some("") } else { segments.next() };
+        segment.is_some_and(|it| {
+            it == part || (part.ends_with('*') && it.starts_with(part.trim_end_matches('*')))
+        })
+    })
+}
+
+impl Endpoint<'_> {
+    fn has_tag(&self, tag: &str) -> bool {
+        let tags = self.operation["tags"].as_array().into_iter().flatten();
+        tags.filter_map(Value::as_str).any(|own| own.eq_ignore_ascii_case(tag))
+    }
+
+    /// Returns the path without the names of its parameters, or `None` if a route cannot express it.
+    fn shape(&self) -> Option<String> {
+        let parts = self.path.split('/').map(|part| match split_parameter(part) {
+            Some((name, suffix)) => (!format!("{name}{suffix}").contains(['{', '}', '?', '*', '#', ' '])
+                && !name.contains(':'))
+            .then(|| format!("{{}}{suffix}")),
+            None => (!part.contains(['{', '}', '?', '*', '#', '%'])).then(|| part.to_owned()),
+        });
+        let names: Vec<_> = self.path.split('/').filter_map(split_parameter).map(|(name, _)| name).collect();
+        (BTreeSet::from_iter(&names).len() == names.len()).then_some(())?;
+        Some(parts.collect::<Option<Vec<_>>>()?.join("/"))
+    }
+
+    fn route(&self, name: &str, parameters: &Parameters, shapes: &BTreeSet<String>) -> Option<String> {
+        let effect = effect::infer(self, shapes);
+        let segment = |part: &str| match split_parameter(part) {
+            Some((name, _)) => format!("{{{name}}}"),
+            None => part
+                .trim_end_matches(".json")
+                .replace(|it: char| !it.is_ascii_alphanumeric() && !"-_.:@+".contains(it), "-"),
+        };
+        let object: Vec<_> =
+            effect.object.split('/').map(segment).filter(|part| !part.trim_matches('.').is_empty()).collect();
+        let resource =
+            format!("{name}/{}", if object.is_empty() { "root".to_owned() } else { object.join("/") });
+        expand(&resource, |_| Ok::<_, ()>("x".into())).ok()?.parse::<ResourceId>().ok()?;
+        let (path, settings) = parameters.of(self);
+        let resource = format!("resource = {}", quoted(&resource));
+        let resource =
+            effect.object_guess.map_or_else(|| format!("{resource}\n"), |reason| guess(reason, &resource));
+        let summary =
+            self.operation["summary"].as_str().map(|text| format!("description = {}\n", quoted(text)));
+        Some(format!(
+            "method = \"{}\"\n{path}{resource}action = \"{}\"\n{}{}{settings}",
+            self.method.to_uppercase(),
+            effect.action,
+            summary.unwrap_or_default(),
+            effect.settings
+        ))
+    }
+}
+
+fn endpoints(document: &Value) -> Vec<Endpoint<'_>> {
+    let paths = document["paths"].as_object().into_iter().flatten().filter(|(path, _)| path.starts_with('/'));
+    let all = paths.flat_map(|(path, item)| {
+        let item = resolve(document, item);
+        METHODS.map(|method| Endpoint { document, method, path, item, operation: &item[method] })
+    });
+    all.filter(|endpoint| endpoint.operation.is_object()).collect()
+}
+
+/// Drafts `gateway.toml` with one transparent upstream.
+///
+/// # Errors
+/// If the document has no operations, a path or tag selects none, or neither it nor the options name a server.
+pub fn draft(document: &Value, options: &DraftOptions<'_>) -> Result<String, String> {
+    let DraftOptions { name, url, paths, tags } = *options;
+    let all = endpoints(document);
+    if all.is_empty() {
+        return Err("the document has no `paths`; pass an OpenAPI document".into());
+    }
+    if let Some(path) = paths.iter().find(|path| !all.iter().any(|it| is_below(it.path, path))) {
+        return Err(format!(
+            "no path is at or below {}; write it as in the document's `paths`",
+            quoted(path)
+        ));
+    }
+    if let Some(tag) = tags.iter().find(|tag| !all.iter().any(|it| it.has_tag(tag))) {
+        return Err(format!("no operation has the tag {}; check its spelling", quoted(tag)));
+    }
+    let url = url.map(str::to_owned).or_else(|| server(document));
+    let url = url.ok_or("the document names no server; pass --upstream-url with the API's base URL")?;
+    let table = format!("upstreams.{}", quoted(name));
+    let (auth, credential_header) = auth::infer(document, &all, name);
+    let settle = guess("the upstream stops working on a request within this time.", "settle_ms = 30000");
+    let mut text =
+        format!("{HEADER}\n[{table}]\nmode = \"transparent\"\nurl = {}\n{auth}{settle}", quoted(&url));
+    let (parameters, shapes) =
+        (Parameters::new(&all, credential_header), all.iter().filter_map(Endpoint::shape).collect());
+    let mut seen = BTreeSet::new();
+    for endpoint in all.iter().filter(|endpoint| {
+        (paths.is_empty() && tags.is_empty())
+            || paths.iter().any(|path| is_below(endpoint.path, path))
+            || tags.iter().any(|tag| endpoint.has_tag(tag))
+    }) {
+        let is_new = endpoint.shape().is_some_and(|shape| seen.insert((endpoint.method, shape)));
+        text += &match is_new.then(|| endpoint.route(name, &parameters, &shapes)).flatten() {
+            Some(route) => format!("\n[[{table}.routes]]\n{route}"),
+            None => format!("\n# Write this route by hand: {} {}\n", endpoint.method, quoted(endpoint.path)),
+        };
+    }
+    Ok(text)
+}

@@ -1,0 +1,100 @@
+//! Reads in transparent mode: never blocked, never altered, and recorded for the run's later writes.
+use super::body::{BodyError, Filter, FilteredBody};
+use crate::{
+    cluster::{deliveries, rejection},
+    config::MEMORY_RESPONSE_BYTES,
+    mask::{Inspector, StreamMask},
+    response::{Buffered, MASKED_HEADER, content_coding, has_transfer_coding, sanitize, unavailable},
+    syntax::headers::set,
+    upstream::{Context, Http},
+};
+use axum::response::{IntoResponse, Response};
+use http::{Method, StatusCode, response::Parts};
+use ringfence_protocol::{
+    ErrorCode, Problem,
+    gateway::{GatewayDeliveries, GatewayRead, ReadDelivery},
+};
+use std::time::Duration;
+
+fn has_secret(name: &str) -> Problem {
+    tracing::warn!(upstream = name, "withheld a response that contains the upstream's secret");
+    Problem::new(
+        ErrorCode::Forbidden,
+        "the response contains the gateway's credential for this upstream, and was withheld; remove the credential \
+         from the data, or give the gateway another",
+    )
+}
+
+/// Returns whether a response shows the client the state of the resource, and if so whether it lacks the beginning.
+fn shown_part(head: &Parts) -> Option<bool> {
+    match head.status {
+        StatusCode::PARTIAL_CONTENT => Some(
+            !head.headers.get("content-range").is_some_and(|range| range.as_bytes().starts_with(b"bytes 0-")),
+        ),
+        StatusCode::NOT_MODIFIED | StatusCode::NOT_FOUND | StatusCode::GONE => Some(false),
+        StatusCode::ACCEPTED => None,
+        status => status.is_success().then_some(false),
+    }
+}
+
+pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, Problem> {
+    let Context { cluster, secrets, call, .. } = context;
+    let (resource, (others, sources)) = (call.resource()?, call.further_resources());
+    let request = GatewayRead {
+        resource: Some(resource.clone()),
+        route: call.route_name(),
+        despite_unknown: true,
+        is_tracked: call.route.checks_stale_reads() && call.method != Method::HEAD,
+        sources: [others, sources].concat(),
+    };
+    // The version is sampled first: a write during the read must make it stale.
+    let status = cluster.call("read", &request).await.map_err(|error| rejection(&error))?;
+    let (head, body) = http.forward(context).await?.into_parts();
+    call.check_listing(head.status)?;
+    if has_transfer_coding(&head.headers) {
+        return Err(unavailable("the upstream used a `Transfer-Encoding` that the gateway did not ask for"));
+    }
+    let (mask, coding) = (secrets.mask(), content_coding(&head.headers));
+    let mut headers = sanitize(&head.headers, &mask, true);
+    let is_success = head.status.as_u16() < 400;
+    if is_success && headers.contains_key(MASKED_HEADER) {
+        return Err(has_secret(call.name));
+    }
+    let filter = if is_success || !coding.is_empty() {
+        Filter::Inspect(Box::new(Inspector::new(mask, &coding)))
+    } else {
+        Filter::Mask(StreamMask::new(mask))
+    };
+    let mut body = FilteredBody::new(body, filter);
+    let (held, error) =
+        body.hold_back(MEMORY_RESPONSE_BYTES, Duration::from_millis(call.route.timeout_ms())).await;
+    if matches!(error, Some(BodyError::Secret)) {
+        return Err(has_secret(call.name));
+    }
+    if body.has_masked() {
+        set(&mut headers, MASKED_HEADER, &true);
+    }
+    let is_failure = !call.route.status.body.is_empty()
+        && body.has_ended()
+        && Buffered::new(head.status, headers.clone(), Some(held.clone()))
+            .test(&call.route.status.body)
+            .is_some();
+    let shown = shown_part(&head).filter(|_| error.is_none() && !is_failure);
+    let delivery = status.run.zip(status.read_version).zip(shown);
+    let delivery =
+        delivery.map(|((run, version), is_partial)| ReadDelivery { run, resource, version, is_partial });
+    // The record must exist before the client has the end of the response, and can write.
+    let client = cluster.client.clone();
+    let record = async move {
+        let Some(delivery) = delivery else { return Ok(()) };
+        deliveries::record(&client, &GatewayDeliveries { reads: vec![delivery], writes: Vec::new() }).await
+    };
+    let is_marked = headers.contains_key(MASKED_HEADER);
+    let body = if body.has_ended() && error.is_none() {
+        record.await.map_err(|error| rejection(&error))?;
+        body.into_body(held, None, is_marked, async { Ok(()) })
+    } else {
+        body.into_body(held, error, is_marked, async { Ok(record.await?) })
+    };
+    Ok((head.status, headers, body).into_response())
+}

@@ -1,0 +1,143 @@
+//! Requests in transparent mode, which reach the upstream as the client sent them or not at all.
+pub(super) mod headers;
+pub(super) mod objects;
+pub(super) mod path;
+#[cfg(test)]
+mod tests;
+
+use super::{
+    Address, Call,
+    body::{Body, Upload, scalar},
+    digest::boundary,
+    opaque_tag, query,
+};
+use crate::{
+    config::VersionSource,
+    syntax::{encoding::hex, headers::single},
+};
+use http::{Method, request::Parts};
+use ringfence_protocol::{
+    ErrorCode, Problem,
+    gateway::{ReadCheck, WriteEffect, WriteRules},
+};
+use serde_json::{Map, Value};
+
+/// Forwarded headers that do not change the effect of a write.
+const NOT_IN_FINGERPRINT: [&str; 7] =
+    ["accept", "accept-encoding", "content-type", "date", "idempotency-key", "referer", "user-agent"];
+
+impl<'a> Call<'a> {
+    pub(super) fn parse_faithful(
+        address: Address<'a>,
+        head: &Parts,
+        upload: Upload,
+    ) -> Result<Self, Problem> {
+        let Address { name, upstream, .. } = address;
+        let rest = address.strip(head.uri.path()).ok_or_else(super::path::no_route)?;
+        let matched = path::find(&upstream.routes, &head.method, rest)?;
+        let (route, query) = (matched.route, head.uri.query());
+        query::check_names(route, query.unwrap_or_default())?;
+        let body = Body::inspect(single(&head.headers, "content-type")?.unwrap_or_default(), upload);
+        super::headers::check_payload(&head.headers, || body.sha256())?;
+        let mut call = Self {
+            name,
+            upstream,
+            route,
+            address,
+            method: head.method.clone(),
+            target: format!("{rest}{}", query.map(|query| format!("?{query}")).unwrap_or_default()),
+            canonical: matched.spelled.clone()
+                + &query.map(|it| format!("?{}", query::normalize(it))).unwrap_or_default(),
+            spelled_path: matched.spelled,
+            headers: headers::select(upstream, route, &head.headers)?,
+            dropped_headers: Vec::new(),
+            body,
+            version: None,
+            needs_exclusive: false,
+            params: matched.params,
+            objects: None,
+        };
+        call.objects = Some(call.find_objects(single(&head.headers, "host")?.unwrap_or_default(), rest)?);
+        if !route.is_read() {
+            call.note_version()?;
+            call.check_unmasked()?;
+        }
+        Ok(call)
+    }
+
+    /// Notes the version that the upstream will check, which can make a resend safe or replace a required read.
+    fn note_version(&mut self) -> Result<(), Problem> {
+        let Some(rule) = &self.route.version else { return Ok(()) };
+        let version = match (&rule.pointer, rule.source) {
+            (Some(pointer), _) => self.body.field(pointer)?.and_then(scalar),
+            (None, VersionSource::Header) => {
+                single(&self.headers, "if-match")?.map(|tag| opaque_tag(tag).to_owned())
+            }
+            (None, _) => None,
+        };
+        let is_single = |version: &String| version != "*" && !version.contains(',');
+        let version = version
+            .filter(is_single)
+            .filter(|it| rule.pointer.is_none() || !it.trim_start_matches('0').is_empty());
+        self.version = version.and_then(|version| version.parse().ok());
+        if self.needs_read() && self.route.stale_check == Some(false) {
+            let place = rule.pointer.as_deref().unwrap_or("If-Match");
+            let detail = format!("read the resource, and send its version in {place}");
+            return Err(Problem::new(ErrorCode::PreconditionRequired, detail));
+        }
+        Ok(())
+    }
+
+    /// Whether the route requires a version, and the request has none that the upstream checks.
+    fn needs_read(&self) -> bool {
+        let is_creation = self.route.version_source() == VersionSource::Header
+            && self.headers.get("if-none-match").is_some_and(|tag| tag == "*");
+        self.route.version.as_ref().is_some_and(|rule| rule.required == Some(true))
+            && self.version.is_none()
+            && !is_creation
+    }
+
+    pub(crate) fn write_rules(&self) -> WriteRules {
+        let route = self.route;
+        let effect = if route.creates {
+            WriteEffect::Create
+        } else if route.repeatable || matches!(self.method, Method::PUT | Method::DELETE) {
+            WriteEffect::Replace
+        } else {
+            WriteEffect::Modify
+        };
+        let read_check = match (route.checks_stale_reads(), self.needs_read()) {
+            (_, true) => ReadCheck::Required,
+            (true, false) => ReadCheck::IfRead,
+            (false, false) => ReadCheck::Off,
+        };
+        WriteRules {
+            effect,
+            read_check,
+            is_resendable: self.resend_within_ms() > 0,
+            deduplicates: route.idempotency.is_some() || self.has_unique_version(),
+            covers_children: matches!(self.method.as_str(), "DELETE" | "MOVE" | "COPY"),
+            settle_ms: route.settle_ms,
+        }
+    }
+
+    /// Returns the forwarded headers that can change the effect.
+    pub(super) fn significant_headers(&self) -> Map<String, Value> {
+        let is_key = |name: &str| self.route.key_headers().any(|key| key.eq_ignore_ascii_case(name));
+        let names = self
+            .headers
+            .keys()
+            .filter(|name| !NOT_IN_FINGERPRINT.contains(&name.as_str()) && !is_key(name.as_str()));
+        let text =
+            |value: &http::HeaderValue| value.to_str().map_or_else(|_| hex(value.as_bytes()), str::to_owned);
+        let joined = |name| self.headers.get_all(name).iter().map(text).collect::<Vec<_>>().join("\n");
+        names.map(|name| (name.to_string(), joined(name).into())).collect()
+    }
+
+    /// Returns the content type without its multipart boundary.
+    pub(super) fn unbounded_type(&self) -> String {
+        let content_type = &self.body.content_type;
+        boundary(content_type)
+            .map_or_else(|| content_type.clone(), |boundary| content_type.replace(boundary, ""))
+    }
+}

@@ -1,0 +1,216 @@
+//! The start of an attempt in transparent mode: one request claims the write, takes its lease and starts it.
+//!
+//! A blocked write closes its connection to the upstream, and waits in the cluster's queue.
+use super::{
+    Write,
+    attempt::{Begun, REPORT_MARGIN_MS, Started, random_id},
+};
+use crate::{
+    cluster::{Deliveries, PendingDelivery, rejection},
+    request::Call,
+    response::unavailable,
+};
+use ringfence_client::Error;
+use ringfence_protocol::{
+    Fingerprint, OperationId, OperationState, Problem, Reason, RunId,
+    api::{CancelReason, Operation},
+    gateway::{GatewayClaim, GatewayStatus, GatewayWait, GatewayWrite, WriteWait},
+};
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+/// The longest single wait at a node. The time limit is checked between waits.
+const POLL: Duration = Duration::from_secs(2);
+/// A request that is older than this is not sent once its client has left, because the client may have retried it.
+const PROMPT: Duration = Duration::from_millis(100);
+const DISCONNECTED: &str = "the client disconnected, or the gateway was stopping";
+
+#[derive(Default)]
+struct Progress {
+    steps: u32,
+    run: Option<RunId>,
+    /// The operation and its key, once the request has one. Later steps cannot become another write.
+    operation: Option<(OperationId, String)>,
+    finished: Option<OperationId>,
+}
+
+/// The steps of one client request.
+pub(crate) struct Session {
+    pub(super) claim: GatewayClaim,
+    pub(super) has_key: bool,
+    identity: Fingerprint,
+    request: u64,
+    arrived: Instant,
+    abandoned: CancellationToken,
+    deliveries: Arc<Deliveries>,
+    progress: Mutex<Progress>,
+}
+
+impl Session {
+    /// `abandoned` is cancelled when the client disconnects or the gateway stops.
+    pub(crate) fn new(
+        call: &Call<'_>,
+        key: Option<&str>,
+        abandoned: CancellationToken,
+        deliveries: Arc<Deliveries>,
+    ) -> Result<Self, Problem> {
+        let claim = call.claim(key.unwrap_or(ringfence_client::fresh_key().as_str()))?;
+        Ok(Self {
+            identity: call.identity(&claim),
+            claim,
+            has_key: key.is_some(),
+            request: random_id(),
+            arrived: Instant::now(),
+            abandoned,
+            deliveries,
+            progress: Mutex::default(),
+        })
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn note(&self, status: &GatewayStatus) {
+        let mut progress = self.progress();
+        progress.run = status.run.or(progress.run);
+        if let Some(operation) = &status.operation {
+            progress.operation = Some((operation.id, operation.key.clone()));
+            progress.finished = operation.state.is_terminal().then_some(operation.id);
+        }
+    }
+
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.abandoned.is_cancelled() && self.arrived.elapsed() > PROMPT
+    }
+
+    /// Returns the confirmation that the cluster expects if the response is the final one of a write without a key.
+    pub(super) fn delivery(&self) -> Option<Arc<PendingDelivery>> {
+        let Progress { run, finished, .. } = *self.progress();
+        let write = (run?, self.identity, finished.filter(|_| !self.has_key)?);
+        Some(PendingDelivery::new(&self.deliveries, write))
+    }
+}
+
+fn was_withdrawn(operation: &Operation) -> bool {
+    operation.state == OperationState::Queued || operation.cancel_reason == Some(CancelReason::NotSent)
+}
+
+impl Write<'_> {
+    /// Starts an attempt, after waiting for whatever blocks it, or finds that the operation cannot be sent now.
+    pub(super) async fn begin(&self, session: &Session) -> Result<Begun<'_>, Problem> {
+        let mut limit = Instant::now() + self.context.wait_limit();
+        loop {
+            let connection = match self.backend.connect(self.context).await {
+                Ok(connection) => connection,
+                Err(problem) => return self.withdraw(session, problem).await,
+            };
+            let (attempt, deadline) = (random_id(), self.attempt_deadline());
+            let status = match self.step(session, attempt, None).await {
+                Ok(status) => status,
+                Err(error) => {
+                    // If the step was committed after all, the resource would otherwise stay blocked.
+                    if error.may_have_happened() {
+                        drop(self.step(session, attempt, Some("the cluster did not respond in time")).await);
+                    }
+                    return Err(rejection(&error));
+                }
+            };
+            let Some(wait) = status.wait else {
+                return Ok(match (status.fence, status.operation.clone()) {
+                    (Some(_), Some(operation)) => {
+                        Begun::Started(Box::new(Started { connection, operation, status, attempt, deadline }))
+                    }
+                    _ => Begun::Found(Box::new(status)),
+                });
+            };
+            drop(connection);
+            if let Err(problem) = self.wait(session, wait, &mut limit).await {
+                return self.withdraw(session, problem).await;
+            }
+        }
+    }
+
+    async fn step(
+        &self,
+        session: &Session,
+        attempt: u64,
+        withdrawal: Option<&str>,
+    ) -> Result<GatewayStatus, Error> {
+        let (call, mut claim) = (self.context.call, session.claim.clone());
+        let (step, operation) = {
+            let mut progress = session.progress();
+            progress.steps += 1;
+            (progress.steps - 1, progress.operation.clone())
+        };
+        let (operation, key) = operation.unzip();
+        claim.key = key.unwrap_or(claim.key);
+        let write = GatewayWrite {
+            claim,
+            has_key: session.has_key,
+            identity: session.identity,
+            route: call.route_name(),
+            rules: call.write_rules(),
+            request: session.request,
+            step,
+            operation,
+            attempt,
+            timeout_ms: call.timeout_ms() + REPORT_MARGIN_MS,
+            resend_within_ms: call.resend_within_ms(),
+            needs_grant: call.upstream.guarded,
+            withdrawal: withdrawal.map(Reason::shortened),
+            deliveries: session.deliveries.take(),
+        };
+        let result = self.context.cluster.call("write", &write).await;
+        match &result {
+            Ok(status) => session.note(status),
+            Err(_) => session.deliveries.restore(write.deliveries),
+        }
+        result
+    }
+
+    /// Leaves the queue. The cluster names the blocker if there is one, and a finished write is still replayed.
+    async fn withdraw(&self, session: &Session, cause: Problem) -> Result<Begun<'_>, Problem> {
+        let status =
+            self.step(session, random_id(), Some(&cause.detail)).await.map_err(|error| rejection(&error))?;
+        if status.operation.as_ref().is_none_or(was_withdrawn) {
+            Err(cause)
+        } else {
+            Ok(Begun::Found(Box::new(status)))
+        }
+    }
+
+    /// Waits until the next step can make progress. Time behind another gateway write does not count towards `limit`.
+    async fn wait(&self, session: &Session, mut wait: WriteWait, limit: &mut Instant) -> Result<(), Problem> {
+        let _hurry = wait.ticket.is_none().then(|| session.deliveries.hurry());
+        // Identical requests all wake when one ends, and all but one must wait again.
+        let steps = session.progress().steps;
+        if steps > 2 {
+            sleep(Duration::from_millis(u64::from(steps).min(100))).await;
+        }
+        loop {
+            let left = if wait.is_bounded { POLL } else { limit.saturating_duration_since(Instant::now()) };
+            if left.is_zero() {
+                return Err(unavailable("the resource did not become free in time; retry the request"));
+            }
+            let request = GatewayWait {
+                operation: Some(wait.operation),
+                request: session.request,
+                identity: (!session.has_key).then_some(session.identity),
+                wait_ms: left.min(POLL).as_millis().try_into().unwrap_or(0).max(1),
+            };
+            let status = session.abandoned.run_until_cancelled(self.context.cluster.wait(&request)).await;
+            let status =
+                status.ok_or_else(|| unavailable(DISCONNECTED))?.map_err(|error| rejection(&error))?;
+            if wait.is_bounded {
+                *limit = Instant::now() + self.context.wait_limit();
+            }
+            let Some(next) = status.wait else { return Ok(()) };
+            wait = next;
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! The calls that a gateway makes in transparent mode.
+use super::{add_grant, prepare_claim, redact_reused, run_of, write as propose};
+use crate::{
+    http::{
+        extract::{
+            body::Json,
+            call::{Call, Consistency},
+        },
+        handlers::waiting::acquire_permit,
+        response::{ApiError, ApiResponse},
+    },
+    ids,
+};
+use ringfence_core::{Actor, GatewayRequest, Refusal, WriteIds, limits};
+use ringfence_protocol::{
+    ApprovalId, LeaseId, OperationId, RunId,
+    gateway::{ForRun, GatewayDeliveries, GatewayStatus, GatewayWait, GatewayWrite, WriteWait},
+};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Claim a write on behalf of a run, take its lease and start an attempt, or queue it.
+#[utoipa::path(post, path = "/v1/gateway/write", operation_id = "gateway_write", tag = "gateway",
+    request_body = ForRun<GatewayWrite>,
+    responses((status = 200, body = GatewayStatus, description = "The current state.")))]
+pub(crate) async fn write(
+    call: Call,
+    Json(body): Json<ForRun<GatewayWrite>>,
+) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    let (run, mut write) = (run_of(&call, &body.credential).await?, Box::new(body.request));
+    let ids = WriteIds {
+        fingerprint: prepare_claim(&call, &mut write.claim).await?,
+        operation: OperationId::from_bits(ids::ulid_bits()),
+        approval: ApprovalId::from_bits(ids::ulid_bits()),
+        lease: LeaseId::from_bits(ids::ulid_bits()),
+    };
+    let needs_grant = write.needs_grant;
+    let mut response = propose(&call, GatewayRequest::Write(run, write, ids)).await?;
+    response.body.run = Some(run);
+    if response.body.fence.is_none() {
+        redact_reused(&call, run, &mut response.body).await?;
+    } else if needs_grant {
+        add_grant(&call, &mut response.body).await?;
+    }
+    Ok(response)
+}
+
+/// Keep the queue position of a blocked write, and wait until it can make progress.
+#[utoipa::path(post, path = "/v1/gateway/wait", operation_id = "gateway_wait", tag = "gateway",
+    request_body = ForRun<GatewayWait>,
+    responses((status = 200, body = GatewayStatus, description = "`wait` is set if the write is still blocked.")))]
+pub(crate) async fn wait(
+    call: Call,
+    Json(body): Json<ForRun<GatewayWait>>,
+) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    let (run, request) = (run_of(&call, &body.credential).await?, body.request);
+    let read = call.read(Consistency::Linearizable, |state, gateway, now| {
+        if state.subject(&Actor::Run(run))?.tenant != gateway.tenant {
+            return Err(Refusal::Forbidden("this gateway serves another tenant".into()));
+        }
+        Ok(state.write_wait(run, &request, now.log_ms))
+    });
+    let (mut wait, index) = read.await.map_err(ApiError::of_run)?;
+    if let Some(blocked) = wait {
+        wait = until_ready(&call, run, &request, blocked).await?;
+    }
+    Ok(ApiResponse::ok(GatewayStatus { wait, ..GatewayStatus::default() }, index))
+}
+
+async fn until_ready(
+    call: &Call,
+    run: RunId,
+    request: &GatewayWait,
+    blocked: WriteWait,
+) -> Result<Option<WriteWait>, ApiError> {
+    let (_permit, consensus) = (acquire_permit(call).await?, &call.app.consensus);
+    let limit = Duration::from_millis(request.wait_ms.min(limits::MAX_WAIT_MS));
+    call.start_waiting(limit);
+    // The keepalives also advance log time, which a request without a ticket waits for.
+    let ticket = blocked.ticket.unwrap_or_else(|| LeaseId::from_bits(ids::ulid_bits()));
+    let mut waiter = consensus.register_waiter(ticket);
+    let check = || consensus.read(|state, index| (state.write_wait(run, request, state.log_ms()), index));
+    let ready = async {
+        // A long lease queue would otherwise wake all its writes for each log entry.
+        if consensus.read(|state, _| state.is_waiting(ticket)) {
+            waiter.settled().await;
+        }
+        while let (Some(_), index) = check()
+            && consensus.wait_applied(index + 1).await.is_ok()
+        {}
+    };
+    call.app.draining.run_until_cancelled(timeout(limit, ready)).await;
+    waiter.mark_responded();
+    Ok(check().0)
+}
+
+/// Record that responses have reached their clients, or have not.
+#[utoipa::path(post, path = "/v1/gateway/deliveries", operation_id = "gateway_deliveries", tag = "gateway",
+    request_body = GatewayDeliveries,
+    responses((status = 200, body = GatewayStatus, description = "The deliveries were recorded.")))]
+pub(crate) async fn deliveries(
+    call: Call,
+    Json(body): Json<GatewayDeliveries>,
+) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    propose(&call, GatewayRequest::Deliver(body)).await
+}
