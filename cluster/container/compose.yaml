@@ -64,7 +64,8 @@ services:
   gateway:
     <<: *common
     command: gateway --config /etc/ringfence/gateway.toml
-    environment: { RINGFENCE_DIR: /profile }
+    # Large bodies go to the image's writable directory.
+    environment: { RINGFENCE_DIR: /profile, TMPDIR: /var/lib/ringfence }
     restart: unless-stopped
     # Longer than limits.drain_ms: the writes of a killed gateway become unknown.
     stop_grace_period: 90s
@@ -76,7 +77,7 @@ services:
       timeout: 5s
       start_period: 30s
     ports: ["127.0.0.1:7100:7100"]
-    volumes: ["./gateway:/etc/ringfence:ro,z", "profile:/profile:ro"]
+    volumes: ["./gateway:/etc/ringfence:ro,z", "profile:/profile:ro", "spool:/var/lib/ringfence"]
 
   # For `compose --profile cli run --rm cli COMMAND`. The operator's profile is at /cluster/client.
   cli:
@@ -91,6 +92,7 @@ volumes:
   ca:
   operator:
   profile:
+  spool:
   config-1:
   config-2:
   config-3:

@@ -60,7 +60,9 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /etc/ringfence, readOnly: true}
             - {name: profile, mountPath: /etc/ringfence-profile, readOnly: true}
+            - {name: spool, mountPath: /tmp}
       volumes:
+        - {name: spool, emptyDir: {}}
         - {{ include "ringfence.profileVolume" (list . $gateway.tokenSecret "gateway.token") | indent 10 | trim }}
         - name: config
           projected:
