@@ -62,14 +62,11 @@ def end_to_end(headers: httpx.Headers) -> dict[str, str]:
     return {name: value for name, value in headers.items() if name not in HOP_HEADERS}
 
 
-def deliver(url: str, request: Received) -> httpx.Response:
-    headers = end_to_end(request.headers)
-    return HTTP.request(request.method, url + request.path, headers=headers, content=request.body)
-
-
 class Network:
     def __init__(self, cleanup: ExitStack) -> None:
         self.breakpoint: Breakpoint | None = None
+        # The latest message that reached a breakpoint.
+        self.held: Received | None = None
         self.unfinished: Unfinished | None = None
         # The attempts for which a replica has reported an outcome.
         self.reported: set[int | None] = set()
@@ -100,19 +97,27 @@ class Network:
     def _forward(self, replica: int, url: str, request: Received) -> Reply:
         if len(request.body) < int(request.headers.get("content-length", 0)):
             return DROP
+        attempt = self._attempts.get(request.headers.get("ringfence-operation", ""))
         step, resource = self._classify(request)
-        if step == "send" and (reply := self._leave_unfinished(url, request, resource)):
+        if step == "send" and (reply := self._leave_unfinished(url, request, resource, attempt)):
             return reply
-        if not self._passes(replica, f"before {step}", resource):
+        if not self._passes(replica, f"before {step}", resource, request):
             return DROP
-        try:
-            response = deliver(url, request)
-        except httpx.TransportError:
+        response = self._deliver(url, request, attempt)
+        if response is None:
             return DROP
         self._observe(replica, step, resource, request, response)
-        if response.is_success and not self._passes(replica, f"after {step}", resource):
+        if response.is_success and not self._passes(replica, f"after {step}", resource, request):
             return self._forward(replica, url, request) if self.resends else DROP
         return Reply(response.status_code, response.content, end_to_end(response.headers))
+
+    def _deliver(self, url: str, request: Received, attempt: int | None) -> httpx.Response | None:
+        """Return None if the connection fails. `attempt` is set for a write to the upstream."""
+        headers = end_to_end(request.headers)
+        try:
+            return HTTP.request(request.method, url + request.path, headers=headers, content=request.body)
+        except httpx.TransportError:
+            return None
 
     def _classify(self, request: Received) -> tuple[str, str]:
         """Return the step and the resource."""
@@ -147,25 +152,28 @@ class Network:
             self.reported.add(attempt)
             self.events["lookup settled a write"] += attempt is None
 
-    def _leave_unfinished(self, url: str, request: Received, resource: str) -> Reply | None:
+    def _leave_unfinished(
+        self, url: str, request: Received, resource: str, attempt: int | None
+    ) -> Reply | None:
         with self._lock:
             unfinished = self.unfinished
             if unfinished is None or unfinished.resource != resource:
                 return None
             self.unfinished = None
         if unfinished.applies_first:
-            deliver(url, request)
-        unfinished.attempt = self._attempts[request.headers["ringfence-operation"]]
-        unfinished.apply = lambda: deliver(url, request)
+            self._deliver(url, request, attempt)
+        unfinished.attempt = attempt
+        unfinished.apply = lambda: self._deliver(url, request, attempt)
         return Reply(201, chunks=unfinished.chunks(), truncated=not self.finishes_responses)
 
-    def _passes(self, replica: int, point: str, resource: str) -> bool:
+    def _passes(self, replica: int, point: str, resource: str, request: Received) -> bool:
         with self._lock:
             stop = self.breakpoint
             if stop is None or stop.resource != resource:
                 return True
             if stop.point != point:
                 return point != LOSS_BEFORE.get(stop.point.split()[1])
+            self.held = request
             self.breakpoint, stop.replica = None, replica
         stop.released.wait()
         return not stop.drops

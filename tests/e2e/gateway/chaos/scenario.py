@@ -1,11 +1,9 @@
 """Two replicas under load, the faults, and the operator who resolves unknown writes."""
 
-import os
 import shutil
-import signal
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -15,16 +13,17 @@ from harness import Proxy, wait_until
 from harness.gateway import Gateway, MockUpstream, Received, Reply
 
 from .checker import violations
+from .faults import Faults
 from .gateway_config import gateway_config
 from .ledger import KEYED, LOOKUP, RESOURCES, SSH, VERSIONED, Ledger
-from .network import Breakpoint, Network, Unfinished
+from .network import Network, Unfinished
 from .workload import Workload
 
-# When the upstream applies a write whose response is unfinished.
-APPLIED = ("first", "later", "never")
 
+class Scenario(Faults):
+    resources = RESOURCES
+    workload: Workload
 
-class Scenario:
     def __init__(
         self,
         tenant: Tenant,
@@ -52,18 +51,6 @@ class Scenario:
         self.workload = cleanup.enter_context(closing(Workload(tenant, [each.url for each in self.replicas])))
         upstream.default = self._count_late_writes
 
-    def kill(self, point: str, resource: str) -> None:
-        with self.held(point, resource) as replica, self._without(replica):
-            replica.kill()
-            self._await_successor(resource)
-            replica.start()
-
-    def pause(self, point: str, resource: str) -> None:
-        with self.held(point, resource) as replica, self._without(replica):
-            os.kill(replica.process.pid, signal.SIGSTOP)
-            self._await_successor(resource)
-            os.kill(replica.process.pid, signal.SIGCONT)
-
     def drop(self, point: str, resource: str) -> None:
         with self.held(point, resource, drops=True):
             if resource == SSH and point.endswith(" send"):
@@ -76,41 +63,15 @@ class Scenario:
     def cut_response(self, applied: str, resource: str) -> None:
         self._leave_unfinished(applied, resource, stalls=False)
 
-    def change_leader(self, point: str, resource: str) -> None:
-        """Transfer leadership for every other resource, and crash the leader for the rest."""
-        cluster = self.tenant.cluster
-        with self.held(point, resource):
-            old = cluster.leader()
-            if RESOURCES.index(resource) % 2:
-                transfer = ("cluster", "leader", next(node.id for node in cluster.nodes if node is not old))
-                wait_until("leadership moves", lambda: cluster.cli(*transfer, check=False).returncode == 0)
-            else:
-                old.kill()
-        if not old.running:
-            old.start().wait_ready()
-
-    @contextmanager
-    def held(self, point: str, resource: str, drops: bool = False) -> Iterator[Gateway]:
-        """Hold one message during the block, then wait until the resource is writable again."""
-        self.workload.focus = resource
-        stop = self.network.breakpoint = Breakpoint(point, resource, drops)
-        try:
-            self._resolve_until(f"{resource} is at `{point}`", lambda: stop.replica is not None)
-            assert stop.replica is not None
-            yield self.replicas[stop.replica]
-        finally:
-            stop.released.set()
-        self.await_write(resource)
-
     def await_write(self, resource: str) -> None:
         self.workload.focus = resource
         fence = self.workload.granted[resource]
-        self._resolve_until(f"{resource} is written again", lambda: self.workload.written[resource] > fence)
+        self._run_until(f"{resource} is written again", lambda: self.workload.written[resource] > fence)
 
     def finish(self) -> dict[str, object]:
         """Let every write finish, and return an example of each kind of violation."""
         self.workload.draining = True
-        self._resolve_until("all writes have finished", self.workload.finished)
+        self._run_until("all writes have finished", self.workload.finished)
         for replica in self.replicas:
             assert replica.process.stop() == 0, replica.log
         self.events += self.workload.events + self.ledger.events + self.network.events
@@ -130,7 +91,7 @@ class Scenario:
         self.workload.focus = resource
         unfinished = self.network.unfinished = Unfinished(resource, stalls, applied == "first")
         try:
-            self._resolve_until(f"{resource} is sent a write", lambda: unfinished.apply is not None)
+            self._run_until(f"{resource} is sent a write", lambda: unfinished.apply is not None)
             assert unfinished.apply
             wait_until("the replica gives up", lambda: unfinished.attempt in self.network.reported)
             self._await_successor(resource)
@@ -143,12 +104,6 @@ class Scenario:
             self.events["unfinished write applied later"] += applied == "later"
         self.await_write(resource)
 
-    @contextmanager
-    def _without(self, replica: Gateway) -> Iterator[None]:
-        self.workload.urls = [each.url for each in self.replicas if each is not replica]
-        yield
-        self.workload.urls = [each.url for each in self.replicas]
-
     def _await_successor(self, resource: str) -> None:
         load, fence = self.workload, self.workload.granted[resource]
         wait_until(
@@ -160,7 +115,7 @@ class Scenario:
             self.events["late"] += int(fence) < self.workload.granted[request.path[1:]]
         return self.ledger.respond(request)
 
-    def _resolve_until(self, description: str, condition: Callable[[], bool]) -> None:
+    def _run_until(self, description: str, condition: Callable[[], bool]) -> None:
         sightings: Counter[str] = Counter()
 
         def poll() -> bool:

@@ -7,20 +7,14 @@ from contextlib import closing
 import pytest
 
 from gateway.real.sshd import Sshd
-from harness import Cluster
 
 from .checker import FAULT_EVENTS, unexercised
+from .faults import APPLIED
 from .ledger import KEYED, LOOKUP, PLAIN, RESOURCES, SSH, VERSIONED
 from .network import POINTS
-from .scenario import APPLIED, Scenario
+from .scenario import Scenario
 
 pytestmark = pytest.mark.long
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory, binaries):
-    with closing(Cluster(tmp_path_factory.mktemp("chaos"), binaries, 3)) as cluster:
-        yield cluster.start()
 
 
 @pytest.fixture
