@@ -87,15 +87,18 @@ def hasher():
         server.shutdown()
 
 
-def peak_memory_mib(process):
-    return int(re.search(r"VmHWM:\s*(\d+) kB", Path(f"/proc/{process.pid}/status").read_text())[1]) / 1024
+def memory_mib(process):
+    """Return the peak resident size, and the current one's heap and mapped program."""
+    status = Path(f"/proc/{process.pid}/status").read_text()
+    sizes = re.findall(r"(VmHWM|RssAnon|RssFile):\s*(\d+) kB", status)
+    return {name: round(int(size) / 1024, 1) for name, size in sizes}
 
 
 @pytest.mark.timeout(1800)
 def test_gibibyte_in_each_direction_needs_under_100_mib(hasher, make_gateway, tenant, tmp_path):
     gateway = make_gateway(config(f"http://127.0.0.1:{hasher.server_port}", tmp_path), FILES)
     url, headers = f"{gateway.url}/store/large", Run(tenant).api.headers
-    print(f"idle: peak {peak_memory_mib(gateway.process):.1f} MiB")
+    print(f"idle: {memory_mib(gateway.process)}")
     # The response to a read is streamed, and the response to a write is spooled.
     for count, method in enumerate(("PUT", "GET", "POST"), 1):
         digest, started = hashlib.sha256(), time.monotonic()
@@ -104,10 +107,9 @@ def test_gibibyte_in_each_direction_needs_under_100_mib(hasher, make_gateway, te
             assert response.status_code == 200, response.read()
             for chunk in response.iter_raw():
                 digest.update(chunk)
-        peak = peak_memory_mib(gateway.process)
-        print(f"{method}: {time.monotonic() - started:.0f} s, peak {peak:.1f} MiB")
+        print(f"{method}: {time.monotonic() - started:.0f} s, {memory_mib(gateway.process)}")
         assert (len(hasher.digests), hasher.digests[-1].digest()) == (count, digest.digest())
-        assert peak < 100
+    assert memory_mib(gateway.process)["VmHWM"] < 100
 
 
 @pytest.fixture
