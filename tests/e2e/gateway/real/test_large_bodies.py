@@ -30,6 +30,8 @@ def config(url, spool_dir):
         mode = "transparent"
         url = "{url}"
         auth = {{ type = "bearer", secret_file = "secret" }}
+        # This limit includes the time to receive the response to a write.
+        timeout_ms = 600000
         settle_ms = 1000
         routes = [
           {{ method = "GET", path = "/{{name}}", resource = "store/{{name}}" }},
