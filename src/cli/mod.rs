@@ -120,7 +120,7 @@ fn definition() -> clap::Command {
 #[must_use]
 pub fn main() -> ExitCode {
     // Parsing the arguments would already touch several huge pages.
-    if std::env::args_os().nth(1).is_some_and(|command| command == "serve") {
+    if std::env::args_os().nth(1).is_some_and(|command| command == "serve" || command == "gateway") {
         crate::node::defer_huge_pages();
     }
     init_log();

@@ -8,6 +8,7 @@ const ROLES: &str = "operator admin orchestrator target approver auditor";
 const TENANT: &str = "admin orchestrator target approver auditor run";
 
 /// Returns the contract's permission table, maintained independently of the implementation.
+#[expect(clippy::too_many_lines, reason = "one line per route")]
 fn expected() -> BTreeMap<String, &'static str> {
     let table = [
         ("POST /v1/runs", "orchestrator"),
@@ -63,6 +64,9 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("POST /v1/gateway/start", "gateway"),
         ("POST /v1/gateway/report", "gateway"),
         ("POST /v1/gateway/read", "gateway"),
+        ("POST /v1/gateway/write", "gateway"),
+        ("POST /v1/gateway/wait", "gateway"),
+        ("POST /v1/gateway/deliveries", "gateway"),
         ("POST /v1/gateway/statement", "gateway"),
         ("POST /v1/gateway/freeze", "admin approver"),
         ("GET /v1/gateway/freeze", TENANT),

@@ -77,7 +77,7 @@ export interface Resource extends Extensible {
 
 /** A gateway write that blocks a resource, waits for it or was recently rejected. */
 export interface ResourceWrite extends Extensible {
-  role: "blocking" | "waiting" | "rejected";
+  role: "blocking" | "waiting" | "rejected" | "settled";
   operation: string;
   state: OperationState;
   resource: string;

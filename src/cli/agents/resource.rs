@@ -57,6 +57,7 @@ fn explain(write: &ResourceWrite) -> String {
         (WriteRole::Blocking, OperationState::Unknown | OperationState::Succeeded, None) => {
             "; check the upstream and run `ringfence op resolve`".to_owned()
         }
+        (WriteRole::Settled, ..) => "; it holds back only its own retry".to_owned(),
         _ => String::new(),
     };
     let (role, run) = (wire_name(role), optional(write.run.as_ref()));

@@ -1,4 +1,4 @@
-// The gateway writes that block a resource, wait for it or were rejected.
+// The gateway writes that block a resource, wait for it, were rejected or have settled.
 
 import { Badge } from "../components/badge.js";
 import { OperationLink, ResourceLink, RunLink } from "../components/links.js";
@@ -16,7 +16,7 @@ import { Line } from "./parts.js";
  */
 
 /** @type {Record<string, import("../components/badge.js").Tone>} */
-const TONES = { blocking: "warning", waiting: "info", rejected: "danger" };
+const TONES = { blocking: "warning", waiting: "info", rejected: "danger", settled: "info" };
 
 /**
  * Polls the holders and gateway writes of a resource.
@@ -28,6 +28,7 @@ export const useResource = (resource) => useApi(resource && `/v1/resources/${enc
 function Explanation({ write: { role, state, detail, settles_at: settlesAt } }) {
   if (role === "waiting") return "It has not been sent. It waits for a lease or for an earlier write.";
   if (role === "rejected") return html`Cause: <${Text} value=${detail} />`;
+  if (role === "settled") return "Its outcome is unknown. It holds back only its own retry.";
   if (state === "running") return "It is being sent. Later writes wait for its response.";
   const doubt =
     state === "succeeded"

@@ -45,7 +45,7 @@ fn overlapping_in<'a, K: Ord + Clone>(
     above.chain(prefixed.filter(|(rest, _)| rest.is_empty() || rest.starts_with('/'))).map(|(_, id)| id)
 }
 
-fn is_at_or_above(upper: &ResourceId, lower: &ResourceId) -> bool {
+pub(super) fn is_at_or_above(upper: &ResourceId, lower: &ResourceId) -> bool {
     lower.as_str().strip_prefix(upper.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 

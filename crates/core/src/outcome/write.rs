@@ -1,7 +1,11 @@
 //! Rejections of writes in transparent mode. Each names its cause, because the client knows nothing of leases.
 use super::{Refusal, operation::OperationRefusal};
-pub use crate::state::changes::Change;
-use alloc::{boxed::Box, format, string::String, vec::Vec};
+use alloc::{
+    boxed::Box,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
 use ringfence_protocol::{
     Action, ErrorCode, LeaseId, OperationId, OperationState, Problem, Reason, ResourceId, RunId, Timestamp,
     api::{Conflict, LeaseState},
@@ -23,8 +27,9 @@ pub struct WriteRefusal {
 /// The cause of a [`WriteRefusal`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteCause {
-    /// Another run wrote the resource after this one read it. `None` if that can no longer be ruled out.
-    StaleRead(Option<Change>),
+    /// Another run wrote the resource, or the named parent or child, after this one read it. The change is `None` if it
+    /// can merely no longer be ruled out.
+    StaleRead(Option<Change>, Option<ResourceId>),
     /// The route requires a read, and the run has made none.
     Unread,
     /// A lease of the run on the resource ended without a release.
@@ -35,6 +40,17 @@ pub enum WriteCause {
     Write(BlockingWrite),
     /// An identical request of the run is in progress.
     Identical(OperationId),
+}
+
+/// The write that made a read stale.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// The operation.
+    pub operation: OperationId,
+    /// The run that executed it.
+    pub run: RunId,
+    /// The time at which it succeeded or settled.
+    pub at: Timestamp,
 }
 
 /// A write that another must wait for.
@@ -81,11 +97,20 @@ impl WriteRefusal {
         const REREAD: &str = "read it again and redo the change";
         let resource = &self.resource;
         match &self.cause {
-            WriteCause::StaleRead(Some(Change { operation, run, at })) => (
-                ErrorCode::StaleVersion,
-                format!("{run} wrote {resource} at {at} ({operation}), after this run read it; {REREAD}"),
-            ),
-            WriteCause::StaleRead(None) => (
+            WriteCause::StaleRead(Some(Change { operation, run, at }), written) => {
+                let (written, read) = match written {
+                    Some(written) if written == resource => (written.to_string(), "it"),
+                    Some(written) => (written.to_string(), resource.as_str()),
+                    None => (format!("{resource} or a parent or child"), "it"),
+                };
+                (
+                    ErrorCode::StaleVersion,
+                    format!(
+                        "{run} wrote {written} at {at} ({operation}), after this run read {read}; {REREAD}"
+                    ),
+                )
+            }
+            WriteCause::StaleRead(None, _) => (
                 ErrorCode::StaleVersion,
                 format!("{resource} may have changed since this run read it, if it did; {REREAD}"),
             ),
@@ -126,7 +151,7 @@ impl WriteRefusal {
     pub(super) fn add_members(self, problem: &mut Problem) {
         (problem.resource, problem.operation) = (Some(self.resource.as_str().into()), self.operation);
         match self.cause {
-            WriteCause::StaleRead(_) | WriteCause::Unread => {}
+            WriteCause::StaleRead(..) | WriteCause::Unread => {}
             WriteCause::LeaseLost(lease, reason) => {
                 (problem.lease, problem.reason) = (Some(lease), Some(reason));
             }

@@ -6,20 +6,10 @@ use super::{digest::Digest, versions::ancestors};
 use crate::{
     collections::{OrdMap, OrdSet},
     limits,
+    outcome::write::Change,
 };
-use ringfence_protocol::{OperationId, ResourceId, RunId, Tenant, Timestamp};
+use ringfence_protocol::{ResourceId, RunId, Tenant};
 use serde::{Deserialize, Serialize};
-
-/// The write that made a read stale.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
-    /// The operation.
-    pub operation: OperationId,
-    /// The run that executed it.
-    pub run: RunId,
-    /// The time at which it succeeded or settled.
-    pub at: Timestamp,
-}
 
 /// The latest change, and the latest one of any other run, each with its version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,6 +122,7 @@ impl Changes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringfence_protocol::{OperationId, Timestamp};
 
     const READER: RunId = RunId::from_bits(1);
     const OTHER: RunId = RunId::from_bits(2);

@@ -36,8 +36,14 @@ pub(crate) struct Undelivered {
     pub(crate) key: String,
     /// The log time until which a gateway may still confirm that it has sent the response.
     pub(crate) confirm_by_ms: u64,
-    /// The resource, if the write replaces its state.
-    pub(crate) replaces: Option<ResourceId>,
+    /// The resource, if a later write can undo this one.
+    pub(crate) overwrites: Option<ResourceId>,
+    /// Whether sending the request again would be harmless.
+    pub(crate) is_idempotent: bool,
+    /// The counter of [`Versions`](super::versions::Versions) when the operation ended.
+    pub(crate) ended_version: u64,
+    /// The log time from which the operation may have been evicted, so that it can no longer be replayed.
+    pub(crate) expires_ms: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

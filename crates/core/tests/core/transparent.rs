@@ -130,6 +130,44 @@ fn a_value_that_is_set_again_after_another_is_not_replayed() {
 }
 
 #[test]
+fn an_overwrite_is_not_replayed_once_its_run_has_seen_it_undone() {
+    for (writer, reads, is_sent_again) in
+        [(Some(0), true, true), (Some(1), true, true), (Some(1), false, false), (None, true, false)]
+    {
+        let (mut world, runs) = world();
+        read(&mut world, runs[0], "docs/a");
+        let mut first = ClientWrite::new(runs[0], 1000, "docs/a", 1000);
+        first.step(&mut world).unwrap();
+        first.report(&mut world, AttemptOutcome::Succeeded);
+        first.confirm(&mut world, false);
+        if let Some(writer) = writer {
+            write(&mut world, runs[writer], "docs/a").unwrap();
+        }
+        if reads {
+            read(&mut world, runs[0], "docs/a");
+        }
+        let status = ClientWrite::new(runs[0], 1001, "docs/a", 1000).step(&mut world).unwrap();
+        assert_eq!(status.fence.is_some(), is_sent_again, "{writer:?} {reads}");
+    }
+}
+
+#[test]
+fn an_undelivered_response_is_not_replayed_after_a_day() {
+    let (mut world, _) = world();
+    let planner = world.token("t", "orchestrator", "other");
+    let run = world.create_run(planner, 2 * limits::RECORD_RETENTION_MS);
+    for (number, is_sent, pause_ms) in
+        [(1, true, limits::RECORD_RETENTION_MS - 1), (2, false, 1), (3, true, 0)]
+    {
+        let mut write = ClientWrite::new(run, number, "docs/a", 1);
+        assert_eq!(write.step(&mut world).unwrap().fence.is_some(), is_sent, "{number}");
+        write.report(&mut world, AttemptOutcome::Succeeded);
+        write.confirm(&mut world, false);
+        world.tick(pause_ms);
+    }
+}
+
+#[test]
 fn a_snapshot_keeps_queues_holds_and_reads_and_nothing_is_left_behind() {
     let (mut world, [first, second]) = world();
     read(&mut world, second, "docs/a");

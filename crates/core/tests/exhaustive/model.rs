@@ -89,7 +89,7 @@ enum Phase {
     /// With the deadline of the attempt.
     Started(WriteCopy, u64),
     Sent(WriteCopy),
-    /// The operation has ended, and the client has not been told.
+    /// The operation has ended, and the client has no response yet.
     Responding,
 }
 

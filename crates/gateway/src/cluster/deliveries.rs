@@ -110,7 +110,7 @@ pub(crate) async fn record(
     send(client, "deliveries", call).await.map(drop)
 }
 
-/// A final response on its way to the client. Dropping it unsent tells the cluster to expect a retry.
+/// A final response on its way to the client. Dropping it unsent makes the cluster expect a retry.
 pub(crate) struct PendingDelivery {
     deliveries: Arc<Deliveries>,
     write: (RunId, Fingerprint, OperationId),

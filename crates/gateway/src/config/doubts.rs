@@ -49,7 +49,23 @@ pub(super) fn of(upstream: &Upstream) -> Vec<String> {
                 .iter()
                 .any(|(other, shape)| !other.is_read() && other.checks_stale_reads() && *shape == own)
     };
-    let doubts: [Doubt<'_>; 5] = [
+    let read: Vec<_> =
+        shapes.iter().filter(|(route, _)| route.is_read() && route.checks_stale_reads()).collect();
+    let is_unread = |route: &Route| {
+        matches!(route.method.as_str(), "PUT" | "PATCH")
+            && route.stale_check.is_none()
+            && !read.is_empty()
+            && !read.iter().any(|(_, other)| *other == shape(route))
+    };
+    let doubts: [Doubt<'_>; 7] = [
+        (
+            &is_unread,
+            "no GET route has this resource, so a stale write passes; give the read of the same object the same `resource`, or set `stale_check`",
+        ),
+        (
+            &|route| upstream.is_s3() && route.method == "POST" && route.stale_check.is_none(),
+            "completing a multipart upload overwrites the object unchecked; set `stale_check = true`",
+        ),
         (
             &|route| !route.is_read() && !route.creates && route.settle_ms.is_none(),
             "one 5xx or timeout blocks the resource until a person resolves it; set `settle_ms`",
@@ -86,13 +102,14 @@ pub(super) fn of(upstream: &Upstream) -> Vec<String> {
             "the resource leaves out a path parameter, so reading one object clears a stale read of another; add it, or set `stale_check`",
         ),
     ];
-    let describe = |(applies, text): Doubt<'_>| {
-        let names: Vec<_> =
-            routes.iter().filter(|it| applies(it)).map(|it| format!("{} {}", it.method, it.path)).collect();
-        let more = names.len().checked_sub(MAX_EXAMPLES).filter(|more| *more > 0);
-        let more = more.map(|more| format!(" and {more} more")).unwrap_or_default();
-        (!names.is_empty())
-            .then(|| format!("{}{more}: {text}", names[..names.len().min(MAX_EXAMPLES)].join(", ")))
-    };
-    doubts.into_iter().filter_map(describe).collect()
+    doubts.into_iter().filter_map(|doubt| describe(routes, doubt)).collect()
+}
+
+fn describe(routes: &[Route], (applies, text): Doubt<'_>) -> Option<String> {
+    let names: Vec<_> =
+        routes.iter().filter(|it| applies(it)).map(|it| format!("{} {}", it.method, it.path)).collect();
+    let more = names.len().checked_sub(MAX_EXAMPLES).filter(|more| *more > 0);
+    let more = more.map(|more| format!(" and {more} more")).unwrap_or_default();
+    (!names.is_empty())
+        .then(|| format!("{}{more}: {text}", names[..names.len().min(MAX_EXAMPLES)].join(", ")))
 }

@@ -24,7 +24,11 @@ impl Config {
         };
         let mut config: Self = toml::from_str(text).map_err(|error| ConfigError::Syntax {
             line: line(&error),
-            message: error.message().to_owned(),
+            // The parser has no message for a stray carriage return.
+            message: match error.message() {
+                "" => "invalid character; end each line with LF or CRLF".to_owned(),
+                message => message.to_owned(),
+            },
         })?;
         config.listen = config.listen.replace("localhost:", "127.0.0.1:");
         let guesses = text.lines().zip(1..).filter(|(line, _)| line.trim_start().starts_with(GUESS));

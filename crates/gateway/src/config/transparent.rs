@@ -78,7 +78,7 @@ impl Upstream {
                 let (declared, status) = (route.status.codes(), &mut route.status);
                 let is_new = |code: &u16| !declared.contains(code);
                 status.succeeded.extend([202, 303].into_iter().filter(is_new));
-                // These say that the request was not executed.
+                // These mean that the request was not executed.
                 status.failed.extend([301, 307, 308, 501, 505].into_iter().filter(is_new));
             }
         }

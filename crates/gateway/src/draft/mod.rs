@@ -101,8 +101,22 @@ impl Endpoint<'_> {
         Some(parts.collect::<Option<Vec<_>>>()?.join("/"))
     }
 
+    /// Returns `/git/refs/{ref}` for a GET of `/git/ref/{ref}`.
+    fn plural_path(&self) -> Option<String> {
+        let (parent, last) =
+            self.path.rsplit_once('/').filter(|(parent, _)| !parent.ends_with(['}', 's']))?;
+        (self.method == "get" && last.starts_with('{')).then(|| format!("{parent}s/{last}"))
+    }
+
     fn route(&self, name: &str, parameters: &Parameters, shapes: &BTreeSet<String>) -> Option<String> {
-        let effect = effect::infer(self, shapes);
+        let mut effect = effect::infer(self, shapes);
+        let plural = self
+            .plural_path()
+            .filter(|path| shapes.contains(&Endpoint { path, ..*self }.shape().unwrap_or_default()));
+        if let Some(path) = &plural {
+            (effect.object, effect.object_guess) =
+                (path, Some("this reads the object that the plural path writes."));
+        }
         let segment = |part: &str| match split_parameter(part) {
             Some((name, _)) => format!("{{{name}}}"),
             None => part
@@ -128,6 +142,20 @@ impl Endpoint<'_> {
             effect.settings
         ))
     }
+}
+
+/// Returns the headers in which the vendor's own libraries usually send an API version. Documents rarely list them.
+fn vendor_headers(url: &str) -> Option<String> {
+    let url = url.parse::<http::Uri>().ok()?;
+    let vendor = url
+        .host()?
+        .rsplit('.')
+        .nth(1)
+        .filter(|name| name.len() > 3 && name.bytes().all(|it| it.is_ascii_lowercase()))?;
+    Some(guess(
+        "clients may choose the vendor's own headers.",
+        &format!("headers = [\"{vendor}-*\", \"x-{vendor}-*\"]"),
+    ))
 }
 
 fn endpoints(document: &Value) -> Vec<Endpoint<'_>> {
@@ -165,6 +193,8 @@ pub fn draft(document: &Value, options: &DraftOptions<'_>) -> Result<String, Str
     let settle = guess("the upstream stops working on a request within this time.", "settle_ms = 30000");
     let mut text =
         format!("{HEADER}\n[{table}]\nmode = \"transparent\"\nurl = {}\n{auth}{settle}", quoted(&url));
+    text.extend(vendor_headers(&url));
+    text += "# If the API deduplicates writes by a key, `idempotency` lets the gateway resend them.\n";
     let (parameters, shapes) =
         (Parameters::new(&all, credential_header), all.iter().filter_map(Endpoint::shape).collect());
     let mut seen = BTreeSet::new();

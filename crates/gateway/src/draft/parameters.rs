@@ -15,7 +15,7 @@ const IGNORES_CASE: [&str; 4] =
 /// Parameters that name an account, which most services compare without case.
 const ACCOUNT_NAMES: [&str; 7] = ["email", "login", "org", "organization", "owner", "repo", "username"];
 
-/// What the whole document says about parameters. One object must have one resource ID on every route.
+/// The facts about parameters in the whole document. One object must have one resource ID on every route.
 pub(super) struct Parameters {
     /// The parts of paths, without parameter names, that precede a parameter which ignores case.
     lowercase: BTreeSet<String>,

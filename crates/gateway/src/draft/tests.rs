@@ -111,6 +111,16 @@ fn authentication_and_required_headers_come_from_the_document() {
 }
 
 #[test]
+fn a_read_and_a_write_of_one_object_share_a_resource_or_get_a_warning() {
+    let (_, config) = load(json!({"paths": {
+        "/git/ref/{ref}": {"get": {}}, "/git/refs/{ref}": {"patch": {}}, "/settings": {"put": {}},
+    }}));
+    assert_eq!(plan(&config, "GET /git/ref/heads/main"), "read api/git/refs/heads/main");
+    assert!(config.warnings().iter().any(|warning| warning.contains(": PUT /settings: no GET route")));
+    assert!(vendor_headers("https://api.stripe.com/v1").is_some_and(|text| text.contains("\"stripe-*\"")));
+}
+
+#[test]
 fn paths_and_tags_select_routes() {
     let document = json!({"paths": {
         "/a/{id}/b": {"get": {}}, "/ab": {"get": {}}, "/chat.list": {"get": {}}, "/c": {"get": {"tags": ["Issues"]}},

@@ -65,9 +65,11 @@ pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, 
     } else {
         Filter::Mask(StreamMask::new(mask))
     };
+    // A body that is known to exceed the limit is streamed in any case.
+    let is_large = hyper::body::Body::size_hint(&body).lower() > MEMORY_RESPONSE_BYTES as u64;
+    let max_bytes = if is_large { MEMORY_RESPONSE_BYTES / 8 } else { MEMORY_RESPONSE_BYTES };
     let mut body = FilteredBody::new(body, filter);
-    let (held, error) =
-        body.hold_back(MEMORY_RESPONSE_BYTES, Duration::from_millis(call.route.timeout_ms())).await;
+    let (held, error) = body.hold_back(max_bytes, Duration::from_millis(call.route.timeout_ms())).await;
     if matches!(error, Some(BodyError::Secret)) {
         return Err(has_secret(call.name));
     }

@@ -7,6 +7,7 @@ use serde_json::json;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ClientFormat {
+    Git,
     Kubernetes,
     S3,
     Stripe,
@@ -23,6 +24,9 @@ impl ClientFormat {
         if text("user-agent").starts_with("Stripe/v") {
             return Some(Self::Stripe);
         }
+        if text("user-agent").starts_with("git/") {
+            return Some(Self::Git);
+        }
         // client-go appends this to the name of its program.
         text("user-agent").contains(") kubernetes/").then_some(Self::Kubernetes)
     }
@@ -31,6 +35,9 @@ impl ClientFormat {
     pub(crate) fn apply(self, response: &mut Response) {
         let Some(Problem { error, detail, status, .. }) = response.extensions_mut().remove() else { return };
         let (content_type, body) = match self {
+            Self::Git => {
+                ("text/plain; charset=utf-8", format!("{error}: {}\n", detail.replace(char::is_control, " ")))
+            }
             Self::Kubernetes => {
                 let message = format!("{error}: {detail}");
                 let body = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "message": message, "code": status});
@@ -73,6 +80,7 @@ mod tests {
                 "AWS4-HMAC-SHA256 Credential=a/20240101/eu/s3/aws4_request",
                 "advice &lt;</Message>",
             ),
+            ("user-agent", "git/2.47.3", "invalid_field: advice <\n"),
             ("user-agent", "curl/8.0", r#""detail":"advice <""#),
         ] {
             let mut request = HeaderMap::new();

@@ -61,9 +61,12 @@ pub(super) async fn handle(
         }
     };
     let mut response = result.unwrap_or_else(|problem| response::problem(&problem));
-    if address.is_some_and(|address| address.upstream.is_transparent()) {
+    let is_transparent = address.is_some_and(|address| address.upstream.is_transparent());
+    if is_transparent {
         response::advise_on_retry(&mut response);
     }
+    // Programs that use explicit mode may parse the problem document, whatever their `User-Agent`.
+    let format = format.filter(|format| is_transparent || !matches!(format, response::ClientFormat::Git));
     format.into_iter().for_each(|format| format.apply(&mut response));
     if let Some(Address { name, .. }) = address {
         metrics::histogram!("ringfence_gateway_request_seconds", "upstream" => name.to_owned(), "status" => response.status().as_str().to_owned()).record(started.elapsed());
@@ -136,10 +139,12 @@ impl Exchange<'_> {
             return read_body(&self.head, body, spool.writer(usize::MAX, max_bytes), None).await;
         };
         // A large body must not arrive only to be rejected.
-        let route = Call::check_head(address, &self.head)?;
-        if !route.is_read() || !hyper::body::Body::is_end_stream(body) {
+        let route = Call::check_head(address, &self.head);
+        if !route.as_ref().is_ok_and(|route| route.is_read() && hyper::body::Body::is_end_stream(body)) {
             self.shared.credentials.check(cluster).await?;
         }
+        let route = route
+            .inspect_err(|problem| self.shared.dropped_headers.report_rejection(address.name, problem))?;
         let memory_bytes =
             if route.reads_fields() { crate::config::MAX_PARSED_BYTES } else { MEMORY_REQUEST_BYTES };
         let writer = spool.writer(memory_bytes, limits.request_bytes(true));

@@ -69,11 +69,16 @@ pub(super) fn unknown_without_response(
     };
     let refusal =
         refusal.map(|refusal| format!(" (it was not resent: {})", refusal.detail)).unwrap_or_default();
+    let cause = operation.result.as_ref().and_then(|result| result.status).filter(|_| !retry_helps);
+    let cause = cause.map(|status| {
+        format!(". The upstream responded with {status}; if that means that nothing happened, add it to the route's `status.no_effect`")
+    });
     let mut problem = unknown(operation);
     problem.detail = format!(
         "{}, sent at {}, may have taken effect{refusal}; {advice}",
         operation.id, operation.created_at
     );
+    problem.detail.extend(cause);
     if retry_helps {
         (problem.status, problem.retryable, problem.retry_after_ms) = (503, true, Some(1000));
     }

@@ -38,8 +38,8 @@ pub(super) fn stored_reason(operation: &Operation) -> Option<CancelReason> {
 
 /// Replaces a released sentence with its reason and that reason's current wording.
 pub(super) fn with_typed_reason(mut operation: Operation) -> Operation {
-    // In other states, `detail` can be any text that a client sent.
-    let is_canceled = operation.state == OperationState::Canceled;
+    // In other states, and with a later reason, `detail` can be any text that a client sent.
+    let is_canceled = operation.state == OperationState::Canceled && stored_reason(&operation).is_none();
     let Some(detail) = operation.detail.as_ref().filter(|_| is_canceled) else { return operation };
     if let Some((reason, _)) = SENTENCES.iter().find(|(_, sentence)| *sentence == detail.as_str()) {
         operation.cancel_reason = Some(*reason);

@@ -167,7 +167,7 @@ pub struct ResourceReport {
     /// The leases on the resource.
     #[serde(flatten)]
     pub leases: Resource,
-    /// The gateway writes that block the resource, wait for it, or were recently rejected. Omitted if there are none.
+    /// The gateway writes that block the resource, wait for it, were recently rejected, or have settled. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub writes: Vec<ResourceWrite>,
 }
@@ -209,4 +209,6 @@ pub enum WriteRole {
     Waiting,
     /// The write was not sent.
     Rejected,
+    /// The outcome is unknown, but the write holds back nothing except its own retry.
+    Settled,
 }

@@ -107,8 +107,8 @@ class Api(ABC):
     async def get_resource(self, resource: str) -> Json:
         """Return a resource's `holders` and `waiting` requests.
 
-        `writes` lists the gateway writes whose `role` is `blocking`, `waiting` or `rejected`, each with its
-        `operation`, `request`, `requested_at` and `detail`. It is absent if there are none.
+        `writes` lists the gateway writes whose `role` is `blocking`, `waiting`, `rejected` or `settled`, each
+        with its `operation`, `request`, `requested_at` and `detail`. It is absent if there are none.
         """
         segments = resource.split("/")
         return await self._get(Json, "/v1/resources" + "/{}" * len(segments), *segments)

@@ -213,3 +213,13 @@ def test_a_write_to_an_unreachable_upstream_blocks_nothing(make_site, upstream):
         assert response.status_code == 503 and response.headers["ringfence-error"] != "outcome_unknown"
     assert {each["state"] for each in site.operations()} <= {"canceled"}
     assert site.resource("/manual")["holders"] == []
+
+
+@pytest.mark.parametrize("method", ["PUT", "PATCH"])
+def test_an_overwrite_is_sent_again_once_its_run_has_read_a_later_write(site, client, method):
+    abandon(site, client, method, "/files/a").set()
+    site.wait_for_state("succeeded")
+    site.client().put("/files/a", b"later")
+    client.get("/files/a")
+    assert not is_replay(client.send(method, "/files/a", b"x"))
+    assert site.bodies() == [b"x", b"later", b"x"]

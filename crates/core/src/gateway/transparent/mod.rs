@@ -54,7 +54,7 @@ fn is_same_request(operation: &Operation, step: &Step<'_>, fingerprint: Fingerpr
 fn cancel_reason(refusal: &Refusal) -> CancelReason {
     if let Refusal::Intent(refusal) = refusal
         && let OperationRefusal::Write(write) = &**refusal
-        && let WriteCause::StaleRead(_) = write.cause
+        && let WriteCause::StaleRead(..) = write.cause
     {
         return CancelReason::StaleRead;
     }
@@ -77,7 +77,7 @@ impl State {
         }
     }
 
-    /// Unlike other requests, a rejected step has an effect: the write leaves the queue, and its operation says why.
+    /// Unlike other requests, a rejected step has an effect: the write leaves the queue, and its operation records why.
     pub(super) fn step_write(
         &mut self,
         gateway: &RequestContext,

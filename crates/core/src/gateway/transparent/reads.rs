@@ -2,6 +2,7 @@
 use super::Step;
 use crate::{
     auth::owner_of,
+    gateway::ordering::is_at_or_above,
     outcome::{
         Refusal,
         write::{Change, WriteCause, WriteRefusal},
@@ -17,6 +18,10 @@ use ringfence_protocol::{
     planted::{self, WriteBug},
 };
 
+fn is_related(one: &ResourceId, other: &ResourceId) -> bool {
+    is_at_or_above(one, other) || is_at_or_above(other, one)
+}
+
 impl State {
     /// Returns the version that the gateway must confirm once a read has succeeded, or `None` if the run's last read
     /// is still current. The read does not count before then, because a failed one must not clear a stale one.
@@ -25,7 +30,7 @@ impl State {
         let basis = self.run_histories.basis(run, resource);
         let is_current =
             matches!(basis, Basis::Read(last) if self.changes.check(tenant, resource, run, last).is_ok());
-        (!is_current).then_some(version)
+        (!is_current || !self.undone_writes(tenant, run, resource).is_empty()).then_some(version)
     }
 
     pub(crate) fn record_reads(&mut self, tenant: &Tenant, reads: Vec<ReadDelivery>) {
@@ -34,6 +39,9 @@ impl State {
                 && (!is_partial || self.run_histories.basis(run, &resource) == Basis::Unread)
             {
                 self.run_histories.record_read(run, &resource, version);
+                for (identity, operation) in self.undone_writes(tenant, run, &resource) {
+                    self.close_retry(run, identity, operation);
+                }
             }
         }
     }
@@ -58,11 +66,17 @@ impl State {
             (_, ReadCheck::Off) | (Basis::Unread, ReadCheck::IfRead) => Ok(()),
             (Basis::Unread | Basis::Evicted(_), ReadCheck::Required) => Err(WriteCause::Unread),
             (Basis::Read(version), _) => {
-                self.changes.check(tenant, resource, run, version).map_err(WriteCause::StaleRead)
+                self.changes.check(tenant, resource, run, version).map_err(|change| {
+                    let operation = change.and_then(|change| self.tables.operation(change.operation));
+                    let written =
+                        operation.and_then(|it| it.resources().find(|own| is_related(own, resource)));
+                    WriteCause::StaleRead(change, written.cloned())
+                })
             }
-            (Basis::Evicted(version), ReadCheck::IfRead) => {
-                self.changes.check(tenant, resource, run, version).map_err(|_| WriteCause::StaleRead(None))
-            }
+            (Basis::Evicted(version), ReadCheck::IfRead) => self
+                .changes
+                .check(tenant, resource, run, version)
+                .map_err(|_| WriteCause::StaleRead(None, None)),
         }
     }
 

@@ -30,7 +30,7 @@ fn describe(subject: &Subject, role: WriteRole, operation: &Operation) -> Resour
 }
 
 impl State {
-    /// Returns the gateway writes that block a resource, those that wait for it, and its latest rejected ones.
+    /// Returns the gateway writes that block a resource, those that wait for it, and its latest rejected or settled ones.
     #[must_use]
     pub fn resource_writes(&self, subject: &Subject, resource: &ResourceId) -> Vec<ResourceWrite> {
         let tenant = subject.tenant.as_ref().filter(|_| self.check_allowed(subject, resource, &[]).is_ok());
@@ -62,14 +62,16 @@ impl State {
             matches!(it.cancel_reason, Some(CancelReason::NotSent | CancelReason::StaleRead))
                 || (it.has_not_begun() && it.detail.is_some() && self.is_gateway_call(it.id))
         };
-        let rejected: Vec<_> = own.filter(|it| is_rejected(it)).collect();
+        let rejected: Vec<_> = own.filter(|it| is_rejected(it) || it.is_settled).collect();
         let latest = rejected[rejected.len().saturating_sub(MAX_REJECTED)..].iter();
         let mut seen = BTreeSet::new();
         blocking
             .chain(settling)
             .chain(waiting)
             .take(MAX_LISTED)
-            .chain(latest.map(|it| describe(subject, WriteRole::Rejected, it)))
+            .chain(latest.map(|it| {
+                describe(subject, if it.is_settled { WriteRole::Settled } else { WriteRole::Rejected }, it)
+            }))
             .filter(|write| seen.insert(write.operation))
             .filter(|write| self.check_allowed(subject, &write.resource, &[]).is_ok())
             .collect()

@@ -10,9 +10,9 @@ use crate::{
 };
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{
-    OperationId, OperationState, RunId, Tenant,
+    OperationId, OperationState, ResourceId, RunId, Tenant,
     api::{CancelReason, Operation},
-    gateway::{GatewayWrite, WriteDelivery, WriteEffect},
+    gateway::{GatewayWrite, ReadCheck, WriteDelivery, WriteEffect},
     planted::{self, WriteBug},
 };
 
@@ -24,7 +24,10 @@ impl State {
     /// Returns the key under which a write is claimed: that of the operation which it retries, or its own.
     pub(crate) fn key_of_write<'a>(&'a self, run: RunId, write: &'a GatewayWrite) -> &'a str {
         let earlier = self.undelivered(run, Digest::of(&write.identity)).filter(|earlier| {
-            !write.has_key && write.operation.is_none() && !self.is_overtaken(earlier.operation)
+            !write.has_key
+                && write.operation.is_none()
+                && self.log_ms < earlier.expires_ms
+                && !self.is_overtaken(earlier.operation)
         });
         earlier.map_or(&write.claim.key, |earlier| &earlier.key)
     }
@@ -59,12 +62,17 @@ impl State {
     /// Makes identical requests of the run continue this operation.
     pub(super) fn expect_retry(&mut self, operation: &Operation, record: &WriteRecord) {
         if !record.has_key {
-            let replaces = (record.rules.effect == WriteEffect::Replace).then(|| operation.resource.clone());
+            let is_idempotent = record.rules.effect == WriteEffect::Replace;
+            let overwrites =
+                is_idempotent || (record.rules.read_check != ReadCheck::Off && !record.creates());
             let entry = Undelivered {
                 operation: operation.id,
                 key: operation.key.clone(),
                 confirm_by_ms: 0,
-                replaces,
+                overwrites: overwrites.then(|| operation.resource.clone()),
+                is_idempotent,
+                ended_version: 0,
+                expires_ms: u64::MAX,
             };
             self.run_histories.of(record.run).undelivered.insert(record.identity, entry);
         }
@@ -81,7 +89,8 @@ impl State {
     pub(super) fn void_replaced_retries(&mut self, run: RunId, later: &Operation) {
         let entries = self.run_histories.get(run).into_iter().flat_map(|history| &history.undelivered);
         let replaced = entries.filter(|(_, earlier)| {
-            earlier.replaces.as_ref().is_some_and(|replaced| later.overlaps(replaced))
+            earlier.is_idempotent
+                && earlier.overwrites.as_ref().is_some_and(|replaced| later.overlaps(replaced))
                 && !self.is_gateway_call(earlier.operation)
         });
         for (identity, operation) in replaced.map(|(key, it)| (*key, it.operation)).collect::<Vec<_>>() {
@@ -89,9 +98,33 @@ impl State {
         }
     }
 
+    /// Returns a run's undelivered overwrites of a resource that another write has followed.
+    ///
+    /// Once the run has read the result, an identical request means to make the change again.
+    pub(super) fn undone_writes(
+        &self,
+        tenant: &Tenant,
+        run: RunId,
+        resource: &ResourceId,
+    ) -> Vec<(Digest, OperationId)> {
+        let entries = self.run_histories.get(run).into_iter().flat_map(|history| &history.undelivered);
+        let undone = entries.filter(|(_, earlier)| {
+            earlier.overwrites.as_ref() == Some(resource)
+                && !self.is_gateway_call(earlier.operation)
+                && !self.versions.is_current(tenant, resource, earlier.ended_version)
+        });
+        undone.map(|(identity, earlier)| (*identity, earlier.operation)).collect()
+    }
+
     /// Updates the retry of a write that has ended.
     pub(super) fn end_retry(&mut self, operation: &Operation, record: &WriteRecord) {
         let is_denied = operation.cancel_reason == Some(CancelReason::ApprovalDenied);
+        if self.undelivered(record.run, record.identity).is_some_and(|it| it.operation == operation.id)
+            && let Some(earlier) = self.run_histories.of(record.run).undelivered.get_mut(&record.identity)
+        {
+            earlier.ended_version = self.versions.counter();
+            earlier.expires_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
+        }
         let is_resolved = operation.resolved_by.is_some();
         let has_no_response = (operation.state == OperationState::Canceled && !is_denied)
             || (operation.state == OperationState::Failed && is_resolved);

@@ -47,7 +47,7 @@ impl State {
                 || self.automatic_lease(write.operation).is_some())
             .then_some(write.is_bounded),
             WriteCause::Identical(_) => Some(true),
-            WriteCause::StaleRead(_) | WriteCause::Unread | WriteCause::LeaseLost(..) => None,
+            WriteCause::StaleRead(..) | WriteCause::Unread | WriteCause::LeaseLost(..) => None,
         }
     }
 

@@ -10,7 +10,7 @@ use crate::{
 };
 use http::Response;
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
@@ -26,6 +26,8 @@ pub(super) async fn receive(
     let memory_bytes = if is_faithful { MEMORY_RESPONSE_BYTES } else { usize::MAX };
     let mut writer =
         is_usable.then(|| context.spool.writer(memory_bytes, context.limits.response_bytes(is_faithful)));
+    // A failure recurs with the first bytes that do not fit.
+    writer.iter_mut().for_each(|writer| drop(writer.reserve(incoming.size_hint().lower())));
     // The mask reaches neither a compressed body nor one on disk.
     let mut inspector =
         is_faithful.then(|| Inspector::new(context.secrets.mask(), &content_coding(&head.headers)));
