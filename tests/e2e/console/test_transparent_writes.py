@@ -178,7 +178,9 @@ def test_a_settled_write_is_not_described_as_blocking(open_console, start, upstr
         expect_no_blocking(page.locator("body"))
     page.goto(PAGE)
     expect(page.get_by_text("No run holds or awaits")).to_be_visible()
-    expect(page.get_by_role("region", name="Gateway writes")).to_have_count(0)
+    writes = page.get_by_role("list", name="Gateway writes")
+    expect(writes).to_contain_text("It holds back only its own retry")
+    expect_no_blocking(writes)
 
 
 @pytest.mark.long

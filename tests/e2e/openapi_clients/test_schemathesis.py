@@ -22,6 +22,7 @@ UNSTATED = re.compile(
     "invalid cursor|use `\\*` alone|needs a command or steps|`evidence` cannot be empty"
     "|choose a tenant role|`tenant` is required when|listed twice|name a single action"
     "|cannot be combined|overlaps|(256|512) bytes|one to three of|either `person` or `tokens`"
+    "|segment \\d+ is empty"
 )
 
 
