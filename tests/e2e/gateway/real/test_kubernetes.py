@@ -1,24 +1,18 @@
 """The Kubernetes recipe, with kube-apiserver, the official Python client and kubectl."""
 
 import json
-import ssl
 import uuid
-from contextlib import ExitStack
 
-import httpx
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from harness import Process, reserve_port
 from harness.gateway import DROP
 
 from ..test_http_process import certificate
-from .support import holder, program, recipe, relay, run_client, wait_ready
+from .apiserver import TOKEN, run_apiserver
+from .support import holder, program, recipe, relay, run_client
 
 pytestmark = pytest.mark.long
 
-TOKEN = "kubernetes-upstream-token"
 SETTINGS = {"metadata": {"name": "settings"}, "data": {"mode": "first"}}
 
 
@@ -36,36 +30,8 @@ def directory(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def etcd(directory):
-    url, peer = (f"http://127.0.0.1:{reserve_port()}" for _ in range(2))
-    flags = f"""--listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={peer}
-        --initial-advertise-peer-urls={peer} --initial-cluster=default={peer}"""
-    server = Process([program("etcd", "kubernetes"), *flags.split()], directory / "etcd", cwd=directory)
-    yield url
-    server.kill()
-
-
-@pytest.fixture(scope="module")
-def apiserver(directory, etcd):
-    """A client with direct access."""
-    port, key = reserve_port(), ec.generate_private_key(ec.SECP256R1())
-    pem = key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
-    (directory / "accounts.key").write_bytes(pem)
-    (directory / "tokens.csv").write_text(f"{TOKEN},gateway,1,system:masters\n")
-    url = f"https://127.0.0.1:{port}"
-    flags = f"""--etcd-servers={etcd} --bind-address=127.0.0.1 --advertise-address=127.0.0.1
-        --secure-port={port} --cert-dir=. --endpoint-reconciler-type=none --authorization-mode=RBAC
-        --token-auth-file=tokens.csv --service-account-issuer={url}
-        --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key"""
-    with ExitStack() as stack:
-        command = [program("kube-apiserver", "kubernetes"), *flags.split()]
-        server = Process(command, directory / "apiserver", cwd=directory)
-        stack.callback(server.kill)
-        wait_ready(server, (directory / "apiserver.key").exists)
-        tls = ssl.create_default_context(cafile=directory / "apiserver.crt")
-        client = stack.enter_context(httpx.Client(base_url=url, verify=tls, timeout=60, trust_env=False))
-        client.headers["Authorization"] = f"Bearer {TOKEN}"
-        wait_ready(server, lambda: client.get("/readyz").is_success)
+def apiserver(directory):
+    with run_apiserver(directory) as client:
         yield client
 
 
@@ -267,7 +233,9 @@ def test_kubectl_impersonation_is_rejected_or_applied(apiserver, connect_kubectl
     assert stored()["reason"] == "NotFound"
 
 
-def test_kubectl_prints_the_header_and_the_setting(connect_kubectl, namespace):
-    path = f"/kubernetes/api/v1/namespaces/{namespace}/configmaps/settings"
-    rejected = connect_kubectl()("--as=nobody", "delete", "--raw", path)
+def test_kubectl_prints_the_header_and_the_setting(connect_kubectl):
+    kubectl, delete = connect_kubectl(), ("delete", "configmap", "absent")
+    # This caches discovery, whose errors kubectl does not print in full.
+    assert "NotFound" in kubectl(*delete).stderr
+    rejected = kubectl("--as=nobody", *delete)
     assert "impersonate-user" in rejected.stderr and "`headers`" in rejected.stderr, rejected.stderr

@@ -1,0 +1,53 @@
+"""A kube-apiserver without controllers, so that only a test changes its objects."""
+
+import ssl
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import httpx
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from harness import Process, reserve_port
+
+from .support import program, wait_ready
+
+TOKEN = "kubernetes-upstream-token"
+
+
+@contextmanager
+def run_apiserver(directory: Path) -> Iterator[httpx.Client]:
+    """Yield a client with direct access. The server's certificate is `apiserver.crt` in `directory`."""
+    with ExitStack() as stack:
+
+        def start(name: str, flags: str) -> Process:
+            process = Process([program(name, "kubernetes"), *flags.split()], directory / name, cwd=directory)
+            stack.callback(process.kill)
+            return process
+
+        etcd, peer = (f"http://127.0.0.1:{reserve_port()}" for _ in range(2))
+        start(
+            "etcd",
+            f"""--listen-client-urls={etcd} --advertise-client-urls={etcd} --listen-peer-urls={peer}
+            --initial-advertise-peer-urls={peer} --initial-cluster=default={peer}""",
+        )
+
+        port, key = reserve_port(), ec.generate_private_key(ec.SECP256R1())
+        pem = key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
+        (directory / "accounts.key").write_bytes(pem)
+        (directory / "tokens.csv").write_text(f"{TOKEN},gateway,1,system:masters\n")
+        url = f"https://127.0.0.1:{port}"
+        server = start(
+            "kube-apiserver",
+            f"""--etcd-servers={etcd} --bind-address=127.0.0.1 --advertise-address=127.0.0.1
+            --secure-port={port} --cert-dir=. --endpoint-reconciler-type=none --authorization-mode=RBAC
+            --token-auth-file=tokens.csv --service-account-issuer={url}
+            --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key""",
+        )
+        wait_ready(server, (directory / "apiserver.key").exists)
+        tls = ssl.create_default_context(cafile=directory / "apiserver.crt")
+        client = stack.enter_context(httpx.Client(base_url=url, verify=tls, timeout=60, trust_env=False))
+        client.headers["Authorization"] = f"Bearer {TOKEN}"
+        wait_ready(server, lambda: client.get("/readyz").is_success)
+        yield client
