@@ -401,6 +401,8 @@ class GitHub:
             }
 
         def create(_: Any, input: Any) -> Any:
+            if input["repositoryId"] == "R_slow":
+                raise TimeoutError("Something went wrong while executing your query")
             for found in self.repositories.values():
                 if input["repositoryId"] == f"R_{found.id}":
                     return {"issue": issue_node(found, found.add_issue(input["title"], input.get("body")))}
@@ -414,4 +416,9 @@ class GitHub:
             variable_values=body.get("variables"),
             operation_name=body.get("operationName"),
         )
-        return Reply(200, result.formatted)
+        response: Any = result.formatted
+        # GitHub adds a type to a rejection, but not to an internal error such as a timeout.
+        for error, formatted in zip(result.errors or [], response.get("errors", []), strict=True):
+            if isinstance(error.original_error, LookupError):
+                formatted["type"] = "NOT_FOUND"
+        return Reply(200, response)

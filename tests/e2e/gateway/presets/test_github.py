@@ -369,12 +369,10 @@ TWO_OPERATIONS = f"query Who {{ viewer {{ login }} }} mutation Add {{ {create_is
 QUERIES = {
     "shorthand": "-f query='{ viewer { login } }'",
     "named_mutation": "-f query='# mutation {\nquery mutation { viewer { login } }'",
-    "beside_a_mutation": f"-f query='{TWO_OPERATIONS}' -f operationName=Who",
 }
 MUTATIONS = {
     "plain": f"-f query='mutation {{ {create_issue()} }}'",
     "alias": f"-f query='mutation {{ query: {create_issue()} }}'",
-    "fragment": f"-f query='fragment F on Mutation {{ {create_issue()} }} mutation {{ ...F }}'",
     "beside_a_query": f"-f query='{TWO_OPERATIONS}' -f operationName=Add",
 }
 
@@ -401,6 +399,28 @@ def test_a_mutation_with_errors_is_recorded_as_failed(compare, tenant):
     [line] = compare(gh(f"gh api graphql -f query='mutation {{ {create_issue('R_0')} }}' || true"))
     assert "Could not resolve" in json.loads(line)["errors"][0]["message"]
     assert operations(tenant) == [("github/_graphql/createIssue", "mutate", "failed")]
+
+
+def test_a_mutation_with_an_internal_error_is_unknown(compare, tenant):
+    [line] = compare(gh(f"gh api graphql -f query='mutation {{ {create_issue('R_slow')} }}' || true"))
+    assert "Something went wrong" in json.loads(line)["errors"][0]["message"]
+    assert operations(tenant) == [("github/_graphql/createIssue", "mutate", "unknown")]
+
+
+def test_a_document_with_a_mutation_is_a_write_even_if_it_selects_a_query(fenced):
+    command = gh(f"gh api graphql -f query='{TWO_OPERATIONS}' -f operationName=Who")
+    process = fenced.start(command, "--allow", "github/_graphql/query")
+    assert process.wait() == 1
+    assert "outside_allowance" in client_errors(process)
+    assert fenced.github.server.requests == []
+
+
+def test_a_mutation_inside_a_fragment_is_rejected(fenced):
+    document = f"fragment F on Mutation {{ {create_issue()} }} mutation {{ ...F }}"
+    process = fenced.start(gh(f"gh api graphql -f query='{document}'"))
+    assert process.wait() == 1
+    assert "name the mutation" in client_errors(process)
+    assert fenced.github.server.requests == []
 
 
 def test_pygithub_sends_graphql(compare, tenant):
