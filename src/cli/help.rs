@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Get started", &["demo", "up", "ui"]),
-    ("Coordinate agents", &["run", "lease", "op", "plan", "resource", "watch", "mcp"]),
+    ("Coordinate agents", &["exec", "run", "lease", "op", "plan", "resource", "watch", "mcp"]),
     ("Protect services", &["gateway", "collide", "adoption"]),
     ("Control access and audit", &["approval", "policy", "token", "tenant", "audit"]),
     ("Operate a cluster", &["serve", "cluster", "doctor", "health"]),
@@ -34,8 +34,8 @@ const WITHOUT_CONNECTION: [&str; 18] = [
 ];
 
 /// Commands that ignore `--output`.
-const WITHOUT_OUTPUT: [&str; 8] =
-    ["completions", "demo", "gateway init", "health", "man", "mcp", "serve", "up"];
+const WITHOUT_OUTPUT: [&str; 9] =
+    ["completions", "demo", "exec", "gateway init", "health", "man", "mcp", "serve", "up"];
 
 pub(crate) const CONNECTION_HEADING: &str = "Connection options";
 pub(super) const OUTPUT_HEADING: &str = "Output options";

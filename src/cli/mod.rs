@@ -44,6 +44,7 @@ const HELP: &str = "Examples:
   ringfence ui                              # print a sign-in link for the web console
   ringfence run create deploy --allow release/prod-eu
   ringfence lease exec --scope release/prod-eu -- ./deploy.sh
+  ringfence exec -- aws s3 sync out s3://reports   # through the gateway of `up --gateway`
   ringfence demo                            # see a stale holder rejected, a failover and an approval
 
 Each --NAME-ms option has an alias --NAME that takes a duration: 500ms, 30s, 5m, 1h.
@@ -64,6 +65,7 @@ enum Command {
     DemoTarget(demo::target::TargetArgs),
     #[command(hide = true)]
     Supervise(exec::supervisor::SuperviseArgs),
+    Exec(exec::args::ExecArgs),
     #[command(subcommand)]
     Run(run::RunCommand),
     #[command(subcommand)]
@@ -158,6 +160,10 @@ fn execute(cli: Cli) -> Result<ExitCode, Failure> {
         Command::DemoTarget(args) => block_on(demo::target::run(args, &target)),
         Command::DemoAgent(args) => block_on(demo::agent(args, &target)),
         Command::Supervise(args) => block_on(exec::supervisor::run(args)),
+        Command::Exec(args) => {
+            let target = exec::args::with_default_cluster(target);
+            block_on(exec::run(args.into_job(&target)?, &target))
+        }
         Command::Run(command) => block_on(run::run(command, &target, output)),
         Command::Lease(command) => block_on(lease::run(command, &target, output)),
         Command::Gateway(args) => block_on(gateway::run(args, &target, output)),

@@ -1,7 +1,8 @@
 //! The gateway: leases, duplicate suppression, approvals and audit for HTTP APIs and SSH hosts without the guard.
 //!
 //! It holds the upstream credentials and keeps no data. All state is in the cluster, which it reaches through the
-//! public API only, so any number of replicas can run. This crate is internal and has no stable API.
+//! public API only, so any number of replicas can run. The crate also has the proxy through which `ringfence exec`
+//! sends a command's requests there. This crate is internal and has no stable API.
 //!
 //! `docs/internals/gateway.md` draws the path of a request through these modules.
 mod cluster;
@@ -10,6 +11,8 @@ mod draft;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod mask;
+mod preset;
+mod proxy;
 mod read;
 mod request;
 mod response;
@@ -23,5 +26,8 @@ mod write;
 
 pub use config::{Config, ConfigError, SecretError};
 pub use draft::{DraftOptions, draft};
+pub use preset::Preset;
+pub use proxy::{Gateway, GatewayError, Proxy, ProxyOptions};
 pub use request::explain;
 pub use server::{Server, StartError, check};
+pub use syntax::exec::Entrance;

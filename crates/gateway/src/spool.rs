@@ -54,7 +54,15 @@ impl Spool {
 
     /// Starts a body that moves to disk above `memory_bytes`.
     pub(crate) fn writer(&self, memory_bytes: usize, max_bytes: u64) -> SpoolWriter<'_> {
-        SpoolWriter { spool: self, memory_bytes, max_bytes, length: 0, buffer: Vec::new(), file: None }
+        SpoolWriter {
+            spool: self,
+            memory_bytes,
+            max_bytes,
+            length: 0,
+            buffer: Vec::new(),
+            start: Bytes::new(),
+            file: None,
+        }
     }
 }
 
@@ -127,6 +135,8 @@ pub(crate) struct SpoolWriter<'a> {
     max_bytes: u64,
     length: u64,
     buffer: Vec<u8>,
+    /// The first bytes that went to disk.
+    start: Bytes,
     file: Option<Arc<SpoolFile>>,
 }
 
@@ -168,7 +178,17 @@ impl SpoolWriter<'_> {
     async fn flush(&mut self) -> io::Result<()> {
         let Some(file) = self.file.clone() else { return Ok(()) };
         let buffer = std::mem::take(&mut self.buffer);
+        if self.start.is_empty() {
+            self.start = Bytes::copy_from_slice(&buffer[..buffer.len().min(CHUNK_BYTES)]);
+        }
         spawn_blocking(move || (&file.file).write_all(&buffer)).await?
+    }
+
+    /// Also returns the first 256 KiB of a body that is on disk.
+    pub(crate) async fn finish_with_start(mut self) -> Result<(Payload, Bytes), SpoolError> {
+        self.flush().await?;
+        let start = self.start.clone();
+        Ok((self.finish().await?, start))
     }
 
     pub(crate) async fn finish(mut self) -> Result<Payload, SpoolError> {

@@ -1,4 +1,5 @@
 //! The calls that differ between Linux and macOS.
+pub mod connection;
 pub mod process;
 
 use rustix::{

@@ -11,7 +11,7 @@ use std::{
 };
 
 /// Returns whether to use the portable strategy. Tests select it on Linux, in debug builds only.
-fn is_portable() -> bool {
+pub(crate) fn is_portable() -> bool {
     !cfg!(target_os = "linux")
         || cfg!(debug_assertions) && std::env::var_os("RINGFENCE_TEST_PORTABLE").is_some()
 }
@@ -120,6 +120,14 @@ impl Process {
         self.state == 'T'
     }
 
+    /// Reads one process from `/proc`.
+    #[must_use]
+    pub fn with_id(pid: i32) -> Option<Self> {
+        // See proc_pid_stat(5): `pid (name) state ppid pgid …`. The name may contain spaces and parentheses.
+        let text = fs::read(format!("/proc/{pid}/stat")).ok()?;
+        Self::parse(pid, String::from_utf8_lossy(&text).rsplit_once(") ")?.1)
+    }
+
     /// Parses `state ppid pgid`, which is the order of both sources.
     fn parse(pid: i32, fields: &str) -> Option<Self> {
         let mut fields = fields.split_whitespace();
@@ -136,12 +144,7 @@ pub fn processes() -> Option<Vec<Process>> {
 
 fn list_proc() -> Option<Vec<Process>> {
     let pid = |entry: io::Result<fs::DirEntry>| entry.ok()?.file_name().to_str()?.parse().ok();
-    // See proc_pid_stat(5): `pid (name) state ppid pgid …`. The name may contain spaces and parentheses.
-    let read = |pid: i32| {
-        let text = fs::read(format!("/proc/{pid}/stat")).ok()?;
-        Process::parse(pid, String::from_utf8_lossy(&text).rsplit_once(") ")?.1)
-    };
-    Some(fs::read_dir("/proc").ok()?.filter_map(pid).filter_map(read).collect())
+    Some(fs::read_dir("/proc").ok()?.filter_map(pid).filter_map(Process::with_id).collect())
 }
 
 fn list_with_ps() -> Option<Vec<Process>> {

@@ -1,6 +1,6 @@
 //! `ringfence lease`: acquires, renews, releases and inspects leases.
 use super::{
-    exec::{self, ExecArgs},
+    exec::{self, args::LeaseExecArgs},
     terms::Terms,
 };
 use crate::cli::shared::{
@@ -100,7 +100,7 @@ pub(crate) enum LeaseCommand {
         #[arg(long)]
         run: Option<RunId>,
     },
-    Exec(ExecArgs),
+    Exec(LeaseExecArgs),
 }
 
 pub(crate) async fn run(
@@ -137,7 +137,7 @@ pub(crate) async fn run(
             let key = key.map_err(|error| Failure::Usage(format!("invalid idempotency key: {error}")))?;
             show(how, &client()?.cancel(&key, run).await?)
         }
-        LeaseCommand::Exec(args) => exec::run(args, target).await,
+        LeaseCommand::Exec(args) => exec::run(args.into(), target).await,
     }
 }
 

@@ -169,7 +169,7 @@ impl From<End> for Ending {
     }
 }
 
-fn key(text: &str) -> Result<IdempotencyKey, String> {
+pub(crate) fn key(text: &str) -> Result<IdempotencyKey, String> {
     IdempotencyKey::from_text(text).map_err(|error| error.to_string())
 }
 

@@ -1,4 +1,4 @@
-//! Lease options shared by `lease acquire` and `lease exec`.
+//! Lease options shared by `lease acquire`, `lease exec` and `exec`.
 use clap::Args;
 use ringfence_protocol::{
     Reason, RunId,
@@ -61,10 +61,19 @@ impl Terms {
         self.stall_ms.is_some()
     }
 
+    /// Returns whether an option other than the TTL is set.
+    pub(crate) fn needs_lease(&self) -> bool {
+        self.wait_ms.or(self.max_hold_ms).or(self.stall_ms).or(self.lock_delay_ms).is_some()
+            || self.purpose.is_some()
+    }
+
+    pub(crate) fn ttl(&self) -> Duration {
+        self.ttl_ms.map_or(ringfence_client::DEFAULT_TTL, Duration::from_millis)
+    }
+
     /// Returns the smallest of the TTL, the stall timeout and the maximum hold time.
     pub(crate) fn min_lifetime(&self) -> Duration {
-        let ttl = self.ttl_ms.map_or(ringfence_client::DEFAULT_TTL, Duration::from_millis);
         let others = [self.stall_ms, self.max_hold_ms].into_iter().flatten().map(Duration::from_millis);
-        others.fold(ttl, Duration::min)
+        others.fold(self.ttl(), Duration::min)
     }
 }

@@ -13,7 +13,7 @@ use crate::cli::{
 use clap::{Args, Subcommand};
 use http::{HeaderName, HeaderValue};
 use ringfence_client::{Call, Error};
-use ringfence_gateway::{DraftOptions, Server};
+use ringfence_gateway::{DraftOptions, Preset, Server};
 use ringfence_protocol::{Name, Reason, Role, gateway::GatewayFreeze};
 use std::{
     path::{Path, PathBuf},
@@ -36,24 +36,7 @@ pub(crate) struct GatewayArgs {
 
 #[derive(Debug, Subcommand)]
 enum GatewayCommand {
-    /// Print a draft of a transparent upstream for an OpenAPI document. Comments mark what the document does not state.
-    Init {
-        /// OpenAPI 2 or 3 document, YAML or JSON.
-        #[arg(long, value_name = "FILE")]
-        openapi: PathBuf,
-        /// Name of the upstream, and first segment of its paths and resources.
-        #[arg(long, default_value = "api")]
-        name: Name,
-        /// Base URL of the API. Default: the document's first server.
-        #[arg(long, value_name = "URL")]
-        upstream_url: Option<String>,
-        /// Include this path and those below it. `*` matches one segment, or the rest of one. May be repeated.
-        #[arg(long, value_name = "PATH")]
-        path: Vec<String>,
-        /// Include the operations with this tag. May be repeated. Default: without --path, all operations.
-        #[arg(long, value_name = "TAG")]
-        tag: Vec<String>,
-    },
+    Init(InitArgs),
     Check(CheckArgs),
     /// Stop all new gateway calls of the tenant, and void its open approvals.
     Freeze {
@@ -69,6 +52,34 @@ enum GatewayCommand {
     },
     /// Show whether the tenant's gateway calls are frozen.
     Status,
+}
+
+/// Print the configuration of an upstream, from a preset or as a draft for an OpenAPI document.
+///
+/// In a draft, comments mark what the document does not state.
+#[derive(Debug, Args)]
+struct InitArgs {
+    /// One of s3, git, kubernetes, terraform, github and stripe.
+    #[arg(long, value_name = "PRESET", conflicts_with_all = ["openapi", "path", "tag"])]
+    preset: Option<Preset>,
+    /// Also print the preset's routes, to read or edit them.
+    #[arg(long, conflicts_with = "openapi")]
+    routes: bool,
+    /// OpenAPI 2 or 3 document, YAML or JSON.
+    #[arg(long, value_name = "FILE", required_unless_present = "preset")]
+    openapi: Option<PathBuf>,
+    /// Name of the upstream, and first segment of its paths and resources. Default: one that suits the preset, or `api`.
+    #[arg(long)]
+    name: Option<Name>,
+    /// Base URL of the API. Default: the preset's usual one, or the document's first server.
+    #[arg(long, value_name = "URL")]
+    upstream_url: Option<String>,
+    /// Include this path and those below it. `*` matches one segment, or the rest of one. May be repeated.
+    #[arg(long, value_name = "PATH")]
+    path: Vec<String>,
+    /// Include the operations with this tag. May be repeated. Default: without --path, all operations.
+    #[arg(long, value_name = "TAG")]
+    tag: Vec<String>,
 }
 
 /// Validate the configuration, and optionally explain how a request would be handled. Sends nothing.
@@ -101,12 +112,7 @@ pub(crate) async fn run(
     };
     match args.command {
         None => serve(&args.config, connection.clone()).await,
-        Some(GatewayCommand::Init { openapi, name, upstream_url, path, tag }) => {
-            let options =
-                DraftOptions { name: name.as_str(), url: upstream_url.as_deref(), paths: &path, tags: &tag };
-            let draft = ringfence_gateway::draft(&read_openapi(&openapi)?, &options);
-            print(draft.map_err(|error| Failure::local(&openapi.display().to_string(), error))?.trim_end())
-        }
+        Some(GatewayCommand::Init(args)) => print(init(&args)?.trim_end()),
         Some(GatewayCommand::Check(request)) => check(&args.config, request, how),
         Some(GatewayCommand::Freeze { reason }) => {
             send(Call::renewal(FREEZE, &GatewayFreeze { frozen: true, reason })).await
@@ -117,6 +123,19 @@ pub(crate) async fn run(
         Some(GatewayCommand::Status) => send(Call::get(FREEZE)).await,
     }
     .map(|()| ExitCode::SUCCESS)
+}
+
+fn init(args: &InitArgs) -> Result<String, Failure> {
+    let (name, url) = (args.name.as_ref().map(Name::as_str), args.upstream_url.as_deref());
+    if let Some(preset) = args.preset {
+        return preset
+            .configuration(name.unwrap_or(preset.default_name()), url, args.routes)
+            .map_err(Failure::Usage);
+    }
+    let file = args.openapi.as_ref().expect("required without --preset");
+    let options = DraftOptions { name: name.unwrap_or("api"), url, paths: &args.path, tags: &args.tag };
+    ringfence_gateway::draft(&read_openapi(file)?, &options)
+        .map_err(|error| Failure::local(&file.display().to_string(), error))
 }
 
 pub(crate) fn print(text: &str) -> Result<(), Failure> {

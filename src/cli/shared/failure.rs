@@ -4,8 +4,9 @@ use super::{
     show::{columns, optional},
 };
 use ringfence_client::{Error, Lost};
+use ringfence_gateway::GatewayError;
 use ringfence_protocol::{
-    ErrorCode, Fence, LeaseId, Problem,
+    ErrorCode, Fence, LeaseId, OperationId, Problem,
     api::{Conflict, LeaseState},
     problem::{Applied, Category, WaitsFor},
 };
@@ -59,6 +60,14 @@ pub(crate) enum Failure {
         /// The underlying error.
         source: std::io::Error,
     },
+    /// The gateway of `exec` did not respond.
+    #[error("{0}")]
+    NoGateway(String),
+    /// A file of `exec --once` changed after the claim.
+    #[error(
+        "a --file has changed since {0} was claimed, so the command was not run; restore it, or use a new key"
+    )]
+    Changed(OperationId),
     /// This number of demo scenarios failed.
     #[error("{0} of the demo scenarios failed; see the FAIL lines above")]
     Demo(usize),
@@ -76,6 +85,16 @@ impl From<ringfence_gateway::StartError> for Failure {
     }
 }
 
+impl From<GatewayError> for Failure {
+    fn from(error: GatewayError) -> Self {
+        match error {
+            GatewayError::Invalid(..) => Self::Usage(error.to_string()),
+            GatewayError::Unreachable(..) => Self::NoGateway(error.to_string()),
+            GatewayError::Rejected(problem) => Self::Call(Error::Refused { problem, unanswered: None }),
+        }
+    }
+}
+
 impl Failure {
     pub(crate) fn local(what: &str, error: impl std::fmt::Display) -> Self {
         Self::Local(format!("{what}: {error}"))
@@ -87,7 +106,8 @@ impl Failure {
         match self {
             Self::Usage(_) => 2,
             Self::Local(_) | Self::Demo(_) => 1,
-            Self::Lost { .. } | Self::GoesOn { .. } | Self::OtherFence { .. } => 3,
+            Self::Lost { .. } | Self::GoesOn { .. } | Self::OtherFence { .. } | Self::Changed(_) => 3,
+            Self::NoGateway(_) => 5,
             Self::Command { source, .. } if source.kind() == std::io::ErrorKind::NotFound => 127,
             Self::Command { .. } => 126,
             Self::Call(error) => match error.problem() {
@@ -141,7 +161,12 @@ impl Failure {
             Self::OtherFence { lease, .. } => Some(format!(
                 "check the holder with `ringfence lease show {lease}`, then retry with that fence"
             )),
-            Self::Usage(_) | Self::Local(_) | Self::Command { .. } | Self::Demo(_) => None,
+            Self::Usage(_)
+            | Self::Local(_)
+            | Self::Command { .. }
+            | Self::NoGateway(_)
+            | Self::Changed(_)
+            | Self::Demo(_) => None,
         }
     }
 }

@@ -17,9 +17,9 @@ use crate::{
 use alloc::{format, string::String, sync::Arc};
 use core::ops::Bound;
 use ringfence_protocol::{
-    OperationId, OperationState, ResourceId, Tenant,
-    api::Operation,
-    gateway::{GatewayRead, GatewayStatus},
+    OperationId, OperationState, ResourceId, Scope, Tenant,
+    api::{Authority, Operation},
+    gateway::{GatewayRead, GatewayStatus, ReadAccess, is_exec_command},
     name::Version,
 };
 use sha2::{Digest, Sha256};
@@ -97,9 +97,43 @@ impl State {
                     && is_earlier
                     && (!is_direct || self.is_gateway_call(other.id))
                     && is_ordered()
+                    && !self.contains_write(other, operation)
             };
             Some((resource, self.overlapping(&operation.tenant, resource).find(conflicts)?))
         })
+    }
+
+    /// Whether a gateway write is made by the process that `outer` stands for. It would otherwise wait forever.
+    fn contains_write(&self, outer: &Operation, write: &Operation) -> bool {
+        let run = self.write_record(write.id).map(|record| record.run).or(write.run);
+        self.level >= crate::level::FIDELITY
+            && outer.state == OperationState::Running
+            && is_exec_command(outer.command.as_ref())
+            && outer.executor.is_some_and(|executor| Some(executor.run) == run)
+    }
+
+    /// Checks that a run may make a read.
+    fn check_access(
+        &self,
+        subject: &Subject,
+        resource: &ResourceId,
+        access: ReadAccess,
+    ) -> Result<(), Refusal> {
+        let is_below = |scope: &Scope| {
+            scope.resource().strip_prefix(resource.as_str()).is_some_and(|rest| rest.starts_with('/'))
+        };
+        if access == ReadAccess::Part
+            && self.allow_list(subject).is_some_and(|allow| allow.iter().any(is_below))
+        {
+            return Ok(());
+        }
+        let authority = subject.run.and_then(|run| self.runs.get(&run)).map(|run| run.authority);
+        if access == ReadAccess::Write && authority != Some(Authority::Write) {
+            return Err(Refusal::Forbidden(format!(
+                "the run may only propose; use another to write {resource}"
+            )));
+        }
+        self.check_allowed(subject, resource, &[])
     }
 
     fn hold_blocker(&self, operation: &Operation) -> Option<WriteRefusal> {
@@ -167,7 +201,8 @@ impl State {
                 ..GatewayStatus::default()
             });
         };
-        read.sources.iter().chain([resource]).try_for_each(|it| self.check_allowed(subject, it, &[]))?;
+        read.sources.iter().try_for_each(|source| self.check_allowed(subject, source, &[]))?;
+        self.check_access(subject, resource, read.access)?;
         let tenant = subject.tenant()?;
         if !read.despite_unknown
             && let Some(write) =

@@ -41,12 +41,14 @@ impl Config {
         for path in config.files() {
             *path = resolve(directory, path)?;
         }
-        validate::listener(&config)?;
         for (name, upstream) in &mut config.upstreams {
+            let within = |error: ConfigError| error.within(format_args!("upstreams.{name}"));
+            upstream.apply_preset(name).map_err(within)?;
             upstream.apply_defaults();
-            validate::upstream(name, upstream)
-                .map_err(|error| error.within(format_args!("upstreams.{name}")))?;
+            validate::upstream(name, upstream).map_err(within)?;
         }
+        validate::listener(&config)?;
+        config.apply_default_hosts();
         Ok(config)
     }
 

@@ -3,6 +3,7 @@ pub(crate) mod auth;
 mod doubts;
 mod error;
 mod load;
+mod preset;
 mod transparent;
 mod validate;
 mod warnings;
@@ -11,7 +12,11 @@ pub(crate) use auth::{Auth, read_secret};
 pub use error::{ConfigError, SecretError};
 pub(crate) use transparent::{Also, Kind, Mode};
 
-use ringfence_protocol::{Action, gateway::AttemptOutcome};
+use crate::preset::Preset;
+use ringfence_protocol::{
+    Action,
+    gateway::{AttemptOutcome, ReadAccess},
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -115,13 +120,17 @@ pub(crate) struct Upstream {
     /// `http://` or `https://` base URL, or `ssh://user@host:port`.
     pub(crate) url: String,
     /// Whether the gateway takes leases, tracks reads and recognizes retries for the client.
-    #[serde(default)]
-    pub(crate) mode: Mode,
+    pub(crate) mode: Option<Mode>,
+    /// A built-in set of routes and defaults. Implies transparent mode.
+    pub(crate) preset: Option<Preset>,
+    /// The actions of the preset that are enabled. Default: all.
+    pub(crate) actions: Option<Vec<String>>,
     /// Address of a listener on which this upstream has no path prefix. Not reloaded.
     pub(crate) listen: Option<String>,
     /// URL at which agents reach that listener, for rewritten links. Default: from the `Host` header.
     pub(crate) public_url: Option<String>,
-    /// Values of the `Host` header that select this upstream on the main listener.
+    /// Values of the `Host` header that select this upstream on the main listener. Default: in transparent mode,
+    /// the host of `url`.
     #[serde(default)]
     pub(crate) hosts: Vec<String>,
     /// Default for the routes.
@@ -233,6 +242,13 @@ pub(crate) struct Route {
     pub(crate) ignore_headers: Vec<String>,
     /// A further header in which the client sends its idempotency key.
     pub(crate) key_header: Option<String>,
+    /// Conditions, of which one must hold for the route to apply: `query:NAME`, `query:*` or a fact of the preset.
+    pub(crate) when: Vec<String>,
+    /// The permission that a read needs.
+    pub(crate) access: ReadAccess,
+    /// Set on the routes of a preset that `actions` leaves out.
+    #[serde(skip)]
+    pub(crate) is_disabled: bool,
     /// Set on the HTTP routes of a transparent upstream.
     #[serde(skip)]
     pub(crate) is_faithful: bool,
@@ -375,7 +391,8 @@ pub(crate) struct Lookup {
 
 impl Upstream {
     pub(crate) fn is_s3(&self) -> bool {
-        matches!(&self.auth, Some(Auth::AwsSigv4(aws)) if aws.service == "s3")
+        self.preset == Some(Preset::S3)
+            || matches!(&self.auth, Some(Auth::AwsSigv4(aws)) if aws.service == "s3")
     }
 
     /// Returns the account and the host on which an SSH route runs its command.
@@ -391,6 +408,15 @@ impl Route {
         let is_safe = matches!(self.method.as_str(), "GET" | "HEAD")
             || (self.is_faithful && transparent::SAFE_METHODS.contains(&self.method.as_str()));
         self.kind.map_or(is_safe, |kind| kind == Kind::Read)
+    }
+
+    /// Returns what two routes of an upstream must differ in.
+    fn identity(&self) -> impl Ord {
+        let shape = self.path.split('/').map(|part| {
+            let parameter = crate::syntax::template::split_parameter(part);
+            parameter.map_or(Ok(part), |(_, suffix)| Err((part.starts_with("{*"), suffix)))
+        });
+        (self.method.to_ascii_uppercase(), shape.collect::<Vec<_>>(), &self.when)
     }
 
     pub(crate) fn takes_body(&self) -> bool {

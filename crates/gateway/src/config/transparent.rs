@@ -12,11 +12,10 @@ pub(super) const SAFE_METHODS: [&str; 5] = ["OPTIONS", "PROPFIND", "QUERY", "REP
 /// The headers in which clients send a key of their own accord.
 const KEY_HEADERS: [&str; 2] = ["idempotency-key", "amz-sdk-invocation-id"];
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Mode {
     /// The client takes leases, and sends keys and versions.
-    #[default]
     Explicit,
     /// The gateway does that for the client.
     Transparent,
@@ -46,7 +45,7 @@ pub(crate) struct Also {
 
 impl Upstream {
     pub(crate) fn is_transparent(&self) -> bool {
-        self.mode == Mode::Transparent
+        self.mode == Some(Mode::Transparent)
     }
 
     /// Whether requests pass as they are. The gateway builds SSH commands itself.
@@ -59,11 +58,14 @@ impl Upstream {
         self.url.match_indices('/').nth(2).map_or("", |(start, _)| &self.url[start..])
     }
 
-    /// Whether a `Host` header names this upstream. An entry without a port matches any.
+    /// Whether a `Host` header names this upstream.
     pub(crate) fn has_host(&self, host: &str) -> bool {
-        let name =
-            host.rsplit_once(':').filter(|(_, port)| !port.contains(']')).map_or(host, |(name, _)| name);
-        self.hosts.iter().any(|own| own.eq_ignore_ascii_case(host) || own.eq_ignore_ascii_case(name))
+        self.hosts.iter().any(|entry| crate::syntax::hosts::matches(entry, host))
+    }
+
+    /// Returns the names of the facts that its routes can use.
+    pub(super) fn facts(&self) -> &'static [&'static str] {
+        self.preset.map_or(&[], crate::preset::Preset::facts)
     }
 
     pub(super) fn apply_transparent_defaults(&mut self) {
@@ -124,6 +126,20 @@ impl Route {
     }
 }
 
+fn check_selection(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
+    ensure(route.is_read() || route.access.is_whole(), "`access` describes reads; remove it")?;
+    let is_known = |condition: &&String| {
+        condition.strip_prefix("query:").is_some_and(|name| !name.is_empty())
+            || upstream.facts().contains(&condition.as_str())
+    };
+    route.when.iter().find(|condition| !is_known(condition)).map_or(Ok(()), |condition| {
+        let known = [&["query:NAME", "query:*"], upstream.facts()].concat().join(", ");
+        Err(ConfigError::invalid(format!(
+            "`{condition}` is not a condition; in `when`, choose among {known}"
+        )))
+    })
+}
+
 pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
     let used = [
         ("creates", route.creates),
@@ -133,6 +149,8 @@ pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigErro
         ("also", !route.also.is_empty()),
         ("ignore_headers", !route.ignore_headers.is_empty()),
         ("key_header", route.key_header.is_some()),
+        ("when", !route.when.is_empty()),
+        ("access", !route.access.is_whole()),
     ];
     if !upstream.is_transparent() {
         let key = used.into_iter().find(|(_, is_used)| *is_used).map(|(key, _)| key);
@@ -152,6 +170,7 @@ pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigErro
         !(route.is_read() && (route.creates || route.repeatable)),
         "`creates` and `repeatable` describe writes; set `kind = \"write\"`",
     )?;
+    check_selection(upstream, route)?;
     ensure(
         route.settle_ms.is_none_or(|ms| (1..=3_600_000).contains(&ms)),
         "`settle_ms` must be from 1 to 3600000",

@@ -41,7 +41,7 @@ fn entrances(config: &Config, upstream: &Upstream, taken: &mut BTreeSet<String>)
         let is_valid = host.parse::<http::uri::Authority>().is_ok() && !host.contains(['@', '*']);
         ensure(is_valid, "`hosts` must list host names, optionally with a port, such as `api.example.test`")?;
         ensure(
-            taken.insert(host.to_ascii_lowercase()),
+            taken.insert(upstream.claim_on(host)),
             &format!("`{host}` is listed twice; remove it from `hosts`"),
         )?;
     }
@@ -66,12 +66,7 @@ pub(super) fn listener(config: &Config) -> Result<(), ConfigError> {
 }
 
 pub(super) fn upstream(name: &str, upstream: &Upstream) -> Result<(), ConfigError> {
-    ensure(
-        name.starts_with(|first: char| first.is_ascii_alphanumeric())
-            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
-            && !["healthz", "readyz", "metrics"].contains(&name),
-        "use a name of letters, digits, `-`, `_` and `.`, other than healthz, readyz and metrics",
-    )?;
+    crate::syntax::hosts::check_upstream_name(name).map_err(ConfigError::invalid)?;
     let url: Uri = upstream.url.parse().map_err(|_| ConfigError::invalid("`url` is not a valid URL"))?;
     let is_ssh = url.scheme_str() == Some("ssh");
     let has_valid_port = url.port().is_some()
@@ -106,22 +101,15 @@ pub(super) fn upstream(name: &str, upstream: &Upstream) -> Result<(), ConfigErro
     }
     let mut seen = BTreeSet::new();
     for route in &upstream.routes {
-        let shape: Vec<_> = route
-            .path
-            .split('/')
-            .map(|part| {
-                split_parameter(part).map_or(Ok(part), |(_, suffix)| Err((part.starts_with("{*"), suffix)))
-            })
-            .collect();
         let is_on_host = upstream
             .free_form
             .as_ref()
             .is_none_or(|host| format!("{}/", route.resource).starts_with(&format!("{}/", host.resource)));
-        ensure(seen.insert((&route.method, shape)), "the route is declared twice")
+        ensure(seen.insert(route.identity()), "the route is declared twice")
             .and(ensure(is_on_host, "`resource` must be at or below `free_form.resource`"))
             .and_then(|()| transparent::check(upstream, route))
             .and_then(|()| path(route))
-            .and_then(|()| templates(route))
+            .and_then(|()| templates(upstream, route))
             .and_then(|()| options(route))
             .and_then(|()| statuses(&route.status))
             .map_err(|error| error.within(format_args!("{} {}", route.method, route.path)))?;
@@ -138,15 +126,17 @@ fn path(route: &Route) -> Result<(), ConfigError> {
         }
         None => is_plain(part),
     };
+    let mut after_wildcard = route.path.split('/').skip_while(|part| !part.starts_with("{*")).skip(1);
     ensure(
         route.path.starts_with('/')
             && route.path.split('/').all(is_valid)
-            && route.path.rsplit('/').skip(1).all(|part| !part.starts_with("{*")),
-        "`path` must start with `/`, and consist of literal segments, `{name}` and a final `{*name}`",
+            && after_wildcard.all(|part| route.is_faithful && is_plain(part) && !part.is_empty()),
+        "`path` must start with `/`, and consist of literal segments, `{name}` and a final `{*name}`, after which \
+         transparent mode allows literal segments",
     )
 }
 
-fn templates(route: &Route) -> Result<(), ConfigError> {
+fn templates(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
     let mut names: Vec<_> = route.path.split('/').filter_map(parameter_name).collect();
     ensure(BTreeSet::from_iter(&names).len() == names.len(), "a parameter appears twice in `path`")?;
     if route.exec.is_some() {
@@ -156,6 +146,7 @@ fn templates(route: &Route) -> Result<(), ConfigError> {
         route.params.keys().all(|name| names.contains(&name.as_str())),
         "`params` names a parameter that is not in `path`",
     )?;
+    names.extend(upstream.facts());
     let sample = |template: &str| {
         expand(template, |name| {
             let is_of_request =
@@ -169,11 +160,12 @@ fn templates(route: &Route) -> Result<(), ConfigError> {
             }
         })
     };
+    let takes_no_lease = route.is_faithful && route.is_read();
     for resource in route.also.iter().map(|also| &also.resource).chain([&route.resource]) {
         ensure(
             sample(resource)?
                 .parse::<ResourceId>()
-                .is_ok_and(|id| id.as_str().contains('/') && !id.as_str().contains('~')),
+                .is_ok_and(|id| (id.as_str().contains('/') || takes_no_lease) && !id.as_str().contains('~')),
             "`resource` must be a resource ID with at least two segments, such as `tickets/{project}`",
         )?;
     }

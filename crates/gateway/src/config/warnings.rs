@@ -53,6 +53,10 @@ impl Config {
                     file.display()
                 ));
             }
+            // The doubts are about routes that were written without knowledge of the protocol.
+            if upstream.preset.is_some() {
+                continue;
+            }
             if upstream.is_transparent() {
                 warnings.extend(
                     doubts::of(upstream).into_iter().map(|doubt| format!("upstreams.{name}: {doubt}")),

@@ -3,7 +3,7 @@ mod body;
 mod routes;
 mod transparent;
 
-pub(crate) use routes::list_routes;
+pub(crate) use routes::{list_routes, list_upstreams};
 
 use crate::{
     cluster::rejection,
@@ -33,6 +33,7 @@ pub(crate) async fn read(
         despite_unknown,
         is_tracked: false,
         sources: Vec::new(),
+        access: call.route.access,
     };
     // The version is sampled first: a write during the read must invalidate it.
     let status = cluster.call("read", &request).await.map_err(|error| {

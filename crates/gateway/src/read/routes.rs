@@ -1,13 +1,17 @@
-//! The list of routes, at `/_ringfence/routes`.
+//! The lists of routes and upstreams, below `/_ringfence`.
 use crate::{
     cluster::{Cluster, rejection},
-    config::Config,
+    config::{Auth, Config, Upstream},
+    syntax::exec::{Entrance, Entrances},
 };
 use axum::{
     Json,
     response::{IntoResponse, Response},
 };
-use ringfence_protocol::{Problem, Reason, Scope, gateway::GatewayRead};
+use ringfence_protocol::{
+    Problem, Reason, Scope,
+    gateway::{GatewayRead, ReadAccess},
+};
 use serde_json::json;
 
 /// Lists the routes that the run's `allow` list can reach.
@@ -18,11 +22,12 @@ pub(crate) async fn list_routes(cluster: &Cluster<'_>, config: &Config) -> Resul
         despite_unknown: true,
         is_tracked: false,
         sources: Vec::new(),
+        access: ReadAccess::Whole,
     };
     let allow = cluster.call("read", &request).await.map_err(|error| rejection(&error))?.allow;
     let mut routes = Vec::new();
     for (name, upstream) in &config.upstreams {
-        for route in &upstream.routes {
+        for route in upstream.routes.iter().filter(|route| !route.is_disabled) {
             if allow.as_ref().is_none_or(|allow| {
                 allow.iter().any(|scope| may_cover(scope, &route.resource, route.path.contains("{*")))
             }) {
@@ -34,6 +39,9 @@ pub(crate) async fn list_routes(cluster: &Cluster<'_>, config: &Config) -> Resul
                 if upstream.is_transparent() {
                     listed["mode"] = json!(upstream.mode);
                 }
+                if !route.when.is_empty() {
+                    listed["when"] = json!(route.when);
+                }
                 if route.is_read() != matches!(route.method.as_str(), "GET" | "HEAD") {
                     listed["kind"] = if route.is_read() { "read" } else { "write" }.into();
                 }
@@ -42,6 +50,24 @@ pub(crate) async fn list_routes(cluster: &Cluster<'_>, config: &Config) -> Resul
         }
     }
     Ok(Json(json!({"routes": routes, "allow": allow})).into_response())
+}
+
+/// Lists the upstreams that a host name selects.
+pub(crate) fn list_upstreams(config: &Config) -> Response {
+    let entrance = |(name, upstream): (&String, &Upstream)| {
+        Some(Entrance {
+            name: name.clone(),
+            preset: upstream.preset.map(|preset| preset.to_string()),
+            hosts: upstream.hosts.clone(),
+            url: upstream.client_url()?,
+            region: if let Some(Auth::AwsSigv4(aws)) = &upstream.auth {
+                Some(aws.region.clone())
+            } else {
+                None
+            },
+        })
+    };
+    Json(Entrances { upstreams: config.upstreams.iter().filter_map(entrance).collect() }).into_response()
 }
 
 fn may_cover(scope: &Scope, template: &str, has_wildcard: bool) -> bool {

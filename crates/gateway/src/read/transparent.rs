@@ -46,6 +46,7 @@ pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, 
         despite_unknown: true,
         is_tracked: call.route.checks_stale_reads() && call.method != Method::HEAD,
         sources: [others, sources].concat(),
+        access: call.route.access,
     };
     // The version is sampled first: a write during the read must make it stale.
     let status = cluster.call("read", &request).await.map_err(|error| rejection(&error))?;

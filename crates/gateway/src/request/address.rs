@@ -1,6 +1,10 @@
 //! The upstream that a request is for: by its listener, its `Host` header, or the first segment of its path.
-use crate::config::{Config, Upstream};
-use http::{HeaderMap, Uri};
+use crate::{
+    config::{Config, Upstream},
+    preset::{Preset, git},
+    syntax::{headers::set, hosts},
+};
+use http::{HeaderMap, Uri, request::Parts};
 
 /// An upstream, and the way in which a client reaches it.
 #[derive(Clone, Copy)]
@@ -34,10 +38,30 @@ impl<'a> Address<'a> {
             return named(name, Via::Listener);
         }
         let host = headers.get("host").and_then(|host| host.to_str().ok()).unwrap_or_default();
-        match config.upstreams.iter().find(|(_, upstream)| upstream.has_host(host)) {
-            Some((name, _)) => named(name, Via::Host),
-            None => named(uri.path().split('/').nth(1)?, Via::Prefix),
+        let mut hosted = config.upstreams.iter().filter(|(_, upstream)| upstream.has_host(host)).peekable();
+        if hosted.peek().is_none() {
+            return named(uri.path().split('/').nth(1)?, Via::Prefix);
         }
+        // Upstreams can share a host if their base paths differ, or if one of them is for git.
+        hosted.map(|(name, upstream)| Self { name, upstream, via: Via::Host }).max_by_key(|address| {
+            let is_git = address.upstream.preset == Some(Preset::Git);
+            (address.strip(uri.path()).is_some(), is_git == git::serves(uri.path()), address.prefix().len())
+        })
+    }
+
+    /// Moves the bucket of an S3 request from its host name to its path.
+    pub(crate) fn use_path_style(config: &Config, head: &mut Parts) -> Option<()> {
+        let host = head.headers.get("host")?.to_str().ok()?.to_ascii_lowercase();
+        config.upstreams.values().all(|upstream| !upstream.has_host(&host)).then_some(())?;
+        let stores = config.upstreams.values().filter(|upstream| upstream.preset == Some(Preset::S3));
+        let splits =
+            stores.flat_map(|store| store.hosts.iter().filter_map(|it| hosts::split_bucket(it, &host)));
+        let (bucket, rest) = splits.min_by_key(|(bucket, _)| bucket.len())?;
+        let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+        let path = Some(head.uri.path()).filter(|path| *path != "/").unwrap_or_default();
+        head.uri = format!("/{bucket}{path}{query}").parse().ok()?;
+        set(&mut head.headers, "host", rest);
+        Some(())
     }
 
     /// Returns the beginning of the client's paths that stands for the upstream's `url`.

@@ -31,6 +31,18 @@ pub(crate) struct Upload {
     pub(crate) payload: Payload,
     /// Set if they were computed on arrival.
     pub(crate) digests: Option<Digests>,
+    /// The first bytes, if the body is on disk.
+    pub(crate) start: Bytes,
+}
+
+impl Upload {
+    /// Returns the bytes that are in memory, and whether they are the whole body.
+    pub(crate) fn start(&self) -> (&Bytes, bool) {
+        match &self.payload {
+            Payload::Memory(bytes) => (bytes, true),
+            Payload::Disk(_) => (&self.start, false),
+        }
+    }
 }
 
 #[derive(Clone)]

@@ -42,7 +42,9 @@ pub(crate) fn is_redirected(operation: &Operation, claim: &GatewayClaim) -> bool
 impl Call<'_> {
     pub(crate) fn claim(&self, key: &str) -> Result<GatewayClaim, Problem> {
         let mut command = json!({MARKER: self.fingerprint_input()?});
-        for pointer in self.route.show.iter().flatten() {
+        for pointer in
+            self.route.show.iter().flatten().map(String::as_str).chain(self.facts.for_policy.iter().copied())
+        {
             if let Some(value) = self.body.field(pointer)? {
                 body::insert(&mut command, pointer, value.clone());
             }

@@ -48,6 +48,9 @@ pub fn explain(config: &Config, request: Request<Bytes>) -> Result<Value, Proble
 fn describe_transparent(call: &Call<'_>, plan: &mut Value) {
     let (route, (others, sources)) = (call.route, call.further_resources());
     plan["mode"] = json!(call.upstream.mode);
+    if !route.access.is_whole() {
+        plan["access"] = json!(route.access);
+    }
     plan["stale_check"] = route.checks_stale_reads().into();
     if let Some(members) = plan.as_object_mut().filter(|_| route.version_source() == VersionSource::Gateway) {
         members.remove("version_checked_by");

@@ -21,6 +21,7 @@ pub use explain::explain;
 use crate::{
     config::{Approval, Config, Route, Upstream, VersionSource},
     mask::{MARKER, contains_mask},
+    preset::Facts,
     spool::Payload,
     syntax::{headers::single as header, template},
 };
@@ -59,6 +60,8 @@ pub(crate) struct Call<'a> {
     pub(crate) version: Option<Version>,
     /// Whether the write could overwrite a change by another lease holder.
     pub(crate) needs_exclusive: bool,
+    /// The meaning of the request according to the upstream's preset.
+    pub(crate) facts: Facts,
     params: BTreeMap<String, String>,
     /// Path and query as the fingerprint has them.
     canonical: String,
@@ -71,7 +74,11 @@ impl<'a> Call<'a> {
     /// Parses a request to the main listener.
     pub(crate) fn parse(config: &'a Config, head: &Parts, bytes: Bytes) -> Result<Self, Problem> {
         let address = Address::of(config, None, &head.uri, &head.headers).ok_or_else(path::no_route)?;
-        Self::at(address, head, Upload { payload: Payload::Memory(bytes), digests: None })
+        Self::at(
+            address,
+            head,
+            Upload { payload: Payload::Memory(bytes), digests: None, start: Bytes::new() },
+        )
     }
 
     pub(crate) fn at(address: Address<'a>, head: &Parts, upload: Upload) -> Result<Self, Problem> {
@@ -86,7 +93,10 @@ impl<'a> Call<'a> {
     /// Returns the route of a request in transparent mode, after the checks that need no body.
     pub(crate) fn check_head(address: Address<'a>, head: &Parts) -> Result<&'a Route, Problem> {
         let rest = address.strip(head.uri.path()).ok_or_else(path::no_route)?;
-        let route = faithful::path::find(&address.upstream.routes, &head.method, rest)?.route;
+        address.upstream.preset.iter().try_for_each(|preset| preset.check_head(rest, &head.headers))?;
+        let applies =
+            |route: &Route| faithful::path::applies(route, head.uri.query().unwrap_or_default(), None);
+        let route = faithful::path::find(&address.upstream.routes, &head.method, rest, applies)?.route;
         faithful::headers::select(address.upstream, route, &head.headers).map(|_| route)
     }
 
@@ -120,6 +130,7 @@ impl<'a> Call<'a> {
             route,
             address,
             objects: None,
+            facts: Facts::default(),
             method: head.method.clone(),
             target: matched.path + &head.uri.query().map(|query| format!("?{query}")).unwrap_or_default(),
             canonical: matched.canonical + &sorted_query,
@@ -278,8 +289,10 @@ impl<'a> Call<'a> {
         let value = match name.split_once(':').filter(|_| self.route.is_faithful) {
             _ if name.starts_with('/') => self.body.scalar(name)?,
             Some(("header", name)) => header(&self.headers, name)?.map(str::to_owned),
-            Some(("query", name)) => query::value(self.target.split_once('?').unwrap_or_default().1, name)?,
-            _ => return Ok(self.params.get(name).cloned()),
+            Some(("query", name)) => {
+                crate::syntax::query::value(self.target.split_once('?').unwrap_or_default().1, name)?
+            }
+            _ => return Ok(self.params.get(name).or(self.facts.get(name).first()).cloned()),
         };
         // In a resource, an empty value would name the parent.
         Ok(value.filter(|value| !self.route.is_faithful || !value.trim_matches('/').is_empty()))

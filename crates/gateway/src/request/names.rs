@@ -1,10 +1,6 @@
 //! Names of fields in JSON bodies, forms and queries, and the ways in which upstreams confuse them.
+pub(super) use crate::syntax::query::fold;
 use std::collections::BTreeMap;
-
-/// Go and .NET match names in any case.
-pub(super) fn fold(name: &str) -> String {
-    name.to_uppercase().to_lowercase()
-}
 
 /// Whether two different names are the same after `fold`. Their order then decides which value wins.
 pub(super) fn collide<'a>(mut names: impl Iterator<Item = &'a str>, fold: impl Fn(&str) -> String) -> bool {

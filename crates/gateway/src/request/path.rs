@@ -60,6 +60,7 @@ fn fits(route: &Route, segments: &[String]) -> bool {
 }
 
 /// Chooses among the routes that fit. A literal segment wins over a parameter, and a parameter over a wildcard.
+/// Among equal paths, a route with `when` wins, and then the first.
 pub(super) fn best_route<'a>(
     routes: &'a [Route],
     method: &Method,
@@ -71,7 +72,12 @@ pub(super) fn best_route<'a>(
     let rank = |part: &str| {
         (part.starts_with('{'), part.starts_with("{*"), part.starts_with('{') && part.ends_with('}'))
     };
-    candidates.min_by_key(|route| route.path.split('/').map(rank).collect::<Vec<_>>())
+    candidates.min_by_key(|route| {
+        // A wildcard at the end loses to one that literal segments follow.
+        let open_end = route.path.rsplit('/').take(1).filter(|last| last.starts_with("{*"));
+        let ranks: Vec<_> = route.path.split('/').chain(open_end).map(rank).collect();
+        (ranks, route.when.is_empty())
+    })
 }
 
 pub(super) fn find<'a>(routes: &'a [Route], method: &Method, path: &str) -> Result<Matched<'a>, Problem> {

@@ -1,6 +1,9 @@
 //! Queries and form bodies. A query is checked, and then sent as it arrived.
 use super::{names, path::normalize_escapes};
-use crate::{config::Route, syntax::encoding::encode};
+use crate::{
+    config::Route,
+    syntax::{encoding::encode, query::name_of},
+};
 use ringfence_protocol::Problem;
 
 /// Checks a query, and returns it as the fingerprint has it: with its `?`, sorted by name and encoded again.
@@ -44,25 +47,6 @@ pub(super) fn check_names(route: &Route, text: &str) -> Result<(), Problem> {
             format!("this route does not allow the query parameter `{name}`; add it to the route's `query`");
         Err(Problem::invalid_field(name, detail))
     })
-}
-
-/// Returns the value of a parameter that a decision depends on.
-pub(super) fn value(text: &str, name: &str) -> Result<Option<String>, Problem> {
-    let others = text.split(['&', ';']).map(name_of).filter(|other| names::fold(other) == names::fold(name));
-    let value =
-        form_urlencoded::parse(text.as_bytes()).find(|(other, _)| other == name).map(|(_, value)| value);
-    // Servers disagree on which of several values counts.
-    if others.count() > usize::from(value.is_some()) {
-        return Err(Problem::invalid_field(
-            name,
-            format!("send the query parameter `{name}` once, in this spelling"),
-        ));
-    }
-    Ok(value.map(String::from))
-}
-
-fn name_of(pair: &str) -> String {
-    form_urlencoded::parse(pair.as_bytes()).next().unwrap_or_default().0.into_owned()
 }
 
 /// Returns a form of a query or form body that ignores needless escapes and, if it cannot matter, the order of names.

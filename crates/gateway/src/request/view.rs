@@ -1,6 +1,5 @@
 //! The description of a request that an approver reviews.
-use super::{Call, body::Format, json, multipart, names};
-use crate::config::Route;
+use super::{Call, body::Format, faithful::recorded_value, json, multipart, names};
 use ringfence_protocol::{Problem, gateway::RequestView};
 use serde_json::Value;
 
@@ -57,11 +56,12 @@ struct Fields {
 }
 
 impl Fields {
-    fn new(route: &Route) -> Self {
-        let show = route.show.as_ref();
+    fn new(call: &Call<'_>) -> Self {
+        let show = call.route.show.as_ref();
+        let hide = call.route.hide.iter().map(String::as_str).chain(call.facts.hidden.iter().copied());
         Self {
             show: show.map(|show| show.iter().map(|pointer| (names::of_pointer(pointer), false)).collect()),
-            hide: route.hide.iter().map(|pointer| names::of_pointer(&names::fold(pointer))).collect(),
+            hide: hide.map(|pointer| names::of_pointer(&names::fold(pointer))).collect(),
             view: RequestView::default(),
             omitted: 0,
         }
@@ -201,7 +201,10 @@ fn body_summary(view: &RequestView, format: Format, omitted: usize) -> String {
 
 impl Call<'_> {
     pub(super) fn view(&self) -> Result<RequestView, Problem> {
-        let mut fields = Fields::new(self.route);
+        let mut fields = Fields::new(self);
+        for (name, value) in &self.facts.shown {
+            fields.add(&[], || name.clone(), value);
+        }
         fields.add_body(self);
         let Fields { mut view, omitted, .. } = fields;
         let description = self.route.description.as_deref().map(|text| text.trim_end_matches('.'));
@@ -213,21 +216,24 @@ impl Call<'_> {
             (view.account, view.host, view.command_line) = (Some(account), Some(host), Some(line));
         } else {
             view.request = Some(format!("{} {}{}", self.method, self.upstream.url, self.target));
-            let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-            view.headers = self.headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect();
+            let text =
+                |name, value| String::from_utf8_lossy(recorded_value(name, value).as_bytes()).into_owned();
+            view.headers =
+                self.headers.iter().map(|(name, value)| (name.to_string(), text(name, value))).collect();
             if self.body.length() > 0 {
                 view.body_bytes = Some(self.body.length());
                 view.body_type = Some(self.body.content_type.clone()).filter(|text| !text.is_empty());
             }
             let effect = format!("{} {}", self.action(), self.resource()?);
-            view.summary = format!(
-                "{}: {} /{}{}{}",
-                description.unwrap_or(&effect),
-                self.method,
-                self.name,
-                shortened(&self.target, SUMMARY_COMMAND_BYTES),
-                body_summary(&view, self.body.format, omitted)
+            let request = self.facts.summary.as_ref().map_or_else(
+                || {
+                    let target = shortened(&self.target, SUMMARY_COMMAND_BYTES);
+                    let body = body_summary(&view, self.body.format, omitted);
+                    format!("{} /{}{target}{body}", self.method, self.name)
+                },
+                |summary| shortened(summary, 2 * SUMMARY_COMMAND_BYTES),
             );
+            view.summary = format!("{}: {request}", description.unwrap_or(&effect));
         }
         if let [first, more @ ..] = self.further_resources().1 {
             let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };

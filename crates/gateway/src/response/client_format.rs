@@ -1,21 +1,49 @@
 //! The gateway's errors for clients that print only their own error format.
-use crate::syntax::headers::set;
+use crate::{
+    preset::{Preset, git, terraform},
+    syntax::headers::set,
+};
 use axum::{body::Body, response::Response};
-use http::HeaderMap;
-use ringfence_protocol::Problem;
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode, request::Parts};
+use ringfence_protocol::{ErrorCode, Problem};
 use serde_json::json;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) enum ClientFormat {
-    Git,
+    /// With the beginning of the request's body, once it is known.
+    Git(Bytes),
+    Github,
     Kubernetes,
     S3,
     Stripe,
+    TerraformLock,
 }
 
 impl ClientFormat {
+    /// Returns the format of a preset's protocol, or else that of the client.
+    pub(crate) fn of_request(preset: Option<Preset>, head: &Parts) -> Option<Self> {
+        Some(match preset {
+            Some(Preset::S3) => Self::S3,
+            Some(Preset::Git) => Self::Git(Bytes::new()),
+            Some(Preset::Kubernetes) => Self::Kubernetes,
+            Some(Preset::Terraform) if terraform::is_lock(&head.method, head.uri.path()) => {
+                Self::TerraformLock
+            }
+            Some(Preset::Github) => Self::Github,
+            Some(Preset::Stripe) => Self::Stripe,
+            Some(Preset::Terraform) | None => return Self::of(&head.headers),
+        })
+    }
+
+    pub(crate) fn note_body(&mut self, start: &Bytes) {
+        if let Self::Git(body) = self {
+            body.clone_from(start);
+        }
+    }
+
     /// Recognizes the clients that cannot show a problem document.
-    pub(crate) fn of(request: &HeaderMap) -> Option<Self> {
+    fn of(request: &HeaderMap) -> Option<Self> {
         let text = |name: &str| request.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let authorization = text("authorization");
         if authorization.starts_with("AWS4-") && authorization.contains("/s3/aws4_request") {
@@ -25,7 +53,7 @@ impl ClientFormat {
             return Some(Self::Stripe);
         }
         if text("user-agent").starts_with("git/") {
-            return Some(Self::Git);
+            return Some(Self::Git(Bytes::new()));
         }
         // client-go appends this to the name of its program.
         text("user-agent").contains(") kubernetes/").then_some(Self::Kubernetes)
@@ -33,10 +61,26 @@ impl ClientFormat {
 
     /// Replaces the body if the response is an error of the gateway.
     pub(crate) fn apply(self, response: &mut Response) {
-        let Some(Problem { error, detail, status, .. }) = response.extensions_mut().remove() else { return };
+        let Some(problem) = response.extensions_mut().remove::<Problem>() else { return };
+        let Problem { error, detail, status, .. } = &problem;
         let (content_type, body) = match self {
-            Self::Git => {
-                ("text/plain; charset=utf-8", format!("{error}: {}\n", detail.replace(char::is_control, " ")))
+            Self::Git(request) => {
+                let reason = format!("{error}: {}", detail.replace(char::is_control, " "));
+                if let Some(report) = git::rejection(&request, &reason) {
+                    set(response.headers_mut(), "content-type", "application/x-git-receive-pack-result");
+                    (*response.status_mut(), *response.body_mut()) = (StatusCode::OK, report.into());
+                    return;
+                }
+                ("text/plain; charset=utf-8", reason + "\n")
+            }
+            Self::Github => {
+                ("application/json", json!({"message": format!("{error}: {detail}")}).to_string())
+            }
+            // The client retries other errors of the server by itself.
+            Self::TerraformLock if *status >= 500 && *error != ErrorCode::WriteSetConflict => return,
+            Self::TerraformLock => {
+                *response.status_mut() = StatusCode::LOCKED;
+                ("application/json", terraform::lock_info(&problem).to_string())
             }
             Self::Kubernetes => {
                 let message = format!("{error}: {detail}");

@@ -7,16 +7,22 @@ pub(crate) use client_format::ClientFormat;
 
 use crate::{
     mask::Mask,
-    syntax::headers::{is_listed, set, tokens},
+    syntax::{
+        exec::DETAIL,
+        headers::{is_listed, set, tokens},
+    },
 };
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, StatusCode};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use ringfence_protocol::{ErrorCode, Problem, problem::Applied};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Marks a response in which a secret was replaced.
 pub(crate) const MASKED_HEADER: &str = "ringfence-masked";
+const MAX_HEADER_DETAIL_CHARS: usize = 1000;
+const ESCAPED_IN_DETAIL: &AsciiSet = &CONTROLS.add(b'%');
 const DROPPED_HEADERS: &str = "alt-svc authentication-info authorization connection idempotency-replayed \
     keep-alive proxy-* set-cookie set-cookie2 strict-transport-security te trailer transfer-encoding upgrade \
     www-authenticate";
@@ -77,6 +83,19 @@ pub(crate) fn advise_on_retry(response: &mut Response) {
         set(response.headers_mut(), name, &matches!(problem.status, 429 | 503));
     }
     response.extensions_mut().insert(problem);
+}
+
+/// Describes an error of the gateway to the proxy of `ringfence exec`, in headers.
+pub(crate) fn inform_proxy(response: &mut Response) {
+    let Some(problem) = response.extensions().get::<Problem>().cloned() else { return };
+    let detail: String = problem.detail.chars().take(MAX_HEADER_DETAIL_CHARS).collect();
+    set(response.headers_mut(), DETAIL, &utf8_percent_encode(&detail, ESCAPED_IN_DETAIL));
+    problem.operation.iter().for_each(|id| set(response.headers_mut(), "ringfence-operation", id));
+    // The command's own credential is a placeholder, so it must not ask its user for another.
+    if problem.status == 401 {
+        response.headers_mut().remove("www-authenticate");
+        *response.status_mut() = StatusCode::FORBIDDEN;
+    }
 }
 
 /// Returns the `Content-Encoding`, or nothing if the body is not compressed.

@@ -1,21 +1,22 @@
 //! Dispatch of one request.
 use super::{
     Active, Shared,
-    ingress::{client_key, credential, key},
+    ingress::{Proxied, client_key, credential, key},
     upload::{discard, forwards_credential, read_body},
 };
 use crate::{
     cluster::{Cluster, rejection},
-    config::MEMORY_REQUEST_BYTES,
+    config::{MAX_PARSED_BYTES, MEMORY_REQUEST_BYTES},
+    preset::{Preset, aws_chunked::Decoder, github, terraform::LOCK_ACTION},
     read,
     request::{Address, Call, Via, body::Upload, path::no_route},
-    response,
-    syntax::headers::single as header,
+    response::{self, ClientFormat},
+    syntax::{exec::UPSTREAMS_PATH, headers::single as header},
     upstream::Context,
-    write::{Session, Write},
+    write::{Session, Write, lock},
 };
 use axum::response::{IntoResponse, Response};
-use http::{Request, request::Parts};
+use http::{Method, Request, request::Parts};
 use hyper::body::Incoming;
 use ringfence_protocol::{ErrorCode, Problem};
 use ringfence_trace::Span;
@@ -30,6 +31,9 @@ struct Exchange<'a> {
     shared: &'a Shared,
     active: &'a Active,
     head: Parts,
+    proxied: Option<Proxied>,
+    /// The format of the gateway's errors.
+    format: &'a mut Option<ClientFormat>,
     /// Cancelled when the client disconnects or the gateway stops.
     abandoned: CancellationToken,
 }
@@ -42,9 +46,20 @@ pub(super) async fn handle(
     abandoned: CancellationToken,
 ) -> Response {
     let (active, started) = (Arc::clone(&shared.active.borrow()), Instant::now());
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
+    let proxied = Proxied::take(&mut head.headers);
+    if listener.is_none() {
+        Address::use_path_style(&active.config, &mut head);
+    }
     let address = Address::of(&active.config, listener.as_deref(), &head.uri, &head.headers);
-    let format = response::ClientFormat::of(&head.headers);
+    // The configuration may have changed since the proxy read it.
+    let address = address.filter(|address| proxied.is_none() || address.via != Via::Prefix);
+    let is_transparent = address.is_some_and(|address| address.upstream.is_transparent());
+    let mut format = match address.map(|address| address.upstream) {
+        // The proxy has replaced the signature by which a client of S3 is recognized.
+        Some(upstream) if proxied.is_some() && upstream.is_s3() => Some(ClientFormat::S3),
+        upstream => ClientFormat::of_request(upstream.and_then(|upstream| upstream.preset), &head),
+    };
     let result = match (address, head.uri.path()) {
         (None, "/healthz") => Ok("ok\n".into_response()),
         (None, "/metrics") => Ok(shared.metrics.render().into_response()),
@@ -52,7 +67,9 @@ pub(super) async fn handle(
         _ => {
             let name = address.map_or("", |address| address.name);
             let span = Span::server(&head.headers, || format!("{} /{name}", head.method));
-            let exchange = Exchange { shared: &shared, active: &active, head, abandoned };
+            let format = &mut format;
+            let mut exchange =
+                Exchange { shared: &shared, active: &active, head, proxied, format, abandoned };
             let result = span.scope(exchange.proxy(address, body)).await;
             span.set_status(
                 result.as_ref().map_or_else(|problem| problem.status.try_into().ok(), |it| Some(it.status())),
@@ -61,12 +78,14 @@ pub(super) async fn handle(
         }
     };
     let mut response = result.unwrap_or_else(|problem| response::problem(&problem));
-    let is_transparent = address.is_some_and(|address| address.upstream.is_transparent());
     if is_transparent {
         response::advise_on_retry(&mut response);
     }
+    if proxied.is_some() {
+        response::inform_proxy(&mut response);
+    }
     // Programs that use explicit mode may parse the problem document, whatever their `User-Agent`.
-    let format = format.filter(|format| is_transparent || !matches!(format, response::ClientFormat::Git));
+    let format = format.filter(|format| is_transparent || !matches!(format, ClientFormat::Git(_)));
     format.into_iter().for_each(|format| format.apply(&mut response));
     if let Some(Address { name, .. }) = address {
         metrics::histogram!("ringfence_gateway_request_seconds", "upstream" => name.to_owned(), "status" => response.status().as_str().to_owned()).record(started.elapsed());
@@ -93,24 +112,31 @@ async fn ready(shared: &Shared) -> Result<Response, Problem> {
 }
 
 impl Exchange<'_> {
-    async fn proxy(&self, address: Option<Address<'_>>, mut body: Incoming) -> Result<Response, Problem> {
-        let Self { shared, active, head, .. } = self;
+    async fn proxy(&mut self, address: Option<Address<'_>>, mut body: Incoming) -> Result<Response, Problem> {
+        let (shared, active) = (self.shared, self.active);
         let credential =
-            credential(&head.headers, address.map(|address| address.upstream)).ok_or_else(|| {
+            credential(&self.head.headers, address.map(|address| address.upstream)).ok_or_else(|| {
                 Problem::new(
                     ErrorCode::Unauthenticated,
                     "send a run credential as the API token, such as `Authorization: Bearer CREDENTIAL`",
                 )
             })?;
         let cluster = Cluster { client: &shared.client, credential: &credential };
-        if head.uri.path() == "/_ringfence/routes" {
-            return read::list_routes(&cluster, &active.config).await;
+        match self.head.uri.path() {
+            "/_ringfence/routes" => return read::list_routes(&cluster, &active.config).await,
+            UPSTREAMS_PATH if address.is_none() => {
+                shared.credentials.check(&cluster).await?;
+                return Ok(read::list_upstreams(&active.config));
+            }
+            _ => {}
         }
         let upload = self.receive(address, &cluster, &mut body).await;
+        let head = &self.head;
         if upload.is_err() && address.is_some_and(|address| address.upstream.is_transparent()) {
             discard(head, body).await;
         }
         let (upload, address) = (upload?, address.ok_or_else(no_route)?);
+        self.format.iter_mut().for_each(|format| format.note_body(upload.start().0));
         let call = Call::at(address, head, upload)?;
         if credential.starts_with("eyJ") && call.contains(&credential) {
             return Err(forwards_credential());
@@ -124,11 +150,14 @@ impl Exchange<'_> {
         };
         shared.dropped_headers.report(&call, response.headers_mut());
         response::rewrite_links(response.headers_mut(), &call.upstream.url, &base);
+        if call.upstream.preset == Some(Preset::Github) {
+            github::name_repository(response.headers_mut(), &call.target);
+        }
         Ok(response)
     }
 
     async fn receive(
-        &self,
+        &mut self,
         address: Option<Address<'_>>,
         cluster: &Cluster<'_>,
         body: &mut Incoming,
@@ -136,7 +165,7 @@ impl Exchange<'_> {
         let (limits, spool) = (self.active.config.limits, &self.active.spool);
         let Some(address) = address.filter(|address| address.upstream.is_faithful()) else {
             let max_bytes = limits.request_bytes(false);
-            return read_body(&self.head, body, spool.writer(usize::MAX, max_bytes), None).await;
+            return read_body(&mut self.head, body, spool.writer(usize::MAX, max_bytes), None, None).await;
         };
         // A large body must not arrive only to be rejected.
         let route = Call::check_head(address, &self.head);
@@ -145,10 +174,14 @@ impl Exchange<'_> {
         }
         let route = route
             .inspect_err(|problem| self.shared.dropped_headers.report_rejection(address.name, problem))?;
-        let memory_bytes =
-            if route.reads_fields() { crate::config::MAX_PARSED_BYTES } else { MEMORY_REQUEST_BYTES };
+        let preset = address.upstream.preset;
+        let is_parsed = route.reads_fields()
+            || (preset.is_some() && self.head.method == Method::POST)
+            || preset == Some(Preset::Github);
+        let memory_bytes = if is_parsed { MAX_PARSED_BYTES } else { MEMORY_REQUEST_BYTES };
         let writer = spool.writer(memory_bytes, limits.request_bytes(true));
-        read_body(&self.head, body, writer, Some(cluster.credential)).await
+        let framing = Decoder::of(&self.head.headers).filter(|_| address.upstream.is_s3());
+        read_body(&mut self.head, body, writer, Some(cluster.credential), framing).await
     }
 
     /// Returns the URL at which the client reaches the upstream's `url`.
@@ -160,12 +193,13 @@ impl Exchange<'_> {
             Via::Listener => address.upstream.public_url.as_deref(),
             Via::Host => None,
         };
-        let own = || format!("{}://{host}", if self.active.tls.is_some() { "https" } else { "http" });
+        let scheme = if self.active.tls.is_some() { "https" } else { "http" };
+        let own = || format!("{}://{host}", self.proxied.map_or(scheme, |proxied| proxied.scheme));
         Ok(public.map_or_else(own, |url| url.trim_end_matches('/').to_owned()) + &address.prefix())
     }
 
     async fn forward(&self, call: &Call<'_>, cluster: &Cluster<'_>) -> Result<Response, Problem> {
-        let Self { shared, active, head, abandoned } = self;
+        let Self { shared, active, head, abandoned, proxied, .. } = self;
         let (secrets, backend) = (&active.secrets[call.name], &active.backends[call.name]);
         let context = Context { cluster, secrets, limits: active.config.limits, spool: &active.spool, call };
         if let Some(http) = backend.as_http().filter(|_| !call.is_operation()) {
@@ -177,8 +211,13 @@ impl Exchange<'_> {
             return Box::pin(Write { context, backend, session: None }.run(&key(&head.headers, call)?)).await;
         }
         shared.credentials.check(cluster).await?;
+        if call.upstream.preset == Some(Preset::Terraform) && call.action().as_str() == LOCK_ACTION {
+            return Box::pin(lock::serve(context, proxied.and_then(|proxied| proxied.lock_ttl_ms))).await;
+        }
         let key = client_key(&head.headers, call)?;
-        let session = Session::new(call, key.as_deref(), abandoned.clone(), Arc::clone(&shared.deliveries))?;
+        let mut session =
+            Session::new(call, key.as_deref(), abandoned.clone(), Arc::clone(&shared.deliveries))?;
+        session.required_lease = Box::pin(lock::required_lease(context)).await?;
         Box::pin(Write { context, backend, session: Some(&session) }.run_transparent(&session)).await
     }
 }

@@ -2,11 +2,35 @@
 use crate::{
     config::{Auth, Upstream},
     request::Call,
-    syntax::{encoding::sha256, headers::single as header},
+    syntax::{
+        encoding::sha256,
+        exec,
+        headers::{set, single as header},
+    },
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::HeaderMap;
 use ringfence_protocol::{ErrorCode, Problem, idempotency::IdempotencyKey};
+
+/// The view of a client behind the proxy of `ringfence exec`.
+#[derive(Clone, Copy)]
+pub(super) struct Proxied {
+    pub(super) scheme: &'static str,
+    pub(super) lock_ttl_ms: Option<u64>,
+}
+
+impl Proxied {
+    /// Removes the proxy's headers, and restores the client's `Host`.
+    pub(super) fn take(headers: &mut HeaderMap) -> Option<Self> {
+        let origin = headers.get(exec::ORIGIN)?.to_str().ok()?.to_owned();
+        let (scheme, host) = origin.split_once("://")?;
+        let scheme = ["http", "https"].into_iter().find(|known| *known == scheme)?;
+        headers.remove(exec::ORIGIN);
+        set(headers, "host", host);
+        let lock_ttl_ms = headers.remove(exec::LOCK_TTL).and_then(|value| value.to_str().ok()?.parse().ok());
+        Some(Self { scheme, lock_ttl_ms })
+    }
+}
 
 /// Finds the run credential wherever the upstream's client library puts its API token.
 pub(super) fn credential(headers: &HeaderMap, upstream: Option<&Upstream>) -> Option<String> {

@@ -128,6 +128,12 @@ impl Server {
         &self.listeners[0].url
     }
 
+    /// Returns the URL at which agents reach the main listener.
+    #[must_use]
+    pub fn public_url(&self) -> String {
+        self.shared.active.borrow().config.public_url.clone().unwrap_or_else(|| self.url().to_owned())
+    }
+
     /// Returns one line for each listener. The main one is the first.
     #[must_use]
     pub fn announcement(&self) -> String {

@@ -1,8 +1,9 @@
 //! The reading of a request's body.
 use super::CLIENT_TIMEOUT;
 use crate::{
+    preset::aws_chunked::Decoder,
     request::{body::Upload, digest::Digester},
-    spool::{Payload, SpoolError, SpoolWriter},
+    spool::{SpoolError, SpoolWriter},
 };
 use http::request::Parts;
 use http_body_util::BodyExt;
@@ -32,10 +33,11 @@ pub(super) fn forwards_credential() -> Problem {
 
 /// Reads a whole body. With `credential`, the body may be large: it is hashed and searched as it arrives.
 pub(super) async fn read_body(
-    head: &Parts,
+    head: &mut Parts,
     body: &mut Incoming,
     mut writer: SpoolWriter<'_>,
     credential: Option<&str>,
+    mut framing: Option<Decoder>,
 ) -> Result<Upload, Problem> {
     writer.reserve(body.size_hint().lower()).map_err(|error| rejected(&error))?;
     let content_type = head.headers.get("content-type").and_then(|value| value.to_str().ok());
@@ -55,7 +57,10 @@ pub(super) async fn read_body(
             let detail = "the gateway does not forward a trailer; remove it, or send it as a header";
             return Err(Problem::invalid_field("trailer", detail));
         }
-        let chunk = frame.into_data().unwrap_or_default();
+        let mut chunk = frame.into_data().unwrap_or_default();
+        if let Some(framing) = &mut framing {
+            chunk = framing.push(&chunk)?.into();
+        }
         writer.push(&chunk).await.map_err(|error| rejected(&error))?;
         if let (Some(digester), Some(finder)) = (&mut digester, &finder) {
             digester.update(&chunk);
@@ -68,8 +73,9 @@ pub(super) async fn read_body(
             deadline = (deadline + earned).min(Instant::now() + CLIENT_TIMEOUT);
         }
     }
-    let payload: Payload = writer.finish().await.map_err(|error| rejected(&error))?;
-    Ok(Upload { payload, digests: digester.map(Digester::finish) })
+    framing.map(|framing| framing.finish(&mut head.headers)).transpose()?;
+    let (payload, start) = writer.finish_with_start().await.map_err(|error| rejected(&error))?;
+    Ok(Upload { payload, digests: digester.map(Digester::finish), start })
 }
 
 /// Discards the rest of a rejected body for a moment. Most clients read no response before they have sent all of it.

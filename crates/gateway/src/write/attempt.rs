@@ -80,13 +80,14 @@ impl Write<'_> {
     pub(super) async fn send(&self, started: Box<Started<'_>>) -> (Sent, GatewayStatus) {
         let Started { connection, operation, status, attempt, deadline } = *started;
         let is_wanted = Instant::now() < deadline && !self.session.is_some_and(Session::is_abandoned);
+        let required_lease = self.session.and_then(|session| session.required_lease);
         let sent = match (status.operation, status.fence) {
             (
                 Some(Operation {
                     state: OperationState::Running, executor: Some(executor), approval, ..
                 }),
                 Some(fence),
-            ) if is_wanted => {
+            ) if is_wanted && required_lease.is_none_or(|lease| lease == executor.lease) => {
                 let (operation, grant, is_approved) = (operation.id, status.token, approval.is_some());
                 connection
                     .send(self.context, &Attempt { operation, executor, fence, grant, is_approved, deadline })

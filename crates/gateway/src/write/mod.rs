@@ -1,6 +1,7 @@
 //! Writes: claim, decide, attempt, and recover if the outcome is unknown.
 mod attempt;
 mod decide;
+pub(crate) mod lock;
 mod recover;
 mod responses;
 mod transparent;

@@ -12,7 +12,7 @@ use crate::{
 };
 use ringfence_client::Error;
 use ringfence_protocol::{
-    Fingerprint, OperationId, OperationState, Problem, Reason, RunId,
+    Fingerprint, LeaseId, OperationId, OperationState, Problem, Reason, RunId,
     api::{CancelReason, Operation},
     gateway::{GatewayClaim, GatewayStatus, GatewayWait, GatewayWrite, WriteWait},
 };
@@ -42,6 +42,8 @@ struct Progress {
 pub(crate) struct Session {
     pub(super) claim: GatewayClaim,
     pub(super) has_key: bool,
+    /// The only lease under which the write may be sent, if it names a lock.
+    pub(crate) required_lease: Option<LeaseId>,
     identity: Fingerprint,
     request: u64,
     arrived: Instant,
@@ -63,6 +65,7 @@ impl Session {
             identity: call.identity(&claim),
             claim,
             has_key: key.is_some(),
+            required_lease: None,
             request: random_id(),
             arrived: Instant::now(),
             abandoned,

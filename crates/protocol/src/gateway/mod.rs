@@ -5,7 +5,7 @@ mod transparent;
 mod view;
 
 pub use transparent::{
-    GatewayDeliveries, GatewayWait, GatewayWrite, MAX_DELIVERIES, MAX_WRITE_RESOURCES, ReadCheck,
+    GatewayDeliveries, GatewayWait, GatewayWrite, MAX_DELIVERIES, MAX_WRITE_RESOURCES, ReadAccess, ReadCheck,
     ReadDelivery, ResourceReport, ResourceWrite, WriteDelivery, WriteEffect, WriteRole, WriteRules,
     WriteWait,
 };
@@ -28,6 +28,8 @@ pub const STORED_VERSION: &str = "version";
 /// The member of an operation's result that wraps a response which did not settle it. The wrapper keeps gateways from
 /// replaying that response after `resolve`.
 pub const UNCONFIRMED: &str = "unconfirmed";
+/// The only member of the command of an operation that stands for a process, as `ringfence exec --once` claims it.
+pub const EXEC_MARKER: &str = "$exec";
 /// The resource below which policy controls the admission of runs.
 pub const ADMISSION_PREFIX: &str = "ringfence/runs/";
 
@@ -35,6 +37,12 @@ pub const ADMISSION_PREFIX: &str = "ringfence/runs/";
 #[must_use]
 pub fn is_gateway_command(command: Option<&Json>) -> bool {
     command.is_some_and(|command| command.as_str().starts_with("{\"$gateway\":"))
+}
+
+/// Whether a command has [`EXEC_MARKER`]. Such an operation contains the gateway writes of the run that executes it.
+#[must_use]
+pub fn is_exec_command(command: Option<&Json>) -> bool {
+    command.is_some_and(|command| command.as_str().starts_with("{\"$exec\":"))
 }
 
 /// Returns the digest in the command of a gateway operation. Claims of 0.1.1 have none.
@@ -158,6 +166,9 @@ pub struct GatewayRead {
     /// Further resources that the request reads.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<ResourceId>,
+    /// The permission that the run needs on `resource`.
+    #[serde(default, skip_serializing_if = "ReadAccess::is_whole")]
+    pub access: ReadAccess,
 }
 
 /// Requests the approval statement for a guarded upstream.

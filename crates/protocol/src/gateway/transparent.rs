@@ -87,6 +87,28 @@ pub enum ReadCheck {
     Required,
 }
 
+/// The permission that a read needs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ReadAccess {
+    /// The run's `allow` list must cover the resource.
+    #[default]
+    Whole,
+    /// It must cover the resource or anything below it.
+    Part,
+    /// It must cover the resource, and the run must be allowed to write. The request prepares a write.
+    Write,
+}
+
+impl ReadAccess {
+    /// Whether this is the default.
+    #[must_use]
+    pub const fn is_whole(&self) -> bool {
+        matches!(self, Self::Whole)
+    }
+}
+
 /// A read that succeeded, and whose end is about to be sent to the client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -130,8 +152,8 @@ pub struct GatewayDeliveries {
 
 /// Maximum number of deliveries in one request.
 pub const MAX_DELIVERIES: usize = 256;
-/// Maximum number of resources that one write names.
-pub const MAX_WRITE_RESOURCES: usize = 256;
+/// Maximum number of resources that one write names. It is the size of S3's largest batch.
+pub const MAX_WRITE_RESOURCES: usize = 1000;
 
 /// Keeps the queue position of a blocked write, and waits until its next step can make progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,11 +1,15 @@
 //! The warning that `lease exec` does not enforce the approval rules of its scopes.
 use crate::cli::shared::output;
-use ringfence_protocol::{claims::GrantPayload, jws::unverified};
+use ringfence_protocol::{api::Operation, claims::GrantPayload, jws::unverified};
 
-/// Prints one warning for each scope of the grant that has an action which needs approval.
-pub(super) fn print(grant: &str) {
+/// Prints one warning for each scope of the grant that has an action which needs approval, except the scope of an
+/// approved operation.
+pub(super) fn print(grant: &str, approved: Option<&Operation>) {
     let claims = unverified::<GrantPayload>(grant).and_then(|claims| claims.expanded().ok());
     for entry in claims.iter().flat_map(|claims| &claims.base.scopes).filter(|entry| !entry.apr.is_empty()) {
+        if approved.is_some_and(|operation| operation.resource.as_str() == entry.s.resource()) {
+            continue;
+        }
         let actions: Vec<_> = entry
             .apr
             .iter()
@@ -13,7 +17,7 @@ pub(super) fn print(grant: &str) {
             .collect();
         output::note(&format!(
             "warning: policy requires approval for {} on {}, but `lease exec` runs the command without asking for it; \
-             only writes to a guarded service or through the gateway are held back",
+             only writes to a guarded service or through the gateway are held back, or a command under `exec --once`",
             actions.join(", "),
             entry.s
         ));

@@ -2,6 +2,7 @@
 //!
 //! It has its own process group and, on Linux, is the subreaper of the command's descendants. Over a socket it reports two
 //! integers: the command's PID (or a negated errno), then its wait status. End of file means that `lease exec` is gone.
+use super::workspace::PREFIX;
 use crate::cli::shared::{failure::Failure, signals::Signals};
 use clap::Args;
 use ringfence_platform::process::{Descendants, adopt_orphans, socket_address};
@@ -33,7 +34,7 @@ const POLL: Duration = Duration::from_millis(10);
 pub(crate) struct SuperviseArgs {
     /// Process group for the command, or 0 for a new one.
     group: i32,
-    /// Directory of the grant file.
+    /// Directory of the files that are shared with the command.
     directory: PathBuf,
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -47,10 +48,9 @@ pub(crate) async fn run(args: SuperviseArgs) -> Result<ExitCode, Failure> {
     let (adopts, mut descendants) = (adopt_orphans().unwrap_or(false), Descendants::default());
     if supervise(&args, socket, &mut signals, adopts, &mut descendants).await.is_err() {
         stop_descendants(adopts, &mut descendants).await;
-        for name in ["grant", "progress"] {
-            fs::remove_file(args.directory.join(name)).ok();
+        if args.directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX)) {
+            fs::remove_dir_all(&args.directory).ok();
         }
-        fs::remove_dir(&args.directory).ok();
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -15,6 +15,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 /// Separate from `cluster.json`, in which 0.1.0 rejects unknown roles.
 pub(in crate::cli) const TOKEN_FILE: &str = "gateway.token";
 
+/// The file in a cluster directory or profile from which `exec` reads the URL of the gateway.
+pub(in crate::cli) const URL_FILE: &str = "gateway.url";
+
 pub(super) struct LocalGateway {
     config: Option<PathBuf>,
     is_supported: bool,
@@ -36,11 +39,18 @@ impl LocalGateway {
 
     /// Creates the token if necessary, and binds the gateway if one was requested.
     pub(super) async fn bind(&self, dir: &Path, operator: &Client) -> Result<Option<Server>, Failure> {
+        let url_file = dir.join(URL_FILE);
+        std::fs::remove_file(&url_file).ok();
         if !self.is_supported {
             return Ok(None);
         }
         match (client(&dir.join(TOKEN_FILE), operator).await, &self.config) {
-            (client, Some(config)) => Server::bind(config, client?).await.map(Some).map_err(Failure::from),
+            (client, Some(config)) => {
+                let server = Server::bind(config, client?).await?;
+                write_private(&url_file, format!("{}\n", server.public_url()).as_bytes())
+                    .map_err(|error| Failure::local(&url_file.display().to_string(), error))?;
+                Ok(Some(server))
+            }
             (client, None) => {
                 if let Err(error) = client {
                     tracing::warn!(%error, "failed to create the gateway token");

@@ -4,6 +4,7 @@ mod layout;
 mod members;
 mod nodes;
 mod restore;
+mod sample;
 
 pub(in crate::cli) use restore::ClusterDirectory;
 
@@ -29,6 +30,8 @@ use std::{
     time::Duration,
 };
 
+/// The directory of the cluster, if no other is given.
+pub(in crate::cli) const DEFAULT_DIR: &str = "ringfence-data";
 /// Maximum time to wait for a leader.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the remaining nodes may take to elect a leader before an exited node is reported.
@@ -52,7 +55,7 @@ pub(crate) struct UpArgs {
     #[arg(long)]
     nodes: Option<u16>,
     /// Directory for the cluster's data, keys and logs. Reuse it to restart the same cluster.
-    #[arg(long, default_value = "ringfence-data")]
+    #[arg(long, default_value = DEFAULT_DIR)]
     dir: PathBuf,
     /// API port of the first node, or 0 to pick free ports. Further nodes use consecutive ports, and peer
     /// ports are 100 higher. An existing cluster keeps its ports. Default: 7101.
@@ -62,9 +65,12 @@ pub(crate) struct UpArgs {
     /// Default: the newest level.
     #[arg(long, env = "RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL", value_name = "LEVEL", value_parser = clap::value_parser!(u32).range(3..))]
     max_feature_level: Option<u32>,
-    /// Also run a gateway with this configuration file.
+    /// Also run a gateway with this configuration file. `ringfence exec` then finds it in DIR.
     #[arg(long, value_name = "FILE")]
     gateway: Option<PathBuf>,
+    /// Also run a gateway in front of a sample store, which commands under `ringfence exec` reach at `notes.test`.
+    #[arg(long, conflicts_with = "gateway")]
+    sample: bool,
 }
 
 /// Runs the cluster until interrupted.
@@ -72,10 +78,14 @@ pub(crate) struct UpArgs {
 /// # Errors
 /// Stops the nodes that were started, then returns the [`Failure`].
 pub(crate) async fn run(args: UpArgs) -> Result<ExitCode, Failure> {
-    let gateway = gateway::LocalGateway::new(args.gateway.clone(), args.max_feature_level)?;
+    let mut gateway = gateway::LocalGateway::new(args.gateway.clone(), args.max_feature_level)?;
     check_count(args.nodes)?;
     let dir = open_directory(&args.dir)?;
     let _lock = DirectoryLock::acquire(&dir).map_err(|error| locked(&error))?;
+    let sample = if args.sample { Some(sample::start(&dir).await?) } else { None };
+    if let Some((_, config)) = &sample {
+        gateway = gateway::LocalGateway::new(Some(config.clone()), args.max_feature_level)?;
+    }
     let layout = Layout::open(&dir, args.nodes, args.port)?;
     let configs = layout
         .write_configs(&dir)

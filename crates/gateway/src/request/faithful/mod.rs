@@ -12,10 +12,14 @@ use super::{
     opaque_tag, query,
 };
 use crate::{
-    config::VersionSource,
-    syntax::{encoding::hex, headers::single},
+    config::{Route, VersionSource},
+    preset::{Preset, Request},
+    syntax::{
+        encoding::{hex, sha256},
+        headers::single,
+    },
 };
-use http::{Method, request::Parts};
+use http::{HeaderName, HeaderValue, Method, request::Parts};
 use ringfence_protocol::{
     ErrorCode, Problem,
     gateway::{ReadCheck, WriteEffect, WriteRules},
@@ -26,6 +30,21 @@ use serde_json::{Map, Value};
 const NOT_IN_FINGERPRINT: [&str; 7] =
     ["accept", "accept-encoding", "content-type", "date", "idempotency-key", "referer", "user-agent"];
 
+fn disabled(upstream: &str, route: &Route) -> Problem {
+    let action = route.action.as_ref().map_or("", |action| action.as_str());
+    let detail = format!(
+        "the action `{action}` is not enabled for `{upstream}`; add it to `actions` in the gateway's configuration"
+    );
+    Problem::new(ErrorCode::Forbidden, detail)
+}
+
+/// Returns a header's value for an operation's record, which must not contain a client's encryption key.
+pub(super) fn recorded_value(name: &HeaderName, value: &HeaderValue) -> HeaderValue {
+    let digest =
+        name.as_str().ends_with("-customer-key").then(|| format!("sha256:{}", sha256(value.as_bytes())));
+    digest.and_then(|digest| digest.try_into().ok()).unwrap_or_else(|| value.clone())
+}
+
 impl<'a> Call<'a> {
     pub(super) fn parse_faithful(
         address: Address<'a>,
@@ -34,9 +53,27 @@ impl<'a> Call<'a> {
     ) -> Result<Self, Problem> {
         let Address { name, upstream, .. } = address;
         let rest = address.strip(head.uri.path()).ok_or_else(super::path::no_route)?;
-        let matched = path::find(&upstream.routes, &head.method, rest)?;
+        let query = head.uri.query().unwrap_or_default();
+        let facts = upstream.preset.map(|preset| {
+            let (body, is_whole) = upload.start();
+            preset.inspect(Request {
+                method: &head.method,
+                path: rest,
+                query,
+                headers: &head.headers,
+                body,
+                is_whole,
+            })
+        });
+        let facts = facts.transpose()?.unwrap_or_default();
+        let applies = |route: &Route| path::applies(route, query, Some(&facts));
+        let matched = path::find(&upstream.routes, &head.method, rest, applies)?;
         let (route, query) = (matched.route, head.uri.query());
+        if route.is_disabled {
+            return Err(disabled(name, route));
+        }
         query::check_names(route, query.unwrap_or_default())?;
+        let sent_query = facts.query.as_deref().map_or(query, |own| Some(own).filter(|own| !own.is_empty()));
         let body = Body::inspect(single(&head.headers, "content-type")?.unwrap_or_default(), upload);
         super::headers::check_payload(&head.headers, || body.sha256())?;
         let mut call = Self {
@@ -45,7 +82,7 @@ impl<'a> Call<'a> {
             route,
             address,
             method: head.method.clone(),
-            target: format!("{rest}{}", query.map(|query| format!("?{query}")).unwrap_or_default()),
+            target: format!("{rest}{}", sent_query.map(|query| format!("?{query}")).unwrap_or_default()),
             canonical: matched.spelled.clone()
                 + &query.map(|it| format!("?{}", query::normalize(it))).unwrap_or_default(),
             spelled_path: matched.spelled,
@@ -56,6 +93,7 @@ impl<'a> Call<'a> {
             needs_exclusive: false,
             params: matched.params,
             objects: None,
+            facts,
         };
         call.objects = Some(call.find_objects(single(&head.headers, "host")?.unwrap_or_default(), rest)?);
         if !route.is_read() {
@@ -116,7 +154,9 @@ impl<'a> Call<'a> {
             read_check,
             is_resendable: self.resend_within_ms() > 0,
             deduplicates: route.idempotency.is_some() || self.has_unique_version(),
-            covers_children: matches!(self.method.as_str(), "DELETE" | "MOVE" | "COPY"),
+            // S3 has no directories.
+            covers_children: matches!(self.method.as_str(), "DELETE" | "MOVE" | "COPY")
+                && self.upstream.preset != Some(Preset::S3),
             settle_ms: route.settle_ms,
         }
     }
@@ -128,9 +168,11 @@ impl<'a> Call<'a> {
             .headers
             .keys()
             .filter(|name| !NOT_IN_FINGERPRINT.contains(&name.as_str()) && !is_key(name.as_str()));
-        let text =
-            |value: &http::HeaderValue| value.to_str().map_or_else(|_| hex(value.as_bytes()), str::to_owned);
-        let joined = |name| self.headers.get_all(name).iter().map(text).collect::<Vec<_>>().join("\n");
+        let text = |value: HeaderValue| value.to_str().map_or_else(|_| hex(value.as_bytes()), str::to_owned);
+        let joined = |name| {
+            let values = self.headers.get_all(name).iter().map(|value| text(recorded_value(name, value)));
+            values.collect::<Vec<_>>().join("\n")
+        };
         names.map(|name| (name.to_string(), joined(name).into())).collect()
     }
 

@@ -37,8 +37,8 @@ impl Call<'_> {
     /// Returns the resource of another path on the same route, and the one that a servlet container would see.
     fn resources_at(&self, field: &str, path: &str) -> Result<Vec<ResourceId>, Problem> {
         let of = |path: &str| {
-            let matched =
-                find(std::slice::from_ref(self.route), &self.method, path).map_err(|mut problem| {
+            let matched = find(std::slice::from_ref(self.route), &self.method, path, |_| true).map_err(
+                |mut problem| {
                     if problem.error == ErrorCode::NotFound {
                         let detail = format!(
                             "`{field}` names an object outside `{}`; name one within it",
@@ -47,7 +47,8 @@ impl Call<'_> {
                         problem = Problem::invalid_field(field, detail);
                     }
                     problem
-                })?;
+                },
+            )?;
             let value = |name: &str| matched.params.get(name).cloned().map_or_else(|| self.value(name), Ok);
             resource_id(&expand(&self.route.resource, value)?)
         };
@@ -133,7 +134,18 @@ impl Call<'_> {
         let of = |item: &String| {
             expand(&also.resource, |name| self.value(if name.contains("/*") { item } else { name }))
         };
-        items.iter().map(|item| resource_id(&of(item)?)).collect()
+        let named = items.iter().map(|item| resource_id(&of(item)?));
+        named.chain(self.further_values(&also.resource)).collect()
+    }
+
+    /// Returns a resource for each value but the first of the facts in a template.
+    fn further_values(&self, template: &str) -> impl Iterator<Item = Result<ResourceId, Problem>> {
+        placeholders(template).into_iter().flat_map(move |fact| {
+            self.facts.get(&fact).iter().skip(1).map(move |value| {
+                let of = |name: &str| if name == fact { Ok(value.clone()) } else { self.value(name) };
+                resource_id(&expand(template, of)?)
+            })
+        })
     }
 
     pub(super) fn find_objects(&mut self, host: &str, path: &str) -> Result<Objects, Problem> {
@@ -143,6 +155,9 @@ impl Call<'_> {
             read = std::mem::take(&mut written);
         }
         written.extend(destination);
+        for resource in self.further_values(&self.route.resource) {
+            written.push(resource?);
+        }
         let mut add = |kind, resources: Vec<_>| {
             if kind == Kind::Read { read.extend(resources) } else { written.extend(resources) }
         };

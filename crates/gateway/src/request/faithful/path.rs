@@ -1,8 +1,9 @@
 //! Route matching and resource IDs in transparent mode, in which any name that the upstream accepts is allowed.
 use crate::{
     config::{Parameter, ParameterType, Route},
+    preset::Facts,
     request::path::{best_route, no_route, normalize, normalize_escapes},
-    syntax::{encoding::hex, template::split_parameter},
+    syntax::{encoding::hex, query::name_of, template::split_parameter},
 };
 use http::Method;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
@@ -41,11 +42,19 @@ fn decode(segment: &str) -> Result<String, Problem> {
     Ok(text)
 }
 
+/// Returns the number of literal segments that follow the route's wildcard.
+fn tail_length(route: &Route) -> usize {
+    route.path.split('/').skip_while(|part| !part.starts_with("{*")).skip(1).count()
+}
+
 fn fits(route: &Route, segments: &[String]) -> bool {
-    let mut segments = segments.iter();
+    let (mut segments, tail) = (segments.iter(), tail_length(route));
     for part in route.path.split('/') {
+        if part.starts_with("{*") {
+            let mut ends = route.path.rsplit('/').take(tail).zip(segments.clone().rev());
+            return tail == 0 || (segments.len() > tail && ends.all(|(part, segment)| part == segment));
+        }
         let is_match = match (split_parameter(part), segments.next()) {
-            _ if part.starts_with("{*") => return true,
             (Some((_, suffix)), Some(segment)) => segment.len() > suffix.len() && segment.ends_with(suffix),
             (None, Some(segment)) => part == segment,
             (_, None) => false,
@@ -57,11 +66,22 @@ fn fits(route: &Route, segments: &[String]) -> bool {
     segments.next().is_none()
 }
 
+/// Whether a request meets a route's `when`. Before its body has arrived, any fact may hold.
+pub(in crate::request) fn applies(route: &Route, query: &str, facts: Option<&Facts>) -> bool {
+    let holds = |condition: &String| match condition.strip_prefix("query:") {
+        Some("*") => !query.is_empty(),
+        Some(name) => query.split('&').any(|pair| name_of(pair) == name),
+        None => facts.is_none_or(|facts| facts.has(condition)),
+    };
+    route.when.is_empty() || route.when.iter().any(holds)
+}
+
 /// Finds the route of a path. A route also serves its path with a trailing slash added or removed.
 pub(in crate::request) fn find<'a>(
     routes: &'a [Route],
     method: &Method,
     path: &str,
+    applies: impl Fn(&Route) -> bool,
 ) -> Result<Matched<'a>, Problem> {
     let raw: Vec<_> = path.split('/').collect();
     let segments: Vec<_> = raw.iter().copied().map(decode).collect::<Result<_, _>>()?;
@@ -69,17 +89,19 @@ pub(in crate::request) fn find<'a>(
     if toggled.pop_if(|last| last.is_empty()).is_none() {
         toggled.push(String::new());
     }
-    let exact = best_route(routes, method, |route| fits(route, &segments));
+    let exact = best_route(routes, method, |route| fits(route, &segments) && applies(route));
     let route = exact.filter(|route| !route.path.contains("{*"));
-    let route =
-        route.or_else(|| best_route(routes, method, |route| fits(route, &segments) || fits(route, &toggled)));
+    let fits_either =
+        |route: &Route| fits(route, &segments) || (tail_length(route) == 0 && fits(route, &toggled));
+    let route = route.or_else(|| best_route(routes, method, |route| fits_either(route) && applies(route)));
     let route = route.ok_or_else(no_route)?;
     let (mut params, mut spelled) =
         (BTreeMap::new(), Vec::from_iter(raw.iter().copied().map(normalize_escapes)));
     for (index, part) in route.path.split('/').enumerate() {
         let Some((name, suffix)) = split_parameter(part) else { continue };
         let (kind, is_wildcard) = (route.params.get(name), part.starts_with("{*"));
-        let range = index.min(raw.len())..if is_wildcard { raw.len() } else { index + 1 };
+        let range =
+            index.min(raw.len())..if is_wildcard { raw.len() - tail_length(route) } else { index + 1 };
         let text = segments[range.clone()].join("/");
         let text = text.strip_suffix(suffix).unwrap_or(&text);
         // A server that decodes the path before it routes would reach another route than this one.

@@ -79,7 +79,11 @@ impl Prepared<'_> {
             Err(_) => return Err(MaybeSent(UpstreamError::Timeout)),
         };
         self.http.note_status(response.status).await;
-        let outcome = classify(&call.route.status, call.upstream.guarded, &response);
+        let mut outcome = classify(&call.route.status, call.upstream.guarded, &response);
+        let test = call.upstream.preset.and_then(|preset| preset.body_test(&call.facts));
+        if let Some(test) = test.filter(|_| outcome == AttemptOutcome::Succeeded) {
+            outcome = response.decompressed().map_or(AttemptOutcome::Unknown, |body| test(&body));
+        }
         Ok(sent(context, attempt, statement.as_deref(), outcome, response))
     }
 

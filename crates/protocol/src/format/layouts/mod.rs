@@ -102,6 +102,7 @@ record_layout!(with_json GatewayRead {
     tagged {
         1 => is_tracked since 9,
         2 => sources since 9,
+        3 => access since 9,
     }
 });
 

@@ -1,0 +1,54 @@
+//! S3: the folder of a listing, the steps of a multipart upload, and the keys of a batch delete.
+use super::{Facts, Request, unsupported};
+use http::Method;
+use ringfence_protocol::Problem;
+
+pub(super) const FACTS: &[&str] = &["deleted_key", "folder", "part", "upload"];
+
+pub(super) fn inspect(request: Request<'_>) -> Result<Facts, Problem> {
+    let mut facts = Facts::default();
+    if request.parameter("X-Amz-Signature")?.is_some() {
+        return Err(unsupported("presigned URLs", "send the request with an S3 client"));
+    }
+    // The prefix `a/b` also lists `a/bc`, so only `a` is known to contain the result.
+    let prefix = request.parameter("prefix")?.unwrap_or_default();
+    facts.add("folder", prefix.rsplit_once('/').unwrap_or_default().0);
+    // Some stores take a request with an empty upload ID, or without a part number, for one on the object itself.
+    let is_set = |name| request.parameter(name).map(|value| value.is_some_and(|value| !value.is_empty()));
+    let part_number = request.parameter("partNumber")?.and_then(|number| number.parse::<u16>().ok());
+    facts.flag("upload", is_set("uploadId")?);
+    facts.flag("part", is_set("uploadId")? && part_number.is_some());
+    if request.method == Method::POST && request.parameter("delete")?.is_some() {
+        for key in deleted_keys(request.plain_body()?)? {
+            facts.add("deleted_key", key);
+        }
+    }
+    Ok(facts)
+}
+
+fn deleted_keys(body: &[u8]) -> Result<Vec<String>, Problem> {
+    let invalid = |why: &dyn std::fmt::Display| {
+        Problem::invalid_field(
+            "body",
+            format!("the list of objects is invalid ({why}); send a `Delete` document"),
+        )
+    };
+    let text = str::from_utf8(body).map_err(|error| invalid(&error))?;
+    // The parser is recursive, and a valid list has three levels.
+    let mut depth = 0_usize;
+    for tag in text.split('<').skip(1).filter(|tag| !tag.starts_with('?')) {
+        depth = if tag.starts_with('/') { depth.saturating_sub(1) } else { depth + 1 };
+        if depth > 8 || tag.starts_with('!') {
+            return Err(invalid(&"it is too deep, or has a comment, CDATA or a DTD"));
+        }
+    }
+    let document = roxmltree::Document::parse(text).map_err(|error| invalid(&error))?;
+    let elements = document.descendants().filter(|node| node.tag_name().name().eq_ignore_ascii_case("key"));
+    let key = |node: roxmltree::Node<'_, '_>| {
+        let text =
+            node.text().filter(|text| node.children().count() == 1 && !text.trim_matches('/').is_empty());
+        text.map(str::to_owned).ok_or_else(|| invalid(&"a key is empty or is not plain text"))
+    };
+    let keys: Vec<_> = elements.map(key).collect::<Result<_, _>>()?;
+    if keys.is_empty() { Err(invalid(&"it has no key")) } else { Ok(keys) }
+}

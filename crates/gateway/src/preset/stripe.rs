@@ -1,0 +1,41 @@
+//! Stripe: whether a path names a collection, an object or an action on one.
+use super::{Facts, Request, segments};
+use crate::syntax::headers::single;
+use http::Method;
+use ringfence_protocol::Problem;
+
+pub(super) const FACTS: &[&str] = &["account", "collection", "object", "refund", "verb"];
+/// The first segments that group collections, as in `/v1/checkout/sessions`.
+const NAMESPACES: &str = "apps billing billing_portal checkout climate entitlements financial_connections forwarding \
+    identity issuing radar reporting sigma tax terminal treasury";
+
+pub(super) fn inspect(request: Request<'_>) -> Result<Facts, Problem> {
+    let mut facts = Facts::default();
+    // Stripe would read parameters there that policies and approvers do not see as fields.
+    if request.method == Method::POST && !request.query.is_empty() {
+        return Err(Problem::invalid_field("query", "send the parameters of a POST in its body"));
+    }
+    for name in ["stripe-account", "stripe-context"] {
+        facts.add("account", single(request.headers, name)?.unwrap_or_default());
+    }
+    let segments = segments(request.path);
+    let parts: Vec<_> = segments.iter().map(String::as_str).collect();
+    let parts = parts.strip_prefix(&["v1"]).unwrap_or(&parts);
+    let grouped = match parts {
+        ["v2", ..] => 2,
+        ["test_helpers", group, ..] => 1 + usize::from(NAMESPACES.split(' ').any(|name| name == *group)),
+        [first, ..] => usize::from(NAMESPACES.split(' ').any(|name| name == *first)),
+        [] => 0,
+    };
+    // The segments alternate between collections and IDs. A last one after an ID acts on that object.
+    let length = parts.len().saturating_sub(grouped);
+    let is_verb = length > 1 && length % 2 == 1 && !request.method.is_safe();
+    facts.add("object", parts[..parts.len() - usize::from(is_verb)].join("/"));
+    facts.flag("collection", length == 1);
+    facts.flag("verb", is_verb);
+    facts.flag("refund", matches!(parts, ["refunds"] | ["charges", _, "refund" | "refunds"]));
+    if facts.has("refund") {
+        facts.for_policy = &["/amount", "/charge", "/payment_intent"];
+    }
+    Ok(facts)
+}

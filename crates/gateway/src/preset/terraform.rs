@@ -1,0 +1,57 @@
+//! The HTTP state backend of Terraform and `OpenTofu`: the lock that a request belongs to.
+use super::{Facts, Request};
+use http::Method;
+use ringfence_protocol::{Problem, Reason};
+use serde_json::{Value, json};
+
+pub(super) const FACTS: &[&str] = &["lock_id"];
+/// The action of the routes that the gateway serves itself.
+pub(crate) const LOCK_ACTION: &str = "lock";
+/// The start of the purpose of a lease that stands for a lock. The lock's ID follows.
+const PURPOSE: &str = "Terraform lock ";
+const MAX_ID_BYTES: usize = 64;
+
+pub(super) fn inspect(request: Request<'_>) -> Result<Facts, Problem> {
+    let mut facts = Facts::default();
+    if let Some(id) = request.parameter("ID")? {
+        facts.add("lock_id", id);
+        // The store has never seen this lock.
+        let is_other = |pair: &&str| form_urlencoded::parse(pair.as_bytes()).all(|(name, _)| name != "ID");
+        facts.query = Some(request.query.split('&').filter(is_other).collect::<Vec<_>>().join("&"));
+    }
+    Ok(facts)
+}
+
+/// Whether a request asks for a lock, in the default spelling or in GitLab's.
+pub(crate) fn is_lock(method: &Method, path: &str) -> bool {
+    method == "LOCK" || (method == Method::POST && path.ends_with("/lock"))
+}
+
+/// Returns the purpose of the lease for the lock that a client describes.
+pub(crate) fn purpose(info: &Value) -> Result<Reason, Problem> {
+    let text = |name: &str| info[name].as_str().unwrap_or_default();
+    let id = text("ID");
+    if !(1..=MAX_ID_BYTES).contains(&id.len()) || !id.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let detail = format!("send the lock as JSON, with an `ID` of 1 to {MAX_ID_BYTES} visible characters");
+        return Err(Problem::invalid_field("ID", detail));
+    }
+    Ok(Reason::shortened(&format!("{PURPOSE}{id} for {} by {}", text("Operation"), text("Who"))))
+}
+
+/// Returns the ID of the lock that a lease stands for.
+pub(crate) fn lock_id(purpose: Option<&Reason>) -> Option<&str> {
+    purpose?.as_str().strip_prefix(PURPOSE)?.split(' ').next()
+}
+
+/// Describes a rejection as the lock that is in the way, which is the only error that clients print in full.
+pub(crate) fn lock_info(problem: &Problem) -> Value {
+    let conflict = problem.conflicts.iter().flatten().next();
+    let lease = conflict.map(|conflict| conflict.lease).or(problem.lease);
+    json!({
+        "ID": lease.map_or_else(|| problem.error.to_string(), |lease| lease.to_string()),
+        "Who": conflict.map(|conflict| conflict.run),
+        "Created": conflict.map(|conflict| conflict.held_since),
+        "Path": problem.resource,
+        "Info": format!("{}: {}", problem.error, problem.detail),
+    })
+}

@@ -1,0 +1,53 @@
+//! The messages between the proxy of `ringfence exec` and the gateway.
+use serde::{Deserialize, Serialize};
+
+/// The path that lists the upstreams, as [`Entrances`].
+pub(crate) const UPSTREAMS_PATH: &str = "/_ringfence/upstreams";
+/// The request header with the scheme and the host that the command used.
+pub(crate) const ORIGIN: &str = "ringfence-origin";
+/// The request header with the TTL of a Terraform lock, which the proxy will renew.
+pub(crate) const LOCK_TTL: &str = "ringfence-lock-ttl-ms";
+/// The response header with the lease of that lock.
+pub(crate) const LOCK_LEASE: &str = "ringfence-lease";
+/// The response header with the percent-encoded text of an error, because the body is in the client's format or absent.
+pub(crate) const DETAIL: &str = "ringfence-detail";
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Entrances {
+    pub(crate) upstreams: Vec<Entrance>,
+}
+
+/// An upstream as its clients see it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Entrance {
+    /// The name of the upstream.
+    pub name: String,
+    /// The name of its preset.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preset: Option<String>,
+    /// The hosts that select it.
+    pub hosts: Vec<String>,
+    /// The base URL to give to a client that has none.
+    pub url: String,
+    /// The AWS region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
+}
+
+impl Entrance {
+    /// Whether requests to `name[:port]` are for this upstream.
+    #[must_use]
+    pub fn has_host(&self, host: &str) -> bool {
+        let has_buckets = self.preset.as_deref() == Some("s3");
+        self.hosts.iter().any(|entry| {
+            super::hosts::matches(entry, host)
+                || (has_buckets && super::hosts::split_bucket(entry, host).is_some())
+        })
+    }
+
+    /// Returns the names and addresses in `hosts`, without ports and brackets.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.hosts.iter().map(|entry| super::hosts::split(entry).0.trim_matches(['[', ']']))
+    }
+}

@@ -1,0 +1,67 @@
+//! The kubeconfig that sends `kubectl` and Helm to the proxy.
+//!
+//! It goes in front of the user's own files. Of two entries with one name, clients use the first, so the user's
+//! contexts keep their names and namespaces, and those of other clusters are untouched.
+use super::{
+    environment::{PLACEHOLDER, host_of, inherited, prepend},
+    workspace::Workspace,
+};
+use crate::cli::shared::failure::Failure;
+use ringfence_gateway::Entrance;
+use ringfence_input::{file::read_config, yaml};
+use serde_json::{Value, json};
+use std::{collections::BTreeMap, env, ffi::OsString, io, path::Path};
+
+fn read(file: &Path) -> Result<Value, Failure> {
+    let failed =
+        |error: String| Failure::local(&format!("failed to read the kubeconfig {}", file.display()), error);
+    match read_config(file) {
+        Ok(text) if !text.trim().is_empty() => yaml::lenient(&text).map_err(failed),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error.to_string())),
+        Ok(_) | Err(_) => Ok(Value::Null),
+    }
+}
+
+/// Returns the first entry of each name, such as the `cluster` of each of the `clusters`.
+fn entries<'a>(files: &'a [Value], kind: &str) -> BTreeMap<&'a str, &'a Value> {
+    let all = files.iter().rev().filter_map(|file| file[format!("{kind}s")].as_array()).flatten();
+    all.filter_map(|entry| Some((entry["name"].as_str()?, &entry[kind]))).collect()
+}
+
+/// Writes the file, and returns the value of `KUBECONFIG`.
+pub(super) fn write(upstreams: &[&Entrance], ca: &str, workspace: &Workspace) -> Result<OsString, Failure> {
+    let default = || Some(Path::new(&inherited("HOME")?).join(".kube/config").into_os_string());
+    let own = inherited("KUBECONFIG").or_else(default);
+    let files = own.iter().flat_map(env::split_paths).filter(|file| !file.as_os_str().is_empty());
+    let files: Vec<_> = files.map(|file| read(&file)).collect::<Result<_, _>>()?;
+    let (ca_file, own_contexts) = (workspace.write("kubernetes-ca.pem", ca)?, entries(&files, "context"));
+    let cluster = |name: &str, upstream: &Entrance| json!({"name": name, "cluster": {"server": upstream.url, "certificate-authority": ca_file.to_string_lossy()}});
+    let (mut clusters, mut contexts) = (Vec::new(), Vec::new());
+    for (name, settings) in entries(&files, "cluster") {
+        let server = settings["server"].as_str().unwrap_or_default();
+        let Some(upstream) = upstreams.iter().find(|upstream| upstream.has_host(host_of(server))) else {
+            continue;
+        };
+        clusters.push(cluster(name, upstream));
+        for (context_name, context) in own_contexts.iter().filter(|(_, context)| context["cluster"] == name) {
+            let mut context = (*context).clone();
+            context["user"] = PLACEHOLDER.into();
+            contexts.push(json!({"name": context_name, "context": context}));
+        }
+    }
+    let added: Vec<_> = upstreams.iter().filter(|it| !own_contexts.contains_key(it.name.as_str())).collect();
+    for upstream in &added {
+        let name = format!("ringfence-{}", upstream.name);
+        clusters.push(cluster(&name, upstream));
+        contexts.push(json!({"name": upstream.name, "context": {"cluster": name, "user": PLACEHOLDER}}));
+    }
+    let has_current =
+        files.iter().any(|file| file["current-context"].as_str().is_some_and(|it| !it.is_empty()));
+    let current =
+        added.first().filter(|_| !has_current && upstreams.len() == 1).map_or("", |it| it.name.as_str());
+    let config = json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": current, "clusters": clusters, "contexts": contexts,
+        "users": [{"name": PLACEHOLDER, "user": {"token": PLACEHOLDER}}],
+    });
+    Ok(prepend(&workspace.write("kubeconfig", config.to_string())?, own))
+}

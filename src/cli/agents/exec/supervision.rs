@@ -1,0 +1,182 @@
+//! The supervision of a running command.
+//!
+//! The command and its descendants are stopped before the lease expires in the cluster. The lease counts as
+//! lost locally one safety margin early (20% of the TTL, at most 5 s). Half of the margin separates SIGTERM
+//! from SIGKILL, and the other half lets SIGKILL take effect.
+//!
+//! After a revocation, or if this process is killed, the grace period is at most 500 ms. If this process is
+//! suspended (SIGSTOP), only fencing at the target rejects late writes.
+use super::{
+    Job,
+    process_tree::{ProcessTree, Variable},
+    supervisor,
+    workspace::{GRANT, Workspace},
+};
+use crate::cli::shared::{
+    failure::Failure,
+    output,
+    signals::{self, Signals},
+};
+use ringfence_client::{BootInstant, Clock as _, LeaseView, Lost, SystemClock};
+use rustix::process::Signal;
+use std::{
+    future::pending,
+    os::unix::process::ExitStatusExt,
+    process::{ExitCode, ExitStatus},
+    time::Duration,
+};
+use tokio::time::interval;
+
+/// Divisor of the TTL that gives the time reserved for stopping the command.
+const MARGIN_DIVISOR: u32 = 5;
+const MAX_MARGIN: Duration = Duration::from_secs(5);
+/// Interval between checks for a suspended command and for orphans.
+const MONITOR_INTERVAL: Duration = Duration::from_secs(5);
+/// Polling interval for the progress file.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) enum Termination {
+    ByItself(ExitStatus),
+    NotStarted(Failure),
+    Failed(Failure),
+}
+
+/// A command of which no process is left.
+pub(super) struct Ended {
+    pub(super) termination: Termination,
+    /// Whether this process was asked to stop meanwhile.
+    pub(super) was_interrupted: bool,
+}
+
+impl Ended {
+    pub(super) fn into_exit_code(self) -> Result<ExitCode, Failure> {
+        match self.termination {
+            Termination::ByItself(status) => Ok(exit_code(status)),
+            Termination::NotStarted(failure) | Termination::Failed(failure) => Err(failure),
+        }
+    }
+}
+
+/// Returns how long before its expiry in the cluster a lease counts as lost locally.
+pub(super) fn margin(min_lifetime: Duration) -> Duration {
+    (min_lifetime / MARGIN_DIVISOR).min(MAX_MARGIN)
+}
+
+/// Runs the command to its end.
+///
+/// # Errors
+/// Returns [`Failure::GoesOn`] if a process under a lease cannot be stopped.
+pub(super) async fn run(
+    job: &Job,
+    lease: Option<&LeaseView>,
+    workspace: &Workspace,
+    variables: &[Variable],
+    signals: &mut Signals,
+) -> Result<Ended, Failure> {
+    let mut tree = match ProcessTree::start(&job.command, variables, workspace.directory()).await {
+        Ok(tree) => tree,
+        Err(failure) => {
+            return Ok(Ended { termination: Termination::NotStarted(failure), was_interrupted: false });
+        }
+    };
+    let mut deadline = lease.map(local_deadline);
+    let ended = until_ended(lease, &mut tree, workspace, signals, &mut deadline).await;
+    let mut grace = margin(job.terms.min_lifetime()) / 2;
+    // After a revoke, a successor may already be running.
+    if let Termination::Failed(Failure::Lost {
+        lost: Lost::Ended(_) | Lost::Denied(_) | Lost::NotFound,
+        ..
+    }) = ended.termination
+    {
+        grace = grace.min(supervisor::GRACE);
+    }
+    // Remaining child processes must not outlive the lease either. If the loss was detected late, because
+    // this process or the machine was suspended, the grace period shrinks by that delay.
+    let grace = deadline.map_or(grace, |deadline| grace.min(deadline.plus(grace).since(SystemClock.now())));
+    match (tree.stop(grace).await, lease) {
+        (false, Some(lease)) => return Err(Failure::GoesOn { lease: lease.id() }),
+        (false, None) => output::note("note: a child process of the command could not be stopped"),
+        (true, _) => {}
+    }
+    Ok(ended)
+}
+
+/// Returns the local expiry of the lease, on a clock that advances during system suspend.
+fn local_deadline(lease: &LeaseView) -> BootInstant {
+    SystemClock.now().plus(lease.remaining())
+}
+
+async fn until_lost(lease: Option<&LeaseView>) -> Failure {
+    let Some(lease) = lease else { return pending().await };
+    lease.cancelled().await;
+    Failure::Lost { lease: lease.id(), lost: lease.lost().unwrap_or(Lost::Unkept) }
+}
+
+async fn until_ended(
+    lease: Option<&LeaseView>,
+    tree: &mut ProcessTree,
+    workspace: &Workspace,
+    signals: &mut Signals,
+    deadline: &mut Option<BootInstant>,
+) -> Ended {
+    let (mut grants, mut was_interrupted) = (lease.map(LeaseView::grants), false);
+    let mut looks = interval(PROGRESS_INTERVAL);
+    let mut rounds = interval(MONITOR_INTERVAL);
+    let termination = loop {
+        let renewed = async {
+            let grants = grants.as_mut()?;
+            grants.changed().await.ok()?;
+            Some(grants.borrow_and_update().grant.clone())
+        };
+        tokio::select! {
+            // All branches are cancel safe. Check for a lost lease and a signal first, so that an exit caused by one
+            // is reported as that.
+            biased;
+            lost = until_lost(lease) => break Termination::Failed(lost),
+            received = signals.next() => {
+                was_interrupted |= [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT].contains(&received.signal);
+                tree.signal(received);
+            }
+            status = tree.ended() => break match status {
+                Ok(status) => Termination::ByItself(status),
+                Err(error) => Termination::Failed(Failure::local("failed to wait for the command", error)),
+            },
+            _ = rounds.tick() => tree.reap_and_resume(),
+            _ = looks.tick(), if lease.is_some_and(LeaseView::needs_progress) => {
+                if let Some((lease, progress)) = lease.zip(workspace.progress()) {
+                    lease.report_progress(progress);
+                }
+            }
+            Some(grant) = renewed => {
+                *deadline = lease.map(local_deadline).max(*deadline);
+                if let Err(error) = workspace.write(GRANT, &*grant) {
+                    output::note(&format!("note: {error}"));
+                }
+            }
+        }
+    };
+    Ended { termination, was_interrupted }
+}
+
+/// Converts a status as a shell does: the command's exit code, or 128 plus the signal number.
+fn exit_code(status: ExitStatus) -> ExitCode {
+    let code = status.code().and_then(|code| u8::try_from(code).ok());
+    ExitCode::from(code.unwrap_or_else(|| 128 + signals::number(status.signal().unwrap_or(0))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exit_code_follows_shell_conventions() {
+        assert_eq!(
+            format!("{:?}", exit_code(ExitStatus::from_raw(7 << 8))),
+            format!("{:?}", ExitCode::from(7))
+        );
+        assert_eq!(
+            format!("{:?}", exit_code(ExitStatus::from_raw(15))),
+            format!("{:?}", ExitCode::from(143))
+        );
+    }
+}

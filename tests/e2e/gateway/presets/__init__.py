@@ -1,0 +1,1 @@
+"""`ringfence exec` and the presets, with real clients."""

@@ -1,0 +1,49 @@
+import itertools
+import os
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from approvals.tenant import Tenant
+from harness import Binaries, Process
+from harness.gateway import Gateway
+
+from ..real.support import TOOLS
+
+
+@pytest.fixture
+def launch(tenant: Tenant, binaries: Binaries, tmp_path: Path, cleanup: ExitStack) -> Callable[..., Process]:
+    """Start `ringfence exec OPTIONS -- COMMAND` in `home`, with none of the developer's settings.
+
+    Each call is a new run, unless `token` is a run's credential.
+    """
+    numbers = itertools.count(1)
+
+    def start(
+        gateway: Gateway | None,
+        command: Sequence[object],
+        *options: object,
+        home: Path | None = None,
+        token: str | None = None,
+        env: Mapping[str, object] | None = None,
+    ) -> Process:
+        home = home or tmp_path / "home"
+        home.mkdir(exist_ok=True)
+        variables = {
+            "HOME": home,
+            "PATH": f"{TOOLS}/bin:{os.environ['PATH']}",
+            "AWS_EC2_METADATA_DISABLED": "true",
+            "DO_NOT_TRACK": "1",
+            **tenant.cluster.cli_env(token or tenant.orchestrator.token),
+            **({"RINGFENCE_GATEWAY_URL": gateway.url} if gateway else {}),
+            **(env or {}),
+        }
+        clean = ["env", "-i", "-C", home, *(f"{name}={value}" for name, value in variables.items())]
+        words = [*clean, binaries.ringfence, "exec", *options, "--", *command]
+        process = Process(words, tmp_path / f"exec-{next(numbers)}")
+        cleanup.callback(process.kill)
+        return process
+
+    return start
