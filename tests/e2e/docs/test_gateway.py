@@ -3,11 +3,12 @@
 import json
 import os
 import re
+import tomllib
 
 import pytest
 
 from gateway.real.sshd import KeyPair
-from harness import Api, reserve_port, wait_until
+from harness import REPOSITORY, Api, reserve_port, wait_until
 from harness.api import HTTP
 from reference import rust
 
@@ -32,8 +33,9 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
         assert shell.wait(120) == 0, shell.stderr
         return shell.stdout
 
-    api, check, up, *commands, init = guide("sh")
-    transparent, explicit, guess = guide("toml")
+    # The part about presets is in test_exec.py.
+    api, check, up, *commands, init = guide("sh")[3:]
+    transparent, explicit, guess = guide("toml")[1:]
     cleanup.callback(start(api).kill)
     wait_until("the API listens", lambda: HTTP.get(f"http://127.0.0.1:{ports['3000']}").status_code == 401)
     (tmp_path / "gateway.toml").write_text(transparent)
@@ -43,7 +45,7 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
     wait_until("the gateway listens", lambda: "listening" in cluster.stdout or not cluster.running)
     assert cluster.running, cluster.stderr
     output += run("".join(commands))
-    assert re.fullmatch(r"\S+".join(map(re.escape, "".join(guide("text")).split("…"))), output), output
+    assert re.fullmatch(r"\S+".join(map(re.escape, "".join(guide("text")[1:]).split("…"))), output), output
     assert cluster.stop() == 0
 
     paths = {
@@ -62,7 +64,9 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
 def test_reference_examples_are_valid(tmp_path, binaries):
     (tmp_path / "web1.key").write_text(KeyPair().private)
     (tmp_path / "billing.token").write_text("billing-secret")
-    examples = "".join(['listen = "127.0.0.1:0"\n', *blocks("reference/gateway.md", "toml")])
+    (tmp_path / "code.secret").write_text("git-secret")
+    stanzas = blocks("reference/gateway.md", "toml") + blocks("reference/presets.md", "toml")
+    examples = "".join(['listen = "127.0.0.1:0"\n', *stanzas])
     (tmp_path / "gateway.toml").write_text(examples.replace("ssh-ed25519 AAAA...", KeyPair().public))
     binaries.cli("gateway", "check", "--config", tmp_path / "gateway.toml")
 
@@ -101,6 +105,16 @@ def test_reference_is_complete(files, pattern):
     spans = " ".join(re.findall(r"`([^`\n]+)`", read("reference/gateway.md")))
     assert names
     assert not names - set(re.findall(r"[\w-]+", spans.lower()))
+
+
+@pytest.mark.parametrize("preset", ["s3", "git", "kubernetes", "terraform", "github", "stripe"])
+def test_every_action_and_fact_of_a_preset_is_listed(preset):
+    directory = REPOSITORY / "crates/gateway/src/preset"
+    routes = tomllib.loads((directory / f"data/{preset}.toml").read_text())["routes"]
+    [facts] = re.findall(r"const FACTS: [^=]+=([^;]+);", (directory / f"{preset}.rs").read_text())
+    names = {route.get("action", "read") for route in routes} | set(re.findall(r'"(\w+)"', facts))
+    section = read("reference/presets.md").split(f"\n## {preset}\n")[1].split("\n## ")[0]
+    assert not names - set(re.findall(r"`(\w+)`", section))
 
 
 @pytest.mark.parametrize(

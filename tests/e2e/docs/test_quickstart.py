@@ -24,4 +24,3 @@ def test_quickstart(tmp_path, binaries, spawn):
         return shell.stdout
 
     assert run("".join(commands)) == "".join(blocks("quickstart.md", "text"))
-    assert run(blocks("../README.md", "sh")[1]).startswith("fence ")

@@ -1,0 +1,126 @@
+"""The examples of `ringfence exec` in the README and the guides print what the pages show."""
+
+import os
+import re
+import subprocess
+from contextlib import closing
+
+import pytest
+
+from gateway.presets.git_servers import OWNER, HttpBackend
+from harness import reserve_port, wait_until
+
+from .pages import blocks
+
+ID_OR_TIME = r"(?<=_)[0-9A-Z]{26}|\d{4}-\S+Z"
+# Replaces `sleep`. Each agent waits for the other's output, so a slow machine cannot reorder them.
+SLEEP = """#!/bin/sh
+case $1 in 2) word=Monday ;; *) word=saved ;; esac
+until grep -q $word output; do /bin/sleep 0.05; done
+"""
+
+
+def pattern(text):
+    return ".+".join(map(re.escape, text.split("…")))
+
+
+@pytest.fixture
+def shell(tmp_path, binaries, spawn, cleanup):
+    """Start a script in an empty home. Both of its streams go to the file `output`."""
+    env = {
+        "PATH": f"{tmp_path}/bin:{binaries.ringfence.parent}:{os.environ['PATH']}",
+        "HOME": str(tmp_path),
+        "no_proxy": "*",
+        "GIT_CONFIG_NOSYSTEM": "1",
+    }
+
+    def start(script):
+        process = spawn(
+            "bash", "-euo", "pipefail", "-c", f"exec >output 2>&1\n{script}", cwd=tmp_path, env=env
+        )
+        cleanup.callback(process.kill)
+        return process
+
+    return start
+
+
+@pytest.fixture
+def run(shell, tmp_path):
+    def run(script, status=0):
+        code = shell(script).wait(120)
+        output = (tmp_path / "output").read_text()
+        assert code == status, output
+        return output
+
+    return run
+
+
+@pytest.fixture
+def up(tmp_path, binaries, spawn):
+    """Start the cluster with the options of a documented `up` command."""
+
+    def start(command):
+        options = command.split("#")[0].split(" up ")[1].split()
+        cluster = spawn(binaries.ringfence, "up", *options, "--port", 0, cwd=tmp_path)
+        wait_until("the gateway listens", lambda: "listening" in cluster.stdout or not cluster.running)
+        assert cluster.running, cluster.stderr
+
+    return start
+
+
+def test_readme(tmp_path, binaries, up, run):
+    setup, example, *_ = blocks("../README.md", "sh")
+    (tmp_path / "target").mkdir()
+    (tmp_path / "target/debug").symlink_to(binaries.ringfence.parent)
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/sleep").write_text(SLEEP)
+    (tmp_path / "bin/sleep").chmod(0o755)
+    up(setup)
+    output, shown = run(example), blocks("../README.md", "text")[0]
+    assert re.fullmatch(pattern(re.sub(ID_OR_TIME, "…", shown)), output), output
+    assert run("ringfence exec -- curl -s https://notes.test/plan") == "Do not release."
+
+
+def test_exec_guide(up, run):
+    start, *commands = blocks("guides/exec.md", "sh")
+    up(start)
+    # A reader sees the link before approving.
+    link = 'until tail -n 1 output | grep -q "waiting for approval"; do sleep 0.05; done\n'
+    output = run("".join(block + link if block.endswith("&\n") else block for block in commands))
+    assert re.fullmatch(pattern("".join(blocks("guides/exec.md", "text"))), output), output
+
+
+@pytest.mark.long
+def test_git_preset_and_coding_agent_guides(tmp_path, up, run, shell):
+    page, host = "guides/gateway.md", "https://git.example.com"
+    init, start, commands, *_ = blocks(page, "sh")
+    config = run(init)
+    assert config == blocks(page, "toml")[0]
+
+    with closing(HttpBackend(tmp_path / "server")) as server:
+        server.root.mkdir()
+        server.create("app")
+
+        def branches():
+            command = ["git", "-C", server.root / OWNER / "app.git", "branch", "--format=%(refname:short)"]
+            return subprocess.check_output(command, env=server.env, text=True).split()
+
+        for old, new in {host: server.url, "7300": str(reserve_port()), '"ringfence"': f'"{OWNER}"'}.items():
+            config = config.replace(old, new)
+        (tmp_path / "git.toml").write_text(config)
+        (tmp_path / "code.secret").write_text(server.password)
+        (tmp_path / ".gitconfig").write_text("[user]\nname = test\nemail = test@example.com\n")
+        up(start)
+        output = run(commands.replace(host, server.url), status=1)
+        assert re.search(pattern(blocks(page, "text")[0]), output), output
+        assert branches() == ["agent/fix"]
+
+        # A script that pushes stands in for the agent.
+        page = "guides/coding-agent.md"
+        (tmp_path / "policy.yaml").write_text(blocks(page, "yaml")[0])
+        pushes = "for to in agent/fix-login other main; do git -C app push origin HEAD:refs/heads/$to; done"
+        agent = shell("".join(blocks(page, "sh")).replace("my-agent", f"sh -c '{pushes}'"))
+        log = tmp_path / "output"
+        wait_until("the push waits", lambda: "waiting for approval" in log.read_text() or not agent.running)
+        assert agent.running and "other (outside_allowance" in log.read_text(), log.read_text()
+        assert branches() == ["agent/fix", "agent/fix-login"]
