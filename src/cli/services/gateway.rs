@@ -58,6 +58,7 @@ enum GatewayCommand {
 ///
 /// In a draft, comments mark what the document does not state.
 #[derive(Debug, Args)]
+#[command(group(clap::ArgGroup::new("source").required(true).args(["preset", "openapi"])))]
 struct InitArgs {
     /// One of s3, git, kubernetes, terraform, github and stripe.
     #[arg(long, value_name = "PRESET", conflicts_with_all = ["openapi", "path", "tag"])]
@@ -66,7 +67,7 @@ struct InitArgs {
     #[arg(long, conflicts_with = "openapi")]
     routes: bool,
     /// OpenAPI 2 or 3 document, YAML or JSON.
-    #[arg(long, value_name = "FILE", required_unless_present = "preset")]
+    #[arg(long, value_name = "FILE")]
     openapi: Option<PathBuf>,
     /// Name of the upstream, and first segment of its paths and resources. Default: one that suits the preset, or `api`.
     #[arg(long)]

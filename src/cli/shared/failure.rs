@@ -65,9 +65,9 @@ pub(crate) enum Failure {
     NoGateway(String),
     /// A file of `exec --once` changed after the claim.
     #[error(
-        "a --file has changed since {0} was claimed, so the command was not run; restore it, or use a new key"
+        "{0} has changed since {1} was claimed, so the command was not run; restore it, or use a new key"
     )]
-    Changed(OperationId),
+    Changed(String, OperationId),
     /// This number of demo scenarios failed.
     #[error("{0} of the demo scenarios failed; see the FAIL lines above")]
     Demo(usize),
@@ -106,7 +106,7 @@ impl Failure {
         match self {
             Self::Usage(_) => 2,
             Self::Local(_) | Self::Demo(_) => 1,
-            Self::Lost { .. } | Self::GoesOn { .. } | Self::OtherFence { .. } | Self::Changed(_) => 3,
+            Self::Lost { .. } | Self::GoesOn { .. } | Self::OtherFence { .. } | Self::Changed(..) => 3,
             Self::NoGateway(_) => 5,
             Self::Command { source, .. } if source.kind() == std::io::ErrorKind::NotFound => 127,
             Self::Command { .. } => 126,
@@ -165,7 +165,7 @@ impl Failure {
             | Self::Local(_)
             | Self::Command { .. }
             | Self::NoGateway(_)
-            | Self::Changed(_)
+            | Self::Changed(..)
             | Self::Demo(_) => None,
         }
     }

@@ -42,6 +42,10 @@ impl Upstream {
                 "the preset `{preset}` has no action `{other}`; in `actions`, choose among {known}"
             )));
         }
+        ensure(
+            !(self.routes.is_empty() && self.actions.as_ref().is_some_and(Vec::is_empty)),
+            "every request would be rejected; list some `actions`, or add `routes`",
+        )?;
         self.mode = Some(Mode::Transparent);
         self.headers.extend(data.headers);
         self.ignore_headers.extend(data.ignore_headers);

@@ -107,7 +107,7 @@ pub(super) fn inspect(request: Request<'_>) -> Result<Facts, Problem> {
 fn is_dry_run(request: Request<'_>) -> Result<bool, Problem> {
     // The API server ignores the query of a DELETE that has a body.
     if request.method == Method::DELETE && !request.body.is_empty() {
-        return Ok(request.media_type() == "application/json"
+        return Ok(matches!(request.media_type().as_str(), "" | "application/json")
             && request.json().is_ok_and(|options| options["dryRun"] == json!(["All"])));
     }
     Ok(request.parameter("dryRun")?.is_some_and(|value| value == "All"))

@@ -10,6 +10,8 @@ mod s3;
 mod stanza;
 mod stripe;
 pub(crate) mod terraform;
+#[cfg(test)]
+mod tests;
 
 use crate::syntax::query;
 use http::{HeaderMap, Method};

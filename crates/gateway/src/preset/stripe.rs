@@ -13,7 +13,10 @@ pub(super) fn inspect(request: Request<'_>) -> Result<Facts, Problem> {
     let mut facts = Facts::default();
     // Stripe would read parameters there that policies and approvers do not see as fields.
     if request.method == Method::POST && !request.query.is_empty() {
-        return Err(Problem::invalid_field("query", "send the parameters of a POST in its body"));
+        return Err(Problem::invalid_field(
+            "query",
+            "a POST cannot have a query; send its parameters in the body",
+        ));
     }
     for name in ["stripe-account", "stripe-context"] {
         facts.add("account", single(request.headers, name)?.unwrap_or_default());

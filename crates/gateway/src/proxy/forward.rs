@@ -6,7 +6,7 @@ use crate::{
     response::{self, ClientFormat},
     spool::{Payload, Spool},
     syntax::{
-        exec::{DETAIL, LOCK_LEASE, LOCK_TTL, ORIGIN},
+        exec::{DETAIL, LOCK_LEASE, LOCK_TTL, ORIGIN, RUN_ONLY},
         headers::{set, tokens},
     },
 };
@@ -21,7 +21,10 @@ use ringfence_protocol::{
     ErrorCode, OperationId, OperationState, Problem,
     api::{CancelReason, Operation},
 };
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
 use tokio::time::sleep;
 
 const APPROVAL_POLL: Duration = Duration::from_millis(250);
@@ -137,12 +140,17 @@ impl Shared {
                 }
             };
             let headers = response.headers_mut();
+            let is_run_only = headers.remove(RUN_ONLY).is_some();
             match Rejection::take(headers) {
                 Some(Rejection { code, detail, operation })
                     if code == ErrorCode::ApprovalPending.as_str() =>
                 {
                     if let Some(id) = operation {
-                        if let Some(problem) = self.await_decision(&held.name, id).await {
+                        let all_held = || self.held.lock().unwrap_or_else(PoisonError::into_inner);
+                        all_held().extend(is_run_only.then_some(id));
+                        let problem = self.await_decision(&held.name, id).await;
+                        all_held().remove(&id);
+                        if let Some(problem) = problem {
                             return Ok(Err(problem));
                         }
                     } else {

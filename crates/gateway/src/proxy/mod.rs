@@ -22,7 +22,15 @@ use hyper_util::rt::TokioIo;
 use passage::Passage;
 use ringfence_client::Client;
 use ringfence_platform::connection::Peer;
-use std::{io, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
+use ringfence_protocol::OperationId;
+use std::{
+    collections::BTreeSet,
+    io,
+    net::Ipv4Addr,
+    path::Path,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 use subtle::ConstantTimeEq;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader},
@@ -63,6 +71,8 @@ struct Shared {
     passage: Passage,
     /// The user and password, as in `Proxy-Authorization`.
     secret: String,
+    /// The operations that were held for approval, and that no other run could continue.
+    held: Mutex<BTreeSet<OperationId>>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
@@ -88,6 +98,7 @@ impl Proxy {
             options,
             passage: Passage::from_env(),
             secret: BASE64_STANDARD.encode(&user),
+            held: Mutex::default(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
         });
@@ -121,6 +132,16 @@ impl Proxy {
             }
         });
         Ok(())
+    }
+
+    /// Stops, and cancels the requests for approval that are of no use once the run has ended.
+    pub async fn withdraw(self) {
+        self.shared.stop.cancel();
+        let held = std::mem::take(&mut *self.shared.held.lock().unwrap_or_else(PoisonError::into_inner));
+        for id in held {
+            // It fails if the operation has started, and otherwise the approval expires.
+            self.shared.options.client.api().cancel_operation(id).await.ok();
+        }
     }
 
     /// Returns the URL of the proxy, with its password.
@@ -200,7 +221,16 @@ impl Shared {
                         let mut inside = TokioIo::new(hyper::upgrade::on(request).await?);
                         Ok::<_, Failure>(tokio::io::copy_bidirectional(&mut inside, &mut outside).await?)
                     }),
-                    Err(error) => return Ok(passage::unreachable(&authority, &*error)),
+                    Err(error) => {
+                        // Clients drop the body of this response, and would blame the wrong proxy.
+                        if self.passage.uses_proxy(&authority) {
+                            let cause = gateway::describe(&*error);
+                            (self.options.notify)(&format!(
+                                "ringfence: your proxy did not connect to {authority}: {cause}"
+                            ));
+                        }
+                        return Ok(passage::unreachable(&authority, &*error));
+                    }
                 },
                 (false, true) => {
                     let scheme = if request.uri().scheme_str() == Some("https") { "https" } else { "http" };

@@ -55,7 +55,14 @@ pub(super) fn unreachable(host: &Authority, error: &(dyn std::error::Error + 'st
 
 impl Passage {
     pub(super) fn from_env() -> Self {
-        Self(Matcher::from_env())
+        let exclusions = ["NO_PROXY", "no_proxy"].into_iter().find_map(|name| std::env::var(name).ok());
+        // The matcher applies `*` to names only.
+        let excludes_all = exclusions.is_some_and(|list| list.split(',').any(|entry| entry.trim() == "*"));
+        Self(if excludes_all { Matcher::builder().build() } else { Matcher::from_env() })
+    }
+
+    pub(super) fn uses_proxy(&self, host: &Authority) -> bool {
+        format!("https://{host}").parse().is_ok_and(|target| self.0.intercept(&target).is_some())
     }
 
     /// Opens a TCP connection for a CONNECT request.

@@ -18,18 +18,22 @@ pub(crate) enum ClientFormat {
     S3,
     Stripe,
     TerraformLock,
+    Text,
 }
 
 impl ClientFormat {
     /// Returns the format of a preset's protocol, or else that of the client.
     pub(crate) fn of_request(preset: Option<Preset>, head: &Parts) -> Option<Self> {
+        let path = head.uri.path();
         Some(match preset {
             Some(Preset::S3) => Self::S3,
             Some(Preset::Git) => Self::Git(Bytes::new()),
-            Some(Preset::Kubernetes) => Self::Kubernetes,
-            Some(Preset::Terraform) if terraform::is_lock(&head.method, head.uri.path()) => {
-                Self::TerraformLock
+            // Clients decode no `Status` at these paths.
+            Some(Preset::Kubernetes) if path.ends_with("/version") || path.contains("/openapi/") => {
+                Self::Text
             }
+            Some(Preset::Kubernetes) => Self::Kubernetes,
+            Some(Preset::Terraform) if terraform::is_lock(&head.method, path) => Self::TerraformLock,
             Some(Preset::Github) => Self::Github,
             Some(Preset::Stripe) => Self::Stripe,
             Some(Preset::Terraform) | None => return Self::of(&head.headers),
@@ -73,6 +77,7 @@ impl ClientFormat {
                 }
                 ("text/plain; charset=utf-8", reason + "\n")
             }
+            Self::Text => ("text/plain; charset=utf-8", format!("{error}: {detail}")),
             Self::Github => {
                 ("application/json", json!({"message": format!("{error}: {detail}")}).to_string())
             }

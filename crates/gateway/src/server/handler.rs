@@ -11,7 +11,10 @@ use crate::{
     read,
     request::{Address, Call, Via, body::Upload, path::no_route},
     response::{self, ClientFormat},
-    syntax::{exec::UPSTREAMS_PATH, headers::single as header},
+    syntax::{
+        exec::{RUN_ONLY, UPSTREAMS_PATH},
+        headers::{set, single as header},
+    },
     upstream::Context,
     write::{Session, Write, lock},
 };
@@ -218,6 +221,12 @@ impl Exchange<'_> {
         let mut session =
             Session::new(call, key.as_deref(), abandoned.clone(), Arc::clone(&shared.deliveries))?;
         session.required_lease = Box::pin(lock::required_lease(context)).await?;
-        Box::pin(Write { context, backend, session: Some(&session) }.run_transparent(&session)).await
+        let write = Write { context, backend, session: Some(&session) };
+        let mut response = Box::pin(write.run_transparent(&session)).await?;
+        // The AWS SDKs make a new key for each call.
+        if proxied.is_some() && (key.is_none() || head.headers.contains_key("amz-sdk-invocation-id")) {
+            set(response.headers_mut(), RUN_ONLY, &true);
+        }
+        Ok(response)
     }
 }

@@ -9,6 +9,8 @@ pub(crate) const ORIGIN: &str = "ringfence-origin";
 pub(crate) const LOCK_TTL: &str = "ringfence-lock-ttl-ms";
 /// The response header with the lease of that lock.
 pub(crate) const LOCK_LEASE: &str = "ringfence-lease";
+/// The response header that marks a write whose retry only its own run can send.
+pub(crate) const RUN_ONLY: &str = "ringfence-run-only";
 /// The response header with the percent-encoded text of an error, because the body is in the client's format or absent.
 pub(crate) const DETAIL: &str = "ringfence-detail";
 

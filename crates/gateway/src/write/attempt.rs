@@ -2,6 +2,7 @@
 use super::{Session, Write};
 use crate::{
     cluster::rejection,
+    response::Buffered,
     upstream::{Attempt, Connection, Sent},
 };
 use ringfence_protocol::{
@@ -116,16 +117,17 @@ impl Write<'_> {
         metrics::counter!("ringfence_gateway_attempts_total", "upstream" => upstream, "outcome" => outcome)
             .increment(1);
         let needs_version = sent.outcome == AttemptOutcome::Succeeded && self.has_gateway_version();
+        // The response repeats the fields that a preset hides, and approvers can read a stored one.
+        let result = |response: &Buffered| match self.context.call.facts.hidden {
+            [] => response.to_result(needs_version),
+            _ => Buffered { body: None, ..response.clone() }.to_result(needs_version),
+        };
         let report = GatewayReport {
             operation: operation.id,
             resource: operation.resource.clone(),
             attempt,
             outcome: sent.outcome,
-            result: sent
-                .response
-                .as_ref()
-                .map(|response| response.to_result(needs_version))
-                .unwrap_or_default(),
+            result: sent.response.as_ref().map(result).unwrap_or_default(),
         };
         let status = self.context.cluster.report(report).await.unwrap_or_else(|error| {
             tracing::warn!(operation = %operation.id, outcome, %error, "failed to report an outcome");

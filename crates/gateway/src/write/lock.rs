@@ -90,14 +90,21 @@ async fn unlock(context: Context<'_>, info: &Value) -> Result<(), Problem> {
         lock_id(holder.purpose.as_ref())
             .is_some_and(|own| named.is_none_or(|id| id == own || id == holder.lease.to_string()))
     };
-    let Some(Holder { lease, run, fence, .. }) = holders(context).await?.into_iter().find(is_meant) else {
-        return Ok(());
+    let mut locks = holders(context).await?;
+    locks.retain(|holder| lock_id(holder.purpose.as_ref()).is_some());
+    let Some(Holder { lease, run, fence, .. }) = locks.iter().find(|holder| is_meant(holder)) else {
+        // Only `force-unlock` leaves out `Who`, and it must not report success while the lock stays.
+        let other = locks.first().filter(|_| info["Who"].as_str().is_none_or(str::is_empty));
+        return other.map_or(Ok(()), |other| {
+            let detail = format!("no lock on this state has that ID; the current one is {}", other.lease);
+            Err(Problem::new(ErrorCode::NotFound, detail))
+        });
     };
-    match client_of(context)?.api().release(lease).await.map_err(|error| problem_of(&error)) {
+    match client_of(context)?.api().release(*lease).await.map_err(|error| problem_of(&error)) {
         Err(problem) if matches!(problem.status, 403 | 404) => Err(Problem::new(
             ErrorCode::Forbidden,
             format!(
-                "the lock belongs to {run}; wait until it expires, or run `ringfence lease revoke {lease} --fence {fence}`"
+                "the lock belongs to {run}; wait until it expires, or run `ringfence lease revoke {lease} --fence {fence} --reason stuck`"
             ),
         )),
         Err(problem) if problem.error != ErrorCode::LeaseEnded => Err(problem),

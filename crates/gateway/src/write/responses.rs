@@ -158,7 +158,7 @@ pub(super) fn without_body(operation: &Operation) -> Response {
         operation,
         ErrorCode::AnswerTooLarge,
         &format!(
-            "is {}, but its response was too large or compressed; read the resource instead",
+            "is {}, but its response was too large, compressed or confidential; read the resource instead",
             operation.state
         ),
     ))

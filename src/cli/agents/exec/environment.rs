@@ -34,9 +34,9 @@ fn defaults(names: &[&'static str], value: &str, unless: &[&str]) -> Vec<Variabl
 }
 
 /// Puts a path in front of a list of paths.
-pub(super) fn prepend(path: &Path, list: Option<OsString>) -> OsString {
+pub(super) fn prepend(path: &Path, list: Option<&OsString>) -> OsString {
     let mut joined = path.as_os_str().to_owned();
-    list.iter().for_each(|rest| joined.extend([OsStr::new(":"), rest]));
+    list.into_iter().for_each(|rest| joined.extend([OsStr::new(":"), rest]));
     joined
 }
 
@@ -72,7 +72,10 @@ pub(super) fn for_proxy(proxy: &Proxy, workspace: &Workspace) -> Result<Vec<Vari
             Some(Preset::Github) => variables.extend(github(&upstreams)),
             Some(Preset::Stripe) => {
                 workspace.write("sitecustomize.py", include_str!("hooks/sitecustomize.py"))?;
-                variables.push(set("PYTHONPATH", prepend(workspace.directory(), inherited("PYTHONPATH"))));
+                variables.push(set(
+                    "PYTHONPATH",
+                    prepend(workspace.directory(), inherited("PYTHONPATH").as_ref()),
+                ));
                 variables.extend(
                     ["STRIPE_API_KEY", "STRIPE_SECRET_KEY"].map(|name| set(name, "sk_ringfence_placeholder")),
                 );

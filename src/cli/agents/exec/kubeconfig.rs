@@ -6,20 +6,26 @@ use super::{
     environment::{PLACEHOLDER, host_of, inherited, prepend},
     workspace::Workspace,
 };
-use crate::cli::shared::failure::Failure;
+use crate::cli::shared::{failure::Failure, output};
 use ringfence_gateway::Entrance;
 use ringfence_input::{file::read_config, yaml};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, env, ffi::OsString, io, path::Path};
 
-fn read(file: &Path) -> Result<Value, Failure> {
-    let failed =
-        |error: String| Failure::local(&format!("failed to read the kubeconfig {}", file.display()), error);
-    match read_config(file) {
-        Ok(text) if !text.trim().is_empty() => yaml::lenient(&text).map_err(failed),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error.to_string())),
+/// A file that cannot be read must not keep other tools from running. `kubectl` then reports it too.
+fn read(file: &Path) -> Value {
+    let parsed = match read_config(file) {
+        Ok(text) if !text.trim().is_empty() => yaml::lenient(&text),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
         Ok(_) | Err(_) => Ok(Value::Null),
-    }
+    };
+    parsed.unwrap_or_else(|error| {
+        // Further lines quote the file, which has credentials.
+        let cause = error.lines().next().unwrap_or_default();
+        output::note(&format!("note: failed to read the kubeconfig {}: {cause}", file.display()));
+        // It may select another cluster, which an upstream must not replace.
+        json!({"current-context": "unknown"})
+    })
 }
 
 /// Returns the first entry of each name, such as the `cluster` of each of the `clusters`.
@@ -33,7 +39,7 @@ pub(super) fn write(upstreams: &[&Entrance], ca: &str, workspace: &Workspace) ->
     let default = || Some(Path::new(&inherited("HOME")?).join(".kube/config").into_os_string());
     let own = inherited("KUBECONFIG").or_else(default);
     let files = own.iter().flat_map(env::split_paths).filter(|file| !file.as_os_str().is_empty());
-    let files: Vec<_> = files.map(|file| read(&file)).collect::<Result<_, _>>()?;
+    let files: Vec<_> = files.map(|file| read(&file)).collect();
     let (ca_file, own_contexts) = (workspace.write("kubernetes-ca.pem", ca)?, entries(&files, "context"));
     let cluster = |name: &str, upstream: &Entrance| json!({"name": name, "cluster": {"server": upstream.url, "certificate-authority": ca_file.to_string_lossy()}});
     let (mut clusters, mut contexts) = (Vec::new(), Vec::new());
@@ -63,5 +69,5 @@ pub(super) fn write(upstreams: &[&Entrance], ca: &str, workspace: &Workspace) ->
         "apiVersion": "v1", "kind": "Config", "current-context": current, "clusters": clusters, "contexts": contexts,
         "users": [{"name": PLACEHOLDER, "user": {"token": PLACEHOLDER}}],
     });
-    Ok(prepend(&workspace.write("kubeconfig", config.to_string())?, own))
+    Ok(prepend(&workspace.write("kubeconfig", config.to_string())?, own.as_ref()))
 }

@@ -226,9 +226,7 @@ impl Session<'_> {
         }
         let mut attempt = None;
         if let (Some(once), Some((operation, command)), Some(lease)) = (&job.once, operation, lease) {
-            if once.describe(&job.command)? != command {
-                return Err(Failure::Changed(operation.id));
-            }
+            once.check_files(&job.command, &command, operation.id)?;
             if let Some(code) = once::start(holder, operation.id, lease.id()).await? {
                 return Ok(code);
             }
@@ -237,11 +235,12 @@ impl Session<'_> {
             attempt = Some((operation.id, lease.id()));
         }
         let ended = supervision::run(job, lease, &workspace, &variables, signals).await;
-        drop(proxy);
-        if let Some(attempt) = attempt {
-            once::report(holder, attempt, &ended).await?;
+        if let Some(proxy) = proxy.filter(|_| !self.target.has_run_credential()) {
+            proxy.withdraw().await;
         }
-        ended?.into_exit_code()
+        let Some(attempt) = attempt else { return ended?.into_exit_code() };
+        once::report(holder, attempt, &ended).await?;
+        once::exit_code(ended?)
     }
 
     /// Limits the command to the run's permissions: hides the orchestrator token and the cluster directory, which has
@@ -303,7 +302,7 @@ fn lease_variables(
 mod tests {
     use super::*;
     use args::LeaseExecArgs;
-    use clap::FromArgMatches as _;
+    use clap::{Args as _, FromArgMatches as _};
 
     fn parse(options: &[&str]) -> Job {
         let command = LeaseExecArgs::augment_args(clap::Command::new("exec"));

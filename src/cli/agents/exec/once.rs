@@ -98,6 +98,20 @@ impl Once {
         Ok(Json::from(&json!({EXEC_MARKER: command})))
     }
 
+    /// Checks that the files are still those that the operation was claimed with.
+    pub(super) fn check_files(
+        &self,
+        command: &[OsString],
+        claimed: &Json,
+        id: OperationId,
+    ) -> Result<(), Failure> {
+        let [now, then] =
+            [&self.describe(command)?, claimed].map(|it| it.value()[EXEC_MARKER]["files"].take());
+        let mut files = now.as_object().into_iter().flatten();
+        let changed = files.find(|(name, digest)| then[*name] != **digest);
+        changed.map_or(Ok(()), |(name, _)| Err(Failure::Changed(name.clone(), id)))
+    }
+
     pub(super) async fn claim(&self, client: &Client, command: &Json) -> Result<Operation, Error> {
         let request = CreateOperation::new(self.resource.clone(), self.action.clone(), Some(command.clone()));
         Ok(client.api().create_operation(&request, self.key.clone()).await?.body)
@@ -152,6 +166,13 @@ pub(super) async fn start(
         return Err(error);
     }
     outcome(&client.api().operation(id).await?.body).map(Some).ok_or(error)
+}
+
+/// Returns the command's exit code, which must not claim success for an unknown outcome.
+pub(super) fn exit_code(ended: Ended) -> Result<ExitCode, Failure> {
+    let was_interrupted = ended.was_interrupted;
+    let code = ended.into_exit_code()?;
+    Ok(if was_interrupted && code == ExitCode::SUCCESS { ExitCode::from(CONFLICT) } else { code })
 }
 
 /// Records how the command ended.

@@ -35,7 +35,8 @@ def step(call):
     try:
         result = call()
     except stripe.StripeError as error:
-        fields = {"status": error.http_status, "code": error.code, "message": error.user_message}
+        code = (error.json_body or {}).get("error", {}).get("code")
+        fields = {"status": error.http_status, "code": code, "message": error.user_message}
         result = {"error": type(error).__name__, **fields}
     results.append(result)
     print(json.dumps(result, default=lambda value: value.to_dict()), flush=True)

@@ -227,7 +227,7 @@ def test_a_run_limited_to_a_repository_lists_all_pages(compare, direct, fenced, 
         sha=$(gh api -X PUT $file -f message=add -f content=b25l --jq .content.sha)
         gh api $file
         gh api -X PUT $file -f message=edit -f content=dHdv -f sha=$sha
-        old=repos/Acme/Widgets/contents/docs/old.md
+        old=repos/Acme/Widgets/contents/notes/old.md
         gh api -X DELETE $old -f message=remove -f sha=$(gh api $old --jq .sha)
     """,
     pygithub="""
@@ -235,18 +235,19 @@ def test_a_run_limited_to_a_repository_lists_all_pages(compare, direct, fenced, 
         repository.create_file("docs/how to/README.md", "add", "one")
         file = repository.get_contents("docs/how to/README.md")
         print(file.decoded_content, repository.update_file(file.path, "edit", "two", file.sha))
-        old = repository.get_contents("docs/old.md")
+        old = repository.get_contents("notes/old.md")
         repository.delete_file(old.path, "remove", old.sha)
     """,
 )
 def test_file_paths_may_have_slashes(compare, direct, fenced, tenant, command):
     for side in (direct, fenced):
-        side.github.widgets.files["docs/old.md"] = b"old"
-    compare(command, "--allow", WIDGETS, "--allow", f"{WIDGETS}/contents/docs/**")
+        side.github.widgets.files["notes/old.md"] = b"old"
+    # A write without `branch` goes to the default branch, which could be any.
+    compare(command, "--allow", f"{WIDGETS}/refs/heads", "--allow", f"{WIDGETS}/contents/**")
     assert fenced.github.widgets.files == {"docs/how to/README.md": b"two"}
     added, edited, removed = operations(tenant)
     assert added == edited and added[0].startswith(f"{WIDGETS}/contents/docs/how")
-    assert removed == (f"{WIDGETS}/contents/docs/old.md", "delete", "succeeded")
+    assert removed == (f"{WIDGETS}/contents/notes/old.md", "delete", "succeeded")
 
 
 @clients(

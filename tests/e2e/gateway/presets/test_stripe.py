@@ -207,7 +207,8 @@ def test_a_refund_waits_for_approval_and_happens_once(fenced, tenant, library):
     approval = pending_approval(tenant, process)
     view = approval["command"]["$request"]["view"]
     fields = dict(view["fields"])
-    assert "1250" in fields["/amount"] and charge in fields["/charge"]
+    assert "1250" in fields["amount"] and charge in fields["charge"]
+    assert approval["command"]["amount"] == "1250"
     assert "1250" in view["summary"]
     assert not view.get("missing") and not view.get("warnings"), view
     assert process.running and fenced.stripe.front.requests == []
@@ -262,7 +263,7 @@ def test_a_denial_is_raised_with_its_reason(fenced, tenant, library):
     process = fenced.start(library.command(refund(fenced.stripe.charge(5000))))
     deny(tenant, pending_approval(tenant, process), "the order was delivered")
     [error] = results(process)
-    assert (error["error"], error["status"], error["code"]) == ("PermissionError", 403, "approval_denied")
+    assert (error["error"], error["status"], error["code"]) == ("APIError", 409, "approval_denied")
     assert "the order was delivered" in error["message"]
     assert fenced.stripe.front.requests == []
 
@@ -273,7 +274,7 @@ def test_every_path_that_refunds_needs_the_approval(fenced, tenant, path):
     process = fenced.start(LIBRARIES["python"].command(f'post("{path.format("ch_1")}", {{"amount": 1250}})'))
     approval = pending_approval(tenant, process)
     assert (approval["resource"], approval["action"]) == ("stripe/refunds", "refund")
-    assert "1250" in dict(approval["command"]["$request"]["view"]["fields"])["/amount"]
+    assert "1250" in dict(approval["command"]["$request"]["view"]["fields"])["amount"]
     assert fenced.stripe.front.requests == []
 
 

@@ -121,10 +121,10 @@ def test_an_object_that_the_gateway_cannot_identify_is_rejected(site, client):
     assert site.upstream.requests == []
 
 
-def test_a_request_names_at_most_256_objects(site, client):
-    assert result(client.post("/batch", {"ids": list(range(256))})) == (413, "body_too_large")
+def test_a_request_names_at_most_1000_objects(site, client):
+    assert result(client.post("/batch", {"ids": list(range(1000))})) == (413, "body_too_large")
     assert site.upstream.requests == []
-    assert result(client.post("/batch", {"ids": list(range(255))})) == 201
+    assert result(client.post("/batch", {"ids": list(range(999))})) == 201
 
 
 def test_a_path_with_a_semicolon_also_names_the_object_without_its_parameters(site, client):

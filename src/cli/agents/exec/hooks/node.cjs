@@ -1,35 +1,46 @@
 // Sends Node's connections to upstreams to `ringfence exec`. Most of Node's clients ignore HTTPS_PROXY.
 "use strict";
+const fs = require("node:fs");
 const net = require("node:net");
 const tls = require("node:tls");
 
 /** @type {{ socket: string, hosts: { name: string, port: number | null, hasBuckets: boolean }[] }} */
-const { socket, hosts } = require("./node.json");
-
-/** @param {{ host?: string, port?: number | string, path?: string, socket?: unknown }} options */
-function isUpstream(options) {
-  if (typeof options !== "object" || options === null || options.path || options.socket) return false;
-  const host = String(options.host ?? "localhost").toLowerCase();
-  return hosts.some(
-    ({ name, port, hasBuckets }) =>
-      (host === name || (hasBuckets && host.endsWith(`.${name}`))) &&
-      (port === null || port === Number(options.port) || [port, Number(options.port)].every(isDefaultPort)),
-  );
-}
+const { socket, hosts } = JSON.parse(fs.readFileSync(module.path + "/node.json", "utf8"));
 
 /** @param {number} port */
 function isDefaultPort(port) {
   return port === 80 || port === 443;
 }
 
-// A TLS socket chooses between TCP and a pipe before it connects.
-const connectTls = tls.connect;
-tls.connect = (options, ...rest) => connectTls(isUpstream(options) ? { ...options, path: socket } : options, ...rest);
+/**
+ * Changes the arguments of a `connect` call if they name an upstream.
+ * @param {unknown[]} args
+ */
+function redirect(args) {
+  const options = /** @type {tls.ConnectionOptions | null} */ (args[0]);
+  if (typeof options !== "object" || options === null || options.path || options.socket) return;
+  const host = String(options.host ?? "localhost").toLowerCase();
+  const wanted = Number(options.port);
+  const isUpstream = hosts.some(
+    ({ name, port, hasBuckets }) =>
+      (host === name || (hasBuckets && host.endsWith(`.${name}`))) &&
+      (port === null || port === wanted || [port, wanted].every(isDefaultPort)),
+  );
+  if (isUpstream) args[0] = { ...options, path: socket };
+}
 
-const connect = net.Socket.prototype.connect;
-net.Socket.prototype.connect = function (...args) {
-  // `net.connect` passes its arguments as one array.
-  const given = Array.isArray(args[0]) ? args[0] : args;
-  if (!(this instanceof tls.TLSSocket) && isUpstream(given[0])) given[0] = { ...given[0], path: socket };
-  return connect.apply(this, args);
-};
+// A TLS socket chooses between TCP and a pipe before it connects.
+tls.connect = new Proxy(tls.connect, {
+  apply(connect, self, args) {
+    redirect(args);
+    return Reflect.apply(connect, self, args);
+  },
+});
+
+net.Socket.prototype.connect = new Proxy(net.Socket.prototype.connect, {
+  apply(connect, self, args) {
+    // `net.connect` passes its arguments as one array.
+    if (!(self instanceof tls.TLSSocket)) redirect(Array.isArray(args[0]) ? args[0] : args);
+    return Reflect.apply(connect, self, args);
+  },
+});
