@@ -164,10 +164,16 @@ impl<'a> Call<'a> {
     /// Returns the forwarded headers that can change the effect.
     pub(super) fn significant_headers(&self) -> Map<String, Value> {
         let is_key = |name: &str| self.route.key_headers().any(|key| key.eq_ignore_ascii_case(name));
+        // wget adds both headers to a retry. Without `Pragma`, S3 is meant to store `Cache-Control`.
+        let is_no_cache = |name: &str| self.headers.get_all(name).iter().eq(["no-cache"]);
+        let is_for_caches = |name: &str| {
+            matches!(name, "cache-control" | "pragma") && is_no_cache("pragma") && is_no_cache(name)
+        };
         let names = self
             .headers
             .keys()
-            .filter(|name| !NOT_IN_FINGERPRINT.contains(&name.as_str()) && !is_key(name.as_str()));
+            .filter(|name| !NOT_IN_FINGERPRINT.contains(&name.as_str()) && !is_key(name.as_str()))
+            .filter(|name| !is_for_caches(name.as_str()));
         let text = |value: HeaderValue| value.to_str().map_or_else(|_| hex(value.as_bytes()), str::to_owned);
         let joined = |name| {
             let values = self.headers.get_all(name).iter().map(|value| text(recorded_value(name, value)));

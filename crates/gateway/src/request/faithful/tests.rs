@@ -152,3 +152,13 @@ fn only_an_identical_request_has_the_same_identity() {
         assert_ne!(other, first);
     }
 }
+
+#[test]
+fn the_cache_headers_of_a_retry_do_not_make_it_another_request() {
+    let identity = |headers| {
+        let call = parse("PUT /files/a", headers, "text").unwrap();
+        call.identity(&call.claim("key").unwrap())
+    };
+    assert_eq!(identity(&[("cache-control", "no-cache"), ("pragma", "no-cache")]), identity(&[]));
+    assert_ne!(identity(&[("cache-control", "no-cache")]), identity(&[]));
+}
