@@ -87,9 +87,7 @@ class Side:
         assert code == status, (args, output)
         comparable = output.replace(self.url.removesuffix(".git"), "URL").replace(self.name, "NAME")
         # Whether and in which order Gitea suggests pull requests depends on its background jobs.
-        comparable = re.sub(
-            r"(?m)^remote: *(Create a new pull.*|\S+/pulls/new/.*)?\n", "", comparable
-        )
+        comparable = re.sub(r"(?m)^remote: *(Create a new pull.*|\S+/pulls/new/.*)?\n", "", comparable)
         self.steps.append((comparable, self.refs()))
         return output
 
