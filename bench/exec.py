@@ -169,7 +169,7 @@ def benchmark(rounds: int, starts: int, files: int, download_mib: int) -> None:
         direct = Side([], server.client_env, home)
         env = {"RINGFENCE_GATEWAY_URL": gateway.url, "AWS_ENDPOINT_URL_S3": f"https://{HOST}"}
         env |= cluster.cli_env(cluster.role("orchestrator").token)
-        under_exec = Side([str(binaries.ringfence), "exec", "--allow", "files/**", "--"], env, home)
+        under_exec = Side([str(binaries.ringfence), "exec", "--"], env, home)
         loads = [
             Load("Launch until `date` runs", time_to_start, starts),
             Load("Launch until `true` has ended", lambda side: side.time("true"), starts),
