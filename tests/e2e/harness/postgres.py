@@ -24,7 +24,7 @@ def _bin_dir() -> Path:
 class Postgres:
     """A running server. `bin_dir` contains its client programs."""
 
-    def __init__(self) -> None:
+    def __init__(self, fsync: bool = False) -> None:
         self.bin_dir = _bin_dir()
         self._directory = Path(tempfile.mkdtemp(prefix="ringfence-pg-"))
         options: dict[str, Any] = {"cwd": self._directory}
@@ -33,8 +33,19 @@ class Postgres:
             os.chown(self._directory, user.pw_uid, user.pw_gid)
             options.update(user=user.pw_uid, group=user.pw_gid, extra_groups=[])
         flags = ["--auth=trust", "--username=postgres", "--no-sync", "--encoding=UTF8", "--locale=C"]
-        subprocess.run([self.bin_dir / "initdb", *flags, "data"], check=True, **options)
-        command = [self.bin_dir / "postgres", "-D", "data", "-F", "-h", "", "-k", self._directory]
+        subprocess.run(
+            [self.bin_dir / "initdb", *flags, "data"], check=True, stdout=subprocess.DEVNULL, **options
+        )
+        command = [
+            self.bin_dir / "postgres",
+            "-D",
+            "data",
+            f"--fsync={fsync}",
+            "-h",
+            "",
+            "-k",
+            self._directory,
+        ]
         self._server = Process(command, self._directory / "server", **options)
         try:
             wait_until("PostgreSQL is ready", lambda: "ready to accept connections" in self._server.stderr)
