@@ -32,6 +32,8 @@
 --   - The prefix `of_` keeps a parameter or variable distinct from the column of the same name.
 --   - `ignored := f() IS NULL` calls `f` for its side effect. PL/pgSQL evaluates a simple assignment without starting a query,
 --     as `PERFORM` would.
+--   - The functions that every write calls plan each query once per connection (`plan_cache_mode`). `enable_seqscan = off` keeps a
+--     plan that was made for a small table from scanning that table after it has grown.
 --   - Released guards call these functions, so the names of functions, parameters and columns cannot change.
 
 CREATE SCHEMA IF NOT EXISTS ringfence;
@@ -189,9 +191,14 @@ END $$;
 --
 -- The order of the checks decides which error a request gets, and is the same in the guard's other stores.
 CREATE FUNCTION ringfence.judge(attempt jsonb) RETURNS jsonb
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
     claims jsonb := attempt->'grant';
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    of_principal text := claims->>'principal';
+    of_key text := attempt->>'key';
+    of_resource text := attempt->>'resource';
     is_external boolean := coalesce(attempt->>'deadline_ms', '') <> '';
     retention_ms bigint := coalesce((attempt->>'retention_ms')::bigint, 86400000);
     superseded_by jsonb;
@@ -207,14 +214,12 @@ BEGIN
         RAISE 'a guarded write needs the isolation level READ COMMITTED' USING ERRCODE = 'RF500';
     END IF;
     superseded_by := ringfence.see(claims, is_external OR coalesce((attempt->>'alone')::boolean, false));
-    ignored := pg_advisory_xact_lock(ringfence.lock_of_key(
-        claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key')) IS NULL;
+    ignored := pg_advisory_xact_lock(ringfence.lock_of_key(of_cluster, of_tenant, of_principal, of_key)) IS NULL;
     now_unix_ms := ringfence.now_of(attempt);
     LOOP
         -- Is this a retry? This comes first, so that a client learns the outcome of its write even after it has lost the lease.
         SELECT * INTO same_key FROM ringfence.operations
-        WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
-            AND key = attempt->>'key' FOR UPDATE;
+        WHERE cluster = of_cluster AND tenant = of_tenant AND principal = of_principal AND key = of_key FOR UPDATE;
         IF same_key.key IS NOT NULL THEN
             verdict := ringfence.earlier(same_key, attempt, retention_ms, now_unix_ms);
             IF verdict IS NOT NULL THEN
@@ -239,9 +244,9 @@ BEGIN
         -- Does an operation under another key already have this business key?
         IF attempt->>'business_key' IS NOT NULL THEN
             SELECT * INTO other FROM ringfence.operations
-            WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND resource = attempt->>'resource'
+            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
                 AND action = attempt->>'action' AND business_key = attempt->>'business_key' AND outcome = 'created'
-                AND state <> 'failed' AND (principal, key) <> (claims->>'principal', attempt->>'key');
+                AND state <> 'failed' AND (principal, key) <> (of_principal, of_key);
             IF other.key IS NOT NULL THEN
                 IF other.state IN ('running', 'unknown') THEN
                     RETURN ringfence.unresolved(other, now_unix_ms);
@@ -257,12 +262,17 @@ BEGIN
         END IF;
 
         -- Is the resource blocked by an external effect that is in progress or has an unknown outcome?
-        SELECT * INTO other FROM ringfence.operations
-        WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND resource = attempt->>'resource'
-            AND state IN ('running', 'unknown') AND (principal, key) <> (claims->>'principal', attempt->>'key')
-        LIMIT 1;
-        IF other.key IS NOT NULL THEN
-            RETURN ringfence.unresolved(other, now_unix_ms);
+        -- The first query spares most writes the second, for which the planner may choose to read all records of the tenant.
+        IF EXISTS (SELECT FROM ringfence.operations
+            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
+        THEN
+            SELECT * INTO other FROM ringfence.operations
+            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
+                AND state IN ('running', 'unknown') AND (principal, key) <> (of_principal, of_key)
+            LIMIT 1;
+            IF other.key IS NOT NULL THEN
+                RETURN ringfence.unresolved(other, now_unix_ms);
+            END IF;
         END IF;
 
         -- Is the write approved, if it needs to be? If it is a compensation, can its step be undone?
@@ -273,7 +283,7 @@ BEGIN
             END IF;
             verdict := verdict || jsonb_build_object('approval', attempt->'approval'->'operation');
         END IF;
-        rejection := ringfence.lack_of_step(attempt);
+        rejection := CASE WHEN right(of_key, 5) = '.undo' THEN ringfence.lack_of_step(attempt) END;
         IF rejection IS NOT NULL THEN
             RETURN rejection;
         END IF;
@@ -282,8 +292,8 @@ BEGIN
             'deadline_unix_ms', now_unix_ms + (attempt->>'deadline_ms')::bigint);
         IF ringfence.claim(attempt, (verdict->>'begun')::integer, verdict, now_unix_ms) THEN
             -- The trigger function `refuse_unguarded` reads this list of resources.
-            PERFORM set_config('ringfence.admitted',
-                concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), attempt->>'resource'), true);
+            ignored := set_config('ringfence.admitted',
+                concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), of_resource), true) IS NULL;
             RETURN verdict;
         END IF;
         -- A concurrent transaction has just committed the same business key or approval. Check again, to report its outcome.
@@ -519,11 +529,16 @@ $$;
 
 -- Converts the claims of a compact grant, which groups scopes under a common prefix, into one entry per scope. Returns other
 -- claims unchanged.
-CREATE FUNCTION ringfence.expand_grant(claims jsonb) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
-    SELECT jsonb_set(claims - 'groups', '{scopes}', (claims->'scopes') || coalesce(
-        jsonb_agg((parent - 'n') || jsonb_build_object('s', concat_ws('/', parent->>'s', nullif(name, '')))), '[]'))
-    FROM jsonb_array_elements(claims->'groups') AS parent, jsonb_array_elements_text(parent->'n') AS name
-$$;
+CREATE FUNCTION ringfence.expand_grant(claims jsonb) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    IF claims ? 'scopes' AND NOT claims ? 'groups' THEN
+        RETURN claims;
+    END IF;
+    RETURN (
+        SELECT jsonb_set(claims - 'groups', '{scopes}', (claims->'scopes') || coalesce(
+            jsonb_agg((parent - 'n') || jsonb_build_object('s', concat_ws('/', parent->>'s', nullif(name, '')))), '[]'))
+        FROM jsonb_array_elements(claims->'groups') AS parent, jsonb_array_elements_text(parent->'n') AS name);
+END $$;
 
 
 -- 3. Recording the outcome
@@ -539,10 +554,11 @@ CREATE FUNCTION ringfence.finish(
     attempt jsonb, of_status integer, of_headers jsonb DEFAULT '[]', of_body bytea DEFAULT '',
     of_state text DEFAULT 'succeeded', of_reference text DEFAULT NULL, times integer DEFAULT NULL,
     made bigint DEFAULT NULL, fields jsonb DEFAULT NULL
-) RETURNS boolean LANGUAGE plpgsql AS $$
+) RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
     claims jsonb := attempt->'grant';
 BEGIN
+    -- `|| ''` keeps the planner from searching `operations_unresolved`, which has an entry for every recent write.
     UPDATE ringfence.operations SET state = of_state, reference = coalesce(of_reference, reference),
         changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN fields END,
         status = of_status, headers = CASE WHEN of_status IS NOT NULL THEN of_headers END,
@@ -550,7 +566,7 @@ BEGIN
         without_answer = CASE WHEN of_status IS NULL AND of_state <> 'unknown' THEN 'too_large' END,
         ended_unix_ms = CASE WHEN of_state <> 'unknown' THEN ringfence.now_of(attempt) END
     WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
-        AND key = attempt->>'key' AND state IN ('running', 'unknown') AND begun = coalesce(times, begun)
+        AND key = attempt->>'key' AND state || '' IN ('running', 'unknown') AND begun = coalesce(times, begun)
         AND deadline_unix_ms IS NOT DISTINCT FROM coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms);
     RETURN FOUND;
 END $$;
@@ -624,6 +640,9 @@ DECLARE
     of_tenant text := claims->>'tenant';
     of_incarnation text := claims->>'inc';
     of_fence bigint := (claims->>'fence')::bigint;
+    first_scope text := claims #>> '{scopes,0,s}';
+    resource text;
+    overlapping text[];
     is_new_incarnation boolean;
     newest ringfence.lives;
     entry record;
@@ -631,11 +650,33 @@ DECLARE
     conflicting record;
     highest_fence bigint := of_fence;
     superseded_by jsonb;
+    ignored boolean;
 BEGIN
     -- A newer incarnation replaces an older one, never the reverse. That makes all older grants stale, so it locks every scope.
     is_new_incarnation := NOT EXISTS (SELECT FROM ringfence.lives
         WHERE cluster = of_cluster AND (incarnation = of_incarnation OR witness > of_fence));
-    PERFORM ringfence.raise_marks(of_cluster, of_tenant, claims->'scopes', of_fence, exclusively, is_new_incarnation);
+
+    -- A grant with one exclusive scope whose mark is already high enough takes a shortcut. It gets the locks that `raise_marks` would
+    -- take, so the full check below can follow without upgrading a lock.
+    IF NOT is_new_incarnation AND jsonb_array_length(claims->'scopes') = 1 AND claims #>> '{scopes,0,m}' = 'x'
+        AND EXISTS (SELECT FROM ringfence.marks
+            WHERE scope = first_scope AND cluster = of_cluster AND tenant = of_tenant AND exclusive >= of_fence)
+    THEN
+        ignored := ringfence.lock_scopes(of_cluster, of_tenant, ARRAY[first_scope], exclusively) IS NULL;
+        resource := ringfence.resource_of(first_scope);
+        overlapping := ringfence.covering(resource) || resource;
+        IF EXISTS (SELECT FROM ringfence.current_holder(
+            of_cluster, of_tenant, of_incarnation, claims->>'lease', of_fence, ARRAY[first_scope], overlapping))
+        THEN
+            IF first_scope = resource OR NOT ringfence.is_newer_below(
+                of_cluster, of_tenant, of_fence, ARRAY[resource || '/'], ARRAY[resource || '0'], '{x}')
+            THEN
+                RETURN NULL;
+            END IF;
+        END IF;
+    ELSE
+        PERFORM ringfence.raise_marks(of_cluster, of_tenant, claims->'scopes', of_fence, exclusively, is_new_incarnation);
+    END IF;
     IF is_new_incarnation THEN
         INSERT INTO ringfence.lives AS known (cluster, incarnation, witness) VALUES (of_cluster, of_incarnation, of_fence)
         ON CONFLICT (cluster) DO UPDATE SET incarnation = excluded.incarnation, witness = excluded.witness
@@ -676,6 +717,32 @@ BEGIN
     END IF;
     RETURN superseded_by;
 END $$;
+
+-- The shortcut for a repeated grant whose scopes are all exclusive. Returns a row if the grant is current and there is nothing to
+-- record for it. `overlapping` is as in `pass`, so the caller checks the scopes below a subtree. The function returns a set so that
+-- PostgreSQL inlines it into the caller's query.
+--
+-- A row implies that the full check in `see` would accept the grant and write nothing:
+--   - The grant's incarnation is the newest one.
+--   - The fence is bound to this lease.
+--   - The array has one element for each overlapping scope with a higher mark, and one for each of the grant's scopes whose mark is
+--     the fence. It matches only if there is none of the first kind and all of the second. Every mode conflicts with `x`.
+--   - The end of a lease with an exclusive scope raises its marks, so `ends` does not apply.
+--
+-- The caller must hold the locks of `lock_scopes` before its query starts. A transaction that raises one of these marks or replaces
+-- the incarnation holds a conflicting lock, so it has either ended before the query's snapshot or waits for the write. Nothing is
+-- cached in a table or a session, so a rollback, a restore, a replica, a pooler or an older guard has nothing to invalidate.
+CREATE FUNCTION ringfence.current_holder(
+    of_cluster text, of_tenant text, of_incarnation text, of_lease text, of_fence bigint, scopes text[], overlapping text[]
+) RETURNS SETOF boolean LANGUAGE sql STABLE AS $$
+    SELECT true FROM ringfence.fence_holders
+    WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease = of_lease
+        AND EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND incarnation = of_incarnation)
+        AND array_fill(of_fence, ARRAY[cardinality(scopes)]) = ARRAY(
+            SELECT greatest(exclusive, shared, optimistic) FROM ringfence.marks
+            WHERE scope = ANY (overlapping) AND cluster = of_cluster AND tenant = of_tenant
+                AND (greatest(exclusive, shared, optimistic) > of_fence OR (exclusive = of_fence AND scope = ANY (scopes))))
+$$;
 
 -- Locks the scopes of `entries`, such as `[{"s": "a/b", "m": "x", "fence": 7}]`, and raises each mark that is lower than its entry's
 -- fence. `of_fence` applies to entries without a fence. `exclusively` is as in `see`, and `entering` as in `lock_scopes`.
@@ -863,9 +930,6 @@ $$;
 -- Most writes use a grant that the database has already seen, and nothing conflicts with them. `pass` confirms that with far fewer
 -- queries than `judge` needs. The Rust guard makes the checks that need no database, and computes the arrays below, in
 -- src/store/postgres/fast_path.rs. It also inserts the finished record itself after the write.
---
--- These functions plan each query once per connection. `enable_seqscan = off` keeps a plan that was made for a small table from
--- scanning that table after it has grown.
 
 -- Takes the locks that `judge` would take, and returns true if the write can proceed without raising a mark. Otherwise it raises
 -- `RF001`, which is not a rejection: the caller rolls back to release the locks, and then calls `judge`. This function does not
@@ -888,6 +952,7 @@ DECLARE
     tenant_seed bigint := hashtextextended(of_tenant, cluster_lock);
     has_no_timeout boolean := current_setting('lock_timeout') = '0';
     lock_name text;
+    can_pass boolean;
     ignored boolean;
 BEGIN
     -- The same default timeouts as in `lock_scopes`.
@@ -903,35 +968,40 @@ BEGIN
     END LOOP;
     ignored := pg_advisory_xact_lock(ringfence.lock_of_key(of_cluster, of_tenant, of_principal, of_key)) IS NULL;
 
-    -- This query starts after the locks are held, so it sees what was committed during the wait.
-    IF EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND incarnation = of_life)
-        -- No external effect blocks the resource.
-        AND NOT EXISTS (SELECT FROM ringfence.operations
-            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
-        AND (
-            -- No conflicting mark is higher than the fence.
-            SELECT bool_and(exclusive <= of_fence AND (shared <= of_fence OR scope = ANY (shared_only))
-                    AND (optimistic <= of_fence OR scope = ANY (optimistic_only)))
-                -- The marks of all of the grant's own scopes have already been raised.
-                AND cardinality(scopes) = count(*) FILTER (WHERE scope = ANY (scopes) AND of_fence <= CASE
-                    WHEN scope = ANY (shared_only) THEN shared WHEN scope = ANY (optimistic_only) THEN optimistic
-                    ELSE exclusive END)
-            FROM ringfence.marks WHERE scope = ANY (overlapping) AND cluster = of_cluster AND tenant = of_tenant)
-    THEN
-        -- The fence is bound to this lease, the lease has not ended, and no scope below one of its subtrees has a newer holder.
-        IF (of_lease IS NULL OR EXISTS (SELECT FROM ringfence.fence_holders
+    -- These queries start after the locks are held, so they see what was committed during the wait. PostgreSQL initializes every
+    -- scan of a query, even one that it skips, so a grant with only exclusive scopes has a smaller query of its own.
+    IF of_lease IS NOT NULL AND shared_only = '{}' AND optimistic_only = '{}' THEN
+        can_pass := EXISTS (SELECT FROM ringfence.current_holder(of_cluster, of_tenant, of_life, of_lease, of_fence, scopes, overlapping))
+            -- No external effect blocks the resource.
+            AND NOT EXISTS (SELECT FROM ringfence.operations
+                WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'));
+    ELSE
+        can_pass := EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND incarnation = of_life)
+            AND NOT EXISTS (SELECT FROM ringfence.operations
+                WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
+            AND (
+                -- No conflicting mark is higher than the fence.
+                SELECT bool_and(exclusive <= of_fence AND (shared <= of_fence OR scope = ANY (shared_only))
+                        AND (optimistic <= of_fence OR scope = ANY (optimistic_only)))
+                    -- The marks of all of the grant's own scopes have already been raised.
+                    AND cardinality(scopes) = count(*) FILTER (WHERE scope = ANY (scopes) AND of_fence <= CASE
+                        WHEN scope = ANY (shared_only) THEN shared WHEN scope = ANY (optimistic_only) THEN optimistic
+                        ELSE exclusive END)
+                FROM ringfence.marks WHERE scope = ANY (overlapping) AND cluster = of_cluster AND tenant = of_tenant)
+            -- The fence is bound to this lease, and the lease has not ended.
+            AND (of_lease IS NULL OR EXISTS (SELECT FROM ringfence.fence_holders
                 WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease = of_lease
-                    AND NOT EXISTS (SELECT FROM ringfence.ends WHERE cluster = of_cluster AND lease = of_lease AND fence > of_fence)))
-            AND (cardinality(low) = 0 OR NOT ringfence.is_newer_below(of_cluster, of_tenant, of_fence, low, high, modes))
-        THEN
-            ignored := set_config('ringfence.admitted',
-                concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), of_resource), true) IS NULL;
-            -- The service's own statements wait for locks while the guard's are held, so they get a shorter timeout.
-            IF has_no_timeout THEN
-                ignored := set_config('lock_timeout', '1s', true) IS NULL;
-            END IF;
-            RETURN true;
+                    AND NOT EXISTS (SELECT FROM ringfence.ends WHERE cluster = of_cluster AND lease = of_lease AND fence > of_fence)));
+    END IF;
+    -- No scope below one of the grant's subtrees has a newer holder.
+    IF can_pass AND (cardinality(low) = 0 OR NOT ringfence.is_newer_below(of_cluster, of_tenant, of_fence, low, high, modes)) THEN
+        ignored := set_config('ringfence.admitted',
+            concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), of_resource), true) IS NULL;
+        -- The service's own statements wait for locks while the guard's are held, so they get a shorter timeout.
+        IF has_no_timeout THEN
+            ignored := set_config('lock_timeout', '1s', true) IS NULL;
         END IF;
+        RETURN true;
     END IF;
     RAISE 'the fast path cannot admit this write; call ringfence.judge' USING ERRCODE = 'RF001';
 END $$;

@@ -29,13 +29,41 @@ REVOKE EXECUTE ON FUNCTION ringfence.prune_fence_holders() FROM PUBLIC;
 CREATE TRIGGER prune AFTER INSERT ON ringfence.fence_holders
     FOR EACH ROW WHEN (right(NEW.lease, 2) = '00') EXECUTE FUNCTION ringfence.prune_fence_holders();
 
--- The functions below keep their behaviour, and get clearer variable names and error messages. `crates/guard/schema.sql`
--- explains them.
+-- The functions below return the same results as before. They are cheaper for a repeated grant, and have clearer variable
+-- names and error messages. `crates/guard/schema.sql` explains them.
+
+CREATE FUNCTION ringfence.current_holder(
+    of_cluster text, of_tenant text, of_incarnation text, of_lease text, of_fence bigint, scopes text[], overlapping text[]
+) RETURNS SETOF boolean LANGUAGE sql STABLE AS $$
+    SELECT true FROM ringfence.fence_holders
+    WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease = of_lease
+        AND EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND incarnation = of_incarnation)
+        AND array_fill(of_fence, ARRAY[cardinality(scopes)]) = ARRAY(
+            SELECT greatest(exclusive, shared, optimistic) FROM ringfence.marks
+            WHERE scope = ANY (overlapping) AND cluster = of_cluster AND tenant = of_tenant
+                AND (greatest(exclusive, shared, optimistic) > of_fence OR (exclusive = of_fence AND scope = ANY (scopes))))
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.expand_grant(claims jsonb) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    IF claims ? 'scopes' AND NOT claims ? 'groups' THEN
+        RETURN claims;
+    END IF;
+    RETURN (
+        SELECT jsonb_set(claims - 'groups', '{scopes}', (claims->'scopes') || coalesce(
+            jsonb_agg((parent - 'n') || jsonb_build_object('s', concat_ws('/', parent->>'s', nullif(name, '')))), '[]'))
+        FROM jsonb_array_elements(claims->'groups') AS parent, jsonb_array_elements_text(parent->'n') AS name);
+END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.judge(attempt jsonb) RETURNS jsonb
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
     claims jsonb := attempt->'grant';
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    of_principal text := claims->>'principal';
+    of_key text := attempt->>'key';
+    of_resource text := attempt->>'resource';
     is_external boolean := coalesce(attempt->>'deadline_ms', '') <> '';
     retention_ms bigint := coalesce((attempt->>'retention_ms')::bigint, 86400000);
     superseded_by jsonb;
@@ -50,13 +78,11 @@ BEGIN
         RAISE 'a guarded write needs the isolation level READ COMMITTED' USING ERRCODE = 'RF500';
     END IF;
     superseded_by := ringfence.see(claims, is_external OR coalesce((attempt->>'alone')::boolean, false));
-    ignored := pg_advisory_xact_lock(ringfence.lock_of_key(
-        claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key')) IS NULL;
+    ignored := pg_advisory_xact_lock(ringfence.lock_of_key(of_cluster, of_tenant, of_principal, of_key)) IS NULL;
     now_unix_ms := ringfence.now_of(attempt);
     LOOP
         SELECT * INTO same_key FROM ringfence.operations
-        WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
-            AND key = attempt->>'key' FOR UPDATE;
+        WHERE cluster = of_cluster AND tenant = of_tenant AND principal = of_principal AND key = of_key FOR UPDATE;
         IF same_key.key IS NOT NULL THEN
             verdict := ringfence.earlier(same_key, attempt, retention_ms, now_unix_ms);
             IF verdict IS NOT NULL THEN
@@ -79,9 +105,9 @@ BEGIN
 
         IF attempt->>'business_key' IS NOT NULL THEN
             SELECT * INTO other FROM ringfence.operations
-            WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND resource = attempt->>'resource'
+            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
                 AND action = attempt->>'action' AND business_key = attempt->>'business_key' AND outcome = 'created'
-                AND state <> 'failed' AND (principal, key) <> (claims->>'principal', attempt->>'key');
+                AND state <> 'failed' AND (principal, key) <> (of_principal, of_key);
             IF other.key IS NOT NULL THEN
                 IF other.state IN ('running', 'unknown') THEN
                     RETURN ringfence.unresolved(other, now_unix_ms);
@@ -94,12 +120,16 @@ BEGIN
             END IF;
         END IF;
 
-        SELECT * INTO other FROM ringfence.operations
-        WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND resource = attempt->>'resource'
-            AND state IN ('running', 'unknown') AND (principal, key) <> (claims->>'principal', attempt->>'key')
-        LIMIT 1;
-        IF other.key IS NOT NULL THEN
-            RETURN ringfence.unresolved(other, now_unix_ms);
+        IF EXISTS (SELECT FROM ringfence.operations
+            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
+        THEN
+            SELECT * INTO other FROM ringfence.operations
+            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
+                AND state IN ('running', 'unknown') AND (principal, key) <> (of_principal, of_key)
+            LIMIT 1;
+            IF other.key IS NOT NULL THEN
+                RETURN ringfence.unresolved(other, now_unix_ms);
+            END IF;
         END IF;
 
         IF (verdict->>'needs_approval')::boolean THEN
@@ -109,7 +139,7 @@ BEGIN
             END IF;
             verdict := verdict || jsonb_build_object('approval', attempt->'approval'->'operation');
         END IF;
-        rejection := ringfence.lack_of_step(attempt);
+        rejection := CASE WHEN right(of_key, 5) = '.undo' THEN ringfence.lack_of_step(attempt) END;
         IF rejection IS NOT NULL THEN
             RETURN rejection;
         END IF;
@@ -117,11 +147,31 @@ BEGIN
         verdict := verdict || jsonb_build_object('begun', coalesce(same_key.begun, 0) + 1,
             'deadline_unix_ms', now_unix_ms + (attempt->>'deadline_ms')::bigint);
         IF ringfence.claim(attempt, (verdict->>'begun')::integer, verdict, now_unix_ms) THEN
-            PERFORM set_config('ringfence.admitted',
-                concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), attempt->>'resource'), true);
+            ignored := set_config('ringfence.admitted',
+                concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), of_resource), true) IS NULL;
             RETURN verdict;
         END IF;
     END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.finish(
+    attempt jsonb, of_status integer, of_headers jsonb DEFAULT '[]', of_body bytea DEFAULT '',
+    of_state text DEFAULT 'succeeded', of_reference text DEFAULT NULL, times integer DEFAULT NULL,
+    made bigint DEFAULT NULL, fields jsonb DEFAULT NULL
+) RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+BEGIN
+    UPDATE ringfence.operations SET state = of_state, reference = coalesce(of_reference, reference),
+        changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN fields END,
+        status = of_status, headers = CASE WHEN of_status IS NOT NULL THEN of_headers END,
+        body = CASE WHEN of_status IS NOT NULL THEN of_body END,
+        without_answer = CASE WHEN of_status IS NULL AND of_state <> 'unknown' THEN 'too_large' END,
+        ended_unix_ms = CASE WHEN of_state <> 'unknown' THEN ringfence.now_of(attempt) END
+    WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
+        AND key = attempt->>'key' AND state || '' IN ('running', 'unknown') AND begun = coalesce(times, begun)
+        AND deadline_unix_ms IS NOT DISTINCT FROM coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms);
+    RETURN FOUND;
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.see(claims jsonb, exclusively boolean DEFAULT false) RETURNS jsonb
@@ -131,6 +181,9 @@ DECLARE
     of_tenant text := claims->>'tenant';
     of_incarnation text := claims->>'inc';
     of_fence bigint := (claims->>'fence')::bigint;
+    first_scope text := claims #>> '{scopes,0,s}';
+    resource text;
+    overlapping text[];
     is_new_incarnation boolean;
     newest ringfence.lives;
     entry record;
@@ -138,10 +191,30 @@ DECLARE
     conflicting record;
     highest_fence bigint := of_fence;
     superseded_by jsonb;
+    ignored boolean;
 BEGIN
     is_new_incarnation := NOT EXISTS (SELECT FROM ringfence.lives
         WHERE cluster = of_cluster AND (incarnation = of_incarnation OR witness > of_fence));
-    PERFORM ringfence.raise_marks(of_cluster, of_tenant, claims->'scopes', of_fence, exclusively, is_new_incarnation);
+
+    IF NOT is_new_incarnation AND jsonb_array_length(claims->'scopes') = 1 AND claims #>> '{scopes,0,m}' = 'x'
+        AND EXISTS (SELECT FROM ringfence.marks
+            WHERE scope = first_scope AND cluster = of_cluster AND tenant = of_tenant AND exclusive >= of_fence)
+    THEN
+        ignored := ringfence.lock_scopes(of_cluster, of_tenant, ARRAY[first_scope], exclusively) IS NULL;
+        resource := ringfence.resource_of(first_scope);
+        overlapping := ringfence.covering(resource) || resource;
+        IF EXISTS (SELECT FROM ringfence.current_holder(
+            of_cluster, of_tenant, of_incarnation, claims->>'lease', of_fence, ARRAY[first_scope], overlapping))
+        THEN
+            IF first_scope = resource OR NOT ringfence.is_newer_below(
+                of_cluster, of_tenant, of_fence, ARRAY[resource || '/'], ARRAY[resource || '0'], '{x}')
+            THEN
+                RETURN NULL;
+            END IF;
+        END IF;
+    ELSE
+        PERFORM ringfence.raise_marks(of_cluster, of_tenant, claims->'scopes', of_fence, exclusively, is_new_incarnation);
+    END IF;
     IF is_new_incarnation THEN
         INSERT INTO ringfence.lives AS known (cluster, incarnation, witness) VALUES (of_cluster, of_incarnation, of_fence)
         ON CONFLICT (cluster) DO UPDATE SET incarnation = excluded.incarnation, witness = excluded.witness
@@ -245,6 +318,7 @@ DECLARE
     tenant_seed bigint := hashtextextended(of_tenant, cluster_lock);
     has_no_timeout boolean := current_setting('lock_timeout') = '0';
     lock_name text;
+    can_pass boolean;
     ignored boolean;
 BEGIN
     IF has_no_timeout THEN
@@ -259,29 +333,32 @@ BEGIN
     END LOOP;
     ignored := pg_advisory_xact_lock(ringfence.lock_of_key(of_cluster, of_tenant, of_principal, of_key)) IS NULL;
 
-    IF EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND incarnation = of_life)
-        AND NOT EXISTS (SELECT FROM ringfence.operations
-            WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
-        AND (
-            SELECT bool_and(exclusive <= of_fence AND (shared <= of_fence OR scope = ANY (shared_only))
-                    AND (optimistic <= of_fence OR scope = ANY (optimistic_only)))
-                AND cardinality(scopes) = count(*) FILTER (WHERE scope = ANY (scopes) AND of_fence <= CASE
-                    WHEN scope = ANY (shared_only) THEN shared WHEN scope = ANY (optimistic_only) THEN optimistic
-                    ELSE exclusive END)
-            FROM ringfence.marks WHERE scope = ANY (overlapping) AND cluster = of_cluster AND tenant = of_tenant)
-    THEN
-        IF (of_lease IS NULL OR EXISTS (SELECT FROM ringfence.fence_holders
+    IF of_lease IS NOT NULL AND shared_only = '{}' AND optimistic_only = '{}' THEN
+        can_pass := EXISTS (SELECT FROM ringfence.current_holder(of_cluster, of_tenant, of_life, of_lease, of_fence, scopes, overlapping))
+            AND NOT EXISTS (SELECT FROM ringfence.operations
+                WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'));
+    ELSE
+        can_pass := EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND incarnation = of_life)
+            AND NOT EXISTS (SELECT FROM ringfence.operations
+                WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
+            AND (
+                SELECT bool_and(exclusive <= of_fence AND (shared <= of_fence OR scope = ANY (shared_only))
+                        AND (optimistic <= of_fence OR scope = ANY (optimistic_only)))
+                    AND cardinality(scopes) = count(*) FILTER (WHERE scope = ANY (scopes) AND of_fence <= CASE
+                        WHEN scope = ANY (shared_only) THEN shared WHEN scope = ANY (optimistic_only) THEN optimistic
+                        ELSE exclusive END)
+                FROM ringfence.marks WHERE scope = ANY (overlapping) AND cluster = of_cluster AND tenant = of_tenant)
+            AND (of_lease IS NULL OR EXISTS (SELECT FROM ringfence.fence_holders
                 WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease = of_lease
-                    AND NOT EXISTS (SELECT FROM ringfence.ends WHERE cluster = of_cluster AND lease = of_lease AND fence > of_fence)))
-            AND (cardinality(low) = 0 OR NOT ringfence.is_newer_below(of_cluster, of_tenant, of_fence, low, high, modes))
-        THEN
-            ignored := set_config('ringfence.admitted',
-                concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), of_resource), true) IS NULL;
-            IF has_no_timeout THEN
-                ignored := set_config('lock_timeout', '1s', true) IS NULL;
-            END IF;
-            RETURN true;
+                    AND NOT EXISTS (SELECT FROM ringfence.ends WHERE cluster = of_cluster AND lease = of_lease AND fence > of_fence)));
+    END IF;
+    IF can_pass AND (cardinality(low) = 0 OR NOT ringfence.is_newer_below(of_cluster, of_tenant, of_fence, low, high, modes)) THEN
+        ignored := set_config('ringfence.admitted',
+            concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), of_resource), true) IS NULL;
+        IF has_no_timeout THEN
+            ignored := set_config('lock_timeout', '1s', true) IS NULL;
         END IF;
+        RETURN true;
     END IF;
     RAISE 'the fast path cannot admit this write; call ringfence.judge' USING ERRCODE = 'RF001';
 END $$;
