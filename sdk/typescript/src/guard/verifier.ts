@@ -1,5 +1,6 @@
 /** Checks the signature, type, cluster and tenant of tokens. The SQL functions check everything else. */
-import { TokenError, checkSignature, claimsOf, parseToken } from "./jws.js";
+import { type KeyObject, createHash } from "node:crypto";
+import { type Token, TokenError, checkSignature, claimsOf, parseToken } from "./jws.js";
 import type { Keys } from "./keys.js";
 import { Rejection } from "./rejection.js";
 
@@ -39,7 +40,12 @@ const APPROVAL = {
 } as const;
 type TokenKind = typeof GRANT | typeof APPROVAL;
 
+const MAX_VERIFIED_TOKENS = 4096;
+
 export class Verifier {
+  /** The key that verified each recent token, by the token's hash. A refresh replaces all key objects. */
+  readonly #verified = new Map<string, KeyObject>();
+
   constructor(
     readonly keys: Keys,
     readonly tenant: string,
@@ -58,7 +64,7 @@ export class Verifier {
       const token = parseToken(`ringfence-${kind.name}+jwt`, text);
       const key = await this.keys.find(token.keyId);
       if (!key) throw new TokenError("signed with an unknown key");
-      checkSignature(token, key);
+      this.#checkSignature(text, token, key);
       const claims = claimsOf(token);
       if (claims.iss !== this.keys.cluster) throw new TokenError("issued by another cluster");
       if (claims.tenant !== this.tenant) throw new TokenError("issued for another tenant");
@@ -69,6 +75,14 @@ export class Verifier {
       const advice = "send an unmodified one from this service's cluster and tenant";
       throw new Rejection(kind.code, `invalid ${kind.name}: ${error.message}; ${advice}`);
     }
+  }
+
+  #checkSignature(text: string, token: Token, key: KeyObject): void {
+    const digest = createHash("sha256").update(text).digest("base64");
+    if (this.#verified.get(digest) === key) return;
+    checkSignature(token, key);
+    if (this.#verified.size >= MAX_VERIFIED_TOKENS) this.#verified.clear();
+    this.#verified.set(digest, key);
   }
 }
 

@@ -74,6 +74,21 @@ def test_unknown_keys_cause_one_fetch(shared_dsn, name, monkeypatch, fetched, ac
     assert client.jwks.call_count == 2
 
 
+def test_verified_grant_does_not_vouch_for_a_modified_copy(guard, shared_dsn, name):
+    first, second = (grant_for(name).split(".") for _ in range(2))
+    assert put(guard, shared_dsn, name, ".".join(first)) == "created"
+    for parts in [(first[0], second[1], first[2]), (first[0], first[1], second[2])] * 2:
+        assert put(guard, shared_dsn, name, ".".join(parts)) == "unauthenticated"
+
+
+def test_verified_grant_is_rejected_once_its_key_is_replaced(shared_dsn, name):
+    client, grant = Mock(has_token=False, jwks=Mock(return_value=JWKS)), grant_for(name)
+    with Guard(shared_dsn, client, key_refresh=0.05) as guard:
+        assert put(guard, shared_dsn, name, grant) == "created"
+        client.jwks.return_value = JWKS | {"keys": [JWKS["keys"][0] | {"x": "A" * 43}]}
+        wait_until("the key is replaced", lambda: put(guard, shared_dsn, name, grant) == "unauthenticated")
+
+
 def test_removed_keys_and_old_responses_are_dropped(postgres, dsn, name):
     client = Mock(has_token=False, jwks=Mock(return_value=JWKS))
     with Guard(dsn, client, key_refresh=0.1, retention=0.2) as guard:

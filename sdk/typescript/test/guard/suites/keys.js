@@ -33,6 +33,17 @@ export default function keys() {
     assert.ok(node.fetches <= 1 + (performance.now() - started) / 5000);
   });
 
+  test("a verified grant does not vouch for a copy with other claims or another signature", async (t) => {
+    const { issuer, result } = await serve(t);
+    const [first, second] = [5, 6].map((fence) => issuer.grant(fence)["ringfence-grant"].split("."));
+    const send = (...parts) => result({ ...PREVIEW, "ringfence-grant": parts.join(".") });
+    assert.equal(await send(...first), "200 previewed");
+    for (let count = 0; count < 2; count++) {
+      assert.equal(await send(first[0], second[1], first[2]), "401 unauthenticated");
+      assert.equal(await send(first[0], first[1], second[2]), "401 unauthenticated");
+    }
+  });
+
   test("a removed key stops working", async (t) => {
     const { guard, node, result } = await serveWithNode(t, { keyRefreshMs: 50 });
     assert.equal(await result(PREVIEW), "200 previewed");
