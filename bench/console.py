@@ -24,7 +24,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from bench.capacity import HOUR_MS, progress
-from bench.gateway import CLIENTS, BenchmarkError, Client, heading, row
+from bench.gateway import BenchmarkError, Client, heading, row
+from bench.gateway_site import CLIENTS
 from playwright.sync_api import Browser, Page, Request
 
 from approvals.tenant import GATED, Run, Tenant

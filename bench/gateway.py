@@ -1,4 +1,4 @@
-"""Compare gateway writes with a plain proxy and with lease cycles, on a three-node loopback cluster."""
+"""Compare gateway requests with direct ones and with lease cycles, on a three-node loopback cluster."""
 
 import argparse
 import asyncio
@@ -7,39 +7,30 @@ import json
 import os
 import re
 import signal
+import ssl
 import statistics
 import tempfile
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from guard.proxies import nginx
-from harness import Api, Binaries, Cluster
+from harness import Api, Binaries
 from harness.gateway import Gateway
 
-MIB = 1 << 20
-CLIENTS = 64
-TIMEOUT_S = 30
-MAX_ADDED_CYCLES = 2
-MIN_RATE_RATIO = 0.4
-MAX_RSS_MIB = 100
+from .gateway_site import CLIENTS, MODES, ROUND_TRIP_MS, Site, Upstreams
 
-# By default, nginx closes a connection after 1,000 requests.
-KEEP_ALIVE = "keepalive_requests 1000000000;"
+MIB = 1 << 20
+TIMEOUT_S = 30
+MAX_ADDED_CYCLES = 1.3
+MIN_RATE_RATIO = 0.6
+MAX_DISTANT_WRITE = 1.25
+MAX_DISTANT_READ = 1.1
+MAX_RSS_MIB = 100
 CONTENT_LENGTH = re.compile(rb"(?i)\r\ncontent-length: *(\d+)")
-GATEWAY_CONFIG = """
-[upstreams.api]
-url = "%s/api"
-auth = { type = "bearer", secret_file = "secret" }
-routes = [
-    { method = "POST", path = "/items/{item}", resource = "items/{item}", action = "write" },
-    { method = "GET", path = "/large", resource = "files/large" },
-]
-"""
 
 
 class BenchmarkError(Exception):
@@ -55,11 +46,11 @@ class Client:
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
 
-    async def request(self, method: str, path: str, status: int, body: str = "") -> bytes:
+    async def request(self, method: str, path: str, status: int, body: str = "", keyed: bool = True) -> bytes:
+        key = f'Idempotency-Key: "{uuid.uuid4()}"\r\n' if keyed else ""
         self.writer.write(
-            f"{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer {self.token}\r\n"
-            f'Idempotency-Key: "{uuid.uuid4()}"\r\nContent-Type: application/json\r\n'
-            f"Content-Length: {len(body)}\r\n\r\n{body}".encode()
+            f"{method} {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer {self.token}\r\n{key}"
+            f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
         )
         head = await self.reader.readuntil(b"\r\n\r\n")
         length = CONTENT_LENGTH.search(head)
@@ -68,13 +59,25 @@ class Client:
             raise BenchmarkError(f"{method} {path}: expected {status} with a length, got {head + content!r}")
         return content
 
-    async def write(self) -> None:
-        await self.request("POST", f"/api/items/{self.number}", 201, '{"title":"benchmark"}')
-
     async def cycle(self) -> None:
         body = f'{{"write_set":[{{"scope":"cycles/{self.number}","mode":"exclusive"}}],"ttl_ms":60000}}'
         lease = json.loads(await self.request("POST", "/v1/leases", 201, body))
         await self.request("DELETE", f"/v1/leases/{lease['id']}", 200)
+
+
+Step = Callable[[Client], Awaitable[object]]
+
+
+def writer(upstream: str) -> Step:
+    """Each write has a new body. In transparent mode it has no key, like that of an unchanged client."""
+    numbers, keyed = itertools.count(), not upstream.endswith("transparent")
+    return lambda client: client.request(
+        "POST", f"/{upstream}/items/{client.number}", 200, f'{{"title":"write {next(numbers)}"}}', keyed
+    )
+
+
+def reader(upstream: str) -> Step:
+    return lambda client: client.request("GET", f"/{upstream}/items/{client.number}", 200, keyed=False)
 
 
 @dataclass(frozen=True)
@@ -83,16 +86,25 @@ class Round:
     elapsed_s: float
     client_cpu_s: float
 
+    @property
+    def p50_s(self) -> float:
+        return statistics.median(self.latencies_s)
+
+    @property
+    def rate(self) -> float:
+        return len(self.latencies_s) / self.elapsed_s
+
 
 @dataclass
 class Load:
-    """A closed loop with one client per run. `share` is its fraction of the measured time."""
+    """A closed loop with one client per run. `share` is its weight in the measured time."""
 
     name: str
     url: str
-    step: Callable[[Client], Awaitable[None]]
+    step: Step
     runs: list[Api]
     share: float
+    tls: ssl.SSLContext | None = None
     rounds: list[Round] = field(default_factory=list)
 
     async def measure(self, duration_s: float) -> Round:
@@ -110,9 +122,9 @@ class Load:
         with ExitStack() as cleanup:
             clients = []
             for number, run in enumerate(self.runs):
-                reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(self.url).port)
-                cleanup.callback(writer.close)
-                clients.append(Client(number, run.token, reader, writer))
+                streams = await asyncio.open_connection("127.0.0.1", urlsplit(self.url).port, ssl=self.tls)
+                cleanup.callback(streams[1].close)
+                clients.append(Client(number, run.token, *streams))
             start, cpu_start = time.perf_counter(), time.process_time()
             async with asyncio.timeout(duration_s + TIMEOUT_S):
                 await asyncio.gather(*(repeat(client, start + duration_s) for client in clients))
@@ -135,25 +147,10 @@ class Load:
         return sum(each.client_cpu_s for each in self.rounds) / self.elapsed_s
 
 
-@contextmanager
-def upstream_and_proxy(large_file: Path) -> Iterator[tuple[str, str]]:
-    """Run two nginx processes and yield their URLs."""
-    routes = f"""{KEEP_ALIVE}
-        location /api/items/ {{ default_type application/json; return 201 '{{"id":1}}'; }}
-        location = /api/large {{ sendfile on; alias "{large_file}"; }}"""
-    with nginx(routes) as upstream:
-        # Connection reuse needs an `upstream` block, so this closes the `server` block and opens one.
-        forward = f"""{KEEP_ALIVE}
-            location / {{ proxy_pass http://pool; proxy_http_version 1.1; proxy_set_header Connection ""; }}
-            }} upstream pool {{ server {urlsplit(upstream).netloc}; keepalive {CLIENTS}; {KEEP_ALIVE}"""
-        with nginx(forward) as proxy:
-            yield upstream, proxy
-
-
 def stream(gateway: Gateway, run: Api, size: int) -> tuple[float, float]:
     """Read the large file. Return the gateway's peak RSS since its start in MiB, and the rate in MiB/s."""
     start = time.perf_counter()
-    with gateway.client.stream("GET", f"{gateway.url}/api/large", headers=run.headers) as response:
+    with gateway.client.stream("GET", f"{gateway.url}/explicit/large", headers=run.headers) as response:
         if response.status_code != 200:
             raise BenchmarkError(f"the read returned {response.status_code}: {response.read()!r}")
         received = sum(map(len, response.iter_raw()))
@@ -164,16 +161,14 @@ def stream(gateway: Gateway, run: Api, size: int) -> tuple[float, float]:
     return int(status.split("VmHWM:")[1].split()[0]) / 1024, size / MIB / elapsed_s
 
 
-def interleave(loads: list[Load], runs: list[Api], seconds: float, rounds: int) -> None:
+def interleave(loads: list[Load], seconds: float, rounds: int) -> None:
     """Warm up, then alternate the order of the loads, so that drift affects them alike."""
-    leases = [run.acquire(f"items/{number}") for number, run in enumerate(runs)]
+    unit_s = seconds / sum(load.share for load in loads) / rounds
     for load in loads:
-        asyncio.run(load.measure(seconds * load.share / rounds / 4))
+        asyncio.run(load.measure(unit_s * load.share / 2))
     for number in range(rounds):
-        for run, lease in zip(runs, leases, strict=True):
-            run.call("POST", f"/v1/leases/{lease['id']}/renew", {})
         for load in reversed(loads) if number % 2 else loads:
-            load.rounds.append(asyncio.run(load.measure(seconds * load.share / rounds)))
+            load.rounds.append(asyncio.run(load.measure(unit_s * load.share)))
 
 
 def row(*cells: object) -> None:
@@ -186,73 +181,109 @@ def heading(*cells: str) -> None:
     row(*["---"] * len(cells))
 
 
-def report(loads: list[Load], read_mib: int, rss_mib: float, read_rate: float) -> None:
+def direct_loads(upstreams: Upstreams, runs: list[Api]) -> dict[str, Load]:
+    one, tls = runs[:1], upstreams.tls()
+    return {
+        "write": Load("Write, direct", upstreams.near, writer("api"), one, 0.2),
+        "nginx": Load("Write through nginx", upstreams.proxy, writer("api"), one, 0.2),
+        "distant write": Load("Distant write, direct", upstreams.distant, writer("api"), one, 1, tls),
+        "distant read": Load("Distant read, direct", upstreams.distant, reader("api"), one, 1, tls),
+    }
+
+
+def site_loads(site: Site) -> dict[str, Load]:
+    url, one = site.gateway.url, site.runs[:1]
+    loads = {"cycle": Load("Lease cycle", site.leader.url, Client.cycle, one, 1)}
+    for mode in MODES:
+        loads[f"{mode} write"] = Load(f"Write, {mode}", url, writer(mode), one, 1)
+        for kind, step in (("write", writer), ("read", reader)):
+            loads[f"{mode} distant {kind}"] = Load(
+                f"Distant {kind}, {mode}", url, step(f"distant-{mode}"), one, 1
+            )
+    # The cycles run between the two loads that are compared with them.
+    first, last = (Load(f"Write, {mode}", url, writer(mode), site.runs, 4) for mode in MODES)
+    cycles = Load("Lease cycle", site.leader.url, Client.cycle, site.runs, 4)
+    return loads | {f"{MODES[0]} writes": first, "cycles": cycles, f"{MODES[1]} writes": last}
+
+
+def report_loads(loads: Iterable[Load]) -> None:
     heading("Load", "Clients", "p50", "Rate", "Range of rounds", "Client CPU (of one core)")
     for load in loads:
-        rates = [len(each.latencies_s) / each.elapsed_s for each in load.rounds]
+        rates = [each.rate for each in load.rounds]
         figures = f"{load.p50_ms:.3f} ms", f"{load.rate:,.0f}/s", f"{min(rates):,.0f} to {max(rates):,.0f}/s"
         row(load.name, len(load.runs), *figures, f"{load.client_cpu:.0%}")
 
-    def goal(name: str, result: str, target: str, met: bool) -> None:
-        row(name, result, target, "Yes" if met else "No")
 
-    direct, proxied, write, cycle, writes, cycles = loads
-    heading("Measure", "Result", "Goal", "Met")
-    row("p50 added by nginx / lease cycle", f"{(proxied.p50_ms - direct.p50_ms) / cycle.p50_ms:.2f}", "", "")
-    added = (write.p50_ms - direct.p50_ms) / cycle.p50_ms
-    name = "p50 added by the gateway / lease cycle"
-    goal(name, f"{added:.2f}", f"At most {MAX_ADDED_CYCLES}", added <= MAX_ADDED_CYCLES)
-    ratio = writes.rate / cycles.rate
-    name = f"Gateway writes / lease cycles, {CLIENTS} clients"
-    goal(name, f"{ratio:.2f}", f"At least {MIN_RATE_RATIO}", ratio >= MIN_RATE_RATIO)
-    name = f"Gateway peak RSS, reading {read_mib:,} MiB at {read_rate:,.0f} MiB/s"
-    goal(name, f"{rss_mib:.1f} MiB", f"Under {MAX_RSS_MIB} MiB", rss_mib < MAX_RSS_MIB)
+def report_goals(direct: dict[str, Load], own: dict[str, Load]) -> None:
+    """Each ratio is computed within a round."""
+
+    def goal(
+        name: str, ratio: Callable[..., float], loads: list[Load], limit: float, is_maximum: bool
+    ) -> None:
+        ratios = list(map(ratio, *(load.rounds for load in loads)))
+        median = statistics.median(ratios)
+        is_met = median <= limit if is_maximum else median >= limit
+        figure = f"{median:.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+        row(name, figure, f"At {'most' if is_maximum else 'least'} {limit}", "Yes" if is_met else "No")
+
+    def added(write: Round, base: Round, cycle: Round) -> float:
+        return (write.p50_s - base.p50_s) / cycle.p50_s
+
+    heading("Measure", "Median (range of rounds)", "Goal", "Met")
+    for mode in MODES:
+        loads = [own[f"{mode} write"], direct["write"], own["cycle"]]
+        goal(f"p50 added to a write / lease cycle, {mode}", added, loads, MAX_ADDED_CYCLES, True)
+        name, loads = (
+            f"Writes / lease cycles, {CLIENTS} clients, {mode}",
+            [own[f"{mode} writes"], own["cycles"]],
+        )
+        goal(name, lambda writes, cycles: writes.rate / cycles.rate, loads, MIN_RATE_RATIO, False)
+        for kind, limit in (("write", MAX_DISTANT_WRITE), ("read", MAX_DISTANT_READ)):
+            name = f"p50 of a {kind} {ROUND_TRIP_MS} ms away / direct, {mode}"
+            loads = [own[f"{mode} distant {kind}"], direct[f"distant {kind}"]]
+            goal(name, lambda through, base: through.p50_s / base.p50_s, loads, limit, True)
 
 
-def benchmark(seconds: float, rounds: int, read_mib: int) -> None:
-    binaries = Binaries.from_environment()
+def benchmark(builds: list[Binaries], seconds: float, rounds: int, read_mib: int) -> None:
     with ExitStack() as cleanup:
         directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="ringfence-bench-")))
         with (directory / "large").open("wb") as file:
             file.truncate(read_mib * MIB)
-        upstream, proxy = cleanup.enter_context(upstream_and_proxy(directory / "large"))
-        cluster = cleanup.enter_context(closing(Cluster(directory / "cluster", binaries))).start()
-        leader = cluster.leader()
-        gateway = Gateway(directory / "gateway", cluster, GATEWAY_CONFIG % upstream, {"secret": "s3cr3t" * 6})
-        # Like the lease cycles, the gateway uses the leader, so neither pays for forwarding.
-        gateway.env["RINGFENCE_URL"] = leader.url
-        cleanup.callback(gateway.kill)
-        gateway.start()
-        runs = [cluster.run() for _ in range(CLIENTS)]
-        loads = [
-            Load("Write, direct", upstream, Client.write, runs[:1], 0.025),
-            Load("Write through nginx", proxy, Client.write, runs[:1], 0.025),
-            Load("Write through the gateway", gateway.url, Client.write, runs[:1], 0.125),
-            Load("Lease cycle", leader.url, Client.cycle, runs[:1], 0.125),
-            Load("Write through the gateway", gateway.url, Client.write, runs, 0.35),
-            Load("Lease cycle", leader.url, Client.cycle, runs, 0.35),
+        upstreams = Upstreams.start(directory, cleanup)
+        sites = [
+            Site.start(directory / str(at), build, upstreams, cleanup) for at, build in enumerate(builds)
         ]
         # The read comes first, so that the peak RSS does not include the writes.
-        rss_mib, read_rate = stream(gateway, runs[0], read_mib * MIB)
-        interleave(loads, runs, seconds, rounds)
-        if cluster.leader() is not leader:
+        rss_mib, read_rate = stream(sites[0].gateway, sites[0].runs[0], read_mib * MIB)
+        direct, own = direct_loads(upstreams, sites[0].runs), [site_loads(site) for site in sites]
+        paired = [loads[name] for name in own[0] for loads in own]
+        interleave([*direct.values(), *paired], seconds, rounds)
+        if any(site.cluster.leader() is not site.leader for site in sites):
             raise BenchmarkError("the leader changed during the run; retry on an idle machine")
-    print(f"`{binaries.ringfence}`, {len(os.sched_getaffinity(0))} cores, {seconds:g} s in {rounds} rounds")
-    report(loads, read_mib, rss_mib, read_rate)
+    print(f"{len(os.sched_getaffinity(0))} cores, {seconds:g} s in {rounds} rounds")
+    report_loads(direct.values())
+    print(f"\nThe gateway's peak RSS was {rss_mib:.1f} MiB (goal: under {MAX_RSS_MIB}),", end=" ")
+    print(f"reading {read_mib:,} MiB at {read_rate:,.0f} MiB/s.")
+    for build, loads in zip(builds, own, strict=True):
+        print(f"\n`{build.ringfence}`")
+        report_loads(loads.values())
+        report_goals(direct, loads)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seconds", type=float, default=40, help="Total time of all loads. Default: 40.")
-    parser.add_argument("--rounds", type=int, default=6, help="Number of rounds. Default: 6.")
+    parser.add_argument("--seconds", type=float, default=150, help="Total time of all loads. Default: 150.")
+    parser.add_argument("--rounds", type=int, default=5, help="Number of rounds. Default: 5.")
     parser.add_argument("--read-mib", type=int, default=1024, help="Size of the read in MiB. Default: 1024.")
+    parser.add_argument("--against", type=Path, help="The directory of another build to measure as well.")
     args = parser.parse_args()
     if min(args.seconds, args.rounds, args.read_mib) <= 0:
         parser.error("--seconds, --rounds and --read-mib must be positive")
+    builds = [Binaries.from_environment(), *([Binaries(args.against)] if args.against else [])]
     # The servers have their own process groups, so only unwinding stops them.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        benchmark(args.seconds, args.rounds, args.read_mib)
+        benchmark(builds, args.seconds, args.rounds, args.read_mib)
     except BenchmarkError as error:
         raise SystemExit(f"benchmark failed: {error}") from None
 

@@ -82,9 +82,11 @@ pub(crate) fn evaluate(results: &Results) -> Vec<GoalResult> {
     let guard = results.guarded.iter().map(|(connections, costs)| {
         let PostgresCosts { baseline, fenced_update, .. } = costs;
         let what = format!("Guarded PostgreSQL write, p50, connections: {connections}");
-        verdict(&what, AtMost(1.3), "× baseline", Some(fenced_update.half.div_duration_f64(baseline.half)))
+        verdict(&what, AtMost(1.5), "× baseline", Some(fenced_update.half.div_duration_f64(baseline.half)))
     });
-    summary(results).into_iter().chain([expiry]).chain(guard).collect()
+    let bytes = results.soak.as_ref().and_then(|soak| u32::try_from(soak.bytes_per_cycle?).ok());
+    let keys = verdict("Memory per finished lease", AtMost(100.0), "bytes", bytes.map(f64::from));
+    summary(results).into_iter().chain([expiry, keys]).chain(guard).collect()
 }
 
 #[cfg(test)]

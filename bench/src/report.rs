@@ -255,16 +255,21 @@ fn mass_expiry_table(out: &mut String, results: &Results) -> fmt::Result {
 
 fn soak_table(out: &mut String, results: &Results) -> fmt::Result {
     let Some(soak) = &results.soak else { return Ok(()) };
-    let SoakResult { elapsed, cycles, elections, snapshots, p99 } = soak;
+    let SoakResult { elapsed, cycles, elections, snapshots, p99, peak_bytes, bytes_per_cycle } = soak;
+    let growth = bytes_per_cycle.map_or("–".to_owned(), |bytes| format!("{bytes} bytes"));
     let [without, with] =
         p99.map(|time| time.map_or("–".to_owned(), |time| milliseconds(time.as_secs_f64())));
     writeln!(
         out,
         "\n## Soak test\n\nringfence only, with 100,000 live leases. 64 clients run lease cycles \
-         for {} s.\n\n| cycles | elections | snapshots | p99 outside snapshots | p99 during \
-         snapshots |\n| --- | --- | --- | --- | --- |\n| {cycles} | {elections} | {snapshots} | \
-         {without} | {with} |",
-        elapsed.as_secs()
+         for {} s. Memory is the peak of the nodes' mean RSS.\nEach cycle leaves a key that is kept for ten minutes. The \
+         last column is the growth of that peak per cycle, after the first {}.\n\n\
+         | cycles | elections | snapshots | p99 outside snapshots | p99 during snapshots | memory | per finished lease |\n\
+         | --- | --- | --- | --- | --- | --- | --- |\n\
+         | {cycles} | {elections} | {snapshots} | {without} | {with} | {} MiB | {growth} |",
+        elapsed.as_secs(),
+        crate::soak::WARM_UP_CYCLES,
+        peak_bytes >> 20
     )
 }
 

@@ -1,6 +1,7 @@
 //! Soak test: measures leader stability and latency during snapshots under sustained full load.
 use crate::{
     load::{Client, timed_step},
+    mass_expiry::memory,
     statistics::percentile,
     systems::{System, Workload},
 };
@@ -15,6 +16,8 @@ const LIVE: usize = 100_000;
 const LEASE_TTL: Duration = Duration::from_secs(3_600);
 /// Polling interval for detecting a snapshot in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Number of cycles after which a node's bounded tables are full, so that only the retained keys still grow.
+pub(crate) const WARM_UP_CYCLES: usize = 600_000;
 
 /// Result of the soak test.
 #[derive(Debug, Clone)]
@@ -27,6 +30,10 @@ pub(crate) struct SoakResult {
     pub(crate) snapshots: usize,
     /// p99 cycle latency without and with a concurrent snapshot.
     pub(crate) p99: [Option<Duration>; 2],
+    /// The peak of the nodes' mean RSS, in bytes.
+    pub(crate) peak_bytes: u64,
+    /// The growth of that peak for each cycle after the warm-up, in bytes.
+    pub(crate) bytes_per_cycle: Option<u64>,
 }
 
 /// A start time and a duration.
@@ -43,8 +50,8 @@ pub(crate) async fn measure(system: &dyn System, time: Duration) -> Result<Optio
     for client in clients {
         tasks.spawn(work(client, start + time));
     }
-    let snapshots = watch(system, start + time).await;
-    let cycles = tasks.join_all().await.into_iter().collect::<Result<Vec<_>>>()?.concat();
+    let (snapshots, sizes) = watch(system, start + time).await?;
+    let mut cycles = tasks.join_all().await.into_iter().collect::<Result<Vec<_>>>()?.concat();
     let elapsed = start.elapsed();
     let elections = system.term().await?.context("the system reported no term after the soak test")? - term;
     let p99 = [false, true].map(|met| {
@@ -53,7 +60,15 @@ pub(crate) async fn measure(system: &dyn System, time: Duration) -> Result<Optio
         times.sort_unstable();
         percentile(&times, 99)
     });
-    Ok(Some(SoakResult { elapsed, cycles: cycles.len(), elections, snapshots: snapshots.len(), p99 }))
+    cycles.sort_unstable();
+    let peak =
+        |end: Instant| sizes.iter().filter(|(at, _)| *at <= end).map(|(_, bytes)| *bytes).max().unwrap_or(0);
+    let peak_bytes = peak(start + elapsed);
+    let bytes_per_cycle = cycles
+        .get(WARM_UP_CYCLES)
+        .map(|(warm, _)| (peak_bytes - peak(*warm)) / (cycles.len() - WARM_UP_CYCLES) as u64);
+    let (cycles, snapshots) = (cycles.len(), snapshots.len());
+    Ok(Some(SoakResult { elapsed, cycles, elections, snapshots, p99, peak_bytes, bytes_per_cycle }))
 }
 
 async fn fill(system: &dyn System) -> Result<()> {
@@ -83,10 +98,11 @@ async fn work(mut client: Box<dyn Client>, end: Instant) -> Result<Vec<TimeSpan>
     Ok(done)
 }
 
-/// Records the intervals in which snapshots are written, until `end`.
-async fn watch(system: &dyn System, end: Instant) -> Vec<TimeSpan> {
-    let (mut seen, mut begun) = (Vec::new(), None);
+/// Records the intervals in which snapshots are written, and the nodes' mean RSS, until `end`.
+async fn watch(system: &dyn System, end: Instant) -> Result<(Vec<TimeSpan>, Vec<(Instant, u64)>)> {
+    let (mut seen, mut begun, mut sizes, nodes) = (Vec::new(), None, Vec::new(), system.servers());
     while Instant::now() < end {
+        sizes.push((Instant::now(), memory(&nodes)? / nodes.len() as u64));
         match (begun, system.writes_snapshot()) {
             (None, true) => begun = Some(Instant::now()),
             (Some(start), false) => {
@@ -97,7 +113,7 @@ async fn watch(system: &dyn System, end: Instant) -> Vec<TimeSpan> {
         }
         sleep(POLL_INTERVAL).await;
     }
-    seen
+    Ok((seen, sizes))
 }
 
 fn overlap(one: &TimeSpan, other: &TimeSpan) -> bool {

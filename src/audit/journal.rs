@@ -90,6 +90,8 @@ pub(crate) struct Progress {
     pub(crate) is_head_due: bool,
     /// The log index up to which records must be fetched from a peer.
     pub(crate) lacks_through: Option<u64>,
+    /// The segment at which a restart resumes. Earlier ones are full and durable.
+    pub(crate) settled_segment: u64,
 }
 
 #[derive(Debug, Default)]
@@ -104,6 +106,7 @@ pub(super) struct Shared {
     fetched: AtomicBool,
     /// Whether the local records differ from a tree head signed by another node.
     pub(super) differs: AtomicBool,
+    pub(super) resets: Mutex<u64>,
     pub(super) progress: watch::Sender<Progress>,
     pub(super) view: RwLock<Option<View>>,
 }
@@ -162,7 +165,7 @@ impl Shared {
 pub(crate) struct Journal {
     /// Whether no secret key is configured.
     is_open: bool,
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     writer: Arc<Mutex<Option<WriterHandle>>>,
 }
 
@@ -332,6 +335,7 @@ impl Journal {
         // Simulated nodes stop by losing power, without a flush.
         let Some(WriterHandle::Thread(items, thread)) = writer else { return };
         self.shared.closed.store(true, Ordering::Relaxed);
+        self.shared.cancel_compression();
         drop(items);
         if thread.join().is_err() {
             tracing::error!("the journal writer thread panicked");

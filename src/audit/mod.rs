@@ -4,19 +4,22 @@
 //! them. Finished operations are archived in a second journal that is written and fetched in the same way.
 //! `ringfence-audit` implements the hash chain, encryption and offline verification.
 //!
-//! The journal is derived from the Raft log, so every node writes identical bytes. It needs no fsync before a
+//! The journal is derived from the Raft log, so every node writes identical records. It needs no fsync before a
 //! response is sent; it only has to be durable before the log is compacted.
 //!
 //! The journal must not be read by `apply` or contain secrets or whole bodies. Requests must not wait for it
 //! unless the write queue is full.
 mod archive;
+mod block;
 mod checkpoint;
+mod compression;
 mod error;
 mod export;
 mod journal;
 mod open;
 mod record;
 mod search;
+mod segments;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -26,6 +29,7 @@ pub(crate) use archive::{
     Archive, ArchiveBatch, ArchiveQuery, ArchiveReader, encode as encode_operation, write_archive,
 };
 pub(crate) use checkpoint::JournalCheckpoint;
+pub(crate) use compression::CompressionCursor;
 pub(crate) use error::FindError;
 pub use error::OpenError;
 pub(crate) use export::Export;

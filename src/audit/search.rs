@@ -5,9 +5,10 @@
 use super::{
     FindError, View,
     record::keys::{self, by_key, by_operation, by_run, by_scope, by_tenant, by_webhook_event, by_write},
+    segments::BlockCache,
     view::SegmentStart,
 };
-use crate::storage::journal::{Hit, JournalError, JournalPosition, Segment, SegmentIndex};
+use crate::storage::journal::{Hit, JournalError, JournalPosition, JournalRecord, Segment, SegmentIndex};
 use ringfence_audit::{RecordCipher, record::open};
 use ringfence_protocol::{
     OperationId, ResourceId, RunId, Scope, Tenant,
@@ -86,6 +87,7 @@ pub(crate) struct Search {
     pub(super) view: View,
     /// Number of segments found without an index.
     lost: Cell<usize>,
+    block: RefCell<BlockCache>,
     /// Notifies the waiting caller. `None` once the search continues in the background.
     asker: RefCell<Option<oneshot::Sender<()>>>,
 }
@@ -102,7 +104,8 @@ impl View {
     ) -> Result<T, FindError> {
         let (asker, left_alone) = oneshot::channel();
         let looked = tokio::task::spawn_blocking(move || {
-            look(&Search { view: self, lost: Cell::new(0), asker: RefCell::new(Some(asker)) })
+            let (lost, block, asker) = (Cell::new(0), RefCell::default(), RefCell::new(Some(asker)));
+            look(&Search { view: self, lost, block, asker })
         });
         tokio::select! {
             Ok(()) = left_alone => Err(FindError::Rebuilding),
@@ -128,6 +131,10 @@ impl Search {
         let _turn = self.view.repairs.turn.lock().unwrap_or_else(PoisonError::into_inner);
         // Another search may have rebuilt it in the meantime.
         saved().map_or_else(|| Ok(make()?), Ok)
+    }
+
+    fn record_at(&self, place: JournalPosition) -> Result<JournalRecord, JournalError> {
+        self.view.reader.record_at(place, &mut self.block.borrow_mut())
     }
 
     fn count_missing_index(&self) -> Result<(), FindError> {
@@ -211,8 +218,7 @@ impl Search {
                 hits.reverse();
             }
             for Hit { offset, .. } in hits {
-                let written =
-                    self.view.reader.record_at(JournalPosition { segment: segment.number, offset })?;
+                let written = self.record_at(JournalPosition { segment: segment.number, offset })?;
                 found.extend(open(&written.payload, &self.view.cipher).filter(&wanted));
                 if found.len() >= scan.limit {
                     return Ok(found);
@@ -264,7 +270,7 @@ impl Search {
         resource: &ResourceId,
     ) -> Result<Option<LastWrite>, FindError> {
         for place in places {
-            let record = open(&self.view.reader.record_at(place)?.payload, &self.view.cipher);
+            let record = open(&self.record_at(place)?.payload, &self.view.cipher);
             if let Some(write) = record.and_then(|record| reported_write(record, tenant, resource)) {
                 return Ok(Some(write));
             }
@@ -280,7 +286,7 @@ impl Search {
         let record = seq - before - 1;
         let hit = self.hits(at, &[record])?.into_iter().find(|hit| hit.record == record);
         let Some(Hit { offset, .. }) = hit else { return Ok(None) };
-        let written = self.view.reader.record_at(JournalPosition { segment: number, offset })?;
+        let written = self.record_at(JournalPosition { segment: number, offset })?;
         Ok(Some(written.payload))
     }
 

@@ -1,6 +1,6 @@
 //! Read views of the journal, usable during writes. Reads block, so they must not run on an async thread.
-use super::{journal::JournalChunk, search::IndexRebuilds};
-use crate::storage::journal::{JournalError, JournalPosition, Reader, Segment, SegmentIndex};
+use super::{journal::JournalChunk, search::IndexRebuilds, segments::SegmentReader};
+use crate::storage::journal::{JournalError, JournalPosition, Segment, SegmentIndex};
 use ringfence_audit::{Chain, Origin, RecordCipher, chain::claims};
 use ringfence_protocol::{Timestamp, api::AuditHead, claims::AuditHeadClaims};
 use std::{collections::VecDeque, sync::Arc};
@@ -33,7 +33,7 @@ impl SegmentStart {
 #[derive(Debug, Clone)]
 pub(crate) struct View {
     pub(super) origin: Origin,
-    pub(super) reader: Reader,
+    pub(super) reader: SegmentReader,
     pub(super) cipher: Arc<RecordCipher>,
     /// The segments in ascending order. The last one is active.
     pub(super) segments: Arc<Vec<SegmentStart>>,
@@ -100,7 +100,10 @@ impl View {
     }
 
     /// Lists the segments up to `last` by reading their preambles.
-    pub(super) fn find_segments(reader: &Reader, last: u64) -> Result<Vec<SegmentStart>, JournalError> {
+    pub(super) fn find_segments(
+        reader: &SegmentReader,
+        last: u64,
+    ) -> Result<Vec<SegmentStart>, JournalError> {
         let start = |number| {
             let beginning = reader.preamble(number)?;
             let chain = Chain::from_bytes(&beginning).ok_or_else(|| {

@@ -223,6 +223,7 @@ impl Writer {
         if self.open.as_ref().is_some_and(|open| open.origin() == origin) {
             return Ok(());
         }
+        self.shared.cancel_compression();
         let (directory, config) = (&self.directory, &self.config);
         self.open =
             Some(self.shared.retry_while_disk_full(|| OpenJournal::create(directory, config, origin))?);
@@ -324,6 +325,7 @@ impl Writer {
         if let Some(open) = &mut self.open {
             (progress.size, progress.uncovered) = (open.size(), open.uncovered());
             (progress.covered, progress.is_head_due) = (open.covered(), open.is_head_due());
+            progress.settled_segment = open.settled_segment();
             let mut view = self.shared.view.write().unwrap_or_else(PoisonError::into_inner);
             // Drop the old view first, so that the index can be extended without a copy.
             *view = None;

@@ -90,6 +90,7 @@ fn api_handlers() -> impl Iterator<Item = UtoipaMethodRouter<Arc<App>>> {
         || routes!(gateway::transparent::wait),
         || routes!(gateway::transparent::deliveries),
         || routes!(gateway::start),
+        || routes!(gateway::begin),
         || routes!(gateway::replicas::announce, gateway::replicas::list),
         || routes!(gateway::report),
         || routes!(gateway::read),

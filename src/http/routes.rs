@@ -301,6 +301,7 @@ pub(crate) static ROUTES: &[Route] = &[
         .errors(&[RevisionCompacted]),
     write("POST", "/v1/gateway/claim", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/start", Permission::UseGateway).errors(GATEWAY_ERRORS),
+    write("POST", "/v1/gateway/begin", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/report", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/read", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/write", Permission::UseGateway).errors(GATEWAY_ERRORS),

@@ -16,6 +16,7 @@ use super::{
         log_clock::LogClock,
         proposals::{self, Proposal, Proposals},
         reads::{self, Reads},
+        renewals::{self, Renewals},
         ticks,
         waiters::{self, WaiterHandle},
     },
@@ -104,6 +105,7 @@ pub struct Consensus {
 struct Inner {
     shared: Arc<Shared>,
     proposals: Proposals,
+    renewals: Renewals,
     reads: Reads,
     /// The reads of a follower.
     forwarded_reads: Reads,
@@ -181,6 +183,7 @@ impl Consensus {
         let looked_after = disk::watch(Arc::clone(&shared), log_view, config.data_dir.clone());
         tasks.spawn("disk", ExitPolicy::StopsNode, looked_after);
         let (proposals, waiting) = Proposals::channel();
+        let (renewal_queue, renewers) = Renewals::channel();
         let (reads, readers) = Reads::channel();
         let (forwarded_reads, follower_readers) = Reads::channel();
         let waiters = Arc::clone(&shared.replica.feed().waits);
@@ -193,6 +196,7 @@ impl Consensus {
             ),
             shared,
             proposals,
+            renewals: renewal_queue,
             reads,
             forwarded_reads,
             forwarder: Forwarder::new(tasks.clone(), config.transport.clone(), waiters),
@@ -203,9 +207,14 @@ impl Consensus {
         let consensus = Self { inner: Arc::new(inner) };
         tasks.spawn("peers", ExitPolicy::StopsNode, serve(config.transport, consensus.service()));
         consensus.spawn(waiting, readers, tasks);
+        tasks.spawn("renewals", ExitPolicy::StopsNode, renewals::run(consensus.clone(), renewers));
         consensus.spawn_follower_tasks(follower_readers, Duration::from_millis(config.election_ms), tasks);
         consensus.spawn_status_tasks(Duration::from_millis(config.compare_every_ms), tasks);
         Ok(consensus)
+    }
+
+    pub(super) fn renewals(&self) -> &Renewals {
+        &self.inner.renewals
     }
 
     fn service(&self) -> Arc<Service> {
@@ -233,6 +242,8 @@ impl Consensus {
         for (name, which) in [("journal", JournalKind::Audit), ("archive", JournalKind::Archive)] {
             let fetch = journal_transfer::fetch(shared(), self.inner.journals.clone(), which);
             tasks.spawn(name, ExitPolicy::StopsNode, fetch);
+            let journal = self.inner.journals.get(which).clone();
+            tasks.spawn("compression", ExitPolicy::StopsNode, disk::compression::run(shared(), journal));
         }
         let index = self.data_dir().join(journal_transfer::ARCHIVE_INDEX);
         let replica = Arc::clone(&self.inner.shared.replica);

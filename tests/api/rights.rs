@@ -62,6 +62,7 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("GET /v1/fences", "target"),
         ("POST /v1/gateway/claim", "gateway"),
         ("POST /v1/gateway/start", "gateway"),
+        ("POST /v1/gateway/begin", "gateway"),
         ("POST /v1/gateway/report", "gateway"),
         ("POST /v1/gateway/read", "gateway"),
         ("POST /v1/gateway/write", "gateway"),

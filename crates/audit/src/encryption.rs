@@ -170,8 +170,13 @@ impl RecordCipher {
     #[must_use]
     pub fn open(&self, seq: u64, prev: &Hash, sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, sealed) = sealed.split_first_chunk::<NONCE>()?;
-        let payload = Payload { msg: sealed, aad: &associated_data(seq, prev) };
-        self.cipher.decrypt(&XNonce::from(*nonce), payload).ok()
+        let place = associated_data(seq, prev);
+        #[cfg(target_arch = "x86_64")]
+        if let Some(cipher) = &self.in_assembly {
+            let (mut text, tag) = sealed.split_last_chunk::<TAG>().map(|(text, tag)| (text.to_vec(), tag))?;
+            return cipher.decrypt(nonce, &place, &mut text, tag).is_ok().then_some(text);
+        }
+        self.cipher.decrypt(&XNonce::from(*nonce), Payload { msg: sealed, aad: &place }).ok()
     }
 
     /// Returns the 128-bit keyed hash that is recorded in place of a tenant's idempotency key.
@@ -248,7 +253,12 @@ mod tests {
         let (this, other) = (cipher(1, 1), RecordCipher { in_assembly: None, ..cipher(1, 1) });
         for length in (0..2100).chain([65_535, 1 << 20]) {
             let text: Vec<u8> = (0..=250).cycle().take(length).collect();
-            assert!(this.seal(7, &[3; 32], &text) == other.seal(7, &[3; 32], &text), "{length}");
+            let sealed = this.seal(7, &[3; 32], &text);
+            assert!(sealed == other.seal(7, &[3; 32], &text), "{length}");
+            assert!(
+                [&this, &other].iter().all(|it| it.open(7, &[3; 32], &sealed).as_ref() == Some(&text)),
+                "{length}"
+            );
         }
     }
 

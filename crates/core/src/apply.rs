@@ -1,7 +1,7 @@
 //! Dispatch of commands: the only entry point that changes the state.
 use crate::{
     command::{ClientRequest, Command, Genesis, Request, RequestKind},
-    outcome::{Outcome, Refusal, Success},
+    outcome::{Outcome, Refusal, Reply, Success},
     state::{ApplyContext, State, empty_reply},
     stored::archive_entry::ArchiveLookup,
 };
@@ -40,6 +40,10 @@ impl State {
             }
             Request::Genesis(genesis) => self.begin(genesis),
             Request::Client(request) => self.serve_with_lookup(request, &mut apply),
+            Request::Renewals(renewals) => {
+                let results = renewals.into_iter().map(|renewal| self.serve(renewal.request(), &mut apply));
+                Ok(crate::auth::done(Reply::Each(results.collect())))
+            }
             Request::ExpireArchived(expired) => Ok(self.expire_uncached(expired)),
             Request::AdvanceWebhook(webhook, seq) => Ok(self.advance_webhook(&webhook, seq)),
             Request::RetireNode(node) => self.retire_node(node),

@@ -256,6 +256,9 @@ impl State {
         for tenant in self.keys.values().filter_map(|record| record.tenant.as_ref()) {
             uses.entry(tenant).or_default().keys += 1;
         }
+        for (tenant, keys) in self.finished_keys.usage() {
+            uses.entry(tenant).or_default().keys += keys;
+        }
         let wrong = |(tenant, record): &(&_, &TenantRecord)| {
             record.uses != uses.get(*tenant).copied().unwrap_or_default()
         };

@@ -39,5 +39,6 @@ pub const ARCHIVE: u32 = 7;
 pub const CONSOLE: u32 = 8;
 
 /// A wait queue that a former holder cannot bypass, further keys of gateway operations, more of their responses,
-/// the recovery of direct operations, and the gateway's transparent mode.
+/// the recovery of direct operations, the gateway's transparent mode, gateway writes that are claimed and started in one
+/// entry, merged renewals, generations of lease keys, and compressed journal segments.
 pub const FIDELITY: u32 = 9;

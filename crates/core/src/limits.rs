@@ -61,7 +61,7 @@ pub const SIGN_IN_CODE_TTL_MS: u64 = 600_000;
 /// keys are rejected until old ones expire.
 ///
 /// A lease's key is retained for 10 minutes after it ends, and one tenant may use 75% of the limit. This
-/// allows a sustained 7,500 leases per second.
+/// allows a sustained 7,400 leases per second.
 pub const MAX_REQUEST_RECORDS: usize = 6_000_000;
 /// Retention of ended leases and their idempotency keys, in milliseconds.
 pub const LEASE_RETENTION_MS: u64 = 600_000;

@@ -56,7 +56,7 @@ impl State {
             ("lease_entries", self.live_entries, limits::MAX_LIVE_ENTRIES),
             ("operation_bytes", self.tables.bytes, limits::MAX_OPERATION_BYTES),
             counted("waiters", self.waiters.len(), limits::MAX_WAITERS),
-            counted("idempotency_keys", self.keys.len(), limits::MAX_REQUEST_RECORDS),
+            counted("idempotency_keys", self.key_count(), limits::MAX_REQUEST_RECORDS),
             counted("operations", self.tables.operations.len(), limits::MAX_OPERATIONS),
             counted("archived_operations", archived, limits::MAX_ARCHIVED_OPERATIONS),
             counted("approvals", self.tables.approvals.len(), limits::MAX_APPROVALS),
@@ -110,7 +110,8 @@ impl State {
     /// Checks that there is capacity for another idempotency key. Callers with break-glass permission are
     /// exempt from the tenant's quota.
     pub(crate) fn check_key_capacity(&self, context: &RequestContext) -> Result<(), Refusal> {
-        let keys = SharedCapacity { bound: limits::MAX_REQUEST_RECORDS as u64, used: self.keys.len() as u64 };
+        let keys =
+            SharedCapacity { bound: limits::MAX_REQUEST_RECORDS as u64, used: self.key_count() as u64 };
         if keys.used >= keys.bound {
             return Err(Refusal::RequestRecordsFull);
         }
@@ -123,6 +124,11 @@ impl State {
             }
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Returns the number of retained idempotency keys, excluding those that identify operations.
+    pub(crate) const fn key_count(&self) -> usize {
+        self.keys.len() + self.finished_keys.len()
     }
 
     /// Stores an idempotency record and updates the tenant's usage.

@@ -4,12 +4,13 @@
 //! (etcd once dequeued a lease before its revocation succeeded, and the lease never expired.)
 use crate::{
     collections::OrdMap,
-    limits,
+    level, limits,
     state::{
         ApplyContext, State,
         digest::KeyId,
         ended_leases::EvictionClass,
-        records::{RecordedResult, Timer},
+        finished_keys::FinishedLease,
+        records::{RecordedResult, RequestRecord, Timer},
     },
 };
 use alloc::vec::Vec;
@@ -47,6 +48,9 @@ impl State {
             self.grant_waiters(apply);
         }
         self.evict_ended();
+        while let Some(expired) = self.finished_keys.pop_expired(self.log_ms) {
+            expired.iter().for_each(|(tenant, keys)| self.tenant(tenant).uses.keys -= keys);
+        }
         self.advance_operations(apply);
     }
 
@@ -67,10 +71,12 @@ impl State {
         }
         while left > 0
             && self.exceeds_ended_lease_limits()
-            && let Some(lease) = self.ended_leases.pop_lowest_priority()
+            && let Some((until_ms, lease)) = self.ended_leases.pop_lowest_priority()
         {
             left -= 1;
-            self.evict_lease(lease);
+            if let Some(key) = self.evict_lease(lease) {
+                self.compact_key(key, until_ms);
+            }
         }
         while left > 0
             && let Some(lease) = self.ended_leases.pop_due(self.log_ms)
@@ -146,10 +152,9 @@ impl State {
         }
     }
 
-    fn evict_lease(&mut self, lease: LeaseId) {
-        let Some(record) = self.leases.remove(&lease) else {
-            return;
-        };
+    /// Returns the lease's idempotency key, if that outlasts it.
+    fn evict_lease(&mut self, lease: LeaseId) -> Option<KeyId> {
+        let record = self.leases.remove(&lease)?;
         if let Some(tenant) = self.tenants.get_mut(&record.tenant) {
             tenant.leases.remove(&lease);
             for entry in &*record.write_set {
@@ -160,12 +165,28 @@ impl State {
             run.ended.remove(&lease);
         }
         self.ended_entries -= record.write_set.len() as u64;
-        if let (Some(key), Some(end)) = (record.key, record.end())
-            && let Some(request) = self.keys.get_mut(&key)
-            // A key evicted before its lease may have been reused for another lease.
-            && request.made == RecordedResult::Lease(lease)
+        let (key, end) = record.key.zip(record.end())?;
+        // A key evicted before its lease may have been reused for another lease.
+        let request =
+            self.keys.get_mut(&key).filter(|request| request.made == RecordedResult::Lease(lease))?;
+        request.made = RecordedResult::LeaseOver(lease, end.reason);
+        Some(key)
+    }
+
+    /// Moves the key of an evicted lease to a generation, unless it would make that generation last longer than usual.
+    fn compact_key(&mut self, key: KeyId, until_ms: u64) {
+        if self.level >= level::FIDELITY
+            && (self.log_ms..=self.log_ms.saturating_add(limits::LEASE_RETENTION_MS)).contains(&until_ms)
+            && let Some(RequestRecord {
+                tenant: Some(tenant),
+                meaning,
+                made: RecordedResult::LeaseOver(lease, reason),
+            }) = self.keys.get(&key).cloned()
+            && self.deadlines.remove(&(until_ms, Timer::ForgetKey(key)))
         {
-            request.made = RecordedResult::LeaseOver(lease, end.reason);
+            self.keys.remove(&key);
+            let finished = FinishedLease::new(meaning.to_bytes(), lease, reason, until_ms);
+            self.finished_keys.insert(key, finished, tenant, until_ms, self.log_ms);
         }
     }
 

@@ -16,8 +16,18 @@ pub fn time_since_boot() -> Duration {
     // On macOS this clock continues during sleep, and `CLOCK_UPTIME_RAW` is the one that stops.
     #[cfg(not(target_os = "linux"))]
     let clock = ClockId::Monotonic;
+    read(clock)
+}
+
+/// Returns the CPU time that the calling thread has used.
+#[must_use]
+pub fn thread_cpu_time() -> Duration {
+    read(ClockId::ThreadCPUTime)
+}
+
+fn read(clock: ClockId) -> Duration {
     let now = clock_gettime(clock);
-    // These conversions cannot fail: time since boot is non-negative and nanoseconds are below 10^9.
+    // These conversions cannot fail: the time is non-negative and nanoseconds are below 10^9.
     Duration::new(now.tv_sec.try_into().unwrap_or(0), now.tv_nsec.try_into().unwrap_or(0))
 }
 

@@ -158,6 +158,7 @@ pub fn lease_of(reply: Reply) -> Lease {
         | Reply::Run(_)
         | Reply::Renewals(_)
         | Reply::Beats(_)
+        | Reply::Each(_)
         | Reply::Cancelled(..)
         | Reply::Token(_)
         | Reply::Gateway(_)) => panic!("no lease: {other:?}"),

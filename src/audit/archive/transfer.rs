@@ -5,7 +5,7 @@ use super::{Archive, stored};
 use crate::{
     audit::{
         FindError, JournalCheckpoint, JournalConfig, View, journal::Shared, open::OpenJournal,
-        view::SegmentStart,
+        segments::SegmentReader, view::SegmentStart,
     },
     storage::journal::{JournalDirectory, JournalPosition, JournalRecord, Reader},
 };
@@ -21,7 +21,7 @@ use std::{
 /// An iterator over a range of records that holds one segment in memory. A missing record is an error.
 #[derive(Debug)]
 pub(crate) struct ArchiveReader {
-    reader: Reader,
+    reader: SegmentReader,
     cipher: Arc<RecordCipher>,
     /// Also keeps the segments from being deleted.
     segments: Arc<Vec<SegmentStart>>,
@@ -50,11 +50,11 @@ impl ArchiveReader {
         let checkpoint = JournalCheckpoint::load(directory)
             .and_then(|found| found.ok_or_else(|| JournalCheckpoint::missing(directory)));
         let JournalCheckpoint { origin, place: end, .. } = checkpoint.map_err(io::Error::other)?;
-        let reader = Reader::new(directory, origin.file_id());
+        let cipher = Arc::new(RecordCipher::new(key, &origin));
+        let reader = SegmentReader::new(Reader::new(directory, origin.file_id()), Arc::clone(&cipher));
         let segments = Arc::new(
             View::find_segments(&reader, end.map_or(0, |end| end.segment)).map_err(io::Error::other)?,
         );
-        let cipher = Arc::new(RecordCipher::new(key, &origin));
         Ok(Self { reader, cipher, segments, end, numbers, buffered: vec::IntoIter::default() })
     }
 

@@ -9,6 +9,7 @@ use super::{
     journal::{JournalConfig, Shared},
     record::{self, AppliedEntry},
     search::{IndexRebuilds, build_index, index_record, keys_of},
+    segments::SegmentReader,
     view::{SegmentStart, View},
 };
 use crate::{
@@ -81,14 +82,16 @@ impl OpenJournal {
     ) -> Result<Self, JournalError> {
         let JournalCheckpoint { origin, log_index, place, first_segment } = point;
         let files = Appender::open(directory, origin.file_id(), place)?;
+        let cipher = Arc::new(RecordCipher::new(&config.key, &origin));
+        let reader = SegmentReader::new(files.reader(), Arc::clone(&cipher));
         let mut open = Self {
             directory: directory.clone(),
             settled: point,
             entry: log_index,
             whole: place,
-            cipher: Arc::new(RecordCipher::new(&config.key, &origin)),
+            cipher,
             chain: Chain::new(&origin),
-            segments: Arc::new(View::find_segments(&files.reader(), u64::MAX)?),
+            segments: Arc::new(View::find_segments(&reader, u64::MAX)?),
             leaving: VecDeque::new(),
             files,
             lookup: Arc::default(),
@@ -102,7 +105,7 @@ impl OpenJournal {
             recorded: AuditCounters::default(),
         };
         if let Some(place) = place {
-            let (reader, numbers) = (open.files.reader(), open.segments.iter().map(|segment| segment.number));
+            let numbers = open.segments.iter().map(|segment| segment.number);
             let first = first_segment.into_iter().chain(numbers).min().unwrap_or(place.segment);
             (first..place.segment).try_for_each(|number| reader.check_full(number))?;
             open.replay(place)?;
@@ -112,7 +115,7 @@ impl OpenJournal {
 
     /// Restores the in-memory state from the active segment.
     fn replay(&mut self, place: JournalPosition) -> Result<(), JournalError> {
-        let reader = self.files.reader();
+        let reader = self.reader();
         let last = reader.read_to(place)?;
         self.replay_segment(place.segment, &last)?;
         // If signing was lagging, earlier segments can contain milestones that still need a tree head.
@@ -138,6 +141,15 @@ impl OpenJournal {
             self.trail.observe(&self.settled.origin, &self.chain, &link);
         }
         Ok(())
+    }
+
+    fn reader(&self) -> SegmentReader {
+        SegmentReader::new(self.files.reader(), Arc::clone(&self.cipher))
+    }
+
+    /// Returns the segment at which a restart resumes, or 0.
+    pub(super) fn settled_segment(&self) -> u64 {
+        self.settled.place.map_or(0, |place| place.segment)
     }
 
     pub(super) const fn origin(&self) -> Origin {
@@ -166,8 +178,7 @@ impl OpenJournal {
 
     /// Returns whether a new segment was started since the last checkpoint.
     pub(super) fn has_full_segments(&self) -> bool {
-        let of = |place: Option<JournalPosition>| place.map_or(0, |place| place.segment);
-        of(self.settled.place) < of(self.files.position())
+        self.settled_segment() < self.files.position().map_or(0, |place| place.segment)
     }
 
     /// Appends the records for an applied entry.
@@ -255,6 +266,7 @@ impl OpenJournal {
         payload_len: usize,
     ) -> Result<bool, JournalError> {
         let Some(chain) = Chain::from_bytes(beginning) else { return Ok(false) };
+        shared.cancel_compression();
         // Reset the checkpoint first, so that a restart does not look for deleted segments.
         self.save(shared, JournalCheckpoint::empty(self.origin(), 0))?;
         let (directory, id) = (&self.directory, self.settled.origin.file_id());
@@ -376,7 +388,7 @@ impl OpenJournal {
         self.index_pending();
         View {
             origin: self.origin(),
-            reader: self.files.reader(),
+            reader: self.reader(),
             cipher: Arc::clone(&self.cipher),
             segments: Arc::clone(&self.segments),
             active: Arc::clone(&self.lookup),

@@ -49,7 +49,7 @@ impl OpenJournal {
         if let Some((_, until)) = self.held.filter(|(known, _)| *known == segment) {
             return until;
         }
-        let records = match self.files.reader().read(segment) {
+        let records = match self.reader().read(segment) {
             Ok(read) => read.records,
             Err(error) => {
                 tracing::error!(%error, segment, "failed to read an old segment; retaining it until audit.max_keep_days");

@@ -31,6 +31,9 @@ pub(super) fn record(
         GatewayRequest::Claim(run, claim, fingerprint, _) => {
             of_claim(run, claim, fingerprint, post(CREATE, "/v1/gateway/claim"))
         }
+        GatewayRequest::Begin(run, begin, fingerprint, _) => {
+            of_claim(run, begin.claim, fingerprint, post(CREATE, "/v1/gateway/begin"))
+        }
         GatewayRequest::Write(run, write, ids) => {
             let (method, route) = write.route.as_str().split_once(' ').unwrap_or_default();
             let event = if write.operation.is_some() { START } else { CREATE };
@@ -92,7 +95,7 @@ pub(super) fn is_unaudited(request: &RequestKind) -> bool {
     matches!(request, RequestKind::Gateway(request) if matches!(**request, GatewayRequest::Deliver(_)))
 }
 
-/// The part of a transparent write's entry that its own record does not show.
+/// The part that the request's own record does not show of an entry that can both claim and start a write.
 pub(super) struct WriteStep {
     /// The operation, if the entry created it.
     created: Option<OperationId>,
@@ -102,13 +105,16 @@ pub(super) struct WriteStep {
 impl WriteStep {
     pub(super) fn of(request: &RequestKind, outcome: &AuditOutcome, events: &[Event]) -> Option<Self> {
         let RequestKind::Gateway(request) = request else { return None };
-        let GatewayRequest::Write(_, _, ids) = &**request else { return None };
-        let is_new = |event: &Event| matches!(event, Event::Operation { operation, .. } if *operation == ids.operation);
-        let rejection = match outcome {
-            AuditOutcome::Refused(refusal, _) => Some(Problem::from((**refusal).clone()).detail),
-            AuditOutcome::Nothing | AuditOutcome::Done { .. } => None,
+        let (new, rejection) = match (&**request, outcome) {
+            (GatewayRequest::Write(_, _, ids), AuditOutcome::Refused(refusal, _)) => {
+                (ids.operation, Some(Problem::from((**refusal).clone()).detail))
+            }
+            (GatewayRequest::Write(_, _, ids), _) => (ids.operation, None),
+            (GatewayRequest::Begin(.., (operation, _)), _) => (*operation, None),
+            _ => return None,
         };
-        Some(Self { created: events.iter().any(is_new).then_some(ids.operation), rejection })
+        let is_new = |event: &Event| matches!(event, Event::Operation { operation, .. } if *operation == new);
+        Some(Self { created: events.iter().any(is_new).then_some(new), rejection })
     }
 
     /// Completes the record of a step. If the step both created and started or rejected the operation, returns a

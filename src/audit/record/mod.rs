@@ -40,7 +40,8 @@ impl AppliedEntry {
     /// Estimates the memory used while queued, in bytes.
     pub(super) fn estimated_bytes(&self) -> usize {
         const FIXED: usize = 256;
-        self.command.as_ref().map_or(0, bytes::Bytes::len) + FIXED * (self.events.len() + 1)
+        let outcomes = if let AuditOutcome::Each(each) = &self.came { each.len() } else { 1 };
+        self.command.as_ref().map_or(0, bytes::Bytes::len) + FIXED * (self.events.len() + outcomes)
     }
 }
 
@@ -54,6 +55,8 @@ pub(crate) enum AuditOutcome {
     Done { replayed: bool, made: ReplySummary },
     /// The request was rejected. Includes the operation if the request named only its approval.
     Refused(Box<Refusal>, Option<OperationId>),
+    /// The caller and the outcome of each of several renewals.
+    Each(Vec<(Option<Identity>, Self)>),
 }
 
 /// The audited fields of a successful response.
@@ -107,7 +110,7 @@ impl ReplySummary {
     fn of(reply: &Reply) -> Self {
         let none = Self::default();
         match reply {
-            Reply::Nothing | Reply::Renewals(_) | Reply::Beats(_) => none,
+            Reply::Nothing | Reply::Renewals(_) | Reply::Beats(_) | Reply::Each(_) => none,
             Reply::Run(of) => Self { run: Some(of.id), state: Some(of.state.as_str()), ..none },
             Reply::Lease(granted) => Self::of_lease(granted),
             Reply::Waiting(waiting) => {
@@ -176,6 +179,12 @@ pub(super) fn records(command: Command, applied: AppliedEntry, cipher: &RecordCi
             records.extend(client_records(at, client, who, came, cipher));
             is_write_step = step.is_some();
             creation = step.and_then(|step| step.complete(&mut records[0]));
+        }
+        Request::Renewals(renewals) => {
+            let each = if let AuditOutcome::Each(each) = came { each } else { Vec::new() };
+            for (renewal, (who, came)) in renewals.into_iter().zip(each) {
+                records.extend(client_records(at, renewal.request(), who, came, cipher));
+            }
         }
         Request::Denied(denial) => {
             let approval = denial.approval;
@@ -397,7 +406,7 @@ fn denial_record(at: Timestamp, denial: Denial, who: Option<Identity>) -> AuditR
 
 fn set_outcome(record: &mut AuditRecord, came: AuditOutcome) {
     match came {
-        AuditOutcome::Nothing => {}
+        AuditOutcome::Nothing | AuditOutcome::Each(_) => {}
         AuditOutcome::Done { replayed, made } => {
             record.stage = match (replayed, made.state) {
                 // A receipt carries its own stage.

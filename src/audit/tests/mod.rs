@@ -23,6 +23,7 @@ use ringfence_protocol::{
 };
 use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
 
+mod compression;
 mod fuzz;
 mod head;
 mod retention;

@@ -223,6 +223,7 @@ fn grantable(reply: Reply) -> Result<GrantInput, Reply> {
         | Reply::Waiting(_)
         | Reply::Renewals(_)
         | Reply::Beats(_)
+        | Reply::Each(_)
         | Reply::Cancelled(..)
         | Reply::Token(_)
         | Reply::Gateway(_)) => Err(other),

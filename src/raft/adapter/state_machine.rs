@@ -28,8 +28,8 @@ use openraft::{
 };
 use ringfence_audit::Origin;
 use ringfence_core::{
-    Actor, ClientRequest, Command, OperationRequest, Outcome, Refusal, Request, RequestKind, State, Success,
-    level,
+    Actor, ClientRequest, Command, OperationRequest, Outcome, Refusal, Reply, Request, RequestKind, State,
+    Success, level,
 };
 use std::{
     io, mem,
@@ -209,8 +209,11 @@ fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<CommandResult> {
         | Request::SkipFences
         | Request::ExpireArchived(_)
         | Request::AdvanceWebhook(..)
+        | Request::Renewals(_)
         | Request::Retain(_) => None,
     };
+    let renewals = if let Request::Renewals(renewals) = &command.request { &renewals[..] } else { &[] };
+    let callers: Vec<_> = renewals.iter().map(|renewal| state.identify(&renewal.actor)).collect();
     let begins = matches!(command.request, Request::Genesis(_));
     let classes = state.classes();
     let decided =
@@ -218,8 +221,12 @@ fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<CommandResult> {
     let Outcome { reply, events, archived } = state.apply(command);
     expect_known_level(state)?;
     let compares = compares && reply.is_ok();
-    let (events, command, came) =
-        (events.into(), Some(bytes), AuditOutcome::of(&reply).with_operation(decided));
+    let came = if let Ok(Success { reply: Reply::Each(results), .. }) = &reply {
+        AuditOutcome::Each(callers.into_iter().zip(results.iter().map(AuditOutcome::of)).collect())
+    } else {
+        AuditOutcome::of(&reply).with_operation(decided)
+    };
+    let (events, command) = (events.into(), Some(bytes));
     let began = origin_of(state).filter(|_| begins && reply.is_ok());
     let forgotten = state.evicted_operations();
     let caused = EntryEffects { at, events, command, who, came, classes, archived, forgotten, began };

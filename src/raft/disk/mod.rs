@@ -7,6 +7,7 @@
 //! elections while there is a leader. It becomes eligible again when the disk recovers. This module must not
 //! acknowledge, drop or reorder writes: the log is responsible for those.
 mod compaction;
+pub(super) mod compression;
 mod slow;
 mod watch;
 

@@ -22,6 +22,9 @@ impl Consensus {
         &self,
         client: ClientRequest,
     ) -> Result<(Result<Success, Refusal>, u64), Unavailable> {
+        if let Some(proposed) = self.propose_renewal(&client).await {
+            return proposed;
+        }
         let (mut request, mut retries) = (Request::Client(client), 0);
         loop {
             if let Err(error) = self.attach_lookup(&mut request).await {

@@ -7,6 +7,7 @@ pub(crate) mod history;
 pub(crate) mod log_clock;
 pub(crate) mod proposals;
 pub(crate) mod reads;
+pub(crate) mod renewals;
 pub(crate) mod revocations;
 pub(crate) mod ticks;
 pub(crate) mod tree_heads;

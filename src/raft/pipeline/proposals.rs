@@ -159,12 +159,14 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
     };
     let wall = clock::wall();
     let (mut payloads, mut waiting) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
+    let mut operations = 0;
     for Proposal { request, since, responder } in batch.drain(..) {
+        operations += if let Request::Renewals(merged) = &request { merged.len() } else { 1 };
         Stage::Queue.record_since(since);
         payloads.push(Payload(Bytes::from(Command { log_ms, wall, request }.to_bytes())));
         waiting.push(responder);
     }
-    metrics::counter!("ringfence_operations_total").increment(payloads.len() as u64);
+    metrics::counter!("ringfence_operations_total").increment(operations as u64);
     metrics::counter!("ringfence_appends_total").increment(1);
     let proposed = clock::monotonic();
     match shared.raft.client_write_many(payloads).await {
@@ -219,6 +221,7 @@ fn refuse_clients(batch: &mut Vec<Proposal>, refused: impl Fn(&RequestKind) -> b
     // Audit records of denied requests are best effort and can be dropped.
     let refused = |request: &Request| {
         request.client().is_some_and(|client| refused(&client.operation))
+            || matches!(request, Request::Renewals(all) if all.iter().any(|it| refused(&it.request().operation)))
             || matches!(request, Request::Denied(_))
     };
     for proposal in batch.extract_if(.., |proposal| refused(&proposal.request)) {

@@ -163,7 +163,11 @@ impl PeerService for Service {
         // Internal commands, such as ticks and genesis, originate on the leader.
         let may_be_forwarded = matches!(
             request,
-            Request::Client(_) | Request::Attend(_) | Request::Absent(_) | Request::Denied(_)
+            Request::Client(_)
+                | Request::Renewals(_)
+                | Request::Attend(_)
+                | Request::Absent(_)
+                | Request::Denied(_)
         );
         if may_be_forwarded {
             // Never forward a second time: a node that is not the leader returns an error.

@@ -8,11 +8,12 @@
 //!
 //! ```text
 //! magic 8 · segment u64 · for each bucket: where it begins u32, its bytes u32, their CRC u32 · CRC of all this u32
-//! · the buckets: key u64, record u32, offset u32 …                                  (all little-endian)
+//! · the buckets (postcard)                                                          (all little-endian)
 //! ```
 //!
-//! Keys are hashes. Each record is also indexed by its ordinal, so a hash that equals an ordinal yields a
-//! false positive.
+//! A bucket lists its keys, each with the ordinals and offsets of its records as differences from the previous one.
+//! Keys are hashes. Each record can also be found by its ordinal, so a hash that equals an ordinal yields a false
+//! positive.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -22,13 +23,19 @@ use std::path::Path;
 use crate::storage::durable;
 use crate::storage::fields::{u32_at, u64_at};
 
-const MAGIC: [u8; 8] = *b"RINGIDX3";
+const MAGIC: [u8; 8] = *b"RINGIDX4";
+/// The format of 0.1.0 and 0.1.1, whose buckets repeat the key for every record: key u64, record u32, offset u32.
+const RELEASED_MAGIC: [u8; 8] = *b"RINGIDX3";
+const RELEASED_POSTING: usize = 16;
 const BUCKETS: usize = 256;
 /// Offset of the bucket table, followed by the size of each row in bytes.
 const TABLE: usize = 16;
 const ROW: usize = 12;
 const HEADER: usize = TABLE + BUCKETS * ROW + 4;
-const POSTING: usize = 16;
+/// Number of consecutive ordinals that share a key.
+const ORDINALS_PER_KEY: u64 = 64;
+
+type Bucket = Vec<([u8; 8], Vec<(u32, u32)>)>;
 
 /// A record matched by an index lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,31 +92,44 @@ impl SegmentIndex {
         let file = File::open(directory.join(file_name(segment))).ok()?;
         let header = read_at(&file, 0, HEADER)?;
         let is_whole = u32_at(&header, HEADER - 4) == crc32c::crc32c(&header[..HEADER - 4]);
-        if !is_whole || header[..8] != MAGIC || u64_at(&header, 8) != segment {
+        let is_released = header[..8] == RELEASED_MAGIC;
+        if !is_whole || !(is_released || header[..8] == MAGIC) || u64_at(&header, 8) != segment {
             return None;
         }
-        let mut found = Vec::new();
-        for key in keys {
-            let row = &header[TABLE + bucket_of(*key) * ROW..];
+        let hits = |key: u64| {
+            let row = &header[TABLE + bucket_of(key) * ROW..];
             let bucket = read_at(&file, u32_at(row, 0), u32_at(row, 4) as usize)
                 .filter(|bucket| crc32c::crc32c(bucket) == u32_at(row, 8))?;
-            let postings = bucket.chunks_exact(POSTING).filter(|posting| u64_at(posting, 0) == *key);
-            found.extend(
-                postings.map(|at| Hit { record: u32_at(at, 8).into(), offset: u32_at(at, 12).into() }),
-            );
+            if is_released { Some(released_hits(&bucket, key)) } else { hits_of(&bucket, key) }
+        };
+        let mut found = Vec::new();
+        for &key in keys {
+            found.extend(hits(key)?);
+            if u32::try_from(key).is_ok() && !is_released {
+                found.extend(hits(key_of_ordinal(key))?.into_iter().filter(|hit| hit.record == key));
+            }
         }
         Some(in_order(found))
     }
 
     fn encode(&self, segment: u64) -> Vec<u8> {
-        let mut buckets = vec![Vec::new(); BUCKETS];
-        let numbers = (0..to_u32(self.records())).map(|record| (u64::from(record), record));
-        for (key, record) in numbers.chain(self.postings.iter().copied()) {
-            let bucket = &mut buckets[bucket_of(key)];
-            bucket.extend_from_slice(&key.to_le_bytes());
-            bucket.extend_from_slice(&record.to_le_bytes());
-            bucket.extend_from_slice(&self.offsets[record as usize].to_le_bytes());
+        let numbers = (0..to_u32(self.records())).map(|record| (key_of_ordinal(record.into()), record));
+        let mut postings: Vec<_> = numbers.chain(self.postings.iter().copied()).collect();
+        postings.sort_unstable();
+        let mut buckets = vec![Bucket::new(); BUCKETS];
+        for list in postings.chunk_by(|one, next| one.0 == next.0) {
+            let steps = list.iter().scan((0, 0), |last, &(_, record)| {
+                let offset = self.offsets[record as usize];
+                let (last_record, last_offset) = std::mem::replace(last, (record, offset));
+                Some((record - last_record, offset - last_offset))
+            });
+            buckets[bucket_of(list[0].0)].push((list[0].0.to_le_bytes(), steps.collect()));
         }
+        let encode = |bucket| postcard::to_allocvec(bucket).expect("a bucket is serializable");
+        let buckets: Vec<_> = buckets
+            .iter()
+            .map(|bucket| if bucket.is_empty() { Vec::new() } else { encode(bucket) })
+            .collect();
         let (mut out, mut start) = ([MAGIC, segment.to_le_bytes()].concat(), HEADER);
         for bucket in &buckets {
             let row = [to_u32(start), to_u32(bucket.len()), crc32c::crc32c(bucket)];
@@ -120,6 +140,28 @@ impl SegmentIndex {
         out.extend(buckets.concat());
         out
     }
+}
+
+const fn key_of_ordinal(record: u64) -> u64 {
+    !(record / ORDINALS_PER_KEY)
+}
+
+fn hits_of(bucket: &[u8], key: u64) -> Option<Vec<Hit>> {
+    if bucket.is_empty() {
+        return Some(Vec::new());
+    }
+    let lists = postcard::from_bytes::<Bucket>(bucket).ok()?.into_iter();
+    let steps = lists.filter(|(own, _)| *own == key.to_le_bytes()).flat_map(|(_, steps)| steps);
+    let hits = steps.scan(Hit { record: 0, offset: 0 }, |last, (records, bytes)| {
+        *last = Hit { record: last.record + u64::from(records), offset: last.offset + u64::from(bytes) };
+        Some(*last)
+    });
+    Some(hits.collect())
+}
+
+fn released_hits(bucket: &[u8], key: u64) -> Vec<Hit> {
+    let postings = bucket.chunks_exact(RELEASED_POSTING).filter(|posting| u64_at(posting, 0) == key);
+    postings.map(|at| Hit { record: u32_at(at, 8).into(), offset: u32_at(at, 12).into() }).collect()
 }
 
 fn bucket_of(key: u64) -> usize {
@@ -177,6 +219,25 @@ mod tests {
             assert_eq!(lookup().find(keys), wanted);
             assert_eq!(SegmentIndex::find_saved(directory.path(), 3, keys).unwrap(), wanted);
         }
+    }
+
+    #[test]
+    fn index_of_the_released_format_is_read_without_a_rebuild() {
+        let mut bytes = [RELEASED_MAGIC, 3_u64.to_le_bytes()].concat();
+        let bucket = [&9_u64.to_le_bytes()[..], &2_u32.to_le_bytes(), &900_u32.to_le_bytes()].concat();
+        for number in 0..BUCKETS {
+            let own = if number == 9 { &bucket[..] } else { &[] };
+            bytes.extend(
+                [to_u32(HEADER), to_u32(own.len()), crc32c::crc32c(own)].map(u32::to_le_bytes).concat(),
+            );
+        }
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(file_name(3)), [bytes, bucket].concat()).unwrap();
+        assert_eq!(
+            SegmentIndex::find_saved(directory.path(), 3, &[8, 9]).unwrap(),
+            [Hit { record: 2, offset: 900 }]
+        );
     }
 
     #[test]

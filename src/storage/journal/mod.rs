@@ -4,7 +4,7 @@
 //! directory lock.
 //!
 //! The same payloads always produce byte-identical segments. Payloads are opaque and immutable once durable,
-//! and only the oldest segments are ever removed. Corruption is detected by checksum and reported as an
+//! and only the oldest segments are ever removed. A full segment can be replaced by a [`CompressedSegment`]. Corruption is detected by checksum and reported as an
 //! error.
 //!
 //! Segments are preallocated with zeros, so only creating one can run out of space. The first record is a
@@ -14,6 +14,7 @@
 //! Torn writes need no detection. The journal is derived from the Raft log and synced before the log is
 //! compacted, so it is opened at a durable [`JournalPosition`] and everything after that is zeroed and rewritten.
 
+mod compressed;
 mod error;
 mod index;
 mod reader;
@@ -37,6 +38,7 @@ use std::{
     sync::Arc,
 };
 
+pub use compressed::{CompressedSegment, StagedSegment};
 pub use error::JournalError;
 pub use index::{Hit, SegmentIndex};
 pub use reader::{JournalRecord, Reader, Segment};
@@ -50,6 +52,11 @@ pub const SEGMENT_BYTES: usize = 4 << 20;
 
 /// Name of the file that retains the signed tree heads of removed segments.
 pub const ROOTS: &str = "roots";
+
+/// Returns the size of a record in a plain segment, in bytes.
+pub fn record_bytes(payload_len: usize) -> usize {
+    encoded_len(payload_len)
+}
 
 /// A position between two records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -146,7 +153,8 @@ impl Appender {
     }
 
     fn resume(&self, place: JournalPosition) -> Result<ActiveSegment, JournalError> {
-        let offset = self.reader().read_to(place)?.end;
+        self.reader().read_to(place)?;
+        let offset = usize::try_from(place.offset).unwrap_or(usize::MAX);
         let path = segment::path(self.directory.path(), place.segment);
         let failed = |error| JournalError::io("resume writing to", &path, error);
         let file = File::options().read(true).write(true).open(&path).map_err(failed)?;

@@ -24,8 +24,6 @@ pub struct Segment {
     pub beginning: Vec<u8>,
     /// Its records, in order.
     pub records: Vec<JournalRecord>,
-    /// The offset after the last record.
-    pub end: usize,
 }
 
 /// A record read from a segment.
@@ -44,6 +42,10 @@ pub struct JournalRecord {
 impl Reader {
     pub(crate) fn new(directory: &Path, id: u64) -> Self {
         Self { directory: directory.to_owned(), id }
+    }
+
+    pub(super) const fn id(&self) -> u64 {
+        self.id
     }
 
     /// Returns the journal's directory.
@@ -81,9 +83,9 @@ impl Reader {
         let bytes = segment::read(&self.directory, number, self.id).map_err(missing)?;
         let image = SegmentImage { codec: Codec::new(self.id, number), bytes: &bytes };
         let corrupt = |at, reason| JournalError::corrupt(&path, at, reason);
-        let mut segment = Segment { beginning: Vec::new(), records: Vec::new(), end: SEGMENT_HEADER };
-        while end.is_none_or(|end| segment.end < end) {
-            let at = segment.end;
+        let mut segment = Segment { beginning: Vec::new(), records: Vec::new() };
+        let mut at = SEGMENT_HEADER;
+        while end.is_none_or(|end| at < end) {
             let group = match image.step(at) {
                 Step::Group(group) => group,
                 Step::End if end.is_none() && at > SEGMENT_HEADER => break,
@@ -103,11 +105,11 @@ impl Reader {
                     _ => return Err(corrupt(at, CorruptionKind::Contradiction("unexpected record kind"))),
                 }
             }
-            segment.end = group.range.end;
+            at = group.range.end;
         }
-        if end.is_some_and(|end| end != segment.end) {
+        if end.is_some_and(|end| end != at) {
             return Err(corrupt(
-                segment.end,
+                at,
                 CorruptionKind::Contradiction("the expected end is not a record boundary"),
             ));
         }

@@ -80,7 +80,7 @@ pub(in crate::storage) fn create(
         }
         let file = File::options().read(true).write(true).create(true).truncate(true).open(&unfinished)?;
         zero(disk, &file, SEGMENT_HEADER, size)?;
-        disk.write(&file, &header(number, size, log_id), 0)?;
+        disk.write(&file, &header(FORMAT, number, size, log_id), 0)?;
         disk.sync(&file)?;
         fs::rename(&unfinished, &path)?;
         durable::sync_directory(directory)?;
@@ -131,7 +131,7 @@ pub(in crate::storage) fn remove(directory: &Path, number: u64) -> Result<(), Wa
 pub(in crate::storage) fn read(directory: &Path, number: u64, log_id: u64) -> Result<Vec<u8>, WalError> {
     let path = path(directory, number);
     let bytes = read_sparse(&path).map_err(|error| WalError::io("read", &path, error))?;
-    check_header(&path, &bytes, bytes.len() as u64, number, log_id)?;
+    check_header(&path, &bytes, FORMAT, bytes.len() as u64, number, log_id)?;
     Ok(bytes)
 }
 
@@ -154,18 +154,30 @@ pub(in crate::storage) fn read_tail(
         Ok((header, size, tail))
     };
     let (header, size, tail) = read().map_err(|error| WalError::io("read", &path, error))?;
-    check_header(&path, &header, size, number, log_id).map(|()| tail)
+    check_header(&path, &header, FORMAT, size, number, log_id).map(|()| tail)
 }
 
-fn check_header(path: &Path, bytes: &[u8], size: u64, number: u64, log_id: u64) -> Result<(), WalError> {
+/// Returns the format version in a header, which may be invalid.
+pub(in crate::storage) fn format_of(header: &[u8]) -> u32 {
+    u32_at(header, 8)
+}
+
+pub(in crate::storage) fn check_header(
+    path: &Path,
+    bytes: &[u8],
+    format: u32,
+    size: u64,
+    number: u64,
+    log_id: u64,
+) -> Result<(), WalError> {
     let corrupt = |reason| WalError::corrupt(path, 0, reason);
     let header = bytes.get(..SEGMENT_HEADER).ok_or_else(|| corrupt(CorruptionKind::SegmentHeader))?;
     if header[..8] != MAGIC || crc32c::crc32c(&header[..CRC_AT]) != u32_at(header, CRC_AT) {
         return Err(corrupt(CorruptionKind::SegmentHeader));
     }
-    let found = u32_at(header, 8);
-    if found != FORMAT {
-        return Err(WalError::UnknownFormat { file: path.to_owned(), found, known: FORMAT });
+    let found = format_of(header);
+    if found != format {
+        return Err(WalError::UnknownFormat { file: path.to_owned(), found, known: format });
     }
     if u64_at(header, 32) != log_id {
         return Err(corrupt(CorruptionKind::ForeignSegment));
@@ -180,10 +192,10 @@ fn check_header(path: &Path, bytes: &[u8], size: u64, number: u64, log_id: u64) 
     Ok(())
 }
 
-fn header(number: u64, size: usize, log_id: u64) -> [u8; SEGMENT_HEADER] {
+pub(in crate::storage) fn header(format: u32, number: u64, size: usize, log_id: u64) -> [u8; SEGMENT_HEADER] {
     let mut bytes = [0; SEGMENT_HEADER];
     bytes[..8].copy_from_slice(&MAGIC);
-    bytes[8..12].copy_from_slice(&FORMAT.to_le_bytes());
+    bytes[8..12].copy_from_slice(&format.to_le_bytes());
     bytes[16..24].copy_from_slice(&number.to_le_bytes());
     bytes[24..32].copy_from_slice(&(size as u64).to_le_bytes());
     bytes[32..40].copy_from_slice(&log_id.to_le_bytes());

@@ -9,6 +9,7 @@ from pathlib import Path
 
 SEGMENT_HEADER_BYTES, RECORD_HEADER_BYTES = 512, 40
 RECORD_MAGIC = b"RfR1"
+COMPRESSED_HEADER = b"RINGFWAL" + struct.pack("<I", 2)
 SNAPSHOT_FOOTER_BYTES = 28
 POSITIONS = ("first", "middle", "last")
 
@@ -26,6 +27,8 @@ def boundary(file: Path) -> int:
     """Return an offset between two records or blocks, with data on both sides."""
     if file.suffix == ".snap":
         return file.stat().st_size - SNAPSHOT_FOOTER_BYTES
+    if is_compressed(file):
+        return file.stat().st_size // 2
     offsets = group_offsets(file)
     return offsets[len(offsets) // 2]
 
@@ -109,7 +112,12 @@ def apply(damages: Sequence[Damage], data_dir: Path) -> list[Path]:
     return [path for _, path in selected]
 
 
+def is_compressed(segment: Path) -> bool:
+    with segment.open("rb") as file:
+        return file.read(len(COMPRESSED_HEADER)) == COMPRESSED_HEADER
+
+
 def has_records(segment: Path) -> bool:
     with segment.open("rb") as file:
         file.seek(SEGMENT_HEADER_BYTES)
-        return file.read(len(RECORD_MAGIC)) == RECORD_MAGIC
+        return file.read(len(RECORD_MAGIC)) == RECORD_MAGIC or is_compressed(segment)

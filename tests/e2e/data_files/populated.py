@@ -8,7 +8,7 @@ from typing import Any
 from capacity.history import CLAIM, ENOUGH_TO_EVICT, FILLER, KEY, History, finish_many
 from harness import Api, Cluster, Node, wait_until
 
-from .damage import has_records
+from .damage import has_records, is_compressed
 
 BULKY = FILLER | {"command": {"padding": "x" * 60_000}}
 EXPORT = "/v1/cluster/audit/export"
@@ -84,6 +84,13 @@ class Populated:
             self.owner.at(node.url).call("GET", f"/v1/operations?resource={CLAIM['resource']}")
             wait_until(f"{node} has two snapshots", lambda node=node: len(snapshots(node)) == 2)  # type: ignore[misc]
             assert int(segments(node, "log")[0].stem) > 1, "the log was not compacted"
+        full = [
+            file
+            for node in self.cluster.nodes
+            for name in ("audit", "archive")
+            for file in segments(node, name)[:-1]
+        ]
+        wait_until("the full segments are compressed", lambda: all(map(is_compressed, full)))
         self.cluster.close()
         for node in self.cluster.nodes:
             node.data_dir.rename(self.original(node))

@@ -80,15 +80,6 @@ def test_pagination_links_lead_through_the_gateway(make_agent, upstream):
     assert upstream.requests[-1].path == f"{path}?page=2"
 
 
-def test_each_write_has_a_fresh_connection(make_agent, upstream):
-    agent = make_agent()
-    for send in (agent.read, agent.create, agent.create):
-        send()
-    assert len({request.connection for request in upstream.requests}) == 3
-    upstream.disconnect()
-    assert (result(agent.create()), result(agent.read())) == (201, 200)
-
-
 def test_a_read_is_streamed_beyond_the_response_limit(make_agent, upstream):
     agent, received = make_agent(top="limits.response_bytes = 1000"), threading.Event()
 

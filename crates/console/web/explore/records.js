@@ -74,6 +74,7 @@ const WRITE_EVENTS = ["operation.create", "operation.start"];
 const CLUSTER_ROUTES = [
   "/v1/operations",
   "/v1/operations/{operation}/start",
+  "/v1/gateway/begin",
   "/v1/gateway/claim",
   "/v1/gateway/start",
 ];

@@ -190,6 +190,13 @@ impl State {
     ) -> Result<Option<Success>, Refusal> {
         let Some((id, key)) = context.key_of(owner) else { return Ok(None) };
         let Some((fingerprint, made)) = self.recorded_request(id) else {
+            if let Some(finished) = self.finished_keys.get(id, self.log_ms) {
+                return Err(if finished.has_fingerprint(&key.fingerprint) {
+                    Refusal::LeaseEnded { lease: finished.lease(), reason: finished.reason }
+                } else {
+                    Refusal::FingerprintConflict
+                });
+            }
             if self.is_operation_key(owner, id) {
                 return Err(Refusal::FingerprintConflict);
             }

@@ -23,6 +23,7 @@ impl Request {
             Self::Client(client) => client.operation.level(),
             Self::ExpireArchived(_) => ARCHIVE,
             Self::AdvanceWebhook(..) => CONSOLE,
+            Self::Renewals(_) => FIDELITY,
             Self::Tick
             | Self::Genesis(_)
             | Self::Attend(_)
@@ -99,6 +100,7 @@ impl GatewayRequest {
             Self::Write(_, write, _) => {
                 FIDELITY.max(write.level()).max(write.claim.level()).max(write.rules.level())
             }
+            Self::Begin(_, begin, ..) => FIDELITY.max(begin.claim.level()),
             Self::Deliver(_) => FIDELITY,
             Self::Freeze(_) => 0,
         })

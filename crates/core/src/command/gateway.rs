@@ -5,8 +5,8 @@ use alloc::boxed::Box;
 use ringfence_protocol::{
     ApprovalId, Fingerprint, LeaseId, OperationId, RunId,
     gateway::{
-        GatewayClaim, GatewayDeliveries, GatewayFreeze, GatewayRead, GatewayReport, GatewayStart,
-        GatewayWrite, MAX_DELIVERIES, MAX_WRITE_RESOURCES, is_gateway_command,
+        GatewayBegin, GatewayClaim, GatewayDeliveries, GatewayFreeze, GatewayRead, GatewayReport,
+        GatewayStart, GatewayWrite, MAX_DELIVERIES, MAX_WRITE_RESOURCES, is_gateway_command,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -41,12 +41,15 @@ pub enum GatewayRequest {
     Write(RunId, Box<GatewayWrite>, WriteIds),
     /// Records the fate of responses.
     Deliver(GatewayDeliveries),
+    /// Claims a write like `Claim`, and starts it if it is new.
+    Begin(RunId, Box<GatewayBegin>, Fingerprint, (OperationId, ApprovalId)),
 }
 
 impl GatewayRequest {
     pub(crate) const fn required_permission(&self) -> Permission {
         match self {
             Self::Claim(..)
+            | Self::Begin(..)
             | Self::Start(..)
             | Self::Report(_)
             | Self::Read(..)
@@ -65,6 +68,9 @@ impl GatewayRequest {
         let check_deliveries = |count| check_count("deliveries", count, 0..=MAX_DELIVERIES);
         match self {
             Self::Claim(_, claim, ..) => check_claim(claim, 1),
+            Self::Begin(_, begin, ..) => {
+                check_claim(&begin.claim, 1).and_then(|()| check_timeout(begin.timeout_ms))
+            }
             Self::Start(_, start) => check_timeout(start.timeout_ms),
             Self::Write(_, write, _) => {
                 check_claim(&write.claim, MAX_WRITE_RESOURCES)?;

@@ -71,6 +71,8 @@ pub enum Request {
     ExpireArchived(ExpiredEntries),
     /// Records that a webhook has nothing left to deliver up to this audit record.
     AdvanceWebhook(Name, u64),
+    /// Single renewals that reached one node at the same time. Each is evaluated as if it had its own entry.
+    Renewals(Vec<Renewal>),
 }
 
 impl Request {
@@ -78,6 +80,47 @@ impl Request {
     #[must_use]
     pub const fn client(&self) -> Option<&ClientRequest> {
         if let Self::Client(client) = self { Some(client) } else { None }
+    }
+}
+
+/// One of [`Request::Renewals`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Renewal {
+    /// The owner of the request's credential.
+    pub actor: Actor,
+    /// The lease.
+    pub lease: LeaseId,
+    progress: Option<u64>,
+}
+
+impl Renewal {
+    /// Returns the renewal that equals a request, if there is one.
+    #[must_use]
+    pub const fn of(request: &ClientRequest) -> Option<Self> {
+        let ClientRequest {
+            actor,
+            key: None,
+            operation: RequestKind::Renew { lease, progress },
+            request_id: None,
+            lookup: None,
+        } = *request
+        else {
+            return None;
+        };
+        Some(Self { actor, lease, progress })
+    }
+
+    /// Returns the request that this stands for.
+    #[must_use]
+    pub const fn request(self) -> ClientRequest {
+        let Self { actor, lease, progress } = self;
+        ClientRequest {
+            actor,
+            key: None,
+            operation: RequestKind::Renew { lease, progress },
+            request_id: None,
+            lookup: None,
+        }
     }
 }
 

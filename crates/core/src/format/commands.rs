@@ -20,6 +20,7 @@ variant_layout! {
         12 => SkipFences,
         15 => ExpireArchived(entries),
         16 => AdvanceWebhook(webhook, seq),
+        17 => Renewals(renewals),
     }
     write {
         Client(request) => v0_1_1::write_client,
@@ -87,5 +88,6 @@ variant_layout! {
         4 => Freeze(freeze),
         6 => Write(run, write, ids),
         7 => Deliver(deliveries),
+        8 => Begin(run, begin, fingerprint, ids),
     }
 }

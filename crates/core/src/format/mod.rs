@@ -23,6 +23,9 @@ const COMMAND_VERSION: u8 = 10;
 const STATE_VERSION: u8 = 15;
 /// Version 15 followed by the tagged tables. Written only if one of them is set.
 const EXTENDED_STATE_VERSION: u8 = 16;
+/// Version 16 followed by the keys of evicted leases. Written only if there are any. As a tagged table, they would be
+/// copied twice.
+const FINISHED_KEYS_STATE_VERSION: u8 = 17;
 
 /// An error decoding a command or state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -124,7 +127,11 @@ impl State {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let fields = state::tagged_tables(self);
-        if fields.first_tag().is_none() {
+        if self.finished_keys.len() > 0 {
+            let mut bytes = encode(FINISHED_KEYS_STATE_VERSION, &(self, fields));
+            bytes.reserve_exact(self.finished_keys.encoded_bytes());
+            postcard::to_extend(&self.finished_keys, bytes).expect("encoding to memory cannot fail")
+        } else if fields.first_tag().is_none() {
             encode(STATE_VERSION, self)
         } else {
             encode(EXTENDED_STATE_VERSION, &(self, fields))
@@ -138,6 +145,9 @@ impl State {
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (mut state, fields): (Self, TaggedFields) = if bytes.first() == Some(&STATE_VERSION) {
             (decode(STATE_VERSION, bytes)?, TaggedFields::default())
+        } else if bytes.first() == Some(&FINISHED_KEYS_STATE_VERSION) {
+            let (state, fields, finished_keys) = decode(FINISHED_KEYS_STATE_VERSION, bytes)?;
+            (Self { finished_keys, ..state }, fields)
         } else {
             decode(EXTENDED_STATE_VERSION, bytes)?
         };

@@ -4,16 +4,16 @@ use crate::{
     approval::reason,
     auth::RequestContext,
     level, limits,
-    outcome::{Refusal, Success, operation::OperationRefusal},
+    outcome::{Refusal, Reply, Success, operation::OperationRefusal},
     state::{ApplyContext, State, transparent_writes::WriteRecord},
 };
 use alloc::{format, string::String};
 use ringfence_protocol::{
-    LeaseId, Mode, OperationId,
+    ApprovalId, Fingerprint, LeaseId, Mode, OperationId,
     OperationState::{self, Failed, Queued, Running, Succeeded, Unknown},
     Timestamp,
     api::{CancelReason, Executor, Operation, OperationResult},
-    gateway::{AttemptOutcome, CAUSE, GatewayReport, GatewayStart, GatewayStatus},
+    gateway::{AttemptOutcome, CAUSE, GatewayBegin, GatewayReport, GatewayStart, GatewayStatus},
 };
 
 impl State {
@@ -73,6 +73,38 @@ impl State {
             begun.inspect_err(|refusal| self.note_stale_version(start.operation, refusal))?;
         }
         Ok(Success { replayed, ..reply(self.attempt_status(start.operation, true, apply.wall)) })
+    }
+
+    /// Only the entry that creates the operation can start it, so a delayed copy of the request starts nothing.
+    ///
+    /// If the start is rejected, the claim still stands, and the gateway learns the reason from a start of its own.
+    pub(super) fn claim_and_start(
+        &mut self,
+        context: &RequestContext,
+        begin: GatewayBegin,
+        fingerprint: Fingerprint,
+        ids: (OperationId, ApprovalId),
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let (start, own) =
+            (begin.start(ids.0), RequestContext::new(context.subject.clone(), context.wall, None));
+        let claimed = self.claim_call(own, begin.claim, fingerprint, ids, true, apply)?;
+        let found =
+            if let Reply::Gateway(status) = &claimed.reply { status.operation.as_ref() } else { None };
+        let Some(&Operation { id, state, .. }) = found else { return Ok(claimed) };
+        let may_send = if id == ids.0 && state == Queued {
+            let operation = self.own_operation(context, id);
+            operation
+                .and_then(|operation| self.begin_attempt(context, operation, &start, None, apply))
+                .is_ok()
+        } else {
+            state == Running
+                && self.calls.get(id).is_some_and(|call| call.attempts.last() == Some(&start.attempt))
+        };
+        if !may_send {
+            return Ok(claimed);
+        }
+        Ok(Success { replayed: id != ids.0, ..reply(self.attempt_status(id, true, apply.wall)) })
     }
 
     /// Records on a queued operation why it did not start, unless the cause passes by itself.

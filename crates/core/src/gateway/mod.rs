@@ -48,6 +48,9 @@ impl State {
             GatewayRequest::Claim(run, claim, fingerprint, ids) => {
                 self.claim_call(self.on_behalf_of(context, run)?, claim, fingerprint, ids, true, apply)
             }
+            GatewayRequest::Begin(run, begin, fingerprint, ids) => {
+                self.claim_and_start(&self.on_behalf_of(context, run)?, *begin, fingerprint, ids, apply)
+            }
             GatewayRequest::Start(run, start) => {
                 self.start_attempt(&self.on_behalf_of(context, run)?, &start, apply)
             }

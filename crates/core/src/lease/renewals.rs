@@ -14,6 +14,12 @@ use alloc::{boxed::Box, collections::BTreeMap, format, vec::Vec};
 use ringfence_protocol::{LeaseId, RunId, api::RunState, problem::EndReason};
 
 impl State {
+    /// Returns the size of the write set of a held or ended lease.
+    #[must_use]
+    pub fn entries_of(&self, lease: LeaseId) -> Option<usize> {
+        self.leases.get(&lease).map(|record| record.write_set.len())
+    }
+
     /// Renews a held lease.
     pub(crate) fn renew(
         &mut self,

@@ -43,6 +43,7 @@ fn references<'a>(
         };
         return match &**call {
             GatewayRequest::Claim(run, claim, ..) => of_claim(*run, claim, &claim.key),
+            GatewayRequest::Begin(run, begin, ..) => of_claim(*run, &begin.claim, &begin.claim.key),
             GatewayRequest::Write(run, write, _) => {
                 of_claim(*run, &write.claim, state.key_of_write(*run, write))
             }

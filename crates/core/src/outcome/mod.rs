@@ -68,6 +68,8 @@ pub enum Reply {
     Intent(Box<OperationReply>),
     /// The result of a gateway request.
     Gateway(Box<ringfence_protocol::gateway::GatewayStatus>),
+    /// The results of merged renewals, in request order.
+    Each(Vec<Result<Success, Refusal>>),
 }
 
 /// A lease and the additional claims for its signed grant.

@@ -54,9 +54,9 @@ impl EndedLeases {
             .map(|(_, lease)| lease)
     }
 
-    /// Removes and returns the best candidate for early eviction.
-    pub(crate) fn pop_lowest_priority(&mut self) -> Option<LeaseId> {
+    /// Removes and returns the best candidate for early eviction, with its eviction time.
+    pub(crate) fn pop_lowest_priority(&mut self) -> Option<(u64, LeaseId)> {
         let spare = self.clean.pop_first().or_else(|| self.unclean.pop_first());
-        spare.or_else(|| self.in_doubt.pop_first()).map(|(_, lease)| lease)
+        spare.or_else(|| self.in_doubt.pop_first())
     }
 }

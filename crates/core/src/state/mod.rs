@@ -3,6 +3,7 @@ pub(crate) mod archive;
 pub(crate) mod archive_cache;
 pub(crate) mod changes;
 pub(crate) mod ended_leases;
+pub(crate) mod finished_keys;
 pub(crate) mod gateway_calls;
 pub(crate) mod holders;
 pub(crate) mod operation_tables;
@@ -25,6 +26,7 @@ use archive_cache::ArchiveCache;
 use changes::Changes;
 use digest::KeyId;
 use ended_leases::EndedLeases;
+use finished_keys::FinishedKeys;
 use gateway_calls::Calls;
 use operation_tables::OperationTables;
 use records::{
@@ -125,6 +127,10 @@ pub struct State {
     #[serde(skip)]
     pub(crate) run_histories: RunHistories,
 
+    /// The keys of evicted leases, which follow the tagged tables.
+    #[serde(skip)]
+    pub(crate) finished_keys: FinishedKeys,
+
     /// The archive entries read from disk for the current request. Empty between requests.
     #[serde(skip)]
     pub(crate) looked_up: Vec<crate::ArchiveEntry>,
@@ -221,6 +227,7 @@ impl State {
             .chain(leases)
             .chain(runs)
             .chain(waits)
+            .chain(self.finished_keys.next_ms())
             .chain(self.calls.next_deadline().map(|(at, _)| at))
             .chain(self.tables.due.first().map(|(at, _)| *at))
             .chain(self.next_retention_ms())
@@ -236,7 +243,7 @@ impl State {
             waiters: self.waiters.len(),
             active_runs: self.tenants.values().map(|tenant| tenant.active_runs).sum(),
             tokens: self.tokens.len(),
-            request_records: self.keys.len(),
+            request_records: self.key_count(),
             last_fence: self.last_fence,
             fence_skips: self.fence_skips,
         }

@@ -25,6 +25,10 @@ impl Digest {
         Self(digest)
     }
 
+    pub(crate) const fn to_bytes(self) -> [u8; 16] {
+        self.0
+    }
+
     /// Truncates an existing hash, such as a fingerprint.
     pub(crate) fn from_hash(hash: &[u8; 32]) -> Self {
         let mut half = [0; 16];

@@ -4,7 +4,7 @@ use ringfence_core::{Actor, GatewayRequest, Reply, Request, RequestKind, Restore
 use ringfence_protocol::{
     ApprovalId, OperationId, RunId, Timestamp, TokenId,
     api::OperationResult,
-    gateway::{AttemptOutcome, GatewayReport, GatewayStart, GatewayStatus},
+    gateway::{AttemptOutcome, GatewayBegin, GatewayReport, GatewayStart, GatewayStatus},
     id::Incarnation,
     name::Version,
 };
@@ -20,6 +20,8 @@ const OUTCOMES: [AttemptOutcome; 4] =
 struct Sent {
     key: usize,
     start: GatewayStart,
+    /// The request that both claimed and started the write, if it was one.
+    begin: Option<GatewayBegin>,
     outcome: Option<AttemptOutcome>,
 }
 
@@ -31,6 +33,7 @@ struct Model {
     sent: Vec<Sent>,
     /// The version that writes expect.
     version: Option<Version>,
+    has_idle_connection: bool,
 }
 
 fn resource(key: usize) -> &'static str {
@@ -57,6 +60,7 @@ impl Model {
             gateway: Actor::Token(token),
             sent: Vec::new(),
             version: None,
+            has_idle_connection: false,
         }
     }
 
@@ -73,32 +77,41 @@ impl Model {
         self.version = Some(status.unwrap().version.unwrap().parse().unwrap());
     }
 
+    /// Like a node, makes new IDs for each copy of a request.
+    fn claim(&mut self, key: usize, begin: &GatewayBegin, starts: bool) -> Option<Box<GatewayStatus>> {
+        let (id, fingerprint) = (self.world.id(), format!("sha256:{key:064}").parse().unwrap());
+        let ids = (OperationId::from_bits(id), ApprovalId::from_bits(id));
+        self.call(if starts {
+            GatewayRequest::Begin(self.run, Box::new(begin.clone()), fingerprint, ids)
+        } else {
+            GatewayRequest::Claim(self.run, begin.claim.clone(), fingerprint, ids)
+        })
+    }
+
     fn write(&mut self, key: usize) -> Option<()> {
         self.world.exclusive(self.run, "a/b/**", 1000).ok();
         let claim = json!({
             "key": key.to_string(), "resource": resource(key), "action": "update", "command": {"$gateway": key},
             "needs_approval": false, "needs_subtree": false, "expected_version": self.version,
         });
-        let (id, fingerprint) = (self.world.id(), format!("sha256:{key:064}").parse().unwrap());
-        let status = self.call(GatewayRequest::Claim(
-            self.run,
-            serde_json::from_value(claim).unwrap(),
-            fingerprint,
-            (OperationId::from_bits(id), ApprovalId::from_bits(id)),
-        ))?;
-        let deduplicates = !key.is_multiple_of(3);
-        let start = GatewayStart {
-            operation: status.operation?.id,
-            attempt: id as u64,
-            starts: status.starts,
+        let (attempt, deduplicates) = (self.world.id() as u64, !key.is_multiple_of(3));
+        let begin = GatewayBegin {
+            claim: serde_json::from_value(claim).unwrap(),
+            attempt,
             timeout_ms: 500,
             resend_within_ms: if deduplicates { 60_000 } else { 0 },
-            expected_version: self.version.clone(),
             checks_version: true,
             needs_exclusive: false,
             needs_grant: false,
         };
-        self.call(GatewayRequest::Start(self.run, start.clone()))?.fence?;
+        let status = self.claim(key, &begin, self.has_idle_connection)?;
+        let start = GatewayStart { starts: status.starts, ..begin.start(status.operation?.id) };
+        let (start, begin) = if status.fence.is_some() {
+            (GatewayStart { starts: 0, ..start }, Some(begin))
+        } else {
+            self.call(GatewayRequest::Start(self.run, start.clone()))?.fence?;
+            (start, None)
+        };
         let succeeded = |key| {
             self.sent.iter().any(|sent| sent.key == key && sent.outcome == Some(AttemptOutcome::Succeeded))
         };
@@ -116,7 +129,7 @@ impl Model {
                 other.key
             );
         }
-        self.sent.push(Sent { key, start, outcome: None });
+        self.sent.push(Sent { key, start, begin, outcome: None });
         Some(())
     }
 
@@ -124,6 +137,7 @@ impl Model {
     fn report(&mut self, age: usize, outcome: AttemptOutcome) -> Option<()> {
         let sent = self.sent.iter_mut().nth_back(age)?;
         let (start, outcome) = (sent.start.clone(), *sent.outcome.get_or_insert(outcome));
+        let (key, begin) = (sent.key, sent.begin.clone());
         let report = GatewayReport {
             operation: start.operation,
             resource: resource(sent.key).parse().unwrap(),
@@ -133,6 +147,7 @@ impl Model {
         };
         self.call(GatewayRequest::Report(report));
         assert_eq!(self.call(GatewayRequest::Start(self.run, start)), None);
+        assert_eq!(begin.and_then(|begin| self.claim(key, &begin, true)?.fence), None);
         Some(())
     }
 }
@@ -143,6 +158,7 @@ fn no_write_starts_while_an_overlapping_one_may_land() {
     let run = |steps: Vec<(u8, usize, AttemptOutcome)>| {
         let mut model = Model::new();
         for (kind, number, outcome) in steps {
+            model.has_idle_connection = kind % 2 == 0;
             match kind {
                 0..=3 => _ = model.write(number),
                 4..=6 => _ = model.report(number % 3, outcome),
@@ -156,6 +172,21 @@ fn no_write_starts_while_an_overlapping_one_may_land() {
     };
     TestRunner::default().run(&vec((0..8_u8, 0..12_usize, select(&OUTCOMES[..])), 80), run).unwrap();
     assert!(sends.get() > 500, "only {} sends", sends.get());
+}
+
+#[test]
+fn one_entry_claims_and_starts_a_new_write_and_its_retry_gets_the_same_fence() {
+    let mut model = Model { has_idle_connection: true, ..Model::new() };
+    model.write(0).unwrap();
+    let begin = model.sent[0].begin.clone().unwrap();
+    assert!(model.claim(0, &begin, true).unwrap().fence.is_some());
+    assert_eq!(model.claim(0, &GatewayBegin { attempt: 1, ..begin }, true).unwrap().fence, None);
+    // A blocked write is only claimed.
+    assert_eq!(model.write(4), None);
+    model.report(0, AttemptOutcome::Succeeded);
+    model.write(4).unwrap();
+    assert_eq!(model.sent[1].begin, None);
+    assert_eq!(Model { has_idle_connection: true, ..Model::at_level(level::CONSOLE) }.write(0), None);
 }
 
 #[test]

@@ -5,9 +5,11 @@
 mod audit;
 mod clones;
 mod crowds;
+mod finished_keys;
 mod gateway;
 mod histories;
 mod memory;
+mod merged_renewals;
 mod model;
 mod operations;
 mod plan;

@@ -8,8 +8,9 @@ pub(crate) use deliveries::{Deliveries, PendingDelivery};
 use ringfence_client::{Call, Client, Error, OperationFilter};
 use ringfence_protocol::{
     ErrorCode, LeaseId, OperationId, OperationState, Problem,
-    api::{LeaseState, Operation},
-    gateway::{ForRun, GatewayReport, GatewayStatus, GatewayWait},
+    api::{LeaseState, Operation, OperationResult},
+    gateway::{AttemptOutcome, ForRun, GatewayBegin, GatewayReport, GatewayStatus, GatewayWait},
+    idempotency::IdempotencyKey,
     problem::Applied,
 };
 use ringfence_trace::Span;
@@ -64,6 +65,33 @@ impl Cluster<'_> {
                     tokio::time::sleep(LEASE_POLL).await;
                 }
                 Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Reports that an attempt sent nothing, if the cluster has started it without the gateway's knowledge.
+    pub(crate) async fn withdraw(&self, begin: &GatewayBegin) {
+        let (key, resource) =
+            (IdempotencyKey::from_text(&begin.claim.key).ok(), begin.claim.resource.clone());
+        let filter = OperationFilter { key, resource: Some(resource), ..OperationFilter::default() };
+        let deadline = tokio::time::Instant::now() + REPORT_WITHIN;
+        let found = loop {
+            match self.operations(&filter).await {
+                Ok(found) => break found,
+                Err(problem) if problem.retryable && tokio::time::Instant::now() < deadline => {
+                    tokio::time::sleep(LEASE_POLL).await;
+                }
+                Err(problem) => {
+                    return tracing::warn!(%problem, "failed to withdraw a write that was not sent");
+                }
+            }
+        };
+        for Operation { id, resource, state, .. } in found {
+            if matches!(state, OperationState::Running | OperationState::Unknown) {
+                let (attempt, outcome, result) =
+                    (Some(begin.attempt), AttemptOutcome::NoEffect, OperationResult::default());
+                // The cluster rejects the report if another attempt started the operation.
+                self.report(GatewayReport { operation: id, resource, attempt, outcome, result }).await.ok();
             }
         }
     }

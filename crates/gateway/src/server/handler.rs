@@ -266,7 +266,8 @@ impl Exchange<'_> {
             return read::read(context, http, anyway).await;
         }
         if !call.upstream.is_transparent() {
-            return Box::pin(Write { context, backend, session: None }.run(&key(&head.headers, call)?)).await;
+            let write = Write { context, backend, session: None };
+            return Box::pin(write.run(&key(&head.headers, call)?, &shared.tasks)).await;
         }
         shared.credentials.check(cluster).await?;
         if call.upstream.preset == Some(Preset::Terraform) && call.action().as_str() == LOCK_ACTION {

@@ -39,8 +39,6 @@ pub(crate) enum UpstreamError {
     #[error(transparent)]
     Connection(#[from] hyper::Error),
     #[error(transparent)]
-    Pool(#[from] hyper_util::client::legacy::Error),
-    #[error(transparent)]
     Mcp(#[from] super::mcp::McpError),
     #[cfg(feature = "ssh")]
     #[error(transparent)]

@@ -97,7 +97,7 @@ impl Backend {
             Some(Auth::SshKey(_)) => Err(ConfigError::invalid(
                 "this build has no SSH support; rebuild with the Cargo feature `ssh`",
             )),
-            _ => Ok(Self::Http(Box::new(Http::new(upstream)?))),
+            _ => Ok(Self::Http(Box::new(Http::new(upstream, &upstream.url)?))),
         }
     }
 
@@ -108,6 +108,12 @@ impl Backend {
 
     pub(crate) const fn as_mcp(&self) -> Option<&Mcp> {
         if let Self::Mcp(mcp) = self { Some(mcp) } else { None }
+    }
+
+    /// Returns a connection that is open already, if one is safe for this write.
+    pub(crate) fn idle_connection(&self, context: Context<'_>) -> Option<Connection<'_>> {
+        http::outgoing::body_of(context.call, OperationId::from_bits(0)).ok()?;
+        self.as_http()?.prepare_idle(context).map(Connection::Http)
     }
 
     pub(crate) async fn connect(&self, context: Context<'_>) -> Result<Connection<'_>, Problem> {

@@ -1,5 +1,6 @@
 //! Writes: claim, decide, attempt, and recover if the outcome is unknown.
 mod attempt;
+mod begin;
 mod decide;
 pub(crate) mod lock;
 mod recover;
@@ -29,6 +30,7 @@ use ringfence_protocol::{
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use tokio_util::task::TaskTracker;
 
 const NOT_SENT: &str = "the request was not sent; retry it, with the same key if it has one";
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
@@ -43,11 +45,15 @@ pub(crate) struct Write<'a> {
 
 impl Write<'_> {
     /// Runs a write to its end. Not cancel safe: the caller must keep polling even if the agent disconnects.
-    pub(crate) async fn run(&self, key: &IdempotencyKey) -> Result<Response, Problem> {
+    pub(crate) async fn run(&self, key: &IdempotencyKey, tasks: &TaskTracker) -> Result<Response, Problem> {
         let claim = self.claim(key).await?;
         let (deadline, mut pause) = (Instant::now() + self.context.wait_limit(), FIRST_PAUSE);
         loop {
-            match self.advance(&claim).await {
+            let result = match self.backend.idle_connection(self.context) {
+                Some(connection) => self.claim_and_start(&claim, connection, tasks).await,
+                None => self.advance(&claim).await,
+            };
+            match result {
                 Err(problem)
                     if problem.error == ErrorCode::OperationInProgress
                         && Instant::now() + pause < deadline =>

@@ -1,6 +1,6 @@
 //! The start of an attempt in transparent mode: one request claims the write, takes its lease and starts it.
 //!
-//! A blocked write closes its connection to the upstream, and waits in the cluster's queue.
+//! A blocked write gives up its connection to the upstream, and waits in the cluster's queue.
 use super::{
     Write,
     attempt::{Begun, REPORT_MARGIN_MS, Started, random_id},

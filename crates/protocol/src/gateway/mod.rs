@@ -124,6 +124,48 @@ pub struct GatewayStart {
     pub needs_grant: bool,
 }
 
+/// Claims a write, and starts its first attempt if the operation is new and nothing holds it back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct GatewayBegin {
+    /// The write.
+    pub claim: GatewayClaim,
+    /// A random number that identifies the attempt.
+    pub attempt: u64,
+    /// Time after which the outcome becomes unknown, 100 to 3,700,000 ms.
+    pub timeout_ms: u64,
+    /// Time for which a resend is safe, in milliseconds. 0 disables resends.
+    pub resend_within_ms: u64,
+    /// Whether the cluster issued the claim's version and must compare it.
+    pub checks_version: bool,
+    /// Whether the write overwrites without a version check, and so needs an exclusive lease.
+    pub needs_exclusive: bool,
+    /// Whether to return the lease's grant, for a guarded upstream.
+    pub needs_grant: bool,
+}
+
+impl GatewayBegin {
+    /// Returns the start of the first attempt of `operation`.
+    #[must_use]
+    pub fn start(&self, operation: OperationId) -> GatewayStart {
+        let Self {
+            attempt, timeout_ms, resend_within_ms, checks_version, needs_exclusive, needs_grant, ..
+        } = *self;
+        GatewayStart {
+            operation,
+            attempt,
+            starts: 0,
+            timeout_ms,
+            resend_within_ms,
+            expected_version: self.claim.expected_version.clone(),
+            checks_version,
+            needs_exclusive,
+            needs_grant,
+        }
+    }
+}
+
 /// The outcome of one attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

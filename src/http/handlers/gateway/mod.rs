@@ -16,11 +16,11 @@ use crate::{
     ids,
     raft::Unavailable,
 };
-use ringfence_core::{Actor, GatewayRequest, OperationReply, Reply, RequestKind, StoredOperation};
+use ringfence_core::{Actor, GatewayRequest, OperationReply, Reply, RequestKind, StoredOperation, level};
 use ringfence_protocol::{
     ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Reason, RunId,
     gateway::{
-        DETAILS, ForRun, GatewayClaim, GatewayFreeze, GatewayRead, GatewayReport, GatewayStart,
+        DETAILS, ForRun, GatewayBegin, GatewayClaim, GatewayFreeze, GatewayRead, GatewayReport, GatewayStart,
         GatewayStatement, GatewayStatus, MARKER,
     },
     idempotency::IdempotencyKey,
@@ -39,6 +39,33 @@ pub(crate) async fn claim(
     let ids = (OperationId::from_bits(ids::ulid_bits()), ApprovalId::from_bits(ids::ulid_bits()));
     let mut response = write(&call, GatewayRequest::Claim(run, claim, fingerprint, ids)).await?;
     redact_reused(&call, run, &mut response.body).await?;
+    Ok(response)
+}
+
+/// Claim a write on behalf of a run, and start its first attempt if it is new.
+///
+/// If the response has no fence, only the claim was made.
+#[utoipa::path(post, path = "/v1/gateway/begin", operation_id = "gateway_begin", tag = "gateway",
+    request_body = ForRun<GatewayBegin>,
+    responses((status = 200, body = GatewayStatus, description = "The current state.")))]
+pub(crate) async fn begin(
+    call: Call,
+    Json(body): Json<ForRun<GatewayBegin>>,
+) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    let (run, mut begin) = (run_of(&call, &body.credential).await?, Box::new(body.request));
+    let (fingerprint, needs_grant) = (prepare_claim(&call, &mut begin.claim).await?, begin.needs_grant);
+    let ids = (OperationId::from_bits(ids::ulid_bits()), ApprovalId::from_bits(ids::ulid_bits()));
+    let request = if call.app.consensus.read(|state, _| state.level()) >= level::FIDELITY {
+        GatewayRequest::Begin(run, begin, fingerprint, ids)
+    } else {
+        GatewayRequest::Claim(run, begin.claim, fingerprint, ids)
+    };
+    let mut response = write(&call, request).await?;
+    if response.body.fence.is_none() {
+        redact_reused(&call, run, &mut response.body).await?;
+    } else if needs_grant {
+        add_grant(&call, &mut response.body).await?;
+    }
     Ok(response)
 }
 

@@ -4,7 +4,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import httpx
 
@@ -24,6 +24,7 @@ POINTS = [
 ]
 # A replica reaches a recovery step only after a loss at this point.
 LOSS_BEFORE = {"resend": "before send", "lookup": "after send"}
+BEGIN = "/v1/gateway/begin"
 HOP_HEADERS = {"connection", "content-length", "host", "transfer-encoding"}
 
 
@@ -97,6 +98,9 @@ class Network:
     def _forward(self, replica: int, url: str, request: Received) -> Reply:
         if len(request.body) < int(request.headers.get("content-length", 0)):
             return DROP
+        if request.path == BEGIN and (stop := self.breakpoint) and stop.point.endswith(" claim"):
+            # The node responds like one of 0.1.1, so the replica claims and starts in two steps.
+            request = replace(request, path="/v1/gateway/absent")
         attempt = self._attempts.get(request.headers.get("ringfence-operation", ""))
         step, resource = self._classify(request)
         if step == "send" and (reply := self._leave_unfinished(url, request, resource, attempt)):
@@ -107,7 +111,8 @@ class Network:
         if response is None:
             return DROP
         self._observe(replica, step, resource, request, response)
-        if response.is_success and not self._passes(replica, f"after {step}", resource, request):
+        has_effect = response.is_success and (request.path != BEGIN or response.json()["fence"])
+        if has_effect and not self._passes(replica, f"after {step}", resource, request):
             return self._forward(replica, url, request) if self.resends else DROP
         return Reply(response.status_code, response.content, end_to_end(response.headers))
 
@@ -124,6 +129,8 @@ class Network:
         match request.path:
             case "/v1/gateway/claim":
                 return "claim", request.json()["request"]["resource"]
+            case "/v1/gateway/begin":
+                return "start", request.json()["request"]["claim"]["resource"]
             case "/v1/gateway/start":
                 return "start", self._resources[request.json()["request"]["operation"]]
             case "/v1/gateway/report":
@@ -143,6 +150,13 @@ class Network:
             self.events[f"version resend {'accepted' if response.is_success else 'rejected'}"] += 1
         elif step == "claim" and response.is_success:
             self._resources[response.json()["operation"]["id"]] = resource
+        elif request.path == BEGIN and response.is_success:
+            operation = response.json()["operation"]["id"]
+            self._resources[operation] = resource
+            if response.json()["fence"]:
+                self.events["claimed and started at once"] += 1
+                self._attempts[operation] = request.json()["request"]["attempt"]
+                self._starters[operation] = replica
         elif step == "start" and response.is_success:
             start = request.json()["request"]
             self._attempts[start["operation"]] = start["attempt"]

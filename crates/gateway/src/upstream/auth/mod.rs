@@ -12,13 +12,18 @@ use futures_util::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Request};
 use std::path::Path;
 
-/// The connections to an upstream that are reused.
+/// The connections to a token endpoint.
 pub(super) type Pool = hyper_util::client::legacy::Client<ringfence_connect::Connector, axum::body::Body>;
 
 /// A way to obtain an upstream's credential.
 pub(super) trait Scheme: Send + Sync {
     /// Returns the credential for one call, and adds everything in it that is secret to `secrets`.
     fn credential<'a>(&'a self, secrets: &'a Secrets) -> BoxFuture<'a, Result<Credential, UpstreamError>>;
+
+    /// Whether the next credential has to be requested from a server.
+    fn needs_request(&self) -> bool {
+        false
+    }
 
     /// Reports that the upstream responded with 401.
     fn invalidate(&self) -> BoxFuture<'_, ()> {

@@ -26,6 +26,12 @@ struct AccessToken {
     reuse_for: Duration,
 }
 
+impl AccessToken {
+    fn is_fresh(&self) -> bool {
+        self.requested_at.elapsed() < self.reuse_for
+    }
+}
+
 impl ClientCredentials {
     pub(super) fn new(settings: Oauth2, pool: Pool) -> Self {
         Self { settings, endpoint: TokenEndpoint(pool), cached: Mutex::default() }
@@ -58,13 +64,17 @@ impl Scheme for ClientCredentials {
         Box::pin(async move {
             // Held during the refresh, so that concurrent requests share one.
             let mut cached = self.cached.lock().await;
-            let token = match cached.take().filter(|token| token.requested_at.elapsed() < token.reuse_for) {
+            let token = match cached.take().filter(AccessToken::is_fresh) {
                 Some(token) => token,
                 None => self.request_token(secrets).await?,
             };
             secrets.add(&token.secret);
             Credential::header("authorization", format!("Bearer {}", cached.insert(token).secret))
         })
+    }
+
+    fn needs_request(&self) -> bool {
+        !self.cached.try_lock().is_ok_and(|cached| cached.as_ref().is_some_and(AccessToken::is_fresh))
     }
 
     fn invalidate(&self) -> BoxFuture<'_, ()> {

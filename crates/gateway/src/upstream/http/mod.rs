@@ -1,22 +1,22 @@
 //! HTTP upstreams. Redirects are never followed.
-//!
-//! Reads share a connection pool. Each write gets a new connection, because a pooled one that the upstream has just
-//! closed would leave the outcome unknown.
-mod dedicated;
+mod idle;
 mod incoming;
 mod lookup;
 mod outcome;
 pub(super) mod outgoing;
+mod pool;
 mod prepared;
+mod reserved;
 
-pub(super) use dedicated::Dedicated;
+pub(super) use idle::Purpose;
 pub(super) use outcome::classify;
 pub(super) use prepared::Prepared;
+pub(super) use reserved::Reserved;
 
 use super::{
     Context,
-    auth::{self, Credential, Pool, Scheme},
-    error::UpstreamError,
+    auth::{self, Credential, Scheme},
+    error::{SendError, UpstreamError},
     reach,
 };
 use crate::{
@@ -31,28 +31,26 @@ use hyper_util::{
     client::legacy::Client,
     rt::{TokioExecutor, TokioTimer},
 };
-use ringfence_connect::Connector;
+use pool::Pool;
 use ringfence_protocol::Problem;
 use std::time::Duration;
 
 pub(crate) struct Http {
-    connector: Connector,
     pool: Pool,
     scheme: Option<Box<dyn Scheme>>,
 }
 
 impl Http {
-    pub(super) fn new(upstream: &Upstream) -> Result<Self, ConfigError> {
+    pub(super) fn new(upstream: &Upstream, url: &str) -> Result<Self, ConfigError> {
         let ca = upstream.ca_file.as_deref().map(ringfence_input::file::read_pem).transpose();
         let connector = ca
             .and_then(|ca| ringfence_connect::connector_via(ca.as_deref(), upstream.proxy.as_ref()))
             .map_err(|error| ConfigError::from(error).within("`ca_file`"))?;
-        let pool =
+        let token_client =
             Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector.clone());
         Ok(Self {
-            scheme: upstream.auth.as_ref().and_then(|auth| auth::scheme(auth, &pool)),
-            pool,
-            connector,
+            scheme: upstream.auth.as_ref().and_then(|auth| auth::scheme(auth, &token_client)),
+            pool: Pool::new(connector, url),
         })
     }
 
@@ -100,18 +98,22 @@ impl Http {
         result
     }
 
-    /// Sends a request that has no effect on a pooled connection.
+    /// Sends a request that has no effect.
     pub(super) async fn fetch_with(
         &self,
         secrets: &Secrets,
         request: impl Fn(&Credential) -> Result<Request<Body>, UpstreamError>,
     ) -> Result<Response<Incoming>, UpstreamError> {
         let credential = self.credential(secrets).await?;
-        // The pooled connection may have been closed, and a read is safe to retry.
-        let response = match self.pool.request(request(&credential)?).await {
-            Err(error) if !error.is_connect() => self.pool.request(request(&credential)?).await?,
-            first => first?,
-        };
+        // An idle connection may have been closed, and a read is safe to retry.
+        let response =
+            match self.pool.take_or_connect(Purpose::Read).await?.stream(request(&credential)?).await {
+                Ok(response) => response,
+                Err(_) => {
+                    let connection = self.pool.connect(Purpose::Read).await?;
+                    connection.stream(request(&credential)?).await.map_err(SendError::into_cause)?
+                }
+            };
         self.note_status(response.status()).await;
         Ok(response)
     }

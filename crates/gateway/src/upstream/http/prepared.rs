@@ -1,6 +1,6 @@
 //! Sending one write, after a preview if the upstream's guard needs an approval statement.
 use super::{
-    Dedicated, Http,
+    Http, Purpose, Reserved,
     incoming::{masked, receive},
     outcome::{Preview, classify, classify_preview},
     outgoing::{body_of, build, write_headers},
@@ -29,7 +29,7 @@ use tokio::time::timeout_at;
 /// One write, with its open connection.
 pub(crate) struct Prepared<'a> {
     http: &'a Http,
-    connection: Dedicated,
+    connection: Reserved,
 }
 
 impl Http {
@@ -37,7 +37,13 @@ impl Http {
         &self,
         context: Context<'_>,
     ) -> Result<Prepared<'_>, UpstreamError> {
-        Ok(Prepared { http: self, connection: self.open(&context.call.upstream.url, context.secrets).await? })
+        let connection = self.reserve(Purpose::of_write(context.call), context.secrets).await?;
+        Ok(Prepared { http: self, connection })
+    }
+
+    pub(in crate::upstream) fn prepare_idle(&self, context: Context<'_>) -> Option<Prepared<'_>> {
+        let connection = self.reserve_idle(Purpose::of_write(context.call), context.secrets)?;
+        Some(Prepared { http: self, connection })
     }
 }
 
@@ -57,11 +63,16 @@ impl Prepared<'_> {
             }
         }
         let request = self.build(call, attempt, headers)?;
+        self.http.refresh(&mut self.connection, attempt.deadline).await?;
         let response = timeout_at(attempt.deadline, self.connection.send(request)).await;
         let response =
             receive(context, response.map_err(|_| MaybeSent(UpstreamError::Timeout))??, attempt.deadline)
                 .await;
         self.http.note_status(response.status).await;
+        // After a server error, a resend should have the chance to reach another server.
+        if response.is_complete && !response.status.is_server_error() {
+            self.connection.release().await;
+        }
         let mut outcome = classify(&call.route.status, call.upstream.guarded, &response);
         let test = call.upstream.preset.and_then(|preset| preset.body_test(&call.facts));
         if let Some(test) = test.filter(|_| outcome == AttemptOutcome::Succeeded) {
@@ -92,15 +103,14 @@ impl Prepared<'_> {
     ) -> Result<ControlFlow<Sent, String>, SendError> {
         let call = context.call;
         set(&mut headers, PREVIEW_HEADER, "true");
+        let request = self.build(call, attempt, headers)?;
+        let connection =
+            timeout_at(attempt.deadline, self.http.pool.take_or_connect(Purpose::of_write(call))).await;
+        let connection = connection.unwrap_or(Err(UpstreamError::Timeout)).map_err(NotSent)?;
+        let response = timeout_at(attempt.deadline, connection.stream(request)).await;
         let response =
-            match timeout_at(attempt.deadline, self.http.pool.request(self.build(call, attempt, headers)?))
-                .await
-            {
-                Ok(Ok(response)) => receive(context, response, attempt.deadline).await,
-                Ok(Err(error)) if error.is_connect() => return Err(NotSent(error.into())),
-                Ok(Err(error)) => return Err(MaybeSent(error.into())),
-                Err(_) => return Err(MaybeSent(UpstreamError::Timeout)),
-            };
+            receive(context, response.map_err(|_| MaybeSent(UpstreamError::Timeout))??, attempt.deadline)
+                .await;
         let stop =
             |outcome, response| Ok(ControlFlow::Break(sent(context, attempt, None, outcome, response)));
         let command = match classify_preview(&call.route.status, &response) {

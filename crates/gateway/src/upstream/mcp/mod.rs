@@ -16,7 +16,7 @@ pub(crate) use inbox::Progress;
 pub(crate) use outcome::{is_complete, stored_reply};
 pub use pins::ToolState;
 
-use super::{Attempt, Context, Http, Sent, UpstreamError, http::Dedicated, unreachable};
+use super::{Attempt, Context, Http, Sent, UpstreamError, http::Reserved, unreachable};
 use crate::{
     config::{ConfigError, Limits, Upstream, read_secret},
     mask::Secrets,
@@ -45,7 +45,7 @@ pub(crate) struct Mcp {
 /// A call on which nothing has been sent yet.
 pub(crate) struct Prepared {
     session: Arc<Session>,
-    connection: Option<Dedicated>,
+    connection: Option<Reserved>,
     post: Post,
 }
 
@@ -60,7 +60,7 @@ impl Mcp {
     ) -> Result<Self, ConfigError> {
         let settings = upstream.mcp.clone().unwrap_or_default();
         let source = if let Some(url) = settings.url {
-            Source::Endpoint(Arc::new(Endpoint { http: Http::new(upstream)?, url }))
+            Source::Endpoint(Arc::new(Endpoint { http: Http::new(upstream, &url)?, url }))
         } else {
             let mut variables = settings.env;
             for (name, file) in settings.secret_files {

@@ -16,7 +16,7 @@ use crate::{
     upstream::{
         Http, UpstreamError,
         error::SendError::{self, MaybeSent, NotSent},
-        http::{Dedicated, outgoing},
+        http::{Purpose, Reserved, outgoing},
     },
 };
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
@@ -28,7 +28,7 @@ use std::{
     },
     time::Duration,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 const MIN_RESUME_PAUSE: Duration = Duration::from_millis(100);
 const MAX_QUOTED_CHARS: usize = 300;
@@ -76,8 +76,8 @@ impl Remote {
         self.has_expired.load(Ordering::Relaxed)
     }
 
-    pub(super) async fn open(&self) -> Result<Dedicated, UpstreamError> {
-        self.endpoint.http.open(&self.endpoint.url, &self.secrets).await
+    pub(super) async fn open(&self) -> Result<Reserved, UpstreamError> {
+        self.endpoint.http.reserve(Purpose::Write, &self.secrets).await
     }
 
     fn headers(&self, own: HeaderMap) -> HeaderMap {
@@ -88,7 +88,7 @@ impl Remote {
         all
     }
 
-    /// Sends a request that has no effect on a pooled connection.
+    /// Sends a request that has no effect.
     async fn fetch(
         &self,
         method: Method,
@@ -113,11 +113,19 @@ impl Remote {
         }
     }
 
+    pub(super) async fn refresh(
+        &self,
+        connection: &mut Reserved,
+        deadline: Instant,
+    ) -> Result<(), SendError> {
+        self.endpoint.http.refresh(connection, deadline).await
+    }
+
     /// Sends a request and waits for its response. A write must bring its `connection`.
     pub(super) async fn exchange(
         &self,
         post: Post,
-        mut connection: Option<Dedicated>,
+        mut connection: Option<Reserved>,
     ) -> Result<Reply, SendError> {
         let Post { id, line, headers, progress } = post;
         let response = match &mut connection {
@@ -136,6 +144,9 @@ impl Remote {
         } else {
             self.rejection(response, &id.to_string()).await
         };
+        if let Some(connection) = connection.filter(|_| result.is_ok()) {
+            connection.release().await;
+        }
         result.map_err(|error| MaybeSent(error.into()))
     }
 

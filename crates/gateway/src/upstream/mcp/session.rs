@@ -17,7 +17,7 @@ use crate::{
     upstream::{
         UpstreamError,
         error::SendError::{self, MaybeSent},
-        http::Dedicated,
+        http::Reserved,
     },
 };
 use http::HeaderMap;
@@ -173,7 +173,7 @@ impl Session {
     }
 
     /// Opens the connection for a write, if the transport has connections.
-    pub(super) async fn connect(&self) -> Result<Option<Dedicated>, UpstreamError> {
+    pub(super) async fn connect(&self) -> Result<Option<Reserved>, UpstreamError> {
         match &self.transport {
             Transport::Child(_) => Ok(None),
             Transport::Remote(remote) => remote.open().await.map(Some),
@@ -243,7 +243,7 @@ impl Session {
     pub(super) async fn exchange(
         &self,
         post: Post,
-        connection: Option<Dedicated>,
+        mut connection: Option<Reserved>,
         deadline: Instant,
     ) -> Result<Reply, SendError> {
         let cause = match &self.transport {
@@ -256,6 +256,9 @@ impl Session {
                 }
             }
             Transport::Remote(remote) => {
+                if let Some(connection) = &mut connection {
+                    remote.refresh(connection, deadline).await?;
+                }
                 let (remote, is_write) = (Arc::clone(remote), connection.is_some());
                 let mut exchange = Box::pin(async move { remote.exchange(post, connection).await });
                 if let Ok(result) = timeout_at(deadline, &mut exchange).await {

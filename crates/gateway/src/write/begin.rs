@@ -1,0 +1,62 @@
+//! The start of a new write in explicit mode: one request claims the write and starts its first attempt.
+use super::{
+    Write,
+    attempt::{REPORT_MARGIN_MS, Started, random_id},
+};
+use crate::{
+    cluster::{Cluster, rejection},
+    upstream::Connection,
+};
+use axum::response::Response;
+use ringfence_protocol::{
+    ErrorCode, Problem,
+    gateway::{GatewayBegin, GatewayClaim},
+};
+use tokio_util::task::TaskTracker;
+
+impl Write<'_> {
+    /// Like [`Self::advance`], with one log entry less. `connection` must have been open already, because a replay or
+    /// a rejected caller must not wait for a new one.
+    pub(super) async fn claim_and_start(
+        &self,
+        claim: &GatewayClaim,
+        connection: Connection<'_>,
+        tasks: &TaskTracker,
+    ) -> Result<Response, Problem> {
+        let (call, cluster) = (self.context.call, self.context.cluster);
+        let begin = GatewayBegin {
+            claim: claim.clone(),
+            attempt: random_id(),
+            timeout_ms: call.timeout_ms() + REPORT_MARGIN_MS,
+            resend_within_ms: call.resend_within_ms(),
+            checks_version: self.has_gateway_version(),
+            needs_exclusive: call.needs_exclusive,
+            needs_grant: call.upstream.guarded,
+        };
+        let (attempt, deadline) = (begin.attempt, self.attempt_deadline());
+        let status = match cluster.call("begin", &begin).await {
+            Ok(status) => status,
+            // If the start was committed after all, the resource would otherwise stay blocked.
+            Err(error) if error.may_have_happened() => {
+                let (client, credential) = (cluster.client.clone(), cluster.credential.to_owned());
+                tasks.spawn(async move {
+                    Cluster { client: &client, credential: &credential }.withdraw(&begin).await;
+                });
+                return Err(rejection(&error));
+            }
+            // A node of 0.1.1 does not have the route.
+            Err(error) if error.code() == Some(ErrorCode::NotFound) => {
+                drop(connection);
+                return self.advance(claim).await;
+            }
+            Err(error) => return Err(rejection(&error)),
+        };
+        if let (Some(operation), Some(_)) = (status.operation.clone(), status.fence) {
+            return Ok(self
+                .execute(Box::new(Started { connection, operation, status, attempt, deadline }))
+                .await);
+        }
+        drop(connection);
+        self.proceed(claim, status).await
+    }
+}

@@ -1,0 +1,222 @@
+"""Reuse of connections to an upstream, and the writes that are claimed and started with one request."""
+
+import itertools
+import socket
+import threading
+import time
+from collections import Counter
+from contextlib import closing, suppress
+
+import httpx
+import pytest
+
+from approvals.tenant import Run
+from harness import wait_until
+from harness.api import HTTP
+from harness.gateway import DROP, MockUpstream, Reply
+
+from .chaos.network import BEGIN, end_to_end
+from .http_support import UNKNOWN, is_replay, result
+
+RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
+# The time for which a server's close is on its way, so that a request can cross it.
+CLOSE_IN_FLIGHT_S = 0.1
+TRANSPARENT = 'mode = "transparent"'
+
+
+def warm_up(agent, upstream):
+    """Write until a connection is reused."""
+
+    def is_reused():
+        assert result(agent.update()) == 200
+        return len(upstream.writes) > 1 and upstream.writes[-1].connection == upstream.writes[-2].connection
+
+    wait_until("a connection is reused", is_reused)
+
+
+def routes(agent, response):
+    """Return the event and the route of each audit record of a write."""
+
+    def records():
+        query = f"/v1/audit?operation={response.headers['ringfence-operation']}"
+        found = [(each["event"], each["route"]) for each in agent.tenant.auditor.call("GET", query)["items"]]
+        return ("target.receipt", None) in found and found
+
+    return wait_until("the write is audited", records)
+
+
+class ClosingServer:
+    """Closes a connection after `idle_s` without a request, and announces neither that nor its timeout."""
+
+    def __init__(self, idle_s, is_threaded=True):
+        self.idle_s, self.is_threaded = idle_s, is_threaded
+        self.counts = Counter()
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def close(self):
+        self._listener.shutdown(socket.SHUT_RDWR)
+
+    def _accept(self):
+        with self._listener, suppress(OSError):
+            while True:
+                thread = threading.Thread(target=self._serve, args=(self._listener.accept()[0],), daemon=True)
+                thread.start()
+                if not self.is_threaded:
+                    thread.join()
+
+    def _serve(self, connection):
+        with connection, suppress(OSError):
+            for served in itertools.count():
+                request = b""
+                try:
+                    while not request.endswith(b"}"):
+                        if not (chunk := connection.recv(65536)):
+                            return
+                        request += chunk
+                except (TimeoutError, BlockingIOError):
+                    time.sleep(min(CLOSE_IN_FLIGHT_S, self.idle_s + 0.02))
+                    return
+                self.counts["reused" if served else "new"] += 1
+                connection.sendall(RESPONSE)
+                connection.settimeout(self.idle_s)
+
+
+def test_reads_and_writes_share_a_connection_and_survive_its_close(make_agent, upstream):
+    agent = make_agent()
+    warm_up(agent, upstream)
+
+    def is_shared():
+        assert (result(agent.read()), result(agent.update())) == (200, 200)
+        return upstream.requests[-1].connection == upstream.requests[-2].connection
+
+    wait_until("a write uses the connection of a read", is_shared)
+    upstream.disconnect()
+    assert (result(agent.create()), result(agent.read())) == (201, 200)
+
+
+def test_a_write_on_an_open_connection_takes_two_entries_and_keeps_its_audit_records(make_agent, upstream):
+    agent = make_agent()
+    warm_up(agent, upstream)
+    keys = map(str, itertools.count())
+
+    def begun_write():
+        response = agent.update(key := next(keys))
+        return (found := routes(agent, response))[0][1] == BEGIN and (key, found)
+
+    key, found = wait_until("a write is begun with one request", begun_write)
+    assert found == [
+        ("operation.create", BEGIN),
+        ("operation.start", BEGIN),
+        ("operation.complete", "/v1/gateway/report"),
+        ("target.receipt", None),
+    ]
+    sent = len(upstream.writes)
+    assert is_replay(agent.update(key)) and result(agent.update(etag='"1"')) == (412, "stale_version")
+    assert len(upstream.writes) == sent
+
+
+def test_a_write_that_dies_on_a_reused_connection_is_not_sent_again(make_agent, upstream):
+    agent = make_agent()
+    warm_up(agent, upstream)
+    sent = len(upstream.writes)
+    upstream.script(DROP)
+    assert result(agent.update()) == UNKNOWN and len(upstream.writes) == sent + 1
+
+
+@pytest.fixture
+def node(cluster):
+    """A proxy in front of the node. Its `intercept` returns the reply to a request that begins a write."""
+    with closing(MockUpstream()) as proxy:
+
+        def forward(request, path=None):
+            url, headers = cluster.leader().url + (path or request.path), end_to_end(request.headers)
+            response = HTTP.request(request.method, url, headers=headers, content=request.body)
+            return Reply(response.status_code, response.content, end_to_end(response.headers))
+
+        proxy.forward = proxy.intercept = forward
+        proxy.default = lambda request: (proxy.intercept if request.path == BEGIN else forward)(request)
+        yield proxy
+
+
+def test_a_node_without_the_route_gets_a_claim_and_a_start(make_agent, upstream, node):
+    node.intercept = lambda request: node.forward(request, "/v1/gateway/absent")
+    warm_up(make_agent(env={"RINGFENCE_URL": node.url}), upstream)
+    assert BEGIN in {request.path for request in node.requests}
+
+
+def test_a_connection_that_closes_during_the_start_is_replaced(make_agent, upstream, node):
+    agent = make_agent(env={"RINGFENCE_URL": node.url})
+    warm_up(agent, upstream)
+    closed = []
+
+    def close_and_forward(request):
+        closed.append(upstream.disconnect())
+        return node.forward(request)
+
+    def write():
+        assert result(agent.update()) == 200
+        return closed
+
+    node.intercept = close_and_forward
+    wait_until("a connection closes during a start", write)
+
+
+@pytest.mark.long
+def test_a_start_whose_response_never_arrives_is_withdrawn(make_agent, upstream, node):
+    agent = make_agent(env={"RINGFENCE_URL": node.url})
+    warm_up(agent, upstream)
+    node.intercept = lambda request: node.forward(request) and DROP
+    keys = map(str, itertools.count())
+    key = wait_until("a write fails", lambda: agent.update(key := next(keys)).status_code == 503 and key, 60)
+    sent = len(upstream.writes)
+    agent.wait_for_state("queued")
+    node.intercept = node.forward
+    assert result(agent.update(key)) == 200 and len(upstream.writes) == sent + 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("idle_s", [0, 1, 2, 5])
+@pytest.mark.parametrize(
+    ("options", "rule"),
+    [("version.required = false", ""), (TRANSPARENT, ""), (TRANSPARENT, "repeatable = true")],
+    ids=["explicit", "transparent", "resendable"],
+)
+def test_no_outcome_is_unknown_when_the_server_closes_idle_connections(
+    make_gateway, tenant, idle_s, options, rule
+):
+    with closing(ClosingServer(idle_s)) as server:
+        route = f'method = "PUT"\npath = "/{{id}}"\nresource = "items/{{id}}"\naction = "put"\n{rule}'
+        gateway = make_gateway(
+            f'[upstreams.api]\nurl = "{server.url}"\n{options}\n[[upstreams.api.routes]]\n{route}'
+        )
+        run = Run(tenant).acquire("items/1")
+        # Each pause ends around the time of the server's close, or of the last permitted reuse.
+        pauses = [idle_s + CLOSE_IN_FLIGHT_S * share for share in (-0.2, 0.2, 0.5, 0.8)] + [idle_s / 2]
+        for number, pause in enumerate(itertools.chain(*([0, 0.15, pause] for pause in pauses))):
+            time.sleep(max(pause, 0))
+            assert result(gateway.request(run.api, "PUT", "/api/1", {"number": number})) == 200
+        assert " got no response" not in gateway.log
+        assert server.counts.total() == 3 * len(pauses)
+        assert bool(server.counts["reused"]) == bool(idle_s), server.counts
+
+
+@pytest.mark.long
+def test_that_server_loses_a_write_of_an_ordinary_client():
+    with (
+        closing(ClosingServer(1)) as server,
+        httpx.Client(trust_env=False) as client,
+        pytest.raises(httpx.TransportError),
+    ):
+        for _ in range(5):
+            client.put(server.url, json={})
+            time.sleep(1 + CLOSE_IN_FLIGHT_S / 2)
+
+
+def test_an_idle_connection_does_not_block_a_server_with_one_thread(make_agent):
+    with closing(ClosingServer(600, is_threaded=False)) as server:
+        agent = make_agent(url=server.url)
+        for pause in (0, 0, 0, 0.15, 2.1):
+            time.sleep(pause)
+            assert result(agent.update()) == 200
