@@ -125,6 +125,14 @@ def test_a_write_that_dies_on_a_reused_connection_is_not_sent_again(make_agent, 
     assert result(agent.update()) == UNKNOWN and len(upstream.writes) == sent + 1
 
 
+def test_no_request_follows_a_body_that_the_upstream_may_not_have_read(make_agent, upstream):
+    agent = make_agent()
+    warm_up(agent, upstream)
+    upstream.script(Reply(404))
+    assert (result(agent.update()), result(agent.read())) == (404, 200)
+    assert upstream.requests[-1].connection != upstream.requests[-2].connection
+
+
 @pytest.fixture
 def node(cluster):
     """A proxy in front of the node. Its `intercept` returns the reply to a request that begins a write."""

@@ -8,7 +8,11 @@ use crate::upstream::error::{
 };
 use axum::body::Body;
 use http::{Request, Response};
-use hyper::{body::Incoming, client::conn::http1, rt::Executor};
+use hyper::{
+    body::{Body as _, Incoming},
+    client::conn::http1,
+    rt::Executor,
+};
 use hyper_util::rt::TokioExecutor;
 use ringfence_connect::Connector;
 use std::{
@@ -22,6 +26,8 @@ use tokio::{
 use tower::ServiceExt;
 
 const MAX_IDLE_CONNECTIONS: usize = 256;
+/// A busy connection is replaced after this time, so that requests follow a change of the upstream's address.
+const MAX_AGE: Duration = Duration::from_secs(60);
 /// Time for a connection to become idle after its response. One that takes longer is still sending the request.
 const IDLE_WITHIN: Duration = Duration::from_millis(5);
 
@@ -32,6 +38,9 @@ struct Socket {
     closed_at: Arc<OnceLock<Instant>>,
     /// The time that connecting took.
     setup: Duration,
+    opened: Instant,
+    /// Whether the last exchange allows another.
+    is_reusable: bool,
 }
 
 #[derive(Default)]
@@ -135,8 +144,14 @@ impl Pool {
         let (url, started) = (self.url.parse().map_err(http::Error::from)?, Instant::now());
         let stream = self.connector.clone().oneshot(url).await.map_err(UpstreamError::Connect)?;
         let (sender, connection) = http1::handshake(stream).await?;
-        let mut socket =
-            Socket { sender, driver: JoinSet::new(), closed_at: Arc::default(), setup: started.elapsed() };
+        let mut socket = Socket {
+            sender,
+            driver: JoinSet::new(),
+            closed_at: Arc::default(),
+            setup: started.elapsed(),
+            opened: started,
+            is_reusable: false,
+        };
         let closed_at = Arc::clone(&socket.closed_at);
         socket.driver.spawn(async move {
             // An error also reaches the request, if there is one.
@@ -181,7 +196,8 @@ impl Connection {
         *request.uri_mut() = request.uri().path_and_query().cloned().map(Into::into).unwrap_or_default();
         let socket = self.socket.as_mut().ok_or(NotSent(UpstreamError::Timeout))?;
         let was_idle = self.idle_since.take().map(|since| since.elapsed());
-        socket.sender.try_send_request(request).await.map_err(|mut error| {
+        let has_body = !request.body().is_end_stream();
+        let response = socket.sender.try_send_request(request).await.map_err(|mut error| {
             if let Some((was_idle, pool)) = was_idle.zip(self.pool.upgrade()) {
                 // The other idle connections may lead to the same dead server.
                 let mut idle = lock(&pool);
@@ -191,12 +207,18 @@ impl Connection {
             // hyper returns the request if it did not start to write it.
             let kind = if error.take_message().is_some() { NotSent } else { MaybeSent };
             kind(error.into_error().into())
-        })
+        })?;
+        // A server that rejects a request may not read its body, and would take that for the start of the next request.
+        // After a server error, a resend should have the chance to reach another server.
+        let status = response.status();
+        socket.is_reusable = (status.is_success() || !(has_body || status.is_server_error()))
+            && socket.opened.elapsed() < MAX_AGE;
+        Ok(response)
     }
 
     /// Returns the connection to the pool, after its response has been read to the end.
     pub(super) async fn release(mut self) {
-        if let Some(mut socket) = self.socket.take()
+        if let Some(mut socket) = self.socket.take().filter(|socket| socket.is_reusable)
             && matches!(timeout(IDLE_WITHIN, socket.sender.ready()).await, Ok(Ok(())))
         {
             put(&self.pool, socket, Instant::now());
@@ -210,10 +232,10 @@ impl Connection {
             return Ok(response);
         };
         TokioExecutor::new().execute(async move {
-            if socket.sender.ready().await.is_ok() {
-                put(&pool, socket, Instant::now());
-            } else {
+            if socket.sender.ready().await.is_err() {
                 socket.driver.join_next().await;
+            } else if socket.is_reusable {
+                put(&pool, socket, Instant::now());
             }
         });
         Ok(response)

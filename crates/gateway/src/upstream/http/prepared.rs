@@ -69,8 +69,7 @@ impl Prepared<'_> {
             receive(context, response.map_err(|_| MaybeSent(UpstreamError::Timeout))??, attempt.deadline)
                 .await;
         self.http.note_status(response.status).await;
-        // After a server error, a resend should have the chance to reach another server.
-        if response.is_complete && !response.status.is_server_error() {
+        if response.is_complete {
             self.connection.release().await;
         }
         let mut outcome = classify(&call.route.status, call.upstream.guarded, &response);
