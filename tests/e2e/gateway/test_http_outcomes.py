@@ -75,6 +75,15 @@ def test_a_response_that_is_not_passed_on_has_an_outcome_only_if_it_ends(make_ag
         assert (result(response), agent.operation(response)["state"]) == expected
 
 
+def test_the_caller_and_the_approver_learn_that_a_response_was_cut_short(make_agent, upstream):
+    upstream.script(Reply(201, chunks=[b"part"], truncated=True))
+    agent = make_agent()
+    response = agent.create()
+    assert result(response) == UNKNOWN
+    for detail in response.json()["detail"], agent.operation(response)["detail"]:
+        assert "with status 201, but the rest of the response did not arrive" in detail
+
+
 def test_a_resend_settles_a_write_whose_response_was_cut_short(make_agent, upstream):
     upstream.script(Reply(201, chunks=[b"part"], truncated=True), Reply(201, b"whole"))
     response = make_agent(KEYS).create()

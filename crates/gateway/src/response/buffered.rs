@@ -89,6 +89,16 @@ impl Buffered {
         httpdate::parse_http_date(value).ok()?.duration_since(now).ok()
     }
 
+    /// Explains why an incomplete response settles nothing, although its status may suggest success.
+    pub(crate) fn explain_incomplete(&self) -> Option<String> {
+        let status = self.status.as_u16();
+        (!self.is_complete).then(|| {
+            format!(
+                "the upstream responded with status {status}, but the rest of the response did not arrive"
+            )
+        })
+    }
+
     /// Returns the headers and the body as JSON.
     pub(crate) fn to_json(&self) -> Value {
         let names = self.headers.keys().filter(|name| !matches!(name.as_str(), "content-length" | "date"));

@@ -129,11 +129,15 @@ impl Write<'_> {
             outcome: sent.outcome,
             result: sent.response.as_ref().map(result).unwrap_or_default(),
         };
-        if let Some(body) = report.result.body.as_mut().filter(|_| self.context.call.route.tool.is_some())
+        let cause = match self.context.call.route.tool {
+            Some(_) => Some("the MCP server gave no conclusive result".to_owned()),
+            None => sent.response.as_ref().and_then(Buffered::explain_incomplete),
+        };
+        if let Some((body, cause)) = report.result.body.as_mut().zip(cause)
             && sent.outcome == AttemptOutcome::Unknown
         {
             let mut members = body.value();
-            members[CAUSE] = "the MCP server gave no conclusive result".into();
+            members[CAUSE] = cause.into();
             *body = (&members).into();
         }
         let status = self.context.cluster.report(report).await.unwrap_or_else(|error| {

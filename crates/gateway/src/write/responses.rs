@@ -186,7 +186,9 @@ pub(super) fn unsettled(operation: &Operation, upstream: Option<&Buffered>) -> R
     match upstream {
         Some(upstream) => {
             let status = upstream.status.as_u16();
-            if upstream.is_complete && !upstream.forbids_resend && status < 400 {
+            if let Some(cause) = upstream.explain_incomplete() {
+                problem.detail += &format!(" ({cause})");
+            } else if !upstream.forbids_resend && status < 400 {
                 problem.detail += &format!(
                     ". The upstream responded with {status}; if that means success, set `status.succeeded = [{status}]` on the route"
                 );

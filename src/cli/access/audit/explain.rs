@@ -47,7 +47,7 @@ pub(super) async fn explain(client: &Client, operation: OperationId, how: Output
     let claimed = claimed.ok_or_else(|| {
         Failure::Local(format!(
             "the audit journal has no creation record for {operation}; check the ID, the tenant \
-             and the retention period"
+             and the retention period. A backup has no journal, so a restored cluster cannot explain earlier operations"
         ))
     })?;
     let known = fetch_operation(client, operation).await?;
