@@ -12,14 +12,21 @@ use crate::{
     soak,
     systems::{self, Peer, System, Workload},
 };
-use anyhow::Result;
+use anyhow::{Context, Result};
 use futures_util::future::try_join_all;
-use std::{path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 /// Round-trip time between nodes for [`Placement::Delayed`].
 const PEER_DELAY: Duration = Duration::from_millis(2);
 /// Time that the systems stay idle before their memory is read.
 const IDLE_TIME: Duration = Duration::from_secs(3);
+/// Interval over which the servers' CPU time is read between two measurements.
+const IDLE_POLL: Duration = Duration::from_millis(100);
+const MAX_IDLE_WAIT: Duration = Duration::from_secs(5);
 
 /// The systems to compare and the paths to use.
 #[derive(Debug)]
@@ -76,7 +83,11 @@ pub(crate) async fn compare(plan: &Plan, place: &BenchConfig) -> Result<PathBuf>
         print_progress(&format!("{what}: {seen} (goal: {asked}; met: {reached})"));
     }
     let day = time::OffsetDateTime::now_utc().date().to_string();
-    report::write(&place.out, &RunMetadata { day, window: plan.window, machine }, &results)
+    report::write(
+        &place.out,
+        &RunMetadata { day, passes: plan.passes, window: plan.window, machine },
+        &results,
+    )
 }
 
 fn only_etcd(place: &BenchConfig) -> Vec<Peer> {
@@ -101,17 +112,38 @@ async fn run_loads(
     }
     for round in 1..=plan.rounds {
         print_progress(&format!("round {round} of {}", plan.rounds));
-        run_round(results, loads, plan.window, systems).await;
+        let mut passes = Passes::new();
+        for _ in 0..plan.passes {
+            run_pass(results, &mut passes, loads, plan.window, systems).await;
+        }
+        for ((load, system), samples) in passes {
+            let samples: Result<Vec<_>> = samples.into_iter().collect();
+            results.add(
+                load,
+                system,
+                samples.and_then(|all| Sample::combine(&all).context("no pass was run")),
+            );
+        }
         busy.push(cpu::load_average());
     }
     busy
 }
 
-async fn run_round(results: &mut Results, loads: &[Load], window: Duration, systems: &[Box<dyn System>]) {
+/// The samples of one round, by load and system.
+type Passes = BTreeMap<(Load, &'static str), Vec<Result<Sample>>>;
+
+async fn run_pass(
+    results: &mut Results,
+    passes: &mut Passes,
+    loads: &[Load],
+    window: Duration,
+    systems: &[Box<dyn System>],
+) {
     for load in loads {
         print_progress(&format!("  {:?}, {} clients, {}", load.work, load.clients, load.placement.label()));
         let able = systems.iter().filter(|system| system.describe_workload(load.work).is_some());
         for system in able.filter(|system| load.placement == Placement::Leader || system.can_spread()) {
+            wait_until_idle(systems).await;
             let before = system.stage_metrics().await;
             let sample = sample(&**system, *load, window).await;
             if let (Ok(Some(before)), Ok(Some(after))) = (before, system.stage_metrics().await) {
@@ -123,8 +155,23 @@ async fn run_round(results: &mut Results, loads: &[Load], window: Duration, syst
                 }
                 Err(error) => print_progress(&format!("    {}: {error:#}", system.name())),
             }
-            results.add(*load, system.name(), sample);
+            passes.entry((*load, system.name())).or_default().push(sample);
         }
+    }
+}
+
+/// Waits for work that a system has deferred, such as compression or a checkpoint, which would slow the next one.
+async fn wait_until_idle(systems: &[Box<dyn System>]) {
+    let servers: Vec<_> = systems.iter().flat_map(|system| system.servers()).collect();
+    let used = || cpu::server_time(&servers).unwrap_or_default();
+    let (deadline, mut before) = (Instant::now() + MAX_IDLE_WAIT, used());
+    while Instant::now() < deadline {
+        tokio::time::sleep(IDLE_POLL).await;
+        let after = used();
+        if after.saturating_sub(before) < IDLE_POLL / 3 {
+            return;
+        }
+        before = after;
     }
 }
 

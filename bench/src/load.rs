@@ -49,6 +49,23 @@ pub(crate) struct Sample {
 }
 
 impl Sample {
+    /// Combines the passes of a round. Totals are summed, and each percentile is the median of the passes.
+    pub(crate) fn combine(passes: &[Self]) -> Option<Self> {
+        let median = |latency: fn(&Self) -> Duration| {
+            let mut latencies: Vec<_> = passes.iter().map(latency).collect();
+            latencies.sort_unstable();
+            percentile(&latencies, 50)
+        };
+        Some(Self {
+            operations: passes.iter().map(|pass| pass.operations).sum(),
+            elapsed: passes.iter().map(|pass| pass.elapsed).sum(),
+            p50: median(|pass| pass.p50)?,
+            p99: median(|pass| pass.p99)?,
+            server_cpu: passes.iter().map(|pass| pass.server_cpu).sum(),
+            client_cpu: passes.iter().map(|pass| pass.client_cpu).sum(),
+        })
+    }
+
     #[expect(clippy::cast_precision_loss, reason = "far fewer than 2^52 operations")]
     fn thousands(&self) -> f64 {
         self.operations as f64 / 1_000.0
@@ -186,6 +203,17 @@ mod tests {
             vec![Box::new(SleepingClient(Duration::from_millis(1))), Box::new(Failing)];
         let error = measure(clients, Duration::from_millis(50), &[]).await.unwrap_err();
         assert_eq!(error.to_string(), "refused");
+    }
+
+    #[test]
+    fn round_has_the_mean_rate_and_the_median_latency_of_its_passes() {
+        let pass = |operations, p99| Sample {
+            p99: Duration::from_millis(p99),
+            ..crate::results::tests::sample(operations)
+        };
+        let round = Sample::combine(&[pass(1_000, 90), pass(2_000, 4), pass(6_000, 5)]).unwrap();
+        assert_eq!((round.per_second(), round.p99), (3_000.0, Duration::from_millis(5)));
+        assert_eq!(round.server_cpu, Duration::from_millis(1_500));
     }
 
     #[test]

@@ -25,7 +25,10 @@ pub(crate) enum Part {
 pub(crate) struct Plan {
     pub(crate) loads: Vec<Load>,
     pub(crate) rounds: usize,
-    /// Measurement window for each load.
+    /// Number of times that a round measures each load. The passes are minutes apart, so a short change in the
+    /// machine's speed affects only one of them.
+    pub(crate) passes: usize,
+    /// Measurement window of one pass.
     pub(crate) window: Duration,
     /// Number of failovers per system.
     pub(crate) kills: usize,
@@ -37,7 +40,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Selects all benchmarks, which take about 30 minutes.
+    /// Selects all benchmarks, which take about 50 minutes.
     pub(crate) fn full() -> Self {
         let live = 1_000;
         let everywhere = [
@@ -63,6 +66,7 @@ impl Plan {
         Self {
             loads,
             rounds: 3,
+            passes: 3,
             window: Duration::from_millis(1_500),
             kills: 5,
             mass_expiry: 100_000,
@@ -98,6 +102,7 @@ impl Plan {
         Self {
             loads: Vec::new(),
             rounds: 0,
+            passes: 1,
             window: Duration::ZERO,
             kills: 0,
             mass_expiry: 0,

@@ -25,6 +25,7 @@ use std::{
 pub(crate) struct RunMetadata {
     /// Date of the run, such as `2026-01-31`.
     pub(crate) day: String,
+    pub(crate) passes: usize,
     pub(crate) window: Duration,
     pub(crate) machine: Machine,
 }
@@ -42,7 +43,7 @@ pub(crate) fn write(directory: &Path, terms: &RunMetadata, results: &Results) ->
 
 fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error> {
     let mut out = String::new();
-    let RunMetadata { day, window, machine } = terms;
+    let RunMetadata { day, passes, window, machine } = terms;
     writeln!(out, "# Benchmark report\n\nWritten by `ringfence-bench compare` on {day}.\n")?;
     writeln!(
         out,
@@ -54,14 +55,16 @@ fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error
         machine.file_system,
         milliseconds(machine.sync.as_secs_f64()),
     )?;
-    if !results.busy.is_empty() {
+    if let Some(ranges) = results.ranges() {
         writeln!(
             out,
-            "{} rounds. Each round runs every load on each system in turn for {:.1} s. Load \
-             average after each round: {}.",
+            "{} rounds of {passes} × {:.1} s for every load and system, in turn. Load average after each round: {}.\n\
+             The throughput of the rounds has a range of {:.0}% in the median row and {:.0}% in the widest.",
             results.busy.len(),
             window.as_secs_f64(),
             results.busy.iter().map(|load| format!("{load:.1}")).collect::<Vec<_>>().join(", "),
+            ranges.median * 100.0,
+            ranges.highest * 100.0,
         )?;
     }
     writeln!(out)?;
@@ -426,11 +429,13 @@ mod tests {
             file_system: "ext4".to_owned(),
             sync: Duration::from_micros(500),
         };
-        let terms = RunMetadata { day: "2026-01-31".to_owned(), window: Duration::from_secs(1), machine };
+        let terms =
+            RunMetadata { day: "2026-01-31".to_owned(), passes: 1, window: Duration::from_secs(1), machine };
         let report = markdown(&terms, &results).unwrap();
         for line in [
             "| 64 | spread | ringfence | 8,000 (7,000–9,000) | 2.00 ms | 4.00 ms | 0.062 | 0.031 | 0.2 |",
             "| Lease cycles per second, 64 clients | 8.00 × etcd |",
+            "and 25% in the widest",
             "- etcd, Cycle, 64 clients, spread: no answer",
         ] {
             assert!(report.contains(line), "{line}\n\n{report}");

@@ -181,6 +181,13 @@ impl Results {
         Spread::of(self.rounds(load, system).iter().flatten().map(figure))
     }
 
+    /// Summarizes the relative ranges of the throughput over all loads and systems.
+    pub(crate) fn ranges(&self) -> Option<Spread> {
+        let rates =
+            self.samples.keys().filter_map(|(load, system)| self.spread(*load, system, Sample::per_second));
+        Spread::of(rates.map(Spread::relative_range))
+    }
+
     /// Returns the median over all rounds of a stage's mean duration, in seconds.
     pub(crate) fn stage(&self, load: Load, stage: &str) -> Option<f64> {
         let of_load = self.accounts.iter().filter(|(at, ..)| *at == load);

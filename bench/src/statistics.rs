@@ -21,6 +21,11 @@ impl Spread {
             if values.len() % 2 == 1 { values[half] } else { f64::midpoint(values[half - 1], values[half]) };
         Some(Self { lowest, median, highest })
     }
+
+    /// Returns the range as a fraction of the median.
+    pub(crate) fn relative_range(self) -> f64 {
+        (self.highest - self.lowest) / self.median
+    }
 }
 
 /// Returns the nearest-rank percentile of `sorted`, or `None` if it is empty.
