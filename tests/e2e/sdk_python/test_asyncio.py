@@ -90,19 +90,26 @@ async def test_release_survives_repeated_cancellation(client, arun):
 
 
 async def test_cancel_at_any_point_leaks_no_lease(client, arun):
+    granted = []
+
     async def hold(scope):
-        async with arun.lease(scope, ttl=600):
+        async with arun.lease(scope, ttl=600) as lease:
+            granted.append(lease.id)
             await asyncio.sleep(600)
 
-    for steps in range(40):
+    # The number of steps until the grant depends on the load, so the sweep continues until one arrives.
+    steps, deadline = 0, time.monotonic() + 60
+    while steps < 40 or not granted:
+        assert time.monotonic() < deadline, "no cancellation came after the grant"
         task = asyncio.create_task(hold(f"item/{steps}"))
         for _ in range(steps):
             await asyncio.sleep(0)
         task.cancel()
         await asyncio.wait([task], timeout=20)
         assert task.cancelled(), steps
+        steps += 1 if steps < 40 else steps // 4
     assert list(client.leases(state="held")) == []
-    assert list(client.leases(state="ended")), "no cancellation came after a request was sent"
+    assert set(granted) <= {lease["id"] for lease in client.leases(state="ended")}
 
 
 async def test_canceled_stream_read_loses_no_event(aclient, arun):
