@@ -5,6 +5,7 @@ import socket
 import threading
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
 import httpx
@@ -48,9 +49,10 @@ def routes(agent, response):
 class ClosingServer:
     """Closes a connection after `idle_s` without a request, and announces neither that nor its timeout."""
 
-    def __init__(self, idle_s, is_threaded=True):
-        self.idle_s, self.is_threaded = idle_s, is_threaded
-        self.counts = Counter()
+    def __init__(self, idle_s, is_threaded=True, work_s=0):
+        self.idle_s, self.is_threaded, self.work_s = idle_s, is_threaded, work_s
+        self.counts, self.first_response = Counter(), threading.Event()
+        self.first_response.set()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
@@ -79,8 +81,16 @@ class ClosingServer:
                     time.sleep(min(CLOSE_IN_FLIGHT_S, self.idle_s + 0.02))
                     return
                 self.counts["reused" if served else "new"] += 1
+                if self.counts.total() == 1:
+                    self.first_response.wait()
+                time.sleep(self.work_s)
                 connection.sendall(RESPONSE)
                 connection.settimeout(self.idle_s)
+
+
+def config_of(server, options=TRANSPARENT, rule=""):
+    route = f'method = "PUT"\npath = "/{{id}}"\nresource = "items/{{id}}"\naction = "put"\n{rule}'
+    return f'[upstreams.api]\nurl = "{server.url}"\n{options}\n[[upstreams.api.routes]]\n{route}'
 
 
 def test_reads_and_writes_share_a_connection_and_survive_its_close(make_agent, upstream):
@@ -195,10 +205,7 @@ def test_no_outcome_is_unknown_when_the_server_closes_idle_connections(
     make_gateway, tenant, idle_s, options, rule
 ):
     with closing(ClosingServer(idle_s)) as server:
-        route = f'method = "PUT"\npath = "/{{id}}"\nresource = "items/{{id}}"\naction = "put"\n{rule}'
-        gateway = make_gateway(
-            f'[upstreams.api]\nurl = "{server.url}"\n{options}\n[[upstreams.api.routes]]\n{route}'
-        )
+        gateway = make_gateway(config_of(server, options, rule))
         run = Run(tenant).acquire("items/1")
         # Each pause ends around the time of the server's close, or of the last permitted reuse.
         pauses = [idle_s + CLOSE_IN_FLIGHT_S * share for share in (-0.2, 0.2, 0.5, 0.8)] + [idle_s / 2]
@@ -228,3 +235,43 @@ def test_an_idle_connection_does_not_block_a_server_with_one_thread(make_agent):
         for pause in (0, 0, 0, 0.15, 2.1):
             time.sleep(pause)
             assert result(agent.update()) == 200
+
+
+@pytest.mark.parametrize("work_s", [0.03, 0.3])
+def test_concurrent_writes_all_reach_a_server_with_one_thread(make_gateway, tenant, work_s):
+    with (
+        closing(ClosingServer(600, is_threaded=False, work_s=work_s)) as server,
+        ThreadPoolExecutor(6) as pool,
+    ):
+        gateway, run = make_gateway(config_of(server)), Run(tenant)
+        responses = pool.map(lambda item: gateway.request(run.api, "PUT", f"/api/{item}", {}), range(6))
+        assert [result(response) for response in responses] == [200] * 6
+        assert server.counts.total() == 6
+
+
+@pytest.mark.long
+def test_writes_at_a_steady_pace_come_to_share_a_connection(make_gateway, tenant):
+    with closing(ClosingServer(600)) as server:
+        gateway, run = make_gateway(config_of(server)), Run(tenant)
+        for item in range(8):
+            assert result(gateway.request(run.api, "PUT", f"/api/{item}", {})) == 200
+            time.sleep(1)
+        assert server.counts["reused"] >= 3, server.counts
+
+
+def test_a_slow_response_does_not_keep_other_writes_from_sharing_a_connection(make_gateway, tenant):
+    with ThreadPoolExecutor(1) as pool, closing(ClosingServer(600)) as server:
+        gateway, run, items = make_gateway(config_of(server)), Run(tenant), itertools.count()
+
+        def write():
+            assert result(gateway.request(run.api, "PUT", f"/api/{next(items)}", {})) == 200
+            return server.counts["reused"]
+
+        server.first_response.clear()
+        slow = pool.submit(write)
+        wait_until("the slow write arrives", server.counts.total)
+        # The gateway now suspects that the server has no free thread.
+        time.sleep(0.5)
+        wait_until("a connection is reused", write)
+        server.first_response.set()
+        slow.result()

@@ -16,6 +16,7 @@ use hyper::{
 use hyper_util::rt::TokioExecutor;
 use ringfence_connect::Connector;
 use std::{
+    pin::pin,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
     time::Duration,
 };
@@ -30,6 +31,12 @@ const MAX_IDLE_CONNECTIONS: usize = 256;
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// Time for a connection to become idle after its response. One that takes longer is still sending the request.
 const IDLE_WITHIN: Duration = Duration::from_millis(5);
+/// A new connection is overdue after this many times the cost of connecting. If the server is only slow, the connections
+/// that are closed for it then cost little in comparison.
+const OVERDUE_FACTOR: u32 = 10;
+const MAX_OVERDUE_AFTER: Duration = Duration::from_secs(2);
+/// Time for which no probe is kept after a connection was overdue, because the probe may have delayed it.
+const PROBE_PAUSE: Duration = Duration::from_secs(60);
 
 /// An open connection. Dropping it closes it.
 struct Socket {
@@ -48,8 +55,11 @@ struct Idle {
     /// The sockets, with the time at which each became idle. The newest is last.
     sockets: Vec<(Socket, Instant)>,
     timeout: IdleTimeout,
-    /// Whether the first socket stays open only to show if the server supports keep-alive.
-    is_probing: bool,
+    /// The time that the latest connection took to open.
+    setup: Duration,
+    /// For each new connection that may still be in the server's accept queue, the time at which it became overdue.
+    overdue: Vec<Weak<Instant>>,
+    last_overdue: Option<Instant>,
     has_reaper: bool,
 }
 
@@ -59,10 +69,6 @@ impl Idle {
         let is_open = |socket: &Socket| socket.closed_at.get().is_none() && socket.sender.is_ready();
         if let Some((_, since)) = self.sockets.iter().find(|(socket, _)| is_open(socket)) {
             self.timeout.saw_open(since.elapsed());
-        }
-        if self.is_probing && self.timeout.is_known() {
-            self.is_probing = false;
-            self.sockets.retain(|(socket, since)| !is_open(socket) || since.elapsed() < PROBATION);
         }
         let now = Instant::now();
         self.sockets.retain(|(socket, since)| {
@@ -82,7 +88,8 @@ fn lock(idle: &Mutex<Idle>) -> MutexGuard<'_, Idle> {
 fn put(pool: &Weak<Mutex<Idle>>, socket: Socket, since: Instant) {
     let Some(shared) = pool.upgrade() else { return };
     let mut idle = lock(&shared);
-    if idle.sockets.len() < MAX_IDLE_CONNECTIONS {
+    idle.overdue.retain(|since| since.strong_count() > 0);
+    if idle.overdue.is_empty() && idle.sockets.len() < MAX_IDLE_CONNECTIONS {
         let at = idle.sockets.partition_point(|(_, other)| *other <= since);
         idle.sockets.insert(at, (socket, since));
     }
@@ -103,6 +110,30 @@ async fn reap(pool: Weak<Mutex<Idle>>) {
             return;
         }
     }
+}
+
+/// Waits for the handshake or the first response of a new connection.
+///
+/// Idle connections can occupy all threads of a small server, which then never accepts the new one. The pool therefore
+/// keeps none while a new connection is overdue.
+async fn until_accepted<T>(pool: &Weak<Mutex<Idle>>, step: impl Future<Output = T>) -> T {
+    let mut step = pin!(step);
+    let setup = pool.upgrade().map(|shared| lock(&shared).setup).unwrap_or_default();
+    if let Ok(result) = timeout((PROBATION + setup * OVERDUE_FACTOR).min(MAX_OVERDUE_AFTER), &mut step).await
+    {
+        return result;
+    }
+    let since = Arc::new(Instant::now());
+    if let Some(shared) = pool.upgrade() {
+        let mut idle = lock(&shared);
+        idle.observe();
+        if !std::mem::take(&mut idle.sockets).is_empty() {
+            idle.last_overdue = Some(*since);
+        }
+        idle.overdue.retain(|since| since.strong_count() > 0);
+        idle.overdue.push(Arc::downgrade(&since));
+    }
+    step.await
 }
 
 pub(super) struct Pool {
@@ -135,14 +166,16 @@ impl Pool {
 
     pub(super) async fn connect(&self, purpose: Purpose) -> Result<Connection, UpstreamError> {
         {
-            // An idle connection can occupy the only thread of a small server, which would never accept the new one.
+            // The oldest socket stays as a probe of the idle timeout. Without it, the estimate could not grow beyond the
+            // interval between two writes, and none of them would reuse a connection.
             let mut idle = lock(&self.idle);
-            idle.is_probing = !(idle.timeout.is_known() || idle.sockets.is_empty());
-            let probes = usize::from(idle.is_probing);
-            idle.sockets.truncate(probes);
+            let is_paused =
+                idle.timeout.is_known() && idle.last_overdue.is_some_and(|at| at.elapsed() < PROBE_PAUSE);
+            idle.sockets.truncate(usize::from(!is_paused));
         }
         let (url, started) = (self.url.parse().map_err(http::Error::from)?, Instant::now());
-        let stream = self.connector.clone().oneshot(url).await.map_err(UpstreamError::Connect)?;
+        let stream = until_accepted(&Arc::downgrade(&self.idle), self.connector.clone().oneshot(url)).await;
+        let stream = stream.map_err(UpstreamError::Connect)?;
         let (sender, connection) = http1::handshake(stream).await?;
         let mut socket = Socket {
             sender,
@@ -152,6 +185,7 @@ impl Pool {
             opened: started,
             is_reusable: false,
         };
+        lock(&self.idle).setup = socket.setup;
         let closed_at = Arc::clone(&socket.closed_at);
         socket.driver.spawn(async move {
             // An error also reaches the request, if there is one.
@@ -197,7 +231,12 @@ impl Connection {
         let socket = self.socket.as_mut().ok_or(NotSent(UpstreamError::Timeout))?;
         let was_idle = self.idle_since.take().map(|since| since.elapsed());
         let has_body = !request.body().is_end_stream();
-        let response = socket.sender.try_send_request(request).await.map_err(|mut error| {
+        let exchange = socket.sender.try_send_request(request);
+        let response = match was_idle {
+            Some(_) => exchange.await,
+            None => Box::pin(until_accepted(&self.pool, exchange)).await,
+        };
+        let response = response.map_err(|mut error| {
             if let Some((was_idle, pool)) = was_idle.zip(self.pool.upgrade()) {
                 // The other idle connections may lead to the same dead server.
                 let mut idle = lock(&pool);
@@ -208,6 +247,10 @@ impl Connection {
             let kind = if error.take_message().is_some() { NotSent } else { MaybeSent };
             kind(error.into_error().into())
         })?;
+        if let (None, Some(pool)) = (was_idle, self.pool.upgrade()) {
+            // A server accepts connections in order, so those that were overdue before this one opened are only slow.
+            lock(&pool).overdue.retain(|since| since.upgrade().is_some_and(|since| *since > socket.opened));
+        }
         // A server that rejects a request may not read its body, and would take that for the start of the next request.
         // After a server error, a resend should have the chance to reach another server.
         let status = response.status();
