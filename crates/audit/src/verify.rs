@@ -156,6 +156,7 @@ fn verify_each(
     };
     let head = check.verify_head(&header.head).map_err(|_| Fault::Forged(None))?;
     let kept = trust.kept.as_deref().map(|kept| check.verify_external_head(kept)).transpose()?;
+    kept.as_ref().map(|kept| check_same_journal(kept, &head)).transpose()?;
     let mut ahead = lines.record(check.first)?;
     while let Some((seq, encoded)) = ahead {
         let expected = check.chain.size() + 1;
@@ -200,6 +201,19 @@ fn verify_each(
         head,
         keys,
     })
+}
+
+/// Rejects a stored head of another journal, which would otherwise make the export look modified or truncated.
+fn check_same_journal(kept: &AuditHeadClaims, head: &AuditHeadClaims) -> io::Result<()> {
+    if (kept.iss, kept.inc) == (head.iss, head.inc) {
+        return Ok(());
+    }
+    let message = format!(
+        "the saved tree head is from cluster {}, incarnation {}, but the export is from cluster {}, incarnation {}; \
+         if you restored the cluster, which starts a new journal, use a head that was saved after the restore",
+        kept.iss, kept.inc, head.iss, head.inc
+    );
+    Err(io::Error::new(io::ErrorKind::InvalidData, message))
 }
 
 struct Lines<R> {

@@ -111,6 +111,13 @@ def test_an_audit_export_verifies_and_decrypts(binaries, tmp_path, release):
     assert_export_is_readable(binaries, release.unpack("audit-export.tar.xz", tmp_path))
 
 
+def test_a_head_of_another_journal_is_named_as_such(binaries, tmp_path, release, make_cluster):
+    export, head = release.unpack("audit-export.tar.xz", tmp_path) / "export.jsonl", tmp_path / "other.json"
+    head.write_text(json.dumps(make_cluster(1).role("auditor").call("GET", "/v1/audit/head")))
+    result = binaries.cli("audit", "verify", export, "--head", head, check=False)
+    assert result.returncode == 1 and "the saved tree head is from cluster" in result.stderr, result.stderr
+
+
 @since("0.1.1")
 def test_a_redacted_audit_export_verifies_and_decrypts(binaries, tmp_path, release):
     assert_export_is_readable(binaries, release.unpack("audit-export-redacted.tar.xz", tmp_path))
