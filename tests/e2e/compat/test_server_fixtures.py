@@ -113,7 +113,9 @@ def test_an_audit_export_verifies_and_decrypts(binaries, tmp_path, release):
 
 def test_a_head_of_another_journal_is_named_as_such(binaries, tmp_path, release, make_cluster):
     export, head = release.unpack("audit-export.tar.xz", tmp_path) / "export.jsonl", tmp_path / "other.json"
-    head.write_text(json.dumps(make_cluster(1).role("auditor").call("GET", "/v1/audit/head")))
+    auditor = make_cluster(1).role("auditor")
+    wait_until("the first head is signed", lambda: auditor.send("GET", "/v1/audit/head").is_success)
+    head.write_text(json.dumps(auditor.call("GET", "/v1/audit/head")))
     result = binaries.cli("audit", "verify", export, "--head", head, check=False)
     assert result.returncode == 1 and "the saved tree head is from cluster" in result.stderr, result.stderr
 
