@@ -110,21 +110,19 @@ async fn run_loads(
             print_progress(&format!("  {error:#}"));
         }
     }
-    for round in 1..=plan.rounds {
-        print_progress(&format!("round {round} of {}", plan.rounds));
-        let mut passes = Passes::new();
-        for _ in 0..plan.passes {
-            run_pass(results, &mut passes, loads, plan.window, systems).await;
+    let mut rounds: Vec<_> = (0..plan.rounds).map(|_| Passes::new()).collect();
+    for pass in 1..=plan.passes {
+        for (round, passes) in (1..).zip(&mut rounds) {
+            print_progress(&format!("pass {pass} of {}, round {round} of {}", plan.passes, plan.rounds));
+            run_pass(results, passes, loads, plan.window, systems).await;
+            if pass == plan.passes {
+                busy.push(cpu::load_average());
+            }
         }
-        for ((load, system), samples) in passes {
-            let samples: Result<Vec<_>> = samples.into_iter().collect();
-            results.add(
-                load,
-                system,
-                samples.and_then(|all| Sample::combine(&all).context("no pass was run")),
-            );
-        }
-        busy.push(cpu::load_average());
+    }
+    for ((load, system), samples) in rounds.into_iter().flatten() {
+        let samples: Result<Vec<_>> = samples.into_iter().collect();
+        results.add(load, system, samples.and_then(|all| Sample::combine(&all).context("no pass was run")));
     }
     busy
 }

@@ -25,8 +25,8 @@ pub(crate) enum Part {
 pub(crate) struct Plan {
     pub(crate) loads: Vec<Load>,
     pub(crate) rounds: usize,
-    /// Number of times that a round measures each load. The passes are minutes apart, so a short change in the
-    /// machine's speed affects only one of them.
+    /// Number of times that a round measures each load. The rounds take turns, one pass each, so a slow change in
+    /// the machine's speed affects all rounds, and a short one affects only one pass.
     pub(crate) passes: usize,
     /// Measurement window of one pass.
     pub(crate) window: Duration,
@@ -40,7 +40,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Selects all benchmarks, which take about 50 minutes.
+    /// Selects all benchmarks, which take about 90 minutes.
     pub(crate) fn full() -> Self {
         let live = 1_000;
         let everywhere = [
@@ -66,8 +66,8 @@ impl Plan {
         Self {
             loads,
             rounds: 3,
-            passes: 3,
-            window: Duration::from_millis(1_500),
+            passes: 9,
+            window: Duration::from_secs(1),
             kills: 5,
             mass_expiry: 100_000,
             soak: Duration::from_secs(600),

@@ -58,7 +58,7 @@ fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error
     if let Some(ranges) = results.ranges() {
         writeln!(
             out,
-            "{} rounds of {passes} × {:.1} s for every load and system, in turn. Load average after each round: {}.\n\
+            "{} interleaved rounds of {passes} × {:.1} s for every load and system, in turn. Load average after each round: {}.\n\
              The throughput of the rounds has a range of {:.0}% in the median row and {:.0}% in the widest.",
             results.busy.len(),
             window.as_secs_f64(),
