@@ -133,9 +133,9 @@ class Scenario(Faults):
     def _needs_operator(self, operation: Any) -> bool:
         """A write that a resend or a lookup can settle must settle unaided."""
         if operation["resource"] == LOOKUP:
-            return not self.ledger.find_or_abort(operation["id"])
+            return self.ledger.looks_up and not self.ledger.find_or_abort(operation["id"])
         if operation["resource"] == VERSIONED:
-            return int(operation["expected_version"]) != self.ledger.version
+            return self.ledger.checks_versions and int(operation["expected_version"]) != self.ledger.version
         return bool(operation["resource"] != KEYED)
 
     def _resolve(self, operation: Any) -> None:
