@@ -39,6 +39,23 @@ def test_a_phone_shows_short_rows_and_decides_only_in_the_full_request(open_cons
     assert [each for each in operations if tenant.state(each) == "queued"] == [operations[6]]
 
 
+@pytest.mark.parametrize(("verb", "outcome"), [("Approve", "Approved"), ("Deny", "Denied")])
+def test_a_row_keeps_its_decision_while_the_request_is_slow_to_reload(open_console, tenant, verb, outcome):
+    (_, first), _ = pending(tenant, "release/a"), pending(tenant, "release/b")
+    page = open_console("/ui", "approver")
+    button(page, verb).click()
+    if verb == "Deny":
+        page.get_by_role("dialog").get_by_role("textbox").fill("not today")
+    page.route(f"**/v1/approvals/{first['approval']}", lambda route: None)
+    button(page, f"{verb} operation").click()
+    page.get_by_role("link", name="Next request").click()
+    expect(request_rows(page).first).to_contain_text(outcome)
+
+    for resource in ["release/a", "release/b"]:
+        expect(open_request(page, resource)).to_contain_text(resource)
+    expect(request_rows(page).first).to_contain_text(outcome)
+
+
 @pytest.mark.long
 def test_filters_combine_stay_in_the_address_and_choose_the_next_request(open_console, tenant):
     pending(tenant, "release/eu/a", name="Canary")

@@ -8,7 +8,7 @@ import { gatewayCall } from "../gateway/call.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { hasRole } from "../lib/session.js";
-import { html, useEffect, useLayoutEffect, useRef, useState } from "../lib/ui.js";
+import { html, useLayoutEffect, useRef, useState } from "../lib/ui.js";
 import { DecisionButtons, DecisionDialog, NextRequest, Outcome } from "./decision.js";
 import { ApprovalDetails, approvalTitle } from "./details.js";
 import { pendingSignal } from "./pending.js";
@@ -23,9 +23,10 @@ export function ApprovalCard({ id, entry, list, next, takesFocus, onOpen, onClos
   const approval = own.data ?? entry?.item;
   const isPending = approval?.state === "pending" && !entry?.gone;
   const state = isPending || approval?.state !== "pending" ? approval?.state : "closed";
-  useEffect(() => {
-    if (state && !isPending) onClosed(state);
-  }, [state]);
+  // A deferred effect would not run if the approver moved on before the next frame.
+  useLayoutEffect(() => {
+    if (approval && approval.state !== "pending") onClosed(approval.state);
+  }, [approval?.state]);
 
   const [decision, setDecision] = useState(/** @type {import("./decision.js").Decision | null} */ (null));
   const [hasChosen, setChosen] = useState(false);
@@ -75,5 +76,5 @@ export function ApprovalCard({ id, entry, list, next, takesFocus, onOpen, onClos
         }
       </div>
     </article>
-    ${decision && html`<${DecisionDialog} decision=${decision} isPending=${isPending} onClose=${() => setDecision(null)} />`}`;
+    ${decision && html`<${DecisionDialog} decision=${decision} isPending=${isPending} onDecided=${onClosed} onClose=${() => setDecision(null)} />`}`;
 }

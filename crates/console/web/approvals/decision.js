@@ -71,11 +71,18 @@ function Subject({ approval, further, inFull }) {
     ${inFull && html`<${Command} command=${command} steps=${steps} />`}`;
 }
 
-/** @param {{decision: Decision, isPending: boolean, onClose: () => void}} props */
-export function DecisionDialog({ decision: { verb, approval }, isPending, onClose }) {
+/**
+ * `onDecided` receives the new state from the response, even if the request is no longer open.
+ * @param {{decision: Decision, isPending: boolean, onDecided?: (state: string) => void, onClose: () => void}} props
+ */
+export function DecisionDialog({ decision: { verb, approval }, isPending, onDecided, onClose }) {
   const subject = isAdmission(approval) ? "run" : "operation";
   const accept = isAdmission(approval) ? "Admit" : "Approve";
-  const path = `/v1/approvals/${approval.id}/${verb}`;
+  /** @param {object} body */
+  async function decide(body) {
+    const decided = await write("POST", `/v1/approvals/${approval.id}/${verb}`, body);
+    onDecided?.(decided.state);
+  }
   const further = useFurtherResources(approval);
   const isIncomplete = verb === "approve" && !further.isComplete;
   const blocked = isPending
@@ -88,7 +95,7 @@ export function DecisionDialog({ decision: { verb, approval }, isPending, onClos
           confirmLabel: `${accept} ${subject}`,
           tone: "primary",
           reason: false,
-          onConfirm: () => write("POST", path, { fingerprint: approval.fingerprint }),
+          onConfirm: () => decide({ fingerprint: approval.fingerprint }),
         }
       : {
           title: `Deny this ${subject}?`,
@@ -96,7 +103,7 @@ export function DecisionDialog({ decision: { verb, approval }, isPending, onClos
           reasonHint: isAdmission(approval)
             ? "The run is revoked with this reason."
             : "The agent receives this reason.",
-          onConfirm: (/** @type {string} */ reason) => write("POST", path, { reason }),
+          onConfirm: (/** @type {string} */ reason) => decide({ reason }),
         };
   return html`<${ConfirmDialog} ...${options} onClose=${onClose} blocked=${blocked}>
     <${Subject} approval=${approval} further=${further.items} inFull=${verb === "approve"} />
