@@ -38,9 +38,13 @@ impl State {
         let is_queued = |operation: &Operation| {
             self.write_record(operation.id).is_some_and(|record| record.progress.ticket.is_some())
         };
-        let open = || self.overlapping(tenant, resource).filter(|it| self.is_gateway_call(it.id));
+        // Every read of a resource comes here, and the search seeks the index once for each path segment.
+        let mut open = Vec::new();
+        if !self.calls.is_empty() {
+            open.extend(self.overlapping(tenant, resource).filter(|it| self.is_gateway_call(it.id)));
+        }
         let blocking =
-            open().filter(|it| !it.has_not_begun()).map(|it| describe(subject, WriteRole::Blocking, it));
+            open.iter().filter(|it| !it.has_not_begun()).map(|it| describe(subject, WriteRole::Blocking, it));
         let settling = self.overlapping_holds(tenant, resource).map(|(id, hold)| ResourceWrite {
             role: WriteRole::Blocking,
             operation: id,
@@ -56,7 +60,8 @@ impl State {
             detail: "another copy may still land".parse().ok(),
             settles_at: hold.until.map(|(_, at)| at),
         });
-        let waiting = open().filter(|it| is_queued(it)).map(|it| describe(subject, WriteRole::Waiting, it));
+        let waiting =
+            open.iter().filter(|it| is_queued(it)).map(|it| describe(subject, WriteRole::Waiting, it));
         let own = self.tables.listed(OperationIndex::Resource(tenant.clone(), resource.clone()), None);
         let is_rejected = |it: &Operation| {
             matches!(it.cancel_reason, Some(CancelReason::NotSent | CancelReason::StaleRead))
