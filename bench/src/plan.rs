@@ -40,7 +40,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Selects all benchmarks, which take about 90 minutes.
+    /// Selects all benchmarks, which take about 100 minutes.
     pub(crate) fn full() -> Self {
         let live = 1_000;
         let everywhere = [
@@ -66,7 +66,7 @@ impl Plan {
         Self {
             loads,
             rounds: 3,
-            passes: 9,
+            passes: 10,
             window: Duration::from_secs(1),
             kills: 5,
             mass_expiry: 100_000,
