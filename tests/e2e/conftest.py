@@ -11,8 +11,7 @@ import pytest
 
 from harness import Binaries, Cluster, Postgres, Process, Service
 
-# These directories test packaging, examples and third-party tools, and are too slow for CI.
-LONG_DIRECTORIES = ["docs/guides", "monitoring", "openapi_clients", "sdk_examples", "sdk_packages"]
+pytest_plugins = ["harness.selection"]
 
 
 @pytest.fixture(scope="session")
@@ -77,14 +76,6 @@ def spawn(tmp_path: Path, cleanup: ExitStack) -> Callable[..., Process]:
         return process
 
     return start
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    directories = [Path(__file__).parent / name for name in LONG_DIRECTORIES]
-    for item in items:
-        if any(item.path.is_relative_to(directory) for directory in directories):
-            item.add_marker(pytest.mark.long)
 
 
 def pytest_configure() -> None:
