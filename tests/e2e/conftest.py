@@ -1,8 +1,10 @@
 """Fixtures for the end-to-end tests. Process logs stay in each test's `tmp_path`."""
 
+import gc
 import itertools
 import signal
-from collections.abc import Callable, Iterator
+import sys
+from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
@@ -78,7 +80,21 @@ def spawn(tmp_path: Path, cleanup: ExitStack) -> Callable[..., Process]:
     return start
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector from scanning the imported modules again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 def pytest_configure() -> None:
+    # Container images often set PYTHONDONTWRITEBYTECODE. Each worker would then compile the tests again,
+    # and each child process the SDK.
+    sys.dont_write_bytecode = False
     # A background job ignores these signals, and its children would too. A handler is not inherited.
     for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
         if signal.getsignal(number) == signal.SIG_IGN:

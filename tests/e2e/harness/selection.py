@@ -9,6 +9,12 @@ import pytest
 SLICE_CASES = 30
 
 
+def first_in_ci(first: object, *others: object) -> list[object]:
+    """Return parameters of which all but the first are `matrix` cases. A tuple holds several arguments."""
+    arguments = (case if isinstance(case, tuple) else (case,) for case in others)
+    return [first, *(pytest.param(*each, marks=pytest.mark.matrix) for each in arguments)]
+
+
 def choose_slice(commit: str, cases: Iterable[str]) -> set[str]:
     """Return the cases for a commit. The choice does not depend on their order."""
     ranked = sorted(cases, key=lambda case: hashlib.sha256(f"{commit} {case}".encode()).digest())

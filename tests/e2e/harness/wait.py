@@ -8,11 +8,14 @@ import httpx
 
 T = TypeVar("T")
 POLL_INTERVAL_S = 0.1
+# Most waits are short, so `wait_until` starts with this interval and backs off.
+FIRST_INTERVAL_S = 0.015
 
 
 def wait_until(description: str, probe: Callable[[], T | None], timeout_s: float = 60) -> T:
     """Return the first truthy result of `probe`. A connection error counts as falsy."""
     deadline = time.monotonic() + timeout_s
+    interval_s = FIRST_INTERVAL_S
     last: object = None
     while time.monotonic() < deadline:
         try:
@@ -21,7 +24,8 @@ def wait_until(description: str, probe: Callable[[], T | None], timeout_s: float
             last = result
         except httpx.TransportError as error:
             last = error
-        time.sleep(POLL_INTERVAL_S)
+        time.sleep(interval_s)
+        interval_s = min(1.5 * interval_s, POLL_INTERVAL_S)
     raise AssertionError(f"timed out after {timeout_s} s waiting until {description}; last result: {last!r}")
 
 
