@@ -19,6 +19,14 @@ pub const SETTLE_MS: u64 = 5000;
 pub fn world() -> (World, [RunId; 2]) {
     let mut world = World::new();
     world.apply(Request::RaiseLevel(level::FIDELITY)).reply.unwrap();
+    create_token(&mut world);
+    let planner = world.token("t", "orchestrator", "planner");
+    let runs = [(); 2].map(|()| world.create_run(planner, 3_600_000));
+    (world, runs)
+}
+
+/// Creates the token [`GATEWAY`].
+pub fn create_token(world: &mut World) {
     let create = RequestKind::CreateToken {
         id: TokenId::from_bits(999),
         tenant: "t".parse().ok(),
@@ -27,9 +35,6 @@ pub fn world() -> (World, [RunId; 2]) {
         secret_hash: [9; 32],
     };
     world.ask(Actor::Operator, None, create).reply.unwrap();
-    let planner = world.token("t", "orchestrator", "planner");
-    let runs = [(); 2].map(|()| world.create_run(planner, 3_600_000));
-    (world, runs)
 }
 
 /// One request of a client, at a gateway.

@@ -11,4 +11,6 @@ pub mod mutation;
 #[cfg(feature = "guard")]
 pub mod postgres;
 #[cfg(feature = "core")]
+pub mod rejections;
+#[cfg(feature = "core")]
 pub mod world;

@@ -19,6 +19,8 @@ pub struct World {
     pub log_ms: u64,
     pub wall_ms: u64,
     pub next: u128,
+    /// The applied commands, if they are recorded.
+    pub log: Option<Vec<Command>>,
 }
 
 pub fn entry(scope: &str, mode: Mode) -> WriteSetEntry {
@@ -39,7 +41,16 @@ impl World {
 
     /// Creates a bootstrapped cluster whose feature level has not been raised.
     pub fn young() -> Self {
-        let mut world = Self { state: State::new(), log_ms: 0, wall_ms: 1_700_000_000_000, next: 1 };
+        Self::bootstrap(None)
+    }
+
+    /// Like [`Self::young`], but records the log.
+    pub fn recording() -> Self {
+        Self::bootstrap(Some(Vec::new()))
+    }
+
+    fn bootstrap(log: Option<Vec<Command>>) -> Self {
+        let mut world = Self { state: State::new(), log_ms: 0, wall_ms: 1_700_000_000_000, next: 1, log };
         let genesis = Genesis {
             cluster: ClusterId::from_bits(1),
             incarnation: Incarnation::from_bits(1),
@@ -58,6 +69,9 @@ impl World {
         let wall = Timestamp::from_unix_ms(self.wall_ms);
         let command = Command { log_ms: self.log_ms, wall, request };
         let command = Command::from_bytes(&command.to_bytes()).unwrap();
+        if let Some(log) = &mut self.log {
+            log.push(command.clone());
+        }
         self.state.apply(command)
     }
 

@@ -181,13 +181,13 @@ impl Replica {
 }
 
 /// A command's result and effects, and whether it triggers a state comparison.
-struct CommandResult {
+pub(super) struct CommandResult {
     reply: Result<Success, Refusal>,
-    caused: EntryEffects,
+    pub(super) caused: EntryEffects,
     compares: bool,
 }
 
-fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<CommandResult> {
+pub(super) fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<CommandResult> {
     // Skipping an entry that other nodes can decode would make the state diverge, so the node stops instead.
     let command = Command::from_bytes(&bytes).map_err(|error| {
         io::Error::new(io::ErrorKind::InvalidData, format!("failed to decode a log entry: {error}"))

@@ -29,7 +29,7 @@ fn merged_renewals_have_the_results_and_effects_of_separate_ones() {
     merged.apply(Request::RaiseLevel(level::FIDELITY));
 
     merged.log_ms += 2000;
-    let mut separate = World { state: merged.state.clone(), ..merged };
+    let mut separate = merged.clone();
     let expected = requests.map(|request| separate.apply(Request::Client(request)).reply);
     assert_eq!(expected.each_ref().map(Result::is_ok), [true, false, false, false, false, true]);
     assert_eq!(merged.apply(command).reply.unwrap().reply, Reply::Each(expected.into()));

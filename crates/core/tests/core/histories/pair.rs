@@ -100,7 +100,7 @@ impl Pair {
 
     fn apply(&mut self, request: &Request) -> Outcome {
         let World { log_ms, wall_ms, next, .. } = self.world;
-        let mut other = World { state: std::mem::take(&mut self.twin), log_ms, wall_ms, next };
+        let mut other = World { state: std::mem::take(&mut self.twin), log_ms, wall_ms, next, log: None };
         let outcome = self.world.apply(request.clone());
         assert_eq!(outcome, other.apply(request.clone()), "two replicas differ");
         self.twin = other.state;
