@@ -20,6 +20,8 @@ use ringfence_testkit::mutation;
 pub mod node;
 pub mod raft;
 #[cfg(test)]
+mod scenarios;
+#[cfg(test)]
 mod simulated;
 mod stages;
 pub mod storage;

@@ -33,6 +33,8 @@ mod signing;
 
 pub use crate::config::limits::Limits;
 pub use app::{App, Settings, SettingsError};
+#[cfg(test)]
+pub(crate) use connection::in_process::InProcess;
 pub use connection::serve;
 pub use handlers::metrics::describe as describe_metrics;
 pub use middleware::auth::{SecretHash, TOKEN_PREFIX};

@@ -23,7 +23,7 @@ pub(crate) mod pipeline;
 mod recovery;
 mod shared;
 #[cfg(test)]
-mod simulation;
+pub(crate) mod simulation;
 mod transport;
 
 pub use config::ConsensusConfig;

@@ -1,6 +1,8 @@
 //! The API listener, which serves HTTP/1.1, HTTP/2 and the frame protocol, and drains connections on
 //! shutdown.
 pub(crate) mod frames;
+#[cfg(test)]
+pub(super) mod in_process;
 pub(crate) mod limits;
 pub(crate) mod monitor;
 

@@ -22,6 +22,7 @@ use std::{
 use tokio::time::{sleep, timeout};
 
 const NODES: u64 = 3;
+const SNAPSHOT_EVERY: u64 = 60;
 /// Time allowed for the cluster to recover after the last fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for one request, matching that of the HTTP server.
@@ -70,7 +71,7 @@ impl Cluster {
     async fn start(&self, node: u64, data: &Path) {
         self.starts.set(self.starts.get() + 1);
         let image = self.directory.join(format!("{node}-{}", self.starts.get()));
-        let node_started = Node::start(node, data, &image, &self.wires).await;
+        let node_started = Node::start(node, data, &image, &self.wires, SNAPSHOT_EVERY).await;
         self.nodes.borrow_mut().insert(node, node_started);
     }
 

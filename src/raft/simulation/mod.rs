@@ -12,6 +12,7 @@ mod net;
 mod node;
 
 pub(crate) use net::Net;
+pub(crate) use node::single_node;
 
 use crate::{
     raft::Consensus,
@@ -62,11 +63,11 @@ fn run(seed: u64) -> Summary {
 }
 
 /// Runs a scenario in simulated time.
-fn simulate<T>(seed: u64, scenario: impl AsyncFnOnce(&Path, &Tasks) -> T) -> T {
+pub(crate) fn simulate<T>(seed: u64, scenario: impl AsyncFnOnce(&Path, &Tasks) -> T) -> T {
     // Prefer tmpfs: the durability of the simulated disks does not depend on a real disk.
     let memory = Path::new("/dev/shm");
     let directory = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
     let came = runtime.unwrap().block_on(async {
         simulated::begin(seed);
         let tasks = Tasks::new(CancellationToken::new());

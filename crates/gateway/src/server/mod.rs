@@ -26,7 +26,7 @@ use std::{
     convert::Infallible,
     path::{Path, PathBuf},
     pin::pin,
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 use tokio::{
@@ -100,9 +100,7 @@ impl Server {
             let url = format!("{scheme}://{}", socket.local_addr().map_err(failed)?);
             listeners.push(Listener { upstream: upstream.map(Arc::from), url, socket });
         }
-        let metrics = PrometheusBuilder::new()
-            .set_buckets(&[0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0])
-            .and_then(PrometheusBuilder::install_recorder)?;
+        let metrics = recorder()?;
         metrics::describe_counter!(
             "ringfence_gateway_attempts_total",
             "Attempts to send a write, by upstream and outcome."
@@ -192,6 +190,17 @@ impl Server {
         };
         join(serving, confirming).await;
     }
+}
+
+/// Returns the metrics recorder, which all gateways of a process share.
+fn recorder() -> Result<PrometheusHandle, StartError> {
+    static INSTALLED: Mutex<Option<PrometheusHandle>> = Mutex::new(None);
+    let mut installed = INSTALLED.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(handle) = &*installed {
+        return Ok(handle.clone());
+    }
+    let builder = PrometheusBuilder::new().set_buckets(&[0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0])?;
+    Ok(installed.insert(builder.install_recorder()?).clone())
 }
 
 async fn accept(listener: Listener, permits: &Arc<Semaphore>, shared: &Arc<Shared>) -> Infallible {
