@@ -3,7 +3,7 @@ use crate::{
     encryption::{RecordCipher, hex},
     link::{self, Body, Link},
 };
-use ringfence_protocol::body::AuditRecord;
+use ringfence_protocol::{body::AuditRecord, refusal::Cause};
 
 /// Initial buffer capacity in bytes, enough for most records.
 const TYPICAL_RECORD_BYTES: usize = 512;
@@ -12,8 +12,15 @@ const TYPICAL_RECORD_BYTES: usize = 512;
 /// fields therefore writes the same bytes as long as they are empty.
 #[must_use]
 pub fn encode(record: &AuditRecord) -> Vec<u8> {
+    encode_with_cause(record, None)
+}
+
+/// Encodes a record whose `reason` is worded when it is read. The cause follows the record's last field.
+#[doc(hidden)]
+#[must_use]
+pub fn encode_with_cause(record: &AuditRecord, cause: Option<&Cause>) -> Vec<u8> {
     let room = Vec::with_capacity(TYPICAL_RECORD_BYTES);
-    let mut bytes = postcard::to_extend(record, room).expect("a record is always serializable");
+    let mut bytes = postcard::to_extend(&(record, cause), room).expect("a record is always serializable");
     let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     bytes.truncate(end);
     bytes
@@ -26,7 +33,12 @@ const MAX_OMITTED_BYTES: usize = 64;
 #[must_use]
 pub fn decode(bytes: &[u8]) -> Option<AuditRecord> {
     let whole = [bytes, &[0; MAX_OMITTED_BYTES]].concat();
-    postcard::take_from_bytes(&whole).ok().map(|(record, _)| record)
+    let (mut record, rest) = postcard::take_from_bytes::<AuditRecord>(&whole).ok()?;
+    // A cause from a later release leaves the record with its error code.
+    if let Ok(Some(cause)) = postcard::from_bytes::<Option<Cause>>(rest) {
+        record.reason = Some(ringfence_messages::text::of_cause(&cause));
+    }
+    Some(record)
 }
 
 /// Decrypts a stored record. Returns `None` for a signed tree head or the wrong key.

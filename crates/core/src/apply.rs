@@ -6,6 +6,7 @@ use crate::{
     stored::archive_entry::ArchiveLookup,
 };
 use alloc::format;
+use ringfence_protocol::refusal::Violation;
 
 impl State {
     /// Applies a log entry.
@@ -137,10 +138,6 @@ impl State {
         if needed <= self.level {
             return Ok(());
         }
-        Err(Refusal::InvalidTransition(format!(
-            "this request requires feature level {needed}, but the cluster is at level {}; upgrade \
-             all members and check `cluster.max_feature_level`",
-            self.level
-        )))
+        Err(Refusal::InvalidTransition(Violation::LevelTooLow(needed, self.level).into()))
     }
 }

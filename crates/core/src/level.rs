@@ -6,7 +6,7 @@
 use ringfence_protocol::planted;
 
 /// The highest level that this build implements.
-const MAX_SUPPORTED: u32 = FIDELITY;
+const MAX_SUPPORTED: u32 = CAUSES;
 
 /// Returns the highest level that this build advertises. Tests can raise it with [`planted::levels_ahead`].
 #[must_use]
@@ -40,5 +40,8 @@ pub const CONSOLE: u32 = 8;
 
 /// A wait queue that a former holder cannot bypass, further keys of gateway operations, more of their responses,
 /// the recovery of direct operations, the gateway's transparent mode, gateway writes that are claimed and started in one
-/// entry, merged renewals, generations of lease keys, and compressed journal segments.
+/// entry, merged renewals, generations of lease keys, and compressed journal segments. The level of release 0.1.2.
 pub const FIDELITY: u32 = 9;
+
+/// Typed causes instead of sentences in operations and audit records.
+pub const CAUSES: u32 = 10;

@@ -71,9 +71,7 @@ pub use operation::lookup::OperationRef;
 pub use operation::read::{OperationFilter, OperationListing, StoredOperation, fill_operation_details};
 pub use outcome::operation::ApprovalRefusal;
 pub use outcome::operation::ReviewedVersion;
-pub use outcome::operation::etag;
 pub use outcome::operation::{Archived, OperationRefusal, OperationReply};
-pub use outcome::write::{BlockingWrite, Change, WriteCause, WriteRefusal};
 pub use outcome::{
     ArchivedOperation, Event, GrantedLease, HeartbeatResult, Outcome, Refusal, Renewed, Reply, Success,
     WaitEnd, WaitingLease,

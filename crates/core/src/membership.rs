@@ -13,10 +13,13 @@ impl State {
     /// Prevents reuse of a node ID. Idempotent.
     pub(crate) fn retire_node(&mut self, node: u64) -> Result<Success, Refusal> {
         if self.retired.len() >= limits::MAX_RETIRED_NODES && !self.retired.contains(&node) {
-            return Err(Refusal::LimitExceeded(format!(
-                "{} removed nodes per cluster; no more nodes can be removed",
-                limits::MAX_RETIRED_NODES
-            )));
+            return Err(Refusal::LimitExceeded(
+                format!(
+                    "{} removed nodes per cluster; no more nodes can be removed",
+                    limits::MAX_RETIRED_NODES
+                )
+                .into(),
+            ));
         }
         self.retired.insert(node);
         Ok(empty_reply())

@@ -1,6 +1,9 @@
 //! The table of roles and permissions, shared by `apply`, the HTTP routes and the OpenAPI document.
 use alloc::{format, string::String, vec::Vec};
-use ringfence_protocol::Role;
+use ringfence_protocol::{
+    Role,
+    refusal::{Detail, Violation},
+};
 
 /// The kind of caller, for permission checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -98,14 +101,9 @@ pub enum Permission {
 impl Permission {
     /// Describes the denial of this permission to `caller`, naming the roles that have it.
     #[must_use]
-    pub fn denial(self, caller: Caller) -> String {
-        let roles: Vec<_> =
-            Caller::ALL.into_iter().filter(|role| self.is_granted_to(*role)).map(Caller::as_str).collect();
-        format!(
-            "this request requires the role `{}`, but the credential has the role `{}`",
-            roles.join("` or `"),
-            caller.as_str()
-        )
+    pub fn denial(self, caller: Caller) -> Detail {
+        let roles = Caller::ALL.into_iter().filter(|role| self.is_granted_to(*role));
+        Violation::WrongRole(roles.map(|role| role.as_str().into()).collect(), caller.as_str().into()).into()
     }
 
     /// Returns whether this kind of caller has the permission. Ownership of runs and leases is checked

@@ -17,7 +17,7 @@ use crate::{
     },
 };
 use alloc::format;
-use ringfence_protocol::Tenant;
+use ringfence_protocol::{Tenant, refusal::Limit};
 
 /// A tenant's quota as a multiple of the free capacity.
 const QUOTA_FACTOR: u64 = 3;
@@ -78,18 +78,11 @@ impl State {
             return Ok(());
         }
         let uses = self.usage(tenant);
-        let beyond = |what: &str, own: u64, of: SharedCapacity| {
-            let bound = of.bound;
-            let text = format!(
-                "this tenant's share of the cluster's {bound} {what} ({own} in use); release unused leases"
-            );
-            Err(Refusal::LimitExceeded(text))
-        };
         if !leases.allows(uses.leases, 1) {
-            return beyond("held or waiting leases", uses.leases, leases);
+            return Err(Limit::LeaseShare(leases.bound, uses.leases).into());
         }
         if !entries.allows(uses.entries, request.write_set.len() as u64) {
-            return beyond("write set entries", uses.entries, entries);
+            return Err(Limit::EntryShare(entries.bound, uses.entries).into());
         }
         Ok(())
     }
@@ -100,11 +93,7 @@ impl State {
         if (SharedCapacity { bound, used: self.waiters.len() as u64 }).allows(own, 1) {
             return Ok(());
         }
-        let text = format!(
-            "this tenant's share of the cluster's {bound} waiting leases ({own} in use); cancel some \
-             or retry later"
-        );
-        Err(Refusal::LimitExceeded(text))
+        Err(Limit::WaiterShare(bound, own).into())
     }
 
     /// Checks that there is capacity for another idempotency key. Callers with break-glass permission are

@@ -291,10 +291,13 @@ impl State {
         if let (Some(own), Some(named)) = (&subject.tenant, tenant)
             && own != named
         {
-            return Err(Refusal::Forbidden(format!(
-                "this admin can only list the tokens of tenant {own}; use the operator token for other \
+            return Err(Refusal::Forbidden(
+                format!(
+                    "this admin can only list the tokens of tenant {own}; use the operator token for other \
                  tenants"
-            )));
+                )
+                .into(),
+            ));
         }
         let of = subject.tenant.as_ref().or(tenant);
         let tokens = self.tokens.range((start_after(after), Bound::Unbounded));

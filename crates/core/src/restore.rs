@@ -11,6 +11,7 @@ use crate::{
     collections::OrdSet,
     limits,
     state::{ApplyContext, State, records::Timer},
+    stored::text,
 };
 use alloc::vec::Vec;
 use core::fmt;
@@ -26,8 +27,6 @@ const MIN_PLAUSIBLE_UNIX_SECS: u64 = 1_735_689_600;
 /// Fences skipped per second of wall time. This exceeds any cluster's issue rate, so the jump is safe for a
 /// backup of any age.
 const FENCES_PER_SECOND: u64 = 1 << 20;
-/// The reason recorded on runs that a restore ends.
-const REASON: &str = "restored from a backup";
 
 /// The parameters of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -165,7 +164,8 @@ impl State {
         }
         let active = self.runs.iter().filter(|(_, record)| record.state == RunState::Active);
         let runs: Vec<RunId> = active.map(|(id, _)| *id).collect();
-        let reason: Reason = REASON.parse().expect("the reason is short and has no control characters");
+        let reason: Reason =
+            text::RESTORED.parse().expect("the reason is short and has no control characters");
         for run in runs {
             self.terminate_run(run, RunState::Ended, Some(&reason), &mut apply);
             apply.events.clear();

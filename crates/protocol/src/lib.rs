@@ -43,6 +43,9 @@ pub mod name;
 pub mod operation;
 pub mod planted;
 pub mod problem;
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub mod refusal;
 pub mod scope;
 pub mod sse;
 mod text;

@@ -106,7 +106,8 @@ impl ClientWrite {
         world: &mut World,
         command: GatewayRequest,
     ) -> Result<GatewayStatus, Box<Problem>> {
-        let status = call(world, command).map_err(|refusal| Box::new(refusal.into()))?;
+        let status =
+            call(world, command).map_err(|refusal| Box::new(ringfence_messages::problem(refusal)))?;
         if let Some(Operation { id, key, .. }) = &status.operation {
             (self.write.operation, self.write.claim.key) = (Some(*id), key.clone());
         }

@@ -22,7 +22,7 @@ use crate::{
 };
 use chain_history::ChainHistory;
 use retired::RetiredSegment;
-use ringfence_audit::{Body, Chain, Link, Origin, RecordCipher, chain::claims, record::encode};
+use ringfence_audit::{Body, Chain, Link, Origin, RecordCipher, chain::claims, record::encode_with_cause};
 use ringfence_core::{Command, Request};
 use std::{
     collections::VecDeque,
@@ -196,9 +196,9 @@ impl OpenJournal {
             self.mark_entry_complete();
             return Ok(());
         }
-        for record in record::records(command, applied, &self.cipher) {
+        for (record, cause) in record::records(command, applied, &self.cipher) {
             self.recorded.count(&record);
-            let plain = encode(&record);
+            let plain = encode_with_cause(&record, cause.as_ref());
             let body = if record::changes_configuration(&record) { Body::Setting } else { Body::Sealed };
             let link = self.chain.next(|seq, prev| body(self.cipher.seal(seq, prev, &plain)));
             let keys = record::keys::lookup_keys(&record, &self.cipher);

@@ -3,9 +3,10 @@ use super::{AuditOutcome, RECEIPT, blank, http_record, reason_text, with_result}
 use ringfence_audit::RecordCipher;
 use ringfence_core::{Event, GatewayRequest, Identity, RequestKind};
 use ringfence_protocol::{
-    Fingerprint, OperationId, Problem, RunId, Timestamp,
+    Fingerprint, OperationId, RunId, Timestamp,
     api::{AuditRecord, Stage},
     gateway::{AttemptOutcome, GatewayClaim},
+    refusal::Refusal,
 };
 
 const CREATE: &str = "operation.create";
@@ -99,7 +100,7 @@ pub(super) fn is_unaudited(request: &RequestKind) -> bool {
 pub(super) struct WriteStep {
     /// The operation, if the entry created it.
     created: Option<OperationId>,
-    rejection: Option<String>,
+    pub(super) rejection: Option<Refusal>,
 }
 
 impl WriteStep {
@@ -107,7 +108,7 @@ impl WriteStep {
         let RequestKind::Gateway(request) = request else { return None };
         let (new, rejection) = match (&**request, outcome) {
             (GatewayRequest::Write(_, _, ids), AuditOutcome::Refused(refusal, _)) => {
-                (ids.operation, Some(Problem::from((**refusal).clone()).detail))
+                (ids.operation, Some((**refusal).clone()))
             }
             (GatewayRequest::Write(_, _, ids), _) => (ids.operation, None),
             (GatewayRequest::Begin(.., (operation, _)), _) => (*operation, None),
@@ -119,7 +120,7 @@ impl WriteStep {
 
     /// Completes the record of a step. If the step both created and started or rejected the operation, returns a
     /// separate record of the creation, as other gateway writes have.
-    pub(super) fn complete(self, record: &mut AuditRecord) -> Option<AuditRecord> {
+    pub(super) fn complete(&self, record: &mut AuditRecord) -> Option<AuditRecord> {
         let is_decided = record.fence.is_some() || self.rejection.is_some();
         let creation = self.created.filter(|_| is_decided).map(|operation| AuditRecord {
             stage: Stage::Accepted,
@@ -136,7 +137,6 @@ impl WriteStep {
             START.clone_into(&mut record.event);
         }
         record.operation = self.created.or(record.operation);
-        record.reason = self.rejection.or(record.reason.take());
         creation
     }
 }

@@ -9,12 +9,14 @@ use ringfence_audit::{RecordCipher, hex};
 use ringfence_core::{
     Actor, ClientRequest, Command, Denial, Event, GrantedLease, Identity, OperationReply, OperationRequest,
     Recovery, Refusal, Reply, Request, RequestKey, RequestKind, RetentionClasses, SessionRequest, Success,
-    WaitEnd,
+    WaitEnd, level,
 };
 use ringfence_protocol::{
-    Action, ApprovalId, ErrorCode, Fence, LeaseId, OperationId, Principal, Problem, Reason, ResourceId,
-    RunId, Scope, Tenant, Timestamp,
+    Action, ApprovalId, ErrorCode, Fence, LeaseId, OperationId, Principal, Reason, ResourceId, RunId, Scope,
+    Tenant, Timestamp,
     api::{AuditReceipt, AuditRecord, ClaimOutcome, OperationResult, Stage, WriteSetEntry},
+    format::level_9_text,
+    refusal::Cause,
 };
 use std::sync::Arc;
 
@@ -25,6 +27,8 @@ pub(crate) struct AppliedEntry {
     pub(crate) log_index: u64,
     /// The encoded command, or `None` for Raft's internal entries.
     pub(crate) command: Option<bytes::Bytes>,
+    /// The feature level at which the entry was applied.
+    pub(crate) level: u32,
     /// The caller.
     pub(crate) who: Option<Identity>,
     /// The request's outcome.
@@ -166,19 +170,22 @@ impl ReplySummary {
     }
 }
 
-/// Builds an entry's records in order, without sequence numbers or hashes.
-pub(super) fn records(command: Command, applied: AppliedEntry, cipher: &RecordCipher) -> Vec<AuditRecord> {
-    let AppliedEntry { who, came, events, classes, .. } = applied;
+/// Builds an entry's records in order, without sequence numbers or hashes. A cause stands for its record's `reason`.
+pub(super) fn records(
+    command: Command,
+    applied: AppliedEntry,
+    cipher: &RecordCipher,
+) -> impl Iterator<Item = (AuditRecord, Option<Cause>)> + use<> {
+    let AppliedEntry { level, who, came, events, classes, .. } = applied;
     let at = command.wall;
     let (mut records, mut creation) = (Vec::with_capacity(events.len().max(1)), None);
-    let mut is_write_step = false;
+    let mut step = None;
     match command.request {
         Request::Client(client) if gateway::is_unaudited(&client.operation) => {}
         Request::Client(client) => {
-            let step = gateway::WriteStep::of(&client.operation, &came, &events);
+            step = gateway::WriteStep::of(&client.operation, &came, &events);
             records.extend(client_records(at, client, who, came, cipher));
-            is_write_step = step.is_some();
-            creation = step.and_then(|step| step.complete(&mut records[0]));
+            creation = step.as_ref().and_then(|step| step.complete(&mut records[0]));
         }
         Request::Renewals(renewals) => {
             let each = if let AuditOutcome::Each(each) = came { each } else { Vec::new() };
@@ -220,7 +227,7 @@ pub(super) fn records(command: Command, applied: AppliedEntry, cipher: &RecordCi
                 Some(creation)
             }
             // The request did not ask for the automatic lease, so it gets a record of its own.
-            (_, Event::Granted { .. }) if is_write_step => None,
+            (_, Event::Granted { .. }) if step.is_some() => None,
             _ => records.first_mut().filter(|record| covers_event(record, event)),
         };
         let caused = event_record(at, event);
@@ -229,9 +236,16 @@ pub(super) fn records(command: Command, applied: AppliedEntry, cipher: &RecordCi
             None => records.push(caused),
         }
     }
-    records.splice(..0, creation);
-    records.iter_mut().for_each(|record| classify(record, &classes));
-    records
+    creation.iter_mut().chain(&mut records).for_each(|record| classify(record, &classes));
+    let mut cause = step.and_then(|step| store_rejection(&mut records[0], step.rejection?, level));
+    let records = records.into_iter().map(move |record| (record, cause.take()));
+    creation.map(|record| (record, None)).into_iter().chain(records)
+}
+
+/// Returns the cause to store with the record of a rejected write. Below level 10, the record gets a sentence instead.
+fn store_rejection(record: &mut AuditRecord, refusal: Refusal, level: u32) -> Option<Cause> {
+    record.reason = (level < level::CAUSES).then(|| level_9_text::of_refusal(&refusal));
+    record.reason.is_none().then(|| Cause::of(refusal))
 }
 
 /// Builds the record of a client's request, and the receipt that a gateway's report implies.
@@ -428,12 +442,11 @@ fn set_outcome(record: &mut AuditRecord, came: AuditOutcome) {
         }
         AuditOutcome::Refused(refusal, operation) => {
             record.operation = record.operation.or(operation);
-            let problem = Problem::from(*refusal);
             record.stage = Stage::Rejected;
             // A query for an operation also returns the attempts that were rejected because of its key.
-            record.operation = record.operation.or(problem.operation);
-            record.status = Some(problem.status);
-            record.error = Some(problem.error.as_str().to_owned());
+            record.operation = record.operation.or(refusal.operation());
+            record.status = Some(refusal.code().status());
+            record.error = Some(refusal.code().as_str().to_owned());
         }
     }
 }

@@ -54,6 +54,7 @@ fn applied(log_index: u64, request: Request) -> AppliedEntry {
     AppliedEntry {
         log_index,
         command: Some(command.to_bytes().into()),
+        level: ringfence_core::level::supported(),
         who: None,
         came,
         events: Arc::default(),

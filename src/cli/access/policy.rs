@@ -111,7 +111,10 @@ fn quoted(tag: &str) -> String {
 }
 
 fn refused(refusal: Refusal) -> Failure {
-    Failure::Call(Error::Refused { problem: Box::new(refusal.into()), unanswered: None })
+    Failure::Call(Error::Refused {
+        problem: Box::new(ringfence_messages::problem(refusal)),
+        unanswered: None,
+    })
 }
 
 fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {

@@ -58,7 +58,7 @@ pub(crate) async fn load_operation(call: &Call, kept: StoredOperation) -> Result
         StoredOperation::Archived(place) => read(call, place).await?,
     };
     check_allowed(call, &operation).await?;
-    redact(call, &mut operation).await?;
+    present(call, &mut operation).await?;
     Ok(operation)
 }
 
@@ -110,13 +110,15 @@ pub(crate) async fn merge_archived(
     operations.sort_unstable_by_key(|operation| operation.id);
     operations.truncate(page.fetch_limit());
     for operation in &mut operations {
-        redact(call, operation).await?;
+        present(call, operation).await?;
     }
     Ok(operations)
 }
 
-/// Hides the command and result of a gateway operation from all but its owner, approvers and auditors.
-pub(crate) async fn redact(call: &Call, operation: &mut Operation) -> Result<(), ApiError> {
+/// Words an operation's detail, and hides the command and result of a gateway operation from all but its owner,
+/// approvers and auditors.
+pub(crate) async fn present(call: &Call, operation: &mut Operation) -> Result<(), ApiError> {
+    operation.set_detail(ringfence_messages::detail(operation));
     if is_gateway_command(operation.command.as_ref()) {
         redact_for(&subject(call).await?, operation);
     }

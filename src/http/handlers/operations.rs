@@ -297,6 +297,6 @@ async fn write(call: &Call, intent: OperationRequest) -> Result<ApiResponse<api:
     if replayed == Some(true) || operation.outcome == Some(ClaimOutcome::Reused) || is_archived {
         archive::check_allowed(call, &operation).await?;
     }
-    archive::redact(call, &mut operation).await?;
+    archive::present(call, &mut operation).await?;
     Ok(ApiResponse::ok(operation, index).replayed(replayed))
 }

@@ -16,7 +16,8 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use ringfence_core::{OperationReply, OperationRequest, Reply, RequestKind, etag};
+use ringfence_core::{OperationReply, OperationRequest, Reply, RequestKind};
+use ringfence_messages::etag;
 use ringfence_protocol::{ErrorCode, api::Policies};
 use std::sync::Arc;
 

@@ -66,7 +66,7 @@ pub(crate) async fn renew_many(
             reason: None,
         },
         Err(refusal) => {
-            let problem = Problem::from(refusal);
+            let problem = ringfence_messages::problem(refusal);
             let (error, reason) = (Some(problem.error), problem.reason);
             RenewalResult { lease, fence: None, expires_in_ms: None, grant: None, error, reason }
         }

@@ -18,7 +18,10 @@ pub(crate) async fn show(
     let consistency = call.parameters()?.consistency()?;
     let read = call.read(consistency, |state, subject, now| {
         let leases = state.read_resource(subject, &resource, now)?;
-        Ok(ResourceReport { leases, writes: state.resource_writes(subject, &resource) })
+        Ok(ResourceReport {
+            leases,
+            writes: state.resource_writes(subject, &resource, ringfence_messages::detail),
+        })
     });
     let (resource, index) = read.await?;
     Ok(ApiResponse::ok(resource, index))

@@ -149,7 +149,7 @@ async fn check_permission(
         // Deny the request promptly even if the log is unavailable.
         Box::pin(timeout(DENIAL_AUDIT_TIMEOUT, app.consensus.record_denial(denial))).await.ok();
     }
-    let detail = permission.denial(caller);
+    let detail = ringfence_messages::text::of_detail(&permission.denial(caller));
     Err(ApiError::new(ErrorCode::Forbidden, detail))
 }
 

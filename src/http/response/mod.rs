@@ -166,7 +166,7 @@ impl ApiError {
 
     /// Converts a rejection from the state machine.
     pub(crate) fn refused(refusal: Refusal) -> Self {
-        Problem::from(refusal).into()
+        ringfence_messages::problem(refusal).into()
     }
 
     /// Sets whether the request may have been applied.

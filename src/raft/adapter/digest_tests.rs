@@ -18,9 +18,9 @@ fn digests(level: u32) -> [String; 2] {
     let journal = Journal::open(directory.path(), JournalConfig::default(), None).unwrap();
     let (mut state, mut states) = (State::new(), Sha256::new());
     for (log_index, command) in (1..).zip(ringfence_testkit::rejections::log(level)) {
-        let EntryEffects { command, who, came, events, classes, archived, .. } =
+        let EntryEffects { command, level, who, came, events, classes, archived, .. } =
             apply_command(&mut state, command.to_bytes().into()).unwrap().caused;
-        journal.record(AppliedEntry { log_index, command, who, came, events, classes });
+        journal.record(AppliedEntry { log_index, command, level, who, came, events, classes });
         states.update(state.to_bytes());
         states.update(postcard::to_allocvec(&archived).unwrap());
     }

@@ -215,10 +215,10 @@ pub(super) fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<Comma
     let renewals = if let Request::Renewals(renewals) = &command.request { &renewals[..] } else { &[] };
     let callers: Vec<_> = renewals.iter().map(|renewal| state.identify(&renewal.actor)).collect();
     let begins = matches!(command.request, Request::Genesis(_));
-    let classes = state.classes();
+    let (level, classes) = (state.level(), state.classes());
     let decided =
         decided_approval(&command.request).and_then(|(actor, id)| state.operation_under_decision(actor, id));
-    let Outcome { reply, events, archived } = state.apply(command);
+    let Outcome { mut reply, events, archived } = state.apply(command);
     expect_known_level(state)?;
     let compares = compares && reply.is_ok();
     let came = if let Ok(Success { reply: Reply::Each(results), .. }) = &reply {
@@ -226,10 +226,14 @@ pub(super) fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<Comma
     } else {
         AuditOutcome::of(&reply).with_operation(decided)
     };
+    // A reply that is forwarded to a peer carries its detail as a sentence.
+    if let Some(detail) = reply.as_mut().err().and_then(Refusal::detail_mut) {
+        *detail = ringfence_messages::text::of_detail(detail).into();
+    }
     let (events, command) = (events.into(), Some(bytes));
     let began = origin_of(state).filter(|_| begins && reply.is_ok());
     let forgotten = state.evicted_operations();
-    let caused = EntryEffects { at, events, command, who, came, classes, archived, forgotten, began };
+    let caused = EntryEffects { at, events, command, level, who, came, classes, archived, forgotten, began };
     Ok(CommandResult { reply, caused, compares })
 }
 

@@ -309,7 +309,7 @@ impl MembershipManager {
         let applied = self.proposals.propose(Request::RetireNode(id)).await?;
         match applied.reply {
             Some(Ok(_)) => Ok(()),
-            Some(Err(Refusal::LimitExceeded(limit))) => Err(MembersError::TooManyRetired(limit)),
+            Some(Err(Refusal::LimitExceeded(limit))) => Err(MembersError::TooManyRetired(limit.into())),
             Some(Err(_)) | None => Err(Unavailable::Uncertain.into()),
         }
     }

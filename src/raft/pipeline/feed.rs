@@ -34,6 +34,8 @@ pub(crate) struct EntryEffects {
     pub(crate) events: Arc<[Event]>,
     /// The encoded command, or `None` for Raft-internal entries.
     pub(crate) command: Option<Bytes>,
+    /// The feature level at which the entry was applied.
+    pub(crate) level: u32,
     /// The identity of the caller.
     pub(crate) who: Option<Identity>,
     /// The outcome of the command.
@@ -51,12 +53,13 @@ pub(crate) struct EntryEffects {
 impl Feed {
     /// Publishes the effects of the entry at `index`. `log_ms` is the log time after applying it.
     pub(crate) fn publish(&self, index: u64, log_ms: u64, caused: EntryEffects) {
-        let EntryEffects { at, events, command, who, came, classes, archived, forgotten, began } = caused;
+        let EntryEffects { at, events, command, level, who, came, classes, archived, forgotten, began } =
+            caused;
         self.waits.notify_events(log_ms, &events);
         self.revocations.publish(&events);
         if let Some(Journals { audit, archive }) = self.journals.get() {
             let events = Arc::clone(&events);
-            audit.record(AppliedEntry { log_index: index, command, who, came, events, classes });
+            audit.record(AppliedEntry { log_index: index, command, level, who, came, events, classes });
             if let Some(origin) = began {
                 // The archive starts empty, so there is no need to wait for durability.
                 drop(archive.journal().prepare_snapshot_install(origin, 0));

@@ -7,6 +7,7 @@ use crate::{
     outcome::{Refusal, operation::OperationRefusal},
     policy::Requirements,
     state::{ApplyContext, State, operation_tables::key_of},
+    stored::text,
 };
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{
@@ -63,7 +64,7 @@ impl State {
             .map(|byte| format!("{byte:02x}"))
             .collect::<Vec<_>>()
             .concat();
-        let effect = format!("admit the run \"{}\" of {}", run.name, run.created_by);
+        let effect = text::admission_effect(&run.name, &run.created_by);
         let request =
             CreateOperation::new(resource(&run.created_by), ADMIT.parse().expect("an action"), Some(command));
         let key = (format!("{ADMIT}:{id}"), format!("sha256:{digest}").parse().expect("a SHA-256 digest"));

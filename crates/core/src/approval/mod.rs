@@ -129,9 +129,9 @@ impl State {
     ) -> Result<(ApprovalRecord, OperationId, Option<Operation>), Refusal> {
         let record = self.approval_of(context.subject.tenant()?, id)?.as_ref().clone();
         let ApprovalSubject::Operation(operation, _) = record.about else {
-            return Err(Refusal::InvalidTransition(format!(
-                "{id} is an allowance and cannot be approved or denied"
-            )));
+            return Err(Refusal::InvalidTransition(
+                format!("{id} is an allowance and cannot be approved or denied").into(),
+            ));
         };
         let known = self.tables.operation(operation).map(|operation| operation.as_ref().clone());
         Ok((record, operation, known))
@@ -328,7 +328,7 @@ fn name_of(principal: &Principal) -> &str {
 }
 
 fn already_decided(id: ApprovalId, state: ApprovalState) -> Refusal {
-    Refusal::InvalidTransition(format!("{id} is already {state} and cannot be decided again"))
+    Refusal::InvalidTransition(format!("{id} is already {state} and cannot be decided again").into())
 }
 
 /// Truncates text to fit in a [`Reason`].

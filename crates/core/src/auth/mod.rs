@@ -49,7 +49,7 @@ impl Subject {
     /// Returns the caller's tenant. Fails for the operator, which has none.
     pub(crate) fn tenant(&self) -> Result<&Tenant, Refusal> {
         self.tenant.as_ref().ok_or_else(|| {
-            Refusal::Forbidden("the operator token has no tenant; use a tenant's token".to_string())
+            Refusal::Forbidden("the operator token has no tenant; use a tenant's token".into())
         })
     }
 }
@@ -161,7 +161,7 @@ impl State {
         if may {
             Ok(record)
         } else {
-            Err(Refusal::Forbidden(format!("cannot access {run}: {}", ownership_hint(subject))))
+            Err(Refusal::Forbidden(format!("cannot access {run}: {}", ownership_hint(subject)).into()))
         }
     }
 
@@ -174,9 +174,10 @@ impl State {
         if subject.run.is_some() || subject.principal.as_ref() == Some(&record.created_by) {
             return Ok(record);
         }
-        Err(Refusal::Forbidden(format!(
-            "cannot manage the leases of {run}; use the run's credential or its creator's token"
-        )))
+        Err(Refusal::Forbidden(
+            format!("cannot manage the leases of {run}; use the run's credential or its creator's token")
+                .into(),
+        ))
     }
 
     /// Replays an earlier request with the same idempotency key, returning the current state of its result.
@@ -276,6 +277,6 @@ pub(crate) const fn done(reply: Reply) -> Success {
 pub(crate) fn effective_run(context: &RequestContext, named: Option<RunId>) -> Result<RunId, Refusal> {
     named.or(context.subject.run).ok_or_else(|| Refusal::InvalidField {
         field: "run".to_string(),
-        detail: "`run` is required unless the request uses a run credential".to_string(),
+        detail: "`run` is required unless the request uses a run credential".into(),
     })
 }

@@ -46,10 +46,9 @@ impl State {
             return Err(Refusal::IdTaken);
         }
         if self.tenants.get(&tenant).is_some_and(|tenant| tenant.active_runs >= limits::MAX_RUNS_PER_TENANT) {
-            return Err(Refusal::LimitExceeded(format!(
-                "{} active runs per tenant; end unused runs",
-                limits::MAX_RUNS_PER_TENANT
-            )));
+            return Err(Refusal::LimitExceeded(
+                format!("{} active runs per tenant; end unused runs", limits::MAX_RUNS_PER_TENANT).into(),
+            ));
         }
         // An admin creates a run only for break-glass, which must not wait.
         let admission =
@@ -107,9 +106,9 @@ impl State {
         if before == RunState::Active {
             self.terminate_run(run, wanted, Some(reason), apply);
         } else if before != wanted {
-            return Err(Refusal::InvalidTransition(format!(
-                "{run} is already {before} and cannot be changed"
-            )));
+            return Err(Refusal::InvalidTransition(
+                format!("{run} is already {before} and cannot be changed").into(),
+            ));
         }
         self.record_key(context, &Owner::Run(run), RecordedResult::Run(run));
         Ok(self.run_reply(run).map(done).expect("the run was just looked up"))

@@ -169,10 +169,13 @@ impl State {
         if own.clone().count() >= limits::MAX_SESSIONS_PER_CREDENTIAL {
             displaced.extend(own.next().copied());
         } else if valid.len() >= limits::MAX_SESSIONS_PER_TENANT {
-            return Err(Refusal::LimitExceeded(format!(
-                "{} sessions per tenant; revoke unused tokens to end their sessions",
-                limits::MAX_SESSIONS_PER_TENANT
-            )));
+            return Err(Refusal::LimitExceeded(
+                format!(
+                    "{} sessions per tenant; revoke unused tokens to end their sessions",
+                    limits::MAX_SESSIONS_PER_TENANT
+                )
+                .into(),
+            ));
         }
         Ok(displaced.into_iter().map(|(hash, _)| hash).collect())
     }

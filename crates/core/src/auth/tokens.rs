@@ -40,10 +40,13 @@ impl State {
         }
         let tokens = &mut self.tenant(&tenant).tokens;
         if tokens.len() >= limits::MAX_TOKENS_PER_TENANT {
-            return Err(Refusal::LimitExceeded(format!(
-                "{} tokens per tenant; revoke unused tokens, which stop counting after one day",
-                limits::MAX_TOKENS_PER_TENANT
-            )));
+            return Err(Refusal::LimitExceeded(
+                format!(
+                    "{} tokens per tenant; revoke unused tokens, which stop counting after one day",
+                    limits::MAX_TOKENS_PER_TENANT
+                )
+                .into(),
+            ));
         }
         tokens.insert(request.id);
         self.secrets.insert(request.secret_hash, request.id);
@@ -106,12 +109,12 @@ fn token_tenant(context: &RequestContext, named: Option<Tenant>) -> Result<Tenan
         (Some(_), Some(_)) => Err(Refusal::Forbidden(
             "an admin can only create tokens for its own tenant; use the operator token for other \
                  tenants"
-                .to_string(),
+                .into(),
         )),
         (None, Some(named)) => Ok(named),
         (None, None) => Err(Refusal::InvalidField {
             field: "tenant".to_string(),
-            detail: "`tenant` is required when using the operator token".to_string(),
+            detail: "`tenant` is required when using the operator token".into(),
         }),
     }
 }

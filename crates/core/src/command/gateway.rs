@@ -8,6 +8,7 @@ use ringfence_protocol::{
         GatewayBegin, GatewayClaim, GatewayDeliveries, GatewayFreeze, GatewayRead, GatewayReport,
         GatewayStart, GatewayWrite, MAX_DELIVERIES, MAX_WRITE_RESOURCES, is_gateway_command,
     },
+    refusal::Violation,
 };
 use serde::{Deserialize, Serialize};
 
@@ -92,10 +93,10 @@ impl GatewayRequest {
 
 fn check_claim(claim: &GatewayClaim, max_resources: usize) -> Result<(), Refusal> {
     if !is_gateway_command(Some(&claim.command)) {
-        return Err(invalid("command", "`$gateway` must sort first among the command's members".into()));
+        return Err(invalid("command", Violation::MissingMarker));
     }
     if claim.action.is_any() {
-        return Err(invalid("action", "name a single action instead of `*`".into()));
+        return Err(invalid("action", Violation::WildcardAction));
     }
     check_count("other_resources", claim.other_resources.len() + claim.sources.len(), 0..=max_resources - 1)
 }

@@ -11,6 +11,7 @@ use core::ops::RangeInclusive;
 use ringfence_protocol::{
     LeaseId, Scope,
     api::{MAX_CHANGED_FIELDS, MAX_LABELS, MAX_WRITE_SET, WriteSetEntry},
+    refusal::{Detail, Violation},
 };
 
 impl RequestKind {
@@ -83,25 +84,22 @@ fn check_renewals(leases: &[(LeaseId, Option<u64>)]) -> Result<(), Refusal> {
     }
 }
 
-pub(crate) fn invalid(field: &str, detail: String) -> Refusal {
-    Refusal::InvalidField { field: field.to_string(), detail }
+pub(crate) fn invalid(field: &str, detail: impl Into<Detail>) -> Refusal {
+    Refusal::InvalidField { field: field.to_string(), detail: detail.into() }
 }
 
 pub(crate) fn check_range(field: &str, value: u64, range: &RangeInclusive<u64>) -> Result<(), Refusal> {
     if range.contains(&value) {
         return Ok(());
     }
-    Err(invalid(
-        field,
-        format!("{value} is out of range; use a value from {} to {}", range.start(), range.end()),
-    ))
+    Err(invalid(field, Violation::OutOfRange(value, *range.start(), *range.end())))
 }
 
 pub(crate) fn check_count(field: &str, number: usize, range: RangeInclusive<usize>) -> Result<(), Refusal> {
     if range.contains(&number) {
         return Ok(());
     }
-    Err(invalid(field, format!("found {number} items; expected {} to {}", range.start(), range.end())))
+    Err(invalid(field, Violation::WrongCount(number, *range.start(), *range.end())))
 }
 
 pub(crate) fn check_min_segments(scope: &Scope) -> Result<(), Refusal> {

@@ -14,6 +14,7 @@ use ringfence_protocol::{
     Timestamp,
     api::{CancelReason, Executor, Operation, OperationResult},
     gateway::{AttemptOutcome, CAUSE, GatewayBegin, GatewayReport, GatewayStart, GatewayStatus},
+    refusal::Cause,
 };
 
 impl State {
@@ -114,7 +115,7 @@ impl State {
             && let Some(operation) = self.tables.operation(id).filter(|operation| operation.has_not_begun())
         {
             let mut operation = operation.as_ref().clone();
-            operation.detail = reason("the resource changed after the version in the request was read");
+            self.set_cause(&mut operation, Cause::VersionChanged);
             self.tables.put(operation);
         }
     }
@@ -202,7 +203,7 @@ impl State {
         };
         let is_proof = report.outcome == AttemptOutcome::Succeeded && !operation.has_not_begun();
         if !report.attempt.map_or(is_proof, |attempt| call.attempts.contains(&attempt)) {
-            return Err(Refusal::InvalidTransition(format!("{id} was not started by this attempt")));
+            return Err(Refusal::InvalidTransition(format!("{id} was not started by this attempt").into()));
         }
         // With several copies sent, only a success proves anything: another copy may still land.
         let (is_only, is_latest) =
@@ -210,7 +211,7 @@ impl State {
         let resource = operation.resource.clone();
         let was_sending = is_latest && self.finish_sending(id);
         let was_unknown = operation.state == Unknown;
-        operation.detail = None;
+        operation.set_detail(None);
         match report.outcome {
             AttemptOutcome::Succeeded => {
                 self.end_operation(operation, Succeeded, Some(report.result), apply);
@@ -221,9 +222,9 @@ impl State {
             }
             AttemptOutcome::NoEffect if is_only => self.requeue(operation, apply),
             _ if is_latest => {
-                let detail = self.explain_unknown(&report.result);
+                self.explain_unknown(&mut operation, &report.result);
                 self.keep_unconfirmed(&mut operation, report.result);
-                (operation.state, operation.detail) = (Unknown, reason(&detail));
+                operation.state = Unknown;
                 self.store_operation(operation, apply);
                 if was_sending && was_unknown {
                     self.hold_unknown(id, apply);
@@ -237,12 +238,11 @@ impl State {
         }))
     }
 
-    fn explain_unknown(&self, result: &OperationResult) -> String {
+    fn explain_unknown(&self, operation: &mut Operation, result: &OperationResult) {
         let body = result.body.as_ref().filter(|_| self.level >= level::FIDELITY);
-        match (body.and_then(|body| body.value()[CAUSE].as_str().map(String::from)), result.status) {
-            (Some(cause), _) => cause,
-            (None, Some(status)) => format!("the upstream responded with status {status}"),
-            (None, None) => "the upstream did not respond".into(),
+        match body.and_then(|body| body.value()[CAUSE].as_str().map(reason)) {
+            Some(reported) => operation.set_detail(reported),
+            None => self.set_cause(operation, Cause::Inconclusive(result.status)),
         }
     }
 
@@ -297,7 +297,7 @@ impl State {
             if operation.state == Running {
                 let mut operation = operation;
                 operation.state = Unknown;
-                operation.detail = reason("the gateway reported no outcome by the deadline");
+                self.set_cause(&mut operation, Cause::NoReport);
                 self.store_operation(operation, apply);
             } else {
                 self.supersede_approval_of(&operation, None, apply);

@@ -22,6 +22,7 @@ use ringfence_protocol::{
     OperationId, Principal, Reason, Role, RunId, Tenant,
     api::{ApprovalState, CreateOperation},
     gateway::{GatewayFreeze, GatewayStatus, is_gateway_command},
+    refusal::Violation,
 };
 
 fn reply(status: GatewayStatus) -> Success {
@@ -80,12 +81,10 @@ impl State {
     fn on_behalf_of(&self, gateway: &RequestContext, run: RunId) -> Result<RequestContext, Refusal> {
         let subject = self.subject(&Actor::Run(run))?;
         if subject.tenant != gateway.subject.tenant {
-            return Err(Refusal::Forbidden("this gateway serves another tenant".into()));
+            return Err(Refusal::Forbidden(Violation::OtherTenant.into()));
         }
         if let Some(reason) = self.freeze_reason(subject.tenant()?) {
-            return Err(Refusal::Forbidden(format!(
-                "gateway calls are frozen ({reason}); an admin or approver can run `ringfence gateway unfreeze`"
-            )));
+            return Err(Refusal::Forbidden(Violation::Frozen(reason.clone()).into()));
         }
         self.check_admitted(Some(run))?;
         Ok(RequestContext::new(subject, gateway.wall, None))
@@ -120,9 +119,9 @@ impl State {
     /// Keeps a run from starting a gateway operation, or from reporting its outcome.
     pub(crate) fn check_direct(&self, id: OperationId) -> Result<(), Refusal> {
         if self.is_gateway_call(id) {
-            return Err(Refusal::Forbidden(format!(
-                "{id} is executed by the gateway; resend the request there with the same key"
-            )));
+            return Err(Refusal::Forbidden(
+                format!("{id} is executed by the gateway; resend the request there with the same key").into(),
+            ));
         }
         Ok(())
     }
@@ -133,7 +132,7 @@ impl State {
         request: &CreateOperation,
     ) -> Result<(), Refusal> {
         if self.level >= level::GATEWAY && is_gateway_command(request.command.as_ref()) {
-            return Err(invalid("command", "the member `$gateway` is reserved; rename it".into()));
+            return Err(invalid("command", "the member `$gateway` is reserved; rename it"));
         }
         self.check_admitted(context.subject.run)
     }

@@ -2,11 +2,7 @@
 use crate::{
     auth::Subject,
     collections::OrdSet,
-    outcome::{
-        Refusal,
-        operation::OperationRefusal,
-        write::{BlockingWrite, WriteCause, WriteRefusal},
-    },
+    outcome::{Refusal, operation::OperationRefusal},
     state::{
         State,
         operation_tables::OperationIndex,
@@ -21,6 +17,7 @@ use ringfence_protocol::{
     api::{Authority, Operation},
     gateway::{GatewayRead, GatewayStatus, ReadAccess, is_exec_command},
     name::Version,
+    refusal::{BlockingWrite, WriteCause, WriteRefusal},
 };
 use sha2::{Digest, Sha256};
 
@@ -129,9 +126,9 @@ impl State {
         }
         let authority = subject.run.and_then(|run| self.runs.get(&run)).map(|run| run.authority);
         if access == ReadAccess::Write && authority != Some(Authority::Write) {
-            return Err(Refusal::Forbidden(format!(
-                "the run may only propose; use another to write {resource}"
-            )));
+            return Err(Refusal::Forbidden(
+                format!("the run may only propose; use another to write {resource}").into(),
+            ));
         }
         self.check_allowed(subject, resource, &[])
     }

@@ -7,6 +7,7 @@ use crate::{
     permission::Permission,
     queue::blockers::{BlockerKind, LeaseRequestRef},
     state::{ApplyContext, State, records::Owner},
+    stored::text,
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -79,7 +80,7 @@ impl State {
 
 /// Builds a run name from `break glass: ` and the reason, truncated to the maximum length.
 fn name_of(reason: &Reason) -> Reason {
-    let text = format!("break glass: {reason}");
+    let text = text::emergency_run_name(reason);
     let shorter = (1..=text.len()).rev().filter(|end| text.is_char_boundary(*end));
     shorter
         .map(|end| text[..end].trim_end())

@@ -21,6 +21,7 @@ use ringfence_protocol::{
     Fence, LeaseId, Reason, RunId, Scope, Timestamp,
     api::{Lease, LeaseState, Previous, RunState, WriteSetEntry},
     problem::EndReason,
+    refusal::Limit,
 };
 
 /// Maximum number of previous holders listed in a response.
@@ -87,10 +88,7 @@ impl State {
         }
         // Waiters count because they will become holders.
         if record.leases.len() + record.waiting.len() >= limits::MAX_LEASES_PER_RUN {
-            return Err(Refusal::LimitExceeded(format!(
-                "{} held or waiting leases per run; release unused leases",
-                limits::MAX_LEASES_PER_RUN
-            )));
+            return Err(Limit::LeasesPerRun(limits::MAX_LEASES_PER_RUN).into());
         }
         self.may_grant(request)
     }
@@ -105,22 +103,13 @@ impl State {
             return Err(Refusal::IdTaken);
         }
         if self.live_leases + self.waiters.len() as u64 >= limits::MAX_LIVE_LEASES {
-            return Err(Refusal::LimitExceeded(format!(
-                "{} held or waiting leases per cluster; release unused leases",
-                limits::MAX_LIVE_LEASES
-            )));
+            return Err(Limit::Leases(limits::MAX_LIVE_LEASES).into());
         }
         if self.live_entries + request.write_set.len() as u64 > limits::MAX_LIVE_ENTRIES {
-            return Err(Refusal::LimitExceeded(format!(
-                "{} write set entries across all held and waiting leases; release unused leases or \
-                 request fewer scopes",
-                limits::MAX_LIVE_ENTRIES
-            )));
+            return Err(Limit::Entries(limits::MAX_LIVE_ENTRIES).into());
         }
         if self.last_fence >= Fence::MAX - limits::RESERVED_FENCES {
-            return Err(Refusal::LimitExceeded(
-                "the cluster has exhausted its fencing tokens and cannot grant leases".to_string(),
-            ));
+            return Err(Limit::Fences.into());
         }
         Ok(())
     }
@@ -264,9 +253,10 @@ impl State {
         match self.owned_run(&context.subject, run) {
             // A run is evicted before its last lease only when no caller can act for it.
             Ok(record) => Ok(record),
-            Err(Refusal::Forbidden(_)) => Err(Refusal::Forbidden(format!(
-                "{lease} belongs to another run; use that run's credential or its creator's token"
-            ))),
+            Err(Refusal::Forbidden(_)) => Err(Refusal::Forbidden(
+                format!("{lease} belongs to another run; use that run's credential or its creator's token")
+                    .into(),
+            )),
             Err(other) => Err(other),
         }
     }

@@ -52,9 +52,9 @@ impl State {
         let Some(mut live) = self.renewal_context(lease, run_ends_ms) else {
             return Err(match self.ended_waits.get(&lease) {
                 Some(wait) => Refusal::LeaseEnded { lease, reason: wait.why.as_reason() },
-                None => Refusal::InvalidTransition(format!(
-                    "{lease} is still waiting; renew it after it is granted"
-                )),
+                None => Refusal::InvalidTransition(
+                    format!("{lease} is still waiting; renew it after it is granted").into(),
+                ),
             });
         };
         if let Some(end) = live.record.end() {

@@ -166,10 +166,9 @@ impl State {
         if said == Some((summary.state, summary.end)) {
             return Ok(Some(id));
         }
-        Err(Refusal::InvalidTransition(format!(
-            "{id} has already ended in state {} and cannot be changed",
-            summary.state
-        )))
+        Err(Refusal::InvalidTransition(
+            format!("{id} has already ended in state {} and cannot be changed", summary.state).into(),
+        ))
     }
 
     /// Returns the retained range of archive sequence numbers.

@@ -214,9 +214,10 @@ impl State {
         if matches!(state, OperationState::Running | OperationState::Succeeded | OperationState::Unknown) {
             return Ok(());
         }
-        Err(Refusal::InvalidTransition(alloc::format!(
-            "cannot roll back {undone} in state {state}: the operation has not taken effect"
-        )))
+        Err(Refusal::InvalidTransition(
+            alloc::format!("cannot roll back {undone} in state {state}: the operation has not taken effect")
+                .into(),
+        ))
     }
 }
 

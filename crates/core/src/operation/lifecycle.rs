@@ -13,16 +13,19 @@ use crate::{
         ApplyContext, State,
         operation_tables::{ApprovalTimer, OperationIndex},
     },
+    stored::text,
 };
 use alloc::{format, sync::Arc, vec::Vec};
 use ringfence_protocol::{
-    LeaseId, OperationId, OperationState, Role, RunId,
+    LeaseId, OperationId, OperationState, Reason, Role, RunId,
     api::{
         ApprovalState, Authority, CancelReason, CompleteOperation, DoubtOperation, Executor, Operation,
         OperationResult, ResolveOperation,
     },
+    format::level_9_text,
     planted::{self, Bug},
     problem::EndReason,
+    refusal::{Cause, Violation},
 };
 
 /// Maximum number of operations of unknown outcome listed for one lease.
@@ -114,10 +117,7 @@ impl State {
         if context.subject.principal.as_ref() == Some(&operation.created_by) {
             return Ok(operation.as_ref().clone());
         }
-        Err(Refusal::Forbidden(format!(
-            "{id} belongs to {}; use a credential of that principal",
-            operation.created_by
-        )))
+        Err(Refusal::Forbidden(Violation::OtherOwner(id, operation.created_by.clone()).into()))
     }
 
     /// Looks up an operation started by the caller or by a run that the caller created.
@@ -129,19 +129,25 @@ impl State {
         let operation = self.own_operation(context, id)?;
         self.check_direct(id)?;
         let Some(executor) = operation.executor else {
-            return Err(Refusal::InvalidTransition(format!(
-                "{id} has not been started (state: {}); only a started operation can have an outcome",
-                operation.state
-            )));
+            return Err(Refusal::InvalidTransition(
+                format!(
+                    "{id} has not been started (state: {}); only a started operation can have an outcome",
+                    operation.state
+                )
+                .into(),
+            ));
         };
         if context.subject.run.is_none_or(|run| run == executor.run) {
             return Ok(operation);
         }
-        Err(Refusal::Forbidden(format!(
-            "{id} was started by {}; use that run's credential, or have an orchestrator resolve it \
+        Err(Refusal::Forbidden(
+            format!(
+                "{id} was started by {}; use that run's credential, or have an orchestrator resolve it \
              with evidence",
-            executor.run
-        )))
+                executor.run
+            )
+            .into(),
+        ))
     }
 
     /// Checks that the caller's lease permits the whole operation, and returns the lease's run.
@@ -154,9 +160,7 @@ impl State {
         let run = self.run_of_lease(context, lease)?;
         self.acts_for(context, lease, run)?;
         let Some(record) = self.leases.get(&lease) else {
-            return Err(Refusal::InvalidTransition(format!(
-                "{lease} has not been granted; use a lease that is held"
-            )));
+            return Err(Refusal::InvalidTransition(Violation::NotGranted(lease).into()));
         };
         if let Some(end) = record.end() {
             return Err(Refusal::LeaseEnded { lease, reason: end.reason });
@@ -204,14 +208,14 @@ impl State {
             if state == OperationState::AwaitingApproval || self.was_refused(&operation) {
                 self.check_approved(&operation, &requirements)?;
             }
-            return Err(Refusal::InvalidTransition(format!(
-                "cannot start {id} in state {state}; only a queued operation can start"
-            )));
+            return Err(Refusal::InvalidTransition(
+                format!("cannot start {id} in state {state}; only a queued operation can start").into(),
+            ));
         }
         let lease = lease.or(operation.lease).ok_or_else(|| {
             crate::command::validation::invalid(
                 "lease",
-                "`lease` is required to start an operation that was created without one".into(),
+                "`lease` is required to start an operation that was created without one",
             )
         })?;
         let run = self.check_lease_covers(context, lease, &operation)?;
@@ -227,7 +231,7 @@ impl State {
         operation.executor = Some(Executor { run, lease, by_creator: context.subject.run.is_none() });
         operation.started_at = Some(apply.wall);
         if self.level >= crate::level::FIDELITY && self.is_gateway_call(id) {
-            operation.detail = None;
+            operation.set_detail(None);
         }
         self.store_operation(operation, apply);
         Ok(id)
@@ -251,10 +255,13 @@ impl State {
         let was_at_it =
             context.subject.run.is_some() || operation.executor.is_some_and(|executor| executor.by_creator);
         if operation.state == OperationState::Unknown && !was_at_it {
-            return Err(Refusal::Forbidden(format!(
-                "{id} was started by a run and its outcome is unknown; check the target, then \
+            return Err(Refusal::Forbidden(
+                format!(
+                    "{id} was started by a run and its outcome is unknown; check the target, then \
                  resolve the operation with evidence"
-            )));
+                )
+                .into(),
+            ));
         }
         self.end_operation(operation, state.state(), result, apply);
         Ok(id)
@@ -330,12 +337,24 @@ impl State {
             && run.is_some_and(|run| run.authority != Authority::Write)
             && operation.run != context.subject.run
         {
-            return Err(Refusal::Forbidden(format!(
-                "{} belongs to another run, and this run may only propose; use the orchestrator's token",
-                operation.id
-            )));
+            return Err(Refusal::Forbidden(
+                format!(
+                    "{} belongs to another run, and this run may only propose; use the orchestrator's token",
+                    operation.id
+                )
+                .into(),
+            ));
         }
         Ok(())
+    }
+
+    /// Explains an operation's state, in the form that all members store at the current level.
+    pub(crate) fn set_cause(&self, operation: &mut Operation, cause: Cause) {
+        if self.level >= crate::level::CAUSES {
+            (operation.detail, operation.cause) = (None, Some(cause.into()));
+        } else {
+            operation.set_detail(Some(Reason::shortened(&level_9_text::of_cause(&cause))));
+        }
     }
 
     /// Cancels an operation that has not started.
@@ -348,9 +367,7 @@ impl State {
     ) {
         operation.state = OperationState::Canceled;
         operation.cancel_reason = Some(why);
-        let description = why.description();
-        operation.detail =
-            note.map_or_else(|| reason(description), |note| reason(&format!("{description}: {note}")));
+        operation.set_detail(reason(&text::cancellation(why, note)));
         operation.ended_at = Some(apply.wall);
         self.store_operation(operation, apply);
     }
@@ -367,7 +384,9 @@ impl State {
             return Err(invalid_transition(&operation));
         }
         operation.state = OperationState::Unknown;
-        operation.detail = doubt.detail.or(operation.detail);
+        if doubt.detail.is_some() {
+            operation.set_detail(doubt.detail);
+        }
         if let Some(reference) = doubt.reference {
             operation.result.get_or_insert_default().reference = Some(reference);
         }
@@ -388,7 +407,7 @@ impl State {
         for operation in begun.into_iter().filter(|operation| operation.state == OperationState::Running) {
             let mut operation = operation.as_ref().clone();
             operation.state = OperationState::Unknown;
-            operation.detail = reason(&format!("its lease ended: {why}"));
+            self.set_cause(&mut operation, Cause::LeaseEnded(why));
             self.store_operation(operation, apply);
         }
         is_in_doubt
@@ -433,8 +452,7 @@ impl State {
 }
 
 fn invalid_transition(operation: &Operation) -> Refusal {
-    Refusal::InvalidTransition(format!(
-        "{} is in state {}, which does not allow this request",
-        operation.id, operation.state
-    ))
+    Refusal::InvalidTransition(
+        format!("{} is in state {}, which does not allow this request", operation.id, operation.state).into(),
+    )
 }

@@ -7,6 +7,7 @@ use crate::{
         operation::{ApprovalRefusal, OperationRefusal},
     },
     state::{ApplyContext, State, operation_tables::ApprovalRecord},
+    stored::text,
 };
 use alloc::{format, sync::Arc};
 use ringfence_protocol::{
@@ -41,7 +42,7 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<(), Refusal> {
         let mut operation = self.started_operation(context, id)?;
-        let reject = |why| Err(Refusal::InvalidTransition(format!("cannot requeue {id}: {why}")));
+        let reject = |why| Err(Refusal::InvalidTransition(format!("cannot requeue {id}: {why}").into()));
         let Some(executor) = operation.executor.filter(|_| !operation.state.is_terminal()) else {
             return reject("the operation has ended; read its result");
         };
@@ -57,11 +58,12 @@ impl State {
             return Err(Refusal::Forbidden(format!(
                 "only the active run that started {id} can requeue it; check the target, then resolve the \
                  operation with evidence"
-            )));
+            ).into()));
         }
         let approval = operation.approval.and_then(|id| self.tables.approvals.get(&id));
         let is_overdue = approval.is_some_and(|record| record.until_ms <= self.log_ms);
-        (operation.result, operation.detail) = (None, None);
+        operation.result = None;
+        operation.set_detail(None);
         self.return_to_queue(operation, apply);
         let queued = self.tables.operation(id).filter(|operation| is_overdue && operation.has_not_begun());
         if let Some(operation) = queued.map(Arc::clone) {
@@ -98,10 +100,13 @@ impl State {
         let mut operation = self.own_operation(context, id)?;
         self.check_direct(id)?;
         if operation.state != OperationState::Unknown {
-            return Err(Refusal::InvalidTransition(format!(
-                "cannot resume {id} in state {}; only an operation of unknown outcome can be resumed",
-                operation.state
-            )));
+            return Err(Refusal::InvalidTransition(
+                format!(
+                    "cannot resume {id} in state {}; only an operation of unknown outcome can be resumed",
+                    operation.state
+                )
+                .into(),
+            ));
         }
         let run = self.check_lease_covers(context, lease, &operation)?;
         // The earlier attempt may never have arrived, so this one must satisfy the current policy.
@@ -116,7 +121,7 @@ impl State {
             if let Some(reason) = self.freeze_reason(&operation.tenant) {
                 return Err(Refusal::Forbidden(format!(
                     "cannot resume {id} during a freeze ({reason}); try again after `ringfence gateway unfreeze`"
-                )));
+                ).into()));
             }
         }
         operation.executor = Some(Executor { run, lease, by_creator: context.subject.run.is_none() });
@@ -135,7 +140,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let operation = self.operation_of(&context.subject, id)?.as_ref().clone();
         self.check_direct(id)?;
-        let reject = |why| Err(Refusal::InvalidTransition(format!("cannot preempt {id}: {why}")));
+        let reject = |why| Err(Refusal::InvalidTransition(format!("cannot preempt {id}: {why}").into()));
         if operation.business_key.is_none() {
             return reject("the operation has no business key; its owner or an admin can cancel it");
         }
@@ -151,7 +156,7 @@ impl State {
             return reject("the lease is not exclusive; acquire an exclusive lease on its resources");
         }
         self.supersede_approval_of(&operation, None, apply);
-        self.mark_canceled(operation, CancelReason::Preempted, Some(&format!("lease {lease}")), apply);
+        self.mark_canceled(operation, CancelReason::Preempted, Some(&text::preemption_note(lease)), apply);
         Ok(())
     }
 }

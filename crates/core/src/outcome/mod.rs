@@ -1,18 +1,15 @@
 //! Command outcomes: responses, errors and events.
 pub(crate) mod operation;
-pub(crate) mod problem;
-pub(crate) mod write;
 
-use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
-use operation::{OperationRefusal, OperationReply};
+pub use ringfence_protocol::refusal::{ObjectKind, Refusal};
+
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
+use operation::OperationReply;
 use ringfence_protocol::{
     Action, ApprovalId, Fence, LeaseId, OperationId, OperationState, Principal, Reason, ResourceId, RunId,
-    Scope, Tenant,
-    api::{
-        ApprovalState, Authority, Cancellation, Conflict, Lease, Operation, Run, RunState, Token,
-        WriteSetEntry,
-    },
-    problem::{EndReason, WaitsFor},
+    Tenant,
+    api::{ApprovalState, Authority, Cancellation, Lease, Operation, Run, RunState, Token, WriteSetEntry},
+    problem::EndReason,
 };
 use serde::{Deserialize, Serialize};
 
@@ -234,115 +231,6 @@ pub enum Event {
         /// The event for targets.
         withdrawal: ringfence_protocol::api::Withdrawal,
     },
-}
-
-/// The reason a request was rejected. A rejected request only advances log time, unless it is a gateway write.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Refusal {
-    /// The cluster has not been initialized.
-    NotReady,
-    /// The cluster is already initialized.
-    AlreadyBegun,
-    /// No such token or run.
-    Unauthenticated,
-    /// The run has expired.
-    CredentialExpired,
-    /// The token or run was revoked.
-    CredentialRevoked,
-    /// The caller lacks permission, for the given reason.
-    Forbidden(String),
-    /// The run has ended.
-    RunEnded(RunId),
-    /// The object does not exist in the caller's tenant.
-    NotFound(ObjectKind),
-    /// The object's state does not allow the request.
-    InvalidTransition(String),
-    /// A field is invalid.
-    InvalidField {
-        /// The path of the field.
-        field: String,
-        /// A description of the problem.
-        detail: String,
-    },
-    /// The scope has too few segments.
-    ScopeTooBroad(Scope),
-    /// The scope is outside the run's `allow` list.
-    OutsideAllowance(Scope),
-    /// Other runs hold or wait for part of the write set.
-    Conflict {
-        /// The blockers, at most [`MAX_CONFLICTS`].
-        conflicts: Vec<Conflict>,
-        /// Whether blockers were omitted.
-        truncated: bool,
-        /// The 1-based queue position at which the request timed out, if it waited.
-        queue_position: Option<u64>,
-    },
-    /// Waiting would create this wait-for cycle.
-    Deadlock(Vec<WaitsFor>),
-    /// The request was canceled by key or removed from the queue.
-    Canceled,
-    /// The run is already waiting for an overlapping scope.
-    AlreadyWaiting {
-        /// The waiting lease.
-        lease: LeaseId,
-        /// The overlapping scope.
-        scope: Scope,
-    },
-    /// The run already holds an overlapping lease.
-    AlreadyHeld {
-        /// The held lease.
-        lease: LeaseId,
-        /// The overlapping scope.
-        scope: Scope,
-    },
-    /// The lease has ended.
-    LeaseEnded {
-        /// The lease ID.
-        lease: LeaseId,
-        /// The reason the lease ended.
-        reason: EndReason,
-    },
-    /// The key was used for another command.
-    FingerprintConflict,
-    /// The generated ID is in use, because of a duplicate command or a random collision.
-    IdTaken,
-    /// The described limit was reached.
-    LimitExceeded(String),
-    /// The idempotency key table is full until old keys expire.
-    RequestRecordsFull,
-    /// The fence is from another incarnation or does not match the lease.
-    StaleFence {
-        /// The fence that was sent.
-        fence: Fence,
-        /// The lease's fence, if known.
-        current: Option<Fence>,
-    },
-    /// The lease does not cover the resource.
-    OutOfScope(ResourceId),
-    /// The lease does not permit the action, or permits no writes.
-    ActionNotPermitted {
-        /// The requested resource.
-        resource: ResourceId,
-        /// The requested action.
-        action: Action,
-    },
-    /// An operation, approval or policy error.
-    Intent(Box<OperationRefusal>),
-}
-
-/// The kind of object that was not found.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ObjectKind {
-    /// A run.
-    Run,
-    /// A lease.
-    Lease,
-    /// A token.
-    Token,
-    /// An operation.
-    Operation,
-    /// An approval.
-    Approval,
 }
 
 /// Maximum number of conflicts listed in an error.

@@ -1,10 +1,11 @@
 //! Agreement between the cluster and its targets on which writes need approval.
-use crate::{command::validation::invalid, outcome::Refusal, state::State};
+use crate::{command::validation::invalid, outcome::Refusal, state::State, stored::text};
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{
     Action, ResourceId, Scope, Tenant,
     api::{ApprovalRule, Policies, PolicyRule, WriteSetEntry},
     claims::GrantRule,
+    refusal::Violation,
 };
 
 fn grant_rule(rule: &PolicyRule) -> GrantRule {
@@ -45,10 +46,7 @@ pub(crate) fn check_spelling(policies: &Policies, scope: &Scope, action: &Action
         {
             return Err(invalid(
                 "action",
-                format!(
-                    "action `{action}` differs only in case from `{spelled}` in rules[{index}] ({}); use one spelling in both",
-                    rule.scope
-                ),
+                Violation::ActionCase(action.clone(), spelled.clone(), text::rule_name(index, &rule.scope)),
             ));
         }
     }

@@ -19,6 +19,7 @@ use crate::{
         operation::{OperationRefusal, OperationReply},
     },
     state::{ApplyContext, State, operation_tables::PolicyRecord},
+    stored::text,
 };
 use alloc::{
     boxed::Box,
@@ -34,6 +35,7 @@ use ringfence_protocol::{
         Actions, ApprovalRule, BusinessKeyRule, CreateOperation, Json, LeaseRule, Operation, Policies,
         PolicyRule, RequiredBound, Step, WriteSetEntry,
     },
+    refusal::{Detail, Violation},
 };
 use serde::Serialize;
 use values::ShownValue;
@@ -381,7 +383,7 @@ fn apply_rule<'a>(
     if rule.business_key == BusinessKeyRule::Required && !input.has_business_key {
         return Err(named(invalid(
             "business_key",
-            format!("{action} on {resource} requires a `business_key`"),
+            Violation::MissingBusinessKey(action.clone(), resource.clone()),
         )));
     }
     if rule.one_at_a_time {
@@ -407,23 +409,9 @@ const fn stricter(a: ApprovalRule, b: ApprovalRule) -> ApprovalRule {
     }
 }
 
-/// Appends a part to the effect summary, such as `deploy release/prod-eu (environment: "prod-eu")`, or
-/// `…, undone by restore` for a compensation.
 fn describe(effect: &mut String, part: &Part<'_>, shown: &[ShownValue]) {
-    let Part { action, resource, .. } = part;
-    if part.takes_back {
-        effect.push_str(&format!(", undone by {action}"));
-    } else {
-        let before = if effect.is_empty() { "" } else { ", then " };
-        effect.push_str(&format!("{before}{action} {resource}"));
-    }
-    for (at, ShownValue { name, value }) in shown.iter().enumerate() {
-        let before = if at == 0 { " (" } else { ", " };
-        effect.push_str(&format!("{before}{name}: {value}"));
-    }
-    if !shown.is_empty() {
-        effect.push(')');
-    }
+    let shown = shown.iter().map(|shown| (shown.name.as_str(), shown.value.as_str()));
+    text::append_effect(effect, part.action, (!part.takes_back).then_some(part.resource), shown);
 }
 
 fn check_entry(
@@ -512,9 +500,12 @@ fn name_rule<'a>(
 ) -> impl Fn(Refusal) -> Refusal + Copy + 'a {
     move |mut refusal| {
         let index = policies.rules.iter().take_while(|other| !core::ptr::eq(*other, rule)).count();
-        let name = format!("rules[{index}] ({})", rule.scope);
+        let name = text::rule_name(index, &rule.scope);
         if let Refusal::InvalidField { detail, .. } = &mut refusal {
-            *detail = format!("{name}: {detail}");
+            *detail = match &*detail {
+                Detail::Text(text) => format!("{name}: {text}").into(),
+                Detail::Typed(violation) => Violation::InRule(name, violation.clone()).into(),
+            };
         } else if let Refusal::Intent(cause) = &refusal
             && is_strict
         {

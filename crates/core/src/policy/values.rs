@@ -8,7 +8,10 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
-use ringfence_protocol::api::{Json, PolicyRule};
+use ringfence_protocol::{
+    api::{Json, PolicyRule},
+    refusal::Violation,
+};
 use serde_json::Value;
 
 /// Maximum number of characters per value in the effect summary. The approver also sees the full command.
@@ -36,9 +39,7 @@ pub(crate) fn check(
     let at = |pointer: &str| {
         let value = command.pointer(pointer).filter(|value| !value.is_null());
         let path = || format!("{field}{}", pointer.replace('/', "."));
-        value
-            .ok_or_else(|| invalid(&path(), "policy requires this field; add it to the command".to_string()))
-            .map(|value| (value, path()))
+        value.ok_or_else(|| invalid(&path(), Violation::MissingField)).map(|value| (value, path()))
     };
     for pointer in &rule.immutable {
         let (value, field) = at(pointer)?;

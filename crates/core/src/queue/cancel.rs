@@ -46,7 +46,7 @@ impl State {
                 return Err(Refusal::InvalidTransition(
                     "this idempotency key does not belong to an acquire request; pass the key of the \
                      acquire request to cancel"
-                        .to_string(),
+                        .into(),
                 ));
             }
         };

@@ -26,6 +26,7 @@ use ringfence_protocol::{
     api::{Lease, LeaseState},
     planted::{self, Bug},
     problem::EndReason,
+    refusal::Limit,
 };
 
 impl WaiterRecord {
@@ -121,16 +122,10 @@ impl State {
     pub(crate) fn may_wait(&self, request: LeaseRequestRef<'_>) -> Result<(), Refusal> {
         let waiting = self.runs.get(&request.run).map_or(0, |run| run.waiting.len());
         if waiting >= limits::MAX_WAITERS_PER_RUN {
-            return Err(Refusal::LimitExceeded(format!(
-                "{} waiting leases per run; cancel some or retry later",
-                limits::MAX_WAITERS_PER_RUN
-            )));
+            return Err(Limit::WaitersPerRun(limits::MAX_WAITERS_PER_RUN).into());
         }
         if self.waiters.len() >= limits::MAX_WAITERS {
-            return Err(Refusal::LimitExceeded(format!(
-                "{} waiting leases per cluster; retry later",
-                limits::MAX_WAITERS
-            )));
+            return Err(Limit::Waiters(limits::MAX_WAITERS).into());
         }
         let lines = self.tenants.get(request.tenant).map(|tenant| &tenant.lines);
         let is_full = |scope: &Scope| {
@@ -138,11 +133,9 @@ impl State {
             line.is_some_and(|line| line.len() >= limits::MAX_WAITERS_PER_SCOPE)
         };
         match request.write_set.iter().find(|entry| is_full(&entry.scope)) {
-            Some(entry) => Err(Refusal::LimitExceeded(format!(
-                "{} leases waiting for {}; retry later",
-                limits::MAX_WAITERS_PER_SCOPE,
-                entry.scope
-            ))),
+            Some(entry) => {
+                Err(Limit::WaitersPerScope(limits::MAX_WAITERS_PER_SCOPE, entry.scope.clone()).into())
+            }
             None => self.check_waiter_quota(request.tenant),
         }
     }

@@ -6,9 +6,8 @@ use super::{digest::Digest, versions::ancestors};
 use crate::{
     collections::{OrdMap, OrdSet},
     limits,
-    outcome::write::Change,
 };
-use ringfence_protocol::{ResourceId, RunId, Tenant};
+use ringfence_protocol::{ResourceId, RunId, Tenant, refusal::Change};
 use serde::{Deserialize, Serialize};
 
 /// The latest change, and the latest one of any other run, each with its version.

@@ -2,3 +2,4 @@
 pub(crate) mod approval;
 pub(crate) mod archive_entry;
 pub(crate) mod digest;
+pub(crate) mod text;

@@ -104,7 +104,7 @@ fn conflict_reports_holder_time_and_purpose_only_within_the_tenant() {
     world.ask(Actor::Run(run), None, operation).reply.unwrap();
     world.tick(1000);
     let refused = world.exclusive(other, "svc/orders/eu", 1000).unwrap_err();
-    let problem = Problem::from(refused);
+    let problem = ringfence_messages::problem(refused);
     assert_eq!(problem.error, ErrorCode::WriteSetConflict);
     let [conflict] = problem.conflicts.as_deref().unwrap() else { panic!("{problem:?}") };
     assert_eq!((conflict.lease, conflict.run, conflict.expires_in_ms), (id, run, 4000));

@@ -4,8 +4,9 @@ use crate::{
     Action, ApprovalId, Fingerprint, LeaseId, OperationId, OperationState, Principal, Reason, ResourceId,
     RunId, Tenant, Timestamp,
     name::{BusinessKey, Version},
+    refusal::Cause,
 };
-use alloc::{format, string::String, vec::Vec};
+use alloc::{boxed::Box, format, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of steps in an operation.
@@ -327,25 +328,6 @@ pub enum CancelReason {
     Other,
 }
 
-impl CancelReason {
-    /// Returns the text of the operation's `detail`.
-    #[must_use]
-    pub const fn description(self) -> &'static str {
-        match self {
-            Self::Requested | Self::Other => "it was canceled",
-            Self::ApprovalDenied => "its approval was denied",
-            Self::ApprovalExpired => "its approval expired or was voided",
-            Self::ApprovalSuperseded => "its approval was superseded, and no new approval was requested",
-            Self::RunEnded => "the run ended",
-            Self::NotResent => "the request was not resent within a day",
-            Self::Replaced => "a newer request took its business key",
-            Self::Preempted => "another lease holder preempted it before it started",
-            Self::NotSent => "the gateway did not send it",
-            Self::StaleRead => "it was based on a stale read",
-        }
-    }
-}
-
 /// An operation and its current state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -423,6 +405,10 @@ pub struct Operation {
     /// Whether the outcome is unknown, but the operation blocks nothing. Omitted if false.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub is_settled: bool,
+    /// The stored form of a `detail` that the cluster gave, from feature level 10. Only the cluster uses it.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub cause: Option<Box<Cause>>,
 }
 
 impl Operation {
@@ -469,7 +455,14 @@ impl Operation {
             sources: request.sources,
             settles_at: None,
             is_settled: false,
+            cause: None,
         }
+    }
+
+    /// Replaces the detail, in either of its forms, with a text.
+    #[doc(hidden)]
+    pub fn set_detail(&mut self, detail: Option<Reason>) {
+        (self.detail, self.cause) = (detail, None);
     }
 
     /// Returns whether the operation can still be canceled.

@@ -20,6 +20,26 @@ const SENTENCES: [(CancelReason, &str); 6] = [
     (CancelReason::Replaced, "a newer request took its business key"),
 ];
 
+// Never edit these either: `apply` stores them before a note, and in a run that was not admitted.
+impl CancelReason {
+    /// Returns the text of the operation's `detail`.
+    #[must_use]
+    pub const fn description(self) -> &'static str {
+        match self {
+            Self::Requested | Self::Other => "it was canceled",
+            Self::ApprovalDenied => "its approval was denied",
+            Self::ApprovalExpired => "its approval expired or was voided",
+            Self::ApprovalSuperseded => "its approval was superseded, and no new approval was requested",
+            Self::RunEnded => "the run ended",
+            Self::NotResent => "the request was not resent within a day",
+            Self::Replaced => "a newer request took its business key",
+            Self::Preempted => "another lease holder preempted it before it started",
+            Self::NotSent => "the gateway did not send it",
+            Self::StaleRead => "it was based on a stale read",
+        }
+    }
+}
+
 fn sentence_of(reason: CancelReason) -> Option<&'static str> {
     SENTENCES.iter().find(|(known, _)| *known == reason).map(|(_, sentence)| *sentence)
 }
@@ -36,7 +56,7 @@ pub(super) fn stored_reason(operation: &Operation) -> Option<CancelReason> {
     operation.cancel_reason.filter(|reason| !is_implied(*reason))
 }
 
-/// Replaces a released sentence with its reason and that reason's current wording.
+/// Replaces a released sentence with its reason and that reason's description.
 pub(super) fn with_typed_reason(mut operation: Operation) -> Operation {
     // In other states, and with a later reason, `detail` can be any text that a client sent.
     let is_canceled = operation.state == OperationState::Canceled && stored_reason(&operation).is_none();

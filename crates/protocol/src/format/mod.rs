@@ -6,6 +6,9 @@
 #[doc(hidden)]
 pub mod cancel_text;
 mod layouts;
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub mod level_9_text;
 #[doc(hidden)]
 pub mod record;
 

@@ -239,12 +239,17 @@ async fn run_of(call: &Call, credential: &str) -> Result<RunId, ApiError> {
 
 async fn write(call: &Call, request: GatewayRequest) -> Result<ApiResponse<GatewayStatus>, ApiError> {
     let written = call.write(RequestKind::Gateway(Box::new(request))).await.map_err(ApiError::of_run)?;
-    if let Reply::Intent(reply) = &written.reply
+    let mut status = if let Reply::Intent(reply) = &written.reply
         && let OperationReply::Archived(location) = **reply
     {
-        let operation = Some(archive::read(call, location).await?);
-        return Ok(ApiResponse::ok(GatewayStatus { operation, ..GatewayStatus::default() }, written.index));
+        GatewayStatus { operation: Some(archive::read(call, location).await?), ..GatewayStatus::default() }
+    } else if let Reply::Gateway(status) = written.reply {
+        *status
+    } else {
+        return Err(ApiError::unexpected(&written.reply));
+    };
+    if let Some(operation) = &mut status.operation {
+        operation.set_detail(ringfence_messages::detail(operation));
     }
-    let Reply::Gateway(status) = written.reply else { return Err(ApiError::unexpected(&written.reply)) };
-    Ok(ApiResponse::ok(*status, written.index))
+    Ok(ApiResponse::ok(status, written.index))
 }

@@ -15,6 +15,7 @@ use ringfence_core::{Actor, GatewayRequest, Refusal, WriteIds, limits};
 use ringfence_protocol::{
     ApprovalId, LeaseId, OperationId, RunId,
     gateway::{ForRun, GatewayDeliveries, GatewayStatus, GatewayWait, GatewayWrite, WriteWait},
+    refusal::Violation,
 };
 use std::time::Duration;
 use tokio::time::timeout;
@@ -56,7 +57,7 @@ pub(crate) async fn wait(
     let (run, request) = (run_of(&call, &body.credential).await?, body.request);
     let read = call.read(Consistency::Linearizable, |state, gateway, now| {
         if state.subject(&Actor::Run(run))?.tenant != gateway.tenant {
-            return Err(Refusal::Forbidden("this gateway serves another tenant".into()));
+            return Err(Refusal::Forbidden(Violation::OtherTenant.into()));
         }
         Ok(state.write_wait(run, &request, now.log_ms))
     });

@@ -3,12 +3,10 @@ use super::Step;
 use crate::{
     command::{LeaseAttributes, LeaseRequest, Terms, validation::check_min_segments},
     limits,
-    outcome::{
-        Refusal, WaitEnd,
-        write::{WriteCause, WriteRefusal},
-    },
+    outcome::{Refusal, WaitEnd},
     queue::blockers::{BlockerKind, LeaseRequestRef},
     state::{ApplyContext, State, records::Timer, transparent_writes::WriteRecord},
+    stored::text,
 };
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{
@@ -16,6 +14,7 @@ use ringfence_protocol::{
     api::{Actions, Authority, Operation, WriteSetEntry},
     planted::{self, WriteBug},
     problem::EndReason,
+    refusal::{WriteCause, WriteRefusal},
 };
 
 /// The terms that policy sees. The lease lasts as long as its write, so rules about a holder's renewals are met.
@@ -88,8 +87,7 @@ impl State {
         let terms = Terms { wait_ms: limits::RECORD_RETENTION_MS, ..Terms::ttl(limits::WRITE_PICKUP_MS) };
         let (id, run, tenant) = (step.new_lease, step.run, &operation.tenant);
         let mut request = request_for(id, &write_set, terms);
-        request.attributes.purpose =
-            Some(Reason::shortened(&format!("{} as {}", step.write.route, operation.id)));
+        request.attributes.purpose = Some(text::automatic_lease_purpose(&step.write.route, operation.id));
         self.may_lease(run, &request)?;
         self.check_lease_quota(tenant, &request)?;
         let arriving = LeaseRequestRef { tenant, run, write_set: &write_set, place: None };

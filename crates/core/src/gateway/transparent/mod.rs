@@ -13,11 +13,8 @@ use super::{keys::has_same_details, reply};
 use crate::{
     auth::RequestContext,
     command::gateway::WriteIds,
-    outcome::{
-        Refusal, Reply, Success,
-        operation::OperationRefusal,
-        write::{WriteCause, WriteRefusal},
-    },
+    level,
+    outcome::{Refusal, Reply, Success, operation::OperationRefusal},
     state::{
         ApplyContext, State,
         digest::Digest,
@@ -28,7 +25,9 @@ use alloc::{boxed::Box, sync::Arc};
 use ringfence_protocol::{
     Fingerprint, LeaseId, OperationId, OperationState, Problem, Reason, RunId, Tenant,
     api::{CancelReason, Json, Operation, OperationResult, RunState},
+    format::level_9_text,
     gateway::{AttemptOutcome, DETAILS, GatewayReport, GatewayStart, GatewayStatus, GatewayWrite, WriteWait},
+    refusal::{Cause, WriteCause, WriteRefusal},
 };
 
 /// One step of a request, and the run for which the gateway makes it.
@@ -51,14 +50,24 @@ fn is_same_request(operation: &Operation, step: &Step<'_>, fingerprint: Fingerpr
             .is_none_or(|approved| approved.is_null() || approved == destination(&step.write.claim.command))
 }
 
-fn cancel_reason(refusal: &Refusal) -> CancelReason {
-    if let Refusal::Intent(refusal) = refusal
-        && let OperationRefusal::Write(write) = &**refusal
-        && let WriteCause::StaleRead(..) = write.cause
-    {
-        return CancelReason::StaleRead;
+/// The reason that a request ends without a send.
+enum NotSent<'a> {
+    Rejected(&'a Refusal),
+    Cause(Cause),
+    /// The gateway gave up. Its text is part of the command, so it is the same on every node.
+    Withdrawn(&'a Reason),
+}
+
+impl NotSent<'_> {
+    fn cancel_reason(&self) -> CancelReason {
+        if let Self::Rejected(Refusal::Intent(refusal)) = self
+            && let OperationRefusal::Write(write) = &**refusal
+            && let WriteCause::StaleRead(..) = write.cause
+        {
+            return CancelReason::StaleRead;
+        }
+        CancelReason::NotSent
     }
-    CancelReason::NotSent
 }
 
 impl State {
@@ -99,7 +108,7 @@ impl State {
                 (record.run, record.request) == (run, write.request) && write.step >= record.next_step
             })
         {
-            self.abandon_write(id, cancel_reason(refusal), &Problem::from(refusal.clone()).detail, apply);
+            self.abandon_write(id, NotSent::Rejected(refusal), apply);
         }
         result
     }
@@ -144,6 +153,31 @@ impl State {
         Ok(advanced)
     }
 
+    /// Takes a claimed write as far as it can go in one log entry. The gateway sends only if the reply has a fence.
+    ///
+    /// Three things are told apart. The *operation* is the write. A *request* is one client call at one replica, and a
+    /// retry is another request for the same operation. A *step* is one command of a request, with a rising number and
+    /// a new attempt ID. One request at a time owns the operation, as its [`WriteRecord`] states.
+    ///
+    /// | Operation | Result |
+    /// | --- | --- |
+    /// | Awaiting approval | Stays so, unless its reads are stale |
+    /// | Queued | Starts, gets a queue position, or is rejected |
+    /// | Running, or waiting for another request | This request follows that one |
+    /// | Unknown | As if queued when a resend is safe and the gateway asks for it; otherwise reported as it is |
+    ///
+    /// The checks are ordered by the races that they decide:
+    ///
+    /// 1. A step started an attempt, but its reply was lost and the gateway gave up. Its withdrawal names that attempt,
+    ///    which proves that nothing was sent. Otherwise the write would become unknown.
+    /// 2. A step can be committed twice, or after its successor. Such a copy changes nothing. It gets the fence only
+    ///    while its own attempt is running, because any other start would have no gateway waiting to send it.
+    /// 3. A client retries at another replica while its first request is sending or waiting. Taking the operation over
+    ///    would send it twice or lose its queue position, so the retry waits for the result.
+    /// 4. Another run writes while this write waits for a lease or an approver. The reads are therefore checked at every
+    ///    step, including the entry that starts it. They are those from the request's arrival, since a later read
+    ///    cannot have influenced its body. An unknown write that is not resent skips the check: it may have landed, and
+    ///    a rejection would claim that it had not.
     fn advance_write(
         &mut self,
         step: &Step<'_>,
@@ -224,7 +258,7 @@ impl State {
                 return Err(blocker.into());
             }
             self.update_write(id, |record| record.next_step = write.step.saturating_add(1));
-            self.abandon_write(id, CancelReason::NotSent, why.as_str(), apply);
+            self.abandon_write(id, NotSent::Withdrawn(why), apply);
             return Ok(reply(self.status_of(id, apply.wall)));
         }
         let lease = self.secure_lease(step, operation, apply)?;
@@ -259,14 +293,22 @@ impl State {
     }
 
     /// Ends a request that sent nothing. An operation without a key or an approval has no further use.
-    fn abandon_write(&mut self, id: OperationId, reason: CancelReason, why: &str, apply: &mut ApplyContext) {
+    fn abandon_write(&mut self, id: OperationId, why: NotSent<'_>, apply: &mut ApplyContext) {
         self.leave_write_queue(id, apply);
         let has_key = self.write_record(id).is_none_or(|record| record.has_key);
         let Some(operation) = self.tables.operation(id).filter(|operation| operation.has_not_begun()) else {
             return;
         };
         let mut operation = operation.as_ref().clone();
-        operation.detail = Some(Reason::shortened(why));
+        let reason = why.cancel_reason();
+        match why {
+            NotSent::Rejected(refusal) if self.level < level::CAUSES => {
+                operation.set_detail(Some(Reason::shortened(&level_9_text::of_refusal(refusal))));
+            }
+            NotSent::Rejected(refusal) => self.set_cause(&mut operation, Cause::of(refusal.clone())),
+            NotSent::Cause(cause) => self.set_cause(&mut operation, cause),
+            NotSent::Withdrawn(text) => operation.set_detail(Some(Reason::shortened(text.as_str()))),
+        }
         if has_key || (operation.approval.is_some() && reason != CancelReason::StaleRead) {
             return self.tables.put(operation);
         }

@@ -3,10 +3,7 @@ use super::Step;
 use crate::{
     auth::owner_of,
     gateway::ordering::is_at_or_above,
-    outcome::{
-        Refusal,
-        write::{Change, WriteCause, WriteRefusal},
-    },
+    outcome::Refusal,
     state::{ApplyContext, State, digest::KeyId, run_history::Basis},
 };
 use alloc::vec::Vec;
@@ -16,6 +13,7 @@ use ringfence_protocol::{
     api::Operation,
     gateway::{GatewayClaim, ReadCheck, ReadDelivery},
     planted::{self, WriteBug},
+    refusal::{Change, WriteCause, WriteRefusal},
 };
 
 fn is_related(one: &ResourceId, other: &ResourceId) -> bool {

@@ -5,7 +5,7 @@ use crate::{
 };
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use ringfence_protocol::{
-    OperationState, ResourceId,
+    OperationState, Reason, ResourceId,
     api::{CancelReason, Operation},
     gateway::{MARKER, ResourceWrite, WriteRole},
 };
@@ -13,7 +13,12 @@ use ringfence_protocol::{
 const MAX_LISTED: usize = 100;
 const MAX_REJECTED: usize = 5;
 
-fn describe(subject: &Subject, role: WriteRole, operation: &Operation) -> ResourceWrite {
+fn describe(
+    subject: &Subject,
+    role: WriteRole,
+    operation: &Operation,
+    detail: Option<Reason>,
+) -> ResourceWrite {
     let command = operation.command.as_ref().filter(|_| subject.may_inspect(Some(&operation.created_by)));
     ResourceWrite {
         role,
@@ -24,15 +29,22 @@ fn describe(subject: &Subject, role: WriteRole, operation: &Operation) -> Resour
         run: operation.executor.map(|executor| executor.run).or(operation.run),
         requested_at: operation.created_at,
         request: command.and_then(|command| command.value()[MARKER]["request"].as_str().map(String::from)),
-        detail: operation.detail.clone(),
+        detail,
         settles_at: operation.settles_at,
     }
 }
 
 impl State {
     /// Returns the gateway writes that block a resource, those that wait for it, and its latest rejected or settled ones.
+    /// `detail` words the explanation of each.
     #[must_use]
-    pub fn resource_writes(&self, subject: &Subject, resource: &ResourceId) -> Vec<ResourceWrite> {
+    pub fn resource_writes(
+        &self,
+        subject: &Subject,
+        resource: &ResourceId,
+        detail: fn(&Operation) -> Option<Reason>,
+    ) -> Vec<ResourceWrite> {
+        let describe = |role, operation: &Operation| describe(subject, role, operation, detail(operation));
         let tenant = subject.tenant.as_ref().filter(|_| self.check_allowed(subject, resource, &[]).is_ok());
         let Some(tenant) = tenant else { return Vec::new() };
         let is_queued = |operation: &Operation| {
@@ -44,7 +56,7 @@ impl State {
             open.extend(self.overlapping(tenant, resource).filter(|it| self.is_gateway_call(it.id)));
         }
         let blocking =
-            open.iter().filter(|it| !it.has_not_begun()).map(|it| describe(subject, WriteRole::Blocking, it));
+            open.iter().filter(|it| !it.has_not_begun()).map(|it| describe(WriteRole::Blocking, it));
         let settling = self.overlapping_holds(tenant, resource).map(|(id, hold)| ResourceWrite {
             role: WriteRole::Blocking,
             operation: id,
@@ -53,19 +65,17 @@ impl State {
             action: hold.action.clone(),
             run: Some(hold.run),
             requested_at: hold.requested_at,
-            request: self
-                .tables
-                .operation(id)
-                .and_then(|it| describe(subject, WriteRole::Blocking, it).request),
+            request: self.tables.operation(id).and_then(|it| describe(WriteRole::Blocking, it).request),
             detail: "another copy may still land".parse().ok(),
             settles_at: hold.until.map(|(_, at)| at),
         });
-        let waiting =
-            open.iter().filter(|it| is_queued(it)).map(|it| describe(subject, WriteRole::Waiting, it));
+        let waiting = open.iter().filter(|it| is_queued(it)).map(|it| describe(WriteRole::Waiting, it));
         let own = self.tables.listed(OperationIndex::Resource(tenant.clone(), resource.clone()), None);
         let is_rejected = |it: &Operation| {
             matches!(it.cancel_reason, Some(CancelReason::NotSent | CancelReason::StaleRead))
-                || (it.has_not_begun() && it.detail.is_some() && self.is_gateway_call(it.id))
+                || (it.has_not_begun()
+                    && (it.detail.is_some() || it.cause.is_some())
+                    && self.is_gateway_call(it.id))
         };
         let rejected: Vec<_> = own.filter(|it| is_rejected(it) || it.is_settled).collect();
         let latest = rejected[rejected.len().saturating_sub(MAX_REJECTED)..].iter();
@@ -74,9 +84,11 @@ impl State {
             .chain(settling)
             .chain(waiting)
             .take(MAX_LISTED)
-            .chain(latest.map(|it| {
-                describe(subject, if it.is_settled { WriteRole::Settled } else { WriteRole::Rejected }, it)
-            }))
+            .chain(
+                latest.map(|it| {
+                    describe(if it.is_settled { WriteRole::Settled } else { WriteRole::Rejected }, it)
+                }),
+            )
             .filter(|write| seen.insert(write.operation))
             .filter(|write| self.check_allowed(subject, &write.resource, &[]).is_ok())
             .collect()

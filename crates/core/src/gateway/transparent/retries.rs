@@ -19,6 +19,7 @@ use ringfence_protocol::{
     api::{CancelReason, Operation},
     gateway::{CanceledRequest, GatewayWrite, ReadCheck, WriteDelivery, WriteEffect},
     planted::{self, WriteBug},
+    refusal::Limit,
 };
 
 impl State {
@@ -58,10 +59,7 @@ impl State {
         if step.write.has_key || count < limits::MAX_UNDELIVERED_PER_RUN {
             return Ok(());
         }
-        Err(Refusal::LimitExceeded(format!(
-            "{} writes per run without a key or a delivered response; send keys, or use a new run",
-            limits::MAX_UNDELIVERED_PER_RUN
-        )))
+        Err(Limit::UndeliveredWrites(limits::MAX_UNDELIVERED_PER_RUN).into())
     }
 
     /// Makes identical requests of the run continue this operation.

@@ -1,4 +1,5 @@
 //! The consequences of a write's outcome: its lease, the hold on its resources, and the end of that hold.
+use super::NotSent;
 use crate::{
     auth::RequestContext,
     command::operation::OperationRequest,
@@ -16,6 +17,7 @@ use ringfence_protocol::{
     Reason,
     api::{CancelReason, Operation},
     planted::{self, WriteBug},
+    refusal::Cause,
 };
 
 /// Time for which a write without `settle_ms` keeps its lease, so that a resend need not queue behind its own waiters.
@@ -46,7 +48,7 @@ impl State {
             Unknown => self.hold_unknown(id, apply),
             Queued if before.is_some_and(|before| !before.has_not_begun()) => {
                 self.remove_hold(id);
-                self.abandon_write(id, CancelReason::NotSent, "the attempt had no effect", apply);
+                self.abandon_write(id, NotSent::Cause(Cause::NoEffect), apply);
             }
             Succeeded | Failed | Canceled => self.end_write(&operation, record, call.attempts.len(), apply),
             AwaitingApproval | Queued | _ => self.leave_write_queue(id, apply),
@@ -73,10 +75,8 @@ impl State {
             self.put_hold(operation, record, apply);
         }
         if let Some(hold) = self.writes.holds.get(&id) {
-            let end = hold.until.map_or_else(|| "it is resolved".into(), |(_, at)| format!("{at}"));
             let mut operation = operation.clone();
-            let detail = format!("another copy may still land, so different writes wait until {end}");
-            operation.detail = Some(Reason::shortened(&detail));
+            self.set_cause(&mut operation, Cause::CopyMayLand(hold.until.map(|(_, at)| at)));
             self.tables.put(operation);
         }
         if let Some(ticket) = record.progress.ticket {
@@ -200,7 +200,8 @@ impl State {
         self.remove_hold(*id);
         if let Some(operation) = self.tables.operation(*id) {
             let mut operation = operation.as_ref().clone();
-            (operation.detail, operation.evidence) = (None, Some(resolution.evidence.clone()));
+            operation.set_detail(None);
+            operation.evidence = Some(resolution.evidence.clone());
             self.tables.put(operation);
         }
         Some(*id)

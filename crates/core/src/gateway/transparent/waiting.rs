@@ -3,9 +3,9 @@
 //! A write first waits for its automatic lease in the lease queue. With a lease, it waits for the overlapping writes
 //! that may still land, and for those that arrived earlier and have their leases too. A write of the second stage never
 //! waits for one of the first, so the two queues cannot deadlock.
+use super::NotSent;
 use crate::{
     limits,
-    outcome::write::{WriteCause, WriteRefusal},
     state::{
         ApplyContext, State, digest::Digest, records::Timer, transparent_writes::Ticket, wait_queue::Seq,
     },
@@ -15,6 +15,7 @@ use ringfence_protocol::{
     LeaseId, OperationId, OperationState, RunId,
     api::{CancelReason, Conflict, Operation},
     gateway::{GatewayWait, WriteWait},
+    refusal::{Cause, WriteCause, WriteRefusal},
 };
 
 /// Time beyond the grace period for which a write stays queued after its gateway has disconnected from a node.
@@ -144,7 +145,7 @@ impl State {
 
     pub(crate) fn expire_ticket(&mut self, name: LeaseId, apply: &mut ApplyContext) {
         if let Some(ticket) = self.drop_ticket(name) {
-            self.abandon_write(ticket.operation, CancelReason::NotSent, "the gateway stopped waiting", apply);
+            self.abandon_write(ticket.operation, NotSent::Cause(Cause::GatewayStoppedWaiting), apply);
         }
     }
 }

@@ -51,6 +51,7 @@ record_layout!(with_json Operation {
         4 => sources since 9,
         5 => settles_at since 9,
         6 => is_settled since 9,
+        7 => cause since 10,
     }
     after_read { with_typed_reason }
 });

@@ -1,0 +1,52 @@
+//! The names and summaries that `apply` composes and stores at every feature level. **Never edit them.**
+//!
+//! A node that stored another word would diverge from its peers and stop. Store a new explanation as a
+//! [`Cause`](ringfence_protocol::refusal::Cause) instead.
+use alloc::{format, string::String};
+use ringfence_protocol::{
+    Action, LeaseId, OperationId, Principal, Reason, ResourceId, Scope, api::CancelReason,
+};
+
+pub(crate) const RESTORED: &str = "restored from a backup";
+
+pub(crate) fn rule_name(index: usize, scope: &Scope) -> String {
+    format!("rules[{index}] ({scope})")
+}
+
+pub(crate) fn emergency_run_name(reason: &Reason) -> String {
+    format!("break glass: {reason}")
+}
+
+pub(crate) fn automatic_lease_purpose(route: &Reason, operation: OperationId) -> Reason {
+    Reason::shortened(&format!("{route} as {operation}"))
+}
+
+pub(crate) fn cancellation(reason: CancelReason, note: Option<&str>) -> String {
+    let description = reason.description();
+    note.map_or_else(|| description.into(), |note| format!("{description}: {note}"))
+}
+
+pub(crate) fn preemption_note(lease: LeaseId) -> String {
+    format!("lease {lease}")
+}
+
+pub(crate) fn admission_effect(name: &Reason, creator: &Principal) -> String {
+    format!("admit the run \"{name}\" of {creator}")
+}
+
+/// Appends a part to the effect of an approval, such as `deploy release/prod-eu (environment: "prod-eu")`. A
+/// compensation has no resource.
+pub(crate) fn append_effect<'a>(
+    effect: &mut String,
+    action: &Action,
+    resource: Option<&ResourceId>,
+    shown: impl Iterator<Item = (&'a str, &'a str)>,
+) {
+    effect.push_str(&match resource {
+        None => format!(", undone by {action}"),
+        Some(resource) if effect.is_empty() => format!("{action} {resource}"),
+        Some(resource) => format!(", then {action} {resource}"),
+    });
+    let values = shown.map(|(name, value)| format!("{name}: {value}"));
+    effect.extend(values.reduce(|all, next| format!("{all}, {next}")).map(|all| format!(" ({all})")));
+}

@@ -1,0 +1,126 @@
+//! Conversion of rejections to API problems.
+use crate::text;
+use alloc::{
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use ringfence_protocol::{
+    OperationState, Problem,
+    refusal::{ApprovalRefusal, OperationRefusal, Refusal, WriteCause},
+};
+
+/// Minimum and maximum retry delay suggested after a conflict, in milliseconds.
+const RETRY_MS: (u64, u64) = (100, 5000);
+
+/// Formats a policy version as an `ETag`.
+#[must_use]
+pub fn etag(version: u64) -> String {
+    format!("\"{version}\"")
+}
+
+/// Returns the response to a rejected request.
+#[must_use]
+pub fn problem(refusal: Refusal) -> Problem {
+    let mut problem = Problem::new(refusal.code(), text::of_refusal(&refusal));
+    problem.operation = refusal.operation();
+    match refusal {
+        Refusal::RunEnded(run) => problem.run = Some(run),
+        Refusal::InvalidField { field, .. } => problem.field = Some(field),
+        Refusal::ScopeTooBroad(scope) | Refusal::OutsideAllowance(scope) => {
+            problem.resource = Some(scope.as_str().into());
+        }
+        Refusal::Conflict { conflicts, truncated, queue_position } => {
+            problem.resource = conflicts.first().map(|conflict| conflict.scope.to_string());
+            let soonest = conflicts.iter().map(|conflict| conflict.expires_in_ms).min();
+            problem.retry_after_ms = Some(soonest.unwrap_or(0).clamp(RETRY_MS.0, RETRY_MS.1));
+            problem.conflicts = Some(conflicts);
+            problem.queue_position = queue_position;
+            problem.conflicts_truncated = truncated.then_some(true);
+        }
+        Refusal::Deadlock(cycle) => {
+            problem.resource = cycle.first().map(|step| step.scope.to_string());
+            problem.cycle = Some(cycle);
+        }
+        Refusal::AlreadyWaiting { lease, scope } | Refusal::AlreadyHeld { lease, scope } => {
+            (problem.lease, problem.resource) = (Some(lease), Some(scope.as_str().into()));
+        }
+        Refusal::LeaseEnded { lease, reason } => {
+            (problem.lease, problem.reason) = (Some(lease), Some(reason));
+        }
+        Refusal::RequestRecordsFull => mark_table_full(&mut problem),
+        Refusal::StaleFence { fence, current } => {
+            (problem.fence, problem.current_fence) = (Some(fence), current);
+        }
+        Refusal::OutOfScope(resource) | Refusal::ActionNotPermitted { resource, .. } => {
+            problem.resource = Some(resource.as_str().into());
+        }
+        Refusal::Intent(refusal) => add_operation_members(&mut problem, *refusal),
+        Refusal::NotReady
+        | Refusal::AlreadyBegun
+        | Refusal::Unauthenticated
+        | Refusal::CredentialExpired
+        | Refusal::CredentialRevoked
+        | Refusal::Forbidden(_)
+        | Refusal::NotFound(_)
+        | Refusal::InvalidTransition(_)
+        | Refusal::Canceled
+        | Refusal::FingerprintConflict
+        | Refusal::IdTaken
+        | Refusal::LimitExceeded(_) => {}
+    }
+    problem
+}
+
+/// Keeps the code `overloaded` of 0.1.0, but does not suggest that an immediate retry can help.
+fn mark_table_full(problem: &mut Problem) {
+    problem.title = "A table of the cluster is full".into();
+    problem.retry_after_ms = Some(60_000);
+}
+
+fn add_operation_members(problem: &mut Problem, refusal: OperationRefusal) {
+    match refusal {
+        OperationRefusal::OtherMeaning { state, .. } => problem.state = Some(state),
+        OperationRefusal::InProgress { state, resource, .. } => {
+            (problem.state, problem.resource) = (Some(state), Some(resource.as_str().into()));
+        }
+        OperationRefusal::OutcomeUnknown(_) => problem.state = Some(OperationState::Unknown),
+        OperationRefusal::MutableReference { field } | OperationRefusal::InexactNumber { field } => {
+            problem.field = Some(field);
+        }
+        OperationRefusal::LeaseForbidden(scope)
+        | OperationRefusal::ScopeUnknown(scope)
+        | OperationRefusal::TooBroad { scope, .. } => problem.resource = Some(scope.as_str().into()),
+        OperationRefusal::StalePolicies { expected, current } => {
+            problem.expected_etag = (expected != u64::MAX).then(|| etag(expected));
+            problem.current_etag = Some(etag(current));
+        }
+        OperationRefusal::Approval(
+            ApprovalRefusal::Superseded(Some(seen)) | ApprovalRefusal::Overtaken(seen),
+        ) => {
+            problem.resource = Some(seen.resource.as_str().into());
+            problem.expected_etag = seen.version.map(|version| version.as_str().into());
+        }
+        OperationRefusal::Full => mark_table_full(problem),
+        OperationRefusal::Rule(_, cause) => add_operation_members(problem, *cause),
+        OperationRefusal::StaleVersion(resource) | OperationRefusal::VersionRequired(resource) => {
+            problem.resource = Some(resource.as_str().into());
+        }
+        OperationRefusal::Write(refusal) => {
+            problem.resource = Some(refusal.resource.as_str().into());
+            match refusal.cause {
+                WriteCause::LeaseLost(lease, reason) => {
+                    (problem.lease, problem.reason) = (Some(lease), Some(reason));
+                }
+                WriteCause::Lease(conflict, _) => problem.conflicts = Some(Vec::from([*conflict])),
+                WriteCause::Write(blocker) => problem.state = Some(blocker.state),
+                WriteCause::StaleRead(..) | WriteCause::Unread | WriteCause::Identical(_) => {}
+            }
+        }
+        OperationRefusal::NotAdmitted(_)
+        | OperationRefusal::KeyMissing
+        | OperationRefusal::LookupOutdated
+        | OperationRefusal::KeyRetired
+        | OperationRefusal::Approval(_) => {}
+    }
+}
