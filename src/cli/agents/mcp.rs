@@ -13,7 +13,7 @@ use ringfence_client::{
     agent::{Agent, IntentStore},
 };
 use ringfence_gateway::{Gateway, RelayOptions, relay};
-use ringfence_protocol::{OperationState, Reason, Role, Scope, api::Run, gateway::is_gateway_command};
+use ringfence_protocol::{OperationState, Reason, Role, Scope, api::Run, gateway::OperationKind};
 use std::{path::PathBuf, process::ExitCode};
 use tokio::io::{stdin, stdout};
 
@@ -112,7 +112,7 @@ async fn withdraw_approvals(caller: &Client, run: &Run) -> Option<()> {
     };
     for operation in holder.api().operations(&filter).await.ok()?.body.items {
         // If this fails, the approval expires.
-        if is_gateway_command(operation.command.as_ref()) {
+        if operation.kind() == OperationKind::Gateway {
             holder.api().cancel_operation(operation.id).await.ok();
         }
     }

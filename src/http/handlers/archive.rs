@@ -16,7 +16,7 @@ use ringfence_core::{
 use ringfence_protocol::{
     ErrorCode, OperationId,
     api::{Approval, Operation},
-    gateway::{MARKER, is_gateway_command},
+    gateway::{MARKER, OperationKind},
 };
 use std::ops::ControlFlow;
 
@@ -81,7 +81,7 @@ pub(crate) async fn complete_approval(call: &Call, approval: &mut Approval) -> R
         let operation = load_operation(call, found.await?.0).await?;
         fill_operation_details(approval, &operation);
     }
-    if is_gateway_command(approval.command.as_ref()) {
+    if OperationKind::of(approval.command.as_ref()) == OperationKind::Gateway {
         redact_approval(&subject(call).await?, approval);
     }
     Ok(())
@@ -89,7 +89,9 @@ pub(crate) async fn complete_approval(call: &Call, approval: &mut Approval) -> R
 
 /// Hides the request of a gateway operation from all but its owner, approvers and auditors.
 pub(crate) fn redact_approval(reader: &Subject, approval: &mut Approval) {
-    if is_gateway_command(approval.command.as_ref()) && !reader.may_inspect(approval.requested_by.as_ref()) {
+    if OperationKind::of(approval.command.as_ref()) == OperationKind::Gateway
+        && !reader.may_inspect(approval.requested_by.as_ref())
+    {
         (approval.command, approval.effect) = (Some(redacted_command()), None);
     }
 }
@@ -119,7 +121,7 @@ pub(crate) async fn merge_archived(
 /// approvers and auditors.
 pub(crate) async fn present(call: &Call, operation: &mut Operation) -> Result<(), ApiError> {
     operation.set_detail(ringfence_messages::detail(operation));
-    if is_gateway_command(operation.command.as_ref()) {
+    if operation.kind() == OperationKind::Gateway {
         redact_for(&subject(call).await?, operation);
     }
     Ok(())

@@ -6,7 +6,7 @@ use ringfence_protocol::{
     ApprovalId, Fingerprint, LeaseId, OperationId, RunId,
     gateway::{
         GatewayBegin, GatewayClaim, GatewayDeliveries, GatewayFreeze, GatewayRead, GatewayReport,
-        GatewayStart, GatewayWrite, MAX_DELIVERIES, MAX_WRITE_RESOURCES, is_gateway_command,
+        GatewayStart, GatewayWrite, MAX_DELIVERIES, MAX_WRITE_RESOURCES, OperationKind,
     },
     refusal::Violation,
 };
@@ -92,7 +92,7 @@ impl GatewayRequest {
 }
 
 fn check_claim(claim: &GatewayClaim, max_resources: usize) -> Result<(), Refusal> {
-    if !is_gateway_command(Some(&claim.command)) {
+    if OperationKind::of(Some(&claim.command)) != OperationKind::Gateway {
         return Err(invalid("command", Violation::MissingMarker));
     }
     if claim.action.is_any() {

@@ -21,7 +21,7 @@ use alloc::{boxed::Box, format, vec::Vec};
 use ringfence_protocol::{
     OperationId, Principal, Reason, Role, RunId, Tenant,
     api::{ApprovalState, CreateOperation},
-    gateway::{GatewayFreeze, GatewayStatus, is_gateway_command},
+    gateway::{GatewayFreeze, GatewayStatus, OperationKind},
     refusal::Violation,
 };
 
@@ -131,7 +131,9 @@ impl State {
         context: &RequestContext,
         request: &CreateOperation,
     ) -> Result<(), Refusal> {
-        if self.level >= level::GATEWAY && is_gateway_command(request.command.as_ref()) {
+        if self.level >= level::GATEWAY
+            && OperationKind::of(request.command.as_ref()) == OperationKind::Gateway
+        {
             return Err(invalid("command", "the member `$gateway` is reserved; rename it"));
         }
         self.check_admitted(context.subject.run)

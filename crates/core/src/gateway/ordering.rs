@@ -15,7 +15,7 @@ use core::ops::Bound;
 use ringfence_protocol::{
     OperationId, OperationState, ResourceId, Scope, Tenant,
     api::{Authority, Operation},
-    gateway::{GatewayRead, GatewayStatus, ReadAccess, is_exec_command},
+    gateway::{GatewayRead, GatewayStatus, OperationKind, ReadAccess},
     name::Version,
     refusal::{BlockingWrite, WriteCause, WriteRefusal},
 };
@@ -105,7 +105,7 @@ impl State {
         let run = self.write_record(write.id).map(|record| record.run).or(write.run);
         self.level >= crate::level::FIDELITY
             && outer.state == OperationState::Running
-            && is_exec_command(outer.command.as_ref())
+            && outer.kind() == OperationKind::Exec
             && outer.executor.is_some_and(|executor| Some(executor.run) == run)
     }
 

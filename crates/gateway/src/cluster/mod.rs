@@ -9,7 +9,10 @@ use ringfence_client::{Call, Client, Error, OperationFilter};
 use ringfence_protocol::{
     ErrorCode, LeaseId, OperationId, OperationState, Problem,
     api::{LeaseState, Operation, OperationResult},
-    gateway::{AttemptOutcome, ForRun, GatewayBegin, GatewayReport, GatewayStatus, GatewayWait},
+    gateway::{
+        AttemptOutcome, ForRun, GatewayBegin, GatewayClaim, GatewayRead, GatewayReport, GatewayStart,
+        GatewayStatement, GatewayStatus, GatewayWait, GatewayWrite,
+    },
     idempotency::IdempotencyKey,
     problem::Applied,
 };
@@ -22,6 +25,36 @@ const REPORT_WITHIN: Duration = Duration::from_secs(60);
 const DECISION_POLL: Duration = Duration::from_millis(500);
 const LEASE_POLL: Duration = Duration::from_millis(500);
 
+/// A request on behalf of a run that is safe to repeat.
+pub(crate) trait RunRequest: Serialize + Sync {
+    /// The last segment of its path.
+    const ENDPOINT: &str;
+}
+
+impl RunRequest for GatewayBegin {
+    const ENDPOINT: &str = "begin";
+}
+
+impl RunRequest for GatewayClaim {
+    const ENDPOINT: &str = "claim";
+}
+
+impl RunRequest for GatewayRead {
+    const ENDPOINT: &str = "read";
+}
+
+impl RunRequest for GatewayStart {
+    const ENDPOINT: &str = "start";
+}
+
+impl RunRequest for GatewayStatement {
+    const ENDPOINT: &str = "statement";
+}
+
+impl RunRequest for GatewayWrite {
+    const ENDPOINT: &str = "write";
+}
+
 /// The cluster, on behalf of one run.
 pub(crate) struct Cluster<'a> {
     pub(crate) client: &'a Client,
@@ -29,15 +62,10 @@ pub(crate) struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    /// Sends a request that is safe to repeat.
-    pub(crate) async fn call(
-        &self,
-        name: &str,
-        request: &(impl Serialize + Sync),
-    ) -> Result<GatewayStatus, Error> {
+    pub(crate) async fn call<R: RunRequest>(&self, request: &R) -> Result<GatewayStatus, Error> {
         let body = ForRun { credential: self.credential.to_owned(), request };
         // The cluster ignores the key, but with one the client reports whether an earlier try went unanswered.
-        send(self.client, name, Call::post(format!("/v1/gateway/{name}"), &body)).await
+        send(self.client, R::ENDPOINT, Call::post(format!("/v1/gateway/{}", R::ENDPOINT), &body)).await
     }
 
     /// Waits at a node until a blocked write can make progress.

@@ -37,7 +37,7 @@ pub(crate) async fn read(
         access: call.route.access,
     };
     // The version is sampled first: a write during the read must invalidate it.
-    let status = cluster.call("read", &request).await.map_err(|error| {
+    let status = cluster.call(&request).await.map_err(|error| {
         let mut problem = rejection(&error);
         if problem.error == ErrorCode::OutcomeUnknown {
             problem.detail += ", or send `Ringfence-Read-Anyway: true`";

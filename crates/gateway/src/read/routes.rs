@@ -24,7 +24,7 @@ pub(crate) async fn allow_list(cluster: &Cluster<'_>) -> Result<Option<Vec<Scope
         sources: Vec::new(),
         access: ReadAccess::Whole,
     };
-    Ok(cluster.call("read", &request).await.map_err(|error| rejection(&error))?.allow)
+    Ok(cluster.call(&request).await.map_err(|error| rejection(&error))?.allow)
 }
 
 /// Whether an `allow` list covers any resource of a route.

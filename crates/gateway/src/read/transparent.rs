@@ -54,7 +54,7 @@ pub(crate) async fn authorize(
         sources,
         access: call.route.access,
     };
-    let status = cluster.call("read", &request).await.map_err(|error| rejection(&error))?;
+    let status = cluster.call(&request).await.map_err(|error| rejection(&error))?;
     let tracked = status.run.zip(status.read_version);
     Ok(tracked.map(|(run, version)| ReadDelivery { run, resource, version, is_partial: false }))
 }

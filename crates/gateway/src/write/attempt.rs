@@ -62,7 +62,7 @@ impl Write<'_> {
             needs_grant: call.upstream.guarded,
         };
         let (attempt, deadline) = (start.attempt, self.attempt_deadline());
-        match self.context.cluster.call("start", &start).await {
+        match self.context.cluster.call(&start).await {
             Ok(status) => {
                 let operation = operation.clone();
                 Ok(Begun::Started(Box::new(Started { connection, operation, status, attempt, deadline })))

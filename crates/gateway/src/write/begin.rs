@@ -34,7 +34,7 @@ impl Write<'_> {
             needs_grant: call.upstream.guarded,
         };
         let (attempt, deadline) = (begin.attempt, self.attempt_deadline());
-        let status = match cluster.call("begin", &begin).await {
+        let status = match cluster.call(&begin).await {
             Ok(status) => status,
             // If the start was committed after all, the resource would otherwise stay blocked.
             Err(error) if error.may_have_happened() => {

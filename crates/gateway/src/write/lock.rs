@@ -56,7 +56,7 @@ async fn lock(context: Context<'_>, info: &Value, ttl_ms: Option<u64>) -> Result
         sources: Vec::new(),
         access: ReadAccess::Write,
     };
-    context.cluster.call("read", &read).await.map_err(|error| rejection(&error))?;
+    context.cluster.call(&read).await.map_err(|error| rejection(&error))?;
     let entry = WriteSetEntry { scope: resource.scope(), mode: Mode::Exclusive, actions: Actions::ANY };
     let mut request = AcquireLease::new(vec![entry]);
     (request.ttl_ms, request.purpose) = (Some(ttl_ms.unwrap_or(UNRENEWED_TTL_MS)), Some(purpose.clone()));

@@ -113,7 +113,7 @@ impl Write<'_> {
     }
 
     async fn advance(&self, claim: &GatewayClaim) -> Result<Response, Problem> {
-        let status = self.context.cluster.call("claim", claim).await.map_err(|error| rejection(&error))?;
+        let status = self.context.cluster.call(claim).await.map_err(|error| rejection(&error))?;
         self.proceed(claim, status).await
     }
 

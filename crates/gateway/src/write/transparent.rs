@@ -168,7 +168,7 @@ impl Write<'_> {
             withdrawal: withdrawal.map(Reason::shortened),
             deliveries: session.deliveries.take(),
         };
-        let result = self.context.cluster.call("write", &write).await;
+        let result = self.context.cluster.call(&write).await;
         match &result {
             Ok(status) => session.note(status),
             Err(_) => session.deliveries.restore(write.deliveries),

@@ -40,16 +40,37 @@ pub const EXEC_MARKER: &str = "$exec";
 /// The resource below which policy controls the admission of runs.
 pub const ADMISSION_PREFIX: &str = "ringfence/runs/";
 
-/// Whether a command belongs to a gateway operation. Members are sorted, and the marker must be the first.
-#[must_use]
-pub fn is_gateway_command(command: Option<&Json>) -> bool {
-    command.is_some_and(|command| command.as_str().starts_with("{\"$gateway\":"))
+/// The executor of an operation. It is stored as the first member of the command, whose members are sorted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OperationKind {
+    /// A client sends the write and reports its outcome.
+    Direct,
+    /// A gateway does, and the command has [`MARKER`].
+    Gateway,
+    /// A process, whose command has [`EXEC_MARKER`]. It contains the gateway writes of the run that executes it.
+    Exec,
 }
 
-/// Whether a command has [`EXEC_MARKER`]. Such an operation contains the gateway writes of the run that executes it.
-#[must_use]
-pub fn is_exec_command(command: Option<&Json>) -> bool {
-    command.is_some_and(|command| command.as_str().starts_with("{\"$exec\":"))
+impl OperationKind {
+    /// Returns the kind of the operation that has this command.
+    #[must_use]
+    pub fn of(command: Option<&Json>) -> Self {
+        let members = command.and_then(|command| command.as_str().strip_prefix("{\""));
+        match members.and_then(|members| members.split_once("\":")) {
+            Some((MARKER, _)) => Self::Gateway,
+            Some((EXEC_MARKER, _)) => Self::Exec,
+            _ => Self::Direct,
+        }
+    }
+}
+
+impl Operation {
+    /// Returns the kind of executor.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn kind(&self) -> OperationKind {
+        OperationKind::of(self.command.as_ref())
+    }
 }
 
 /// Returns the digest in the command of a gateway operation. Claims of 0.1.1 have none.

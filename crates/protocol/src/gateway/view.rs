@@ -1,5 +1,5 @@
 //! The description of a gateway request for its approver.
-use super::{DETAILS, is_gateway_command};
+use super::{DETAILS, OperationKind};
 use crate::api::Json;
 use alloc::{format, string::String, vec, vec::Vec};
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,8 @@ impl RequestView {
     /// If no view was recorded, the result has the request line, the fields in `show` and a warning.
     #[must_use]
     pub fn of(command: Option<&Json>) -> Option<Self> {
-        let mut command = command.filter(|command| is_gateway_command(Some(command)))?.value();
+        let mut command =
+            command.filter(|command| OperationKind::of(Some(command)) == OperationKind::Gateway)?.value();
         let request = command[super::MARKER]["request"].as_str().map(String::from)?;
         let recorded = command.get_mut(DETAILS).and_then(|details| details.get_mut("view"));
         if let Some(view) = recorded.and_then(|view| serde_json::from_value(view.take()).ok()) {

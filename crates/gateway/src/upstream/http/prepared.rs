@@ -129,7 +129,7 @@ impl Prepared<'_> {
             }
         };
         let request = GatewayStatement { operation: attempt.operation, command: (&command).into() };
-        let status = timeout_at(attempt.deadline, context.cluster.call("statement", &request)).await;
+        let status = timeout_at(attempt.deadline, context.cluster.call(&request)).await;
         let token = status.ok().and_then(Result::ok).and_then(|status| status.token);
         token.map(ControlFlow::Continue).ok_or(NotSent(UpstreamError::NoStatement))
     }
