@@ -3,7 +3,8 @@
 import os
 import signal
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Protocol
 
@@ -15,6 +16,11 @@ from .network import Breakpoint, Network
 
 # When the upstream applies a write whose response is unfinished.
 APPLIED = ("first", "later", "never")
+# On a busy machine, a timeout can come first and give a fault another effect than the intended one.
+MAX_INJECTIONS = 5
+
+# A method of `Faults`, its point or one of APPLIED, and a resource.
+Injection = tuple[Callable[[str, str], None], str, str]
 
 
 class Load(Protocol):
@@ -28,6 +34,20 @@ class Faults(ABC):
     network: Network
     replicas: list[Gateway]
     workload: Load
+
+    @property
+    @abstractmethod
+    def events(self) -> Counter[str]:
+        """The number of times that each situation has occurred."""
+
+    def provoke(self, causes: Mapping[str, Injection]) -> None:
+        """Inject each fault, and again until its event has occurred."""
+        for event, (fault, point, resource) in causes.items():
+            for _ in range(MAX_INJECTIONS):
+                print(fault.__name__, point, resource)
+                fault(point, resource)
+                if self.events[event]:
+                    break
 
     def kill(self, point: str, resource: str) -> None:
         with self.held(point, resource) as replica, self._without(replica):

@@ -31,10 +31,11 @@ class Scenario(Faults):
         sshd: Sshd,
         make_gateway: Callable[..., Gateway],
         cleanup: ExitStack,
+        is_soak: bool = False,
     ) -> None:
         self.tenant, self.ledger, self.network = tenant, Ledger(), Network(cleanup)
         self.took_effect: Callable[[str], bool] = self.ledger.find_or_abort
-        self.events: Counter[str] = Counter()
+        self._events: Counter[str] = Counter()
         shutil.copyfile(Path(__file__).with_name("append.sh"), sshd.home / "append.sh")
         (sshd.home / "append.sh").chmod(0o644)
         self._ssh_link = cleanup.enter_context(closing(Proxy(sshd.port)))
@@ -48,8 +49,15 @@ class Scenario(Faults):
 
         self.replicas = [start_replica(index) for index in range(2)]
         upstream.default = self.ledger.respond
-        self.workload = cleanup.enter_context(closing(Workload(tenant, [each.url for each in self.replicas])))
+        urls = [each.url for each in self.replicas]
+        self.workload = cleanup.enter_context(closing(Workload(tenant, urls, is_soak)))
         upstream.default = self._count_late_writes
+
+    @property
+    def events(self) -> Counter[str]:
+        # Other threads add keys, and only a copy is atomic.
+        parts = (self._events, self.workload.events, self.ledger.events, self.network.events)
+        return sum((part.copy() for part in parts), Counter())
 
     def drop(self, point: str, resource: str) -> None:
         with self.held(point, resource, drops=True):
@@ -74,7 +82,6 @@ class Scenario(Faults):
         self._run_until("all writes have finished", self.workload.finished)
         for replica in self.replicas:
             assert replica.process.stop() == 0, replica.log
-        self.events += self.workload.events + self.ledger.events + self.network.events
         return dict(violations(self.ledger.history, self.workload.acknowledged, dict(self._states())))
 
     def _states(self) -> Iterator[tuple[str, str]]:
@@ -100,8 +107,8 @@ class Scenario(Faults):
         finally:
             unfinished.released.set()
         if resource != SSH:
-            self.events[f"unfinished response {'stalled' if stalls else 'cut'}"] += 1
-            self.events["unfinished write applied later"] += applied == "later"
+            self._events[f"unfinished response {'stalled' if stalls else 'cut'}"] += 1
+            self._events["unfinished write applied later"] += applied == "later"
         self.await_write(resource)
 
     def _await_successor(self, resource: str) -> None:
@@ -112,7 +119,7 @@ class Scenario(Faults):
 
     def _count_late_writes(self, request: Received) -> Reply:
         if fence := request.headers.get("ringfence-fence"):
-            self.events["late"] += int(fence) < self.workload.granted[request.path[1:]]
+            self._events["late"] += int(fence) < self.workload.granted[request.path[1:]]
         return self.ledger.respond(request)
 
     def _run_until(self, description: str, condition: Callable[[], bool]) -> None:
@@ -142,5 +149,5 @@ class Scenario(Faults):
         state = "succeeded" if self.took_effect(operation["id"]) else "failed"
         body = {"state": state, "evidence": "the ledger"}
         if self.tenant.approver.send("POST", f"/v1/operations/{operation['id']}/resolve", body).is_success:
-            self.events[f"resolved {state}"] += 1
-            self.events["SSH command resolved"] += operation["resource"] == SSH
+            self._events[f"resolved {state}"] += 1
+            self._events["SSH command resolved"] += operation["resource"] == SSH

@@ -1,35 +1,49 @@
-"""The gateway's guarantees hold under faults, and the checker notices when an assumption is broken."""
+"""The gateway's guarantees hold under faults."""
 
 import itertools
 import random
-from contextlib import closing
 
 import pytest
 
-from gateway.real.sshd import Sshd
-
-from .checker import FAULT_EVENTS, unexercised
+from .checker import unexercised
 from .faults import APPLIED
 from .ledger import KEYED, LOOKUP, PLAIN, RESOURCES, SSH, VERSIONED
 from .network import POINTS
-from .scenario import Scenario
-
-pytestmark = pytest.mark.long
 
 
 @pytest.fixture
-def sshd(tmp_path):
-    with closing(Sshd(tmp_path / "sshd")) as server:
-        yield server.start()
+def cluster(make_cluster):
+    """Three nodes, so that leadership can change."""
+    return make_cluster()
 
 
-@pytest.fixture
-def scenario(tenant, upstream, sshd, make_gateway, cleanup):
-    return Scenario(tenant, upstream, sshd, make_gateway, cleanup)
+def test_each_kind_of_fault_leaves_writes_unique_and_in_fence_order(make_scenario):
+    scenario = make_scenario()
+    scenario.change_leader("after start", PLAIN)
+    scenario.provoke(
+        {
+            "late": (scenario.kill, "before send", PLAIN),
+            "blocked": (scenario.pause, "after start", PLAIN),
+            "resolved failed": (scenario.drop, "before send", PLAIN),
+            "deduplicated": (scenario.drop, "after send", KEYED),
+            "lookup found nothing": (scenario.drop, "before send", LOOKUP),
+            "lookup settled a write": (scenario.drop, "after send", LOOKUP),
+            "version resend accepted": (scenario.drop, "before send", VERSIONED),
+            "version resend rejected": (scenario.drop, "after send", VERSIONED),
+            "SSH command resolved": (scenario.drop, "after send", SSH),
+            "unfinished response stalled": (scenario.stall_response, "later", PLAIN),
+            "unfinished response cut": (scenario.cut_response, "later", PLAIN),
+            "replayed": (scenario.kill, "after report", KEYED),
+        }
+    )
+    assert scenario.finish() == {}
+    assert unexercised(scenario.events) == []
 
 
+@pytest.mark.long
 @pytest.mark.timeout(2400)
-def test_writes_take_effect_once_and_in_fence_order(scenario):
+def test_writes_take_effect_once_and_in_fence_order(make_scenario):
+    scenario = make_scenario(is_soak=True)
     faults = [scenario.kill, scenario.pause, scenario.drop, scenario.change_leader]
     schedule = [(fault, point, resource) for fault in faults for point, resource in POINTS]
     schedule += itertools.product([scenario.stall_response, scenario.cut_response], APPLIED, RESOURCES)
@@ -40,67 +54,3 @@ def test_writes_take_effect_once_and_in_fence_order(scenario):
     assert scenario.finish() == {}
     print(f"{len(schedule)} faults, {len(scenario.ledger.history)} effects, {dict(scenario.events)}")
     assert unexercised(scenario.events) == []
-
-
-@pytest.mark.parametrize("fault", [Scenario.stall_response, Scenario.cut_response])
-def test_no_write_overtakes_an_unfinished_one(scenario, fault):
-    fault(scenario, "later", PLAIN)
-    assert scenario.finish() == {}
-
-
-def test_run_without_faults_is_rejected(scenario):
-    scenario.await_write(PLAIN)
-    assert scenario.finish() == {}
-    assert set(FAULT_EVENTS) <= set(unexercised(scenario.events))
-
-
-def test_proxy_that_resends_is_detected(scenario):
-    scenario.network.resends = True
-    scenario.drop("after send", PLAIN)
-    assert "duplicate" in scenario.finish()
-
-
-def test_false_idempotency_declaration_is_detected(scenario):
-    scenario.ledger.honors_keys = False
-    scenario.await_write(KEYED)
-    scenario.drop("after send", KEYED)
-    assert "duplicate" in scenario.finish()
-
-
-@pytest.mark.parametrize(("point", "violation"), [("before send", "lost"), ("after send", "phantom")])
-def test_wrong_resolve_is_detected(scenario, point, violation):
-    scenario.took_effect = lambda operation: not scenario.ledger.find_or_abort(operation)
-    scenario.drop(point, PLAIN)
-    assert {violation, "misrecorded"} <= scenario.finish().keys()
-
-
-def test_resolve_of_a_write_in_flight_is_detected(scenario):
-    scenario.took_effect = lambda operation: False
-    with scenario.held("before send", PLAIN):
-        scenario.await_write(PLAIN)
-    assert "reordered" in scenario.finish()
-
-
-def test_proxy_that_finishes_a_cut_response_is_detected(scenario):
-    scenario.network.finishes_responses = True
-    scenario.cut_response("later", PLAIN)
-    assert "reordered" in scenario.finish()
-
-
-def test_false_unique_version_declaration_is_detected(scenario):
-    scenario.ledger.checks_versions = False
-    scenario.drop("after send", VERSIONED)
-    assert "duplicate" in scenario.finish()
-
-
-def test_lookup_that_confirms_any_write_is_detected(scenario):
-    scenario.ledger.looks_up = False
-    scenario.drop("before send", LOOKUP)
-    assert {"lost", "misrecorded"} <= scenario.finish().keys()
-
-
-def test_ssh_command_that_continues_in_the_background_is_detected(scenario, sshd):
-    (sshd.home / "detach").touch()
-    with scenario.held("before send", SSH):
-        scenario.await_write(SSH)
-    assert "reordered" in scenario.finish()

@@ -19,7 +19,7 @@ TTL_MS = 1000
 # Longer than the lease, so that a paused replica outlasts it.
 REQUEST_TIMEOUT_S = 2
 THINK_TIME_S = 0.05
-# The pace of the resources that are not under a fault, relative to the one that is.
+# In a soak test, the pace of the resources that are not under a fault, relative to the one that is.
 BACKGROUND_PACE = 0.1
 BLOCKED = {"outcome_unknown", "operation_in_progress"}
 RETRYABLE = BLOCKED | {"out_of_scope", "no_leader", "busy", "overloaded", "shutting_down"}
@@ -36,7 +36,7 @@ class Write:
 class Workload:
     """Two agents per resource. `urls` are the replicas that currently receive new requests."""
 
-    def __init__(self, tenant: Tenant, urls: list[str]) -> None:
+    def __init__(self, tenant: Tenant, urls: list[str], is_soak: bool) -> None:
         self.urls = urls
         self.focus: str | None = None
         self.acknowledged: set[str] = set()
@@ -44,6 +44,7 @@ class Workload:
         # The latest fence of each resource that was granted, got a response other than a replay, and wrote.
         self.granted, self.answered, self.written = (dict.fromkeys(RESOURCES, 0) for _ in range(3))
         self.draining = False
+        self._background_pace = BACKGROUND_PACE if is_soak else 0
         self._closed = threading.Event()
         self._pool = ThreadPoolExecutor(2 * len(RESOURCES))
         self._agents = [self._pool.submit(self._agent, Run(tenant).api, each) for each in 2 * RESOURCES]
@@ -60,7 +61,7 @@ class Workload:
         request = {"write_set": [{"scope": resource, "mode": "exclusive"}], "ttl_ms": TTL_MS, "wait_ms": 5000}
         write = Write()
         while not self._closed.wait(THINK_TIME_S):
-            if resource != self.focus and not self.draining and random.random() > BACKGROUND_PACE:
+            if resource != self.focus and not self.draining and random.random() >= self._background_pace:
                 continue
             acquired = run.send("POST", "/v1/leases", request)
             lease = acquired.json()

@@ -31,10 +31,10 @@ class Scenario(Faults):
         cleanup: ExitStack,
         stale_check: bool = True,
         settle_ms: int = SETTLE_MS,
+        is_soak: bool = False,
     ) -> None:
         self.tenant, self.store = tenant, Store()
         self.network = KeylessNetwork(cleanup, self.store)
-        self.events: Counter[str] = Counter()
         upstream.default = self.store.respond
 
         def start_replica(index: int) -> Gateway:
@@ -43,7 +43,13 @@ class Scenario(Faults):
             return make_gateway(config, env={"RINGFENCE_URL": nodes})
 
         self.replicas = [start_replica(index) for index in range(2)]
-        self.workload = cleanup.enter_context(closing(Workload(tenant, [each.url for each in self.replicas])))
+        urls = [each.url for each in self.replicas]
+        self.workload = cleanup.enter_context(closing(Workload(tenant, urls, is_soak)))
+
+    @property
+    def events(self) -> Counter[str]:
+        # Other threads add keys, and only a copy is atomic.
+        return self.workload.events.copy() + self.network.events.copy()
 
     def disconnect(self, point: str, resource: str) -> None:
         """Make the client leave and retry while its first request is still in progress."""
@@ -73,7 +79,6 @@ class Scenario(Faults):
         wait_until("all writes have finished", self.workload.finished)
         for replica in self.replicas:
             assert replica.process.stop() == 0, replica.log
-        self.events += self.workload.events + self.network.events
         states = {
             each["id"]: each["state"] for each in self.tenant.auditor.items("/v1/operations", limit=200)
         }

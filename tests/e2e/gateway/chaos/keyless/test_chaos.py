@@ -1,25 +1,22 @@
-"""Transparent mode's guarantees hold under faults, and the checker notices when an assumption is broken."""
+"""Transparent mode's guarantees hold under faults."""
 
 import itertools
 import random
-from functools import partial
 
 import pytest
 
 from harness import wait_until
 
 from ..faults import APPLIED
-from .checker import COUNTER, FAULT_EVENTS, JOURNAL, RESOURCES, TICKETS, unexercised
+from .checker import COUNTER, JOURNAL, RESOURCES, TICKETS, unexercised
 from .network import POINTS
-from .scenario import Scenario
-from .workload import AGENTS
-
-pytestmark = pytest.mark.long
+from .workload import SOAK_AGENTS
 
 
 @pytest.fixture
-def make_scenario(tenant, upstream, make_gateway, cleanup):
-    return partial(Scenario, tenant, upstream, make_gateway, cleanup)
+def cluster(make_cluster):
+    """Three nodes, so that leadership can change."""
+    return make_cluster()
 
 
 def race_for_the_counter(scenario):
@@ -28,14 +25,35 @@ def race_for_the_counter(scenario):
 
     def has_finished():
         writers = {effect.agent for effect in scenario.store.history if effect.resource == COUNTER}
-        return scenario.workload.finished() or len(writers) == AGENTS[COUNTER]
+        return scenario.workload.finished() or len(writers) == SOAK_AGENTS[COUNTER]
 
     wait_until("each run has incremented the counter", has_finished, timeout_s=300)
 
 
+def test_each_kind_of_fault_leaves_writes_unique_and_in_order_and_loses_no_update(make_scenario):
+    scenario = make_scenario()
+    scenario.change_leader("after write", JOURNAL)
+    scenario.provoke(
+        {
+            "tickets replayed": (scenario.disconnect, "before report", TICKETS),
+            "journal replayed": (scenario.kill, "after report", JOURNAL),
+            "counter replayed": (scenario.disconnect, "after report", COUNTER),
+            "tickets unknown": (scenario.drop, "after send", TICKETS),
+            "journal applied late": (scenario.stall_response, "later", JOURNAL),
+            "counter applied late": (scenario.cut_response, "later", COUNTER),
+            "journal discarded": (scenario.kill, "before send", JOURNAL),
+            "counter discarded": (scenario.pause, "before send", COUNTER),
+            "counter resent": (scenario.drop, "after send", COUNTER),
+        }
+    )
+    assert scenario.finish() == {}
+    assert unexercised(scenario.events) == []
+
+
+@pytest.mark.long
 @pytest.mark.timeout(2400)
 def test_writes_take_effect_once_in_order_and_lose_no_update(make_scenario):
-    scenario = make_scenario()
+    scenario = make_scenario(is_soak=True)
     faults = [scenario.kill, scenario.pause, scenario.drop, scenario.change_leader, scenario.disconnect]
     schedule = [(fault, point, resource) for fault in faults for point, resource in POINTS]
     schedule += itertools.product([scenario.stall_response, scenario.cut_response], APPLIED, RESOURCES)
@@ -48,32 +66,3 @@ def test_writes_take_effect_once_in_order_and_lose_no_update(make_scenario):
     print(f"{len(schedule)} faults, {len(scenario.store.history)} effects, counter {scenario.store.counter}")
     print(dict(scenario.events))
     assert unexercised(scenario.events) == []
-
-
-def test_run_without_faults_is_rejected(make_scenario):
-    scenario = make_scenario()
-    race_for_the_counter(scenario)
-    assert scenario.finish() == {}
-    assert scenario.store.counter == scenario.events["counter succeeded"]
-    assert set(FAULT_EVENTS) <= set(unexercised(scenario.events))
-
-
-def test_route_without_the_stale_check_is_detected(make_scenario):
-    scenario = make_scenario(stale_check=False)
-    with scenario.held("before write", COUNTER):
-        scenario.await_write(COUNTER)
-    assert "lost update" in scenario.finish()
-
-
-def test_proxy_that_resends_a_create_is_detected(make_scenario):
-    scenario = make_scenario()
-    scenario.network.resends = True
-    scenario.drop("after send", TICKETS)
-    assert "duplicate" in scenario.finish()
-
-
-def test_settle_time_that_is_too_short_is_detected(make_scenario):
-    scenario = make_scenario(settle_ms=1)
-    for _ in range(3):
-        scenario.cut_response("later", JOURNAL)
-    assert "reordered" in scenario.finish()

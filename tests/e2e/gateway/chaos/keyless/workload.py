@@ -21,10 +21,12 @@ from approvals.tenant import Run, Tenant
 
 from .checker import COUNTER, JOURNAL, TICKETS, Outcome
 
-AGENTS = {TICKETS: 3, JOURNAL: 3, COUNTER: 20}
+SOAK_AGENTS = {TICKETS: 3, JOURNAL: 3, COUNTER: 20}
+# On a busy machine, more agents would overload the proxies until every write times out.
+AGENTS = {TICKETS: 2, JOURNAL: 2, COUNTER: 3}
 # The mean time between two writes to the resource that is under a fault, by any of its agents.
 INTERVAL_S = 0.1
-# The pace of the other resources, relative to that one.
+# In a soak test, the pace of the other resources, relative to that one.
 BACKGROUND_PACE = 0.1
 MAX_ERROR_RESPONSES = 4
 RETRY_DELAY_S = 0.1
@@ -36,7 +38,7 @@ EXPECTED_ERRORS = {"stale_version", "outcome_unknown"}
 class Workload:
     """`urls` are the replicas that currently receive new requests."""
 
-    def __init__(self, tenant: Tenant, urls: list[str]) -> None:
+    def __init__(self, tenant: Tenant, urls: list[str], is_soak: bool) -> None:
         self.urls = urls
         self.focus: str | None = None
         self.outcomes: dict[str, Outcome] = {}
@@ -45,8 +47,10 @@ class Workload:
         self.written = dict.fromkeys(AGENTS, 0.0)
         self.draining = threading.Event()
         self._closed = False
+        self._counts = Counter(SOAK_AGENTS if is_soak else AGENTS)
+        self._background_pace = BACKGROUND_PACE if is_soak else 0
         self._connections: dict[str, tuple[socket.socket, float]] = {}
-        self._tokens = [(Run(tenant).api.token, each) for each in Counter(AGENTS).elements()]
+        self._tokens = [(Run(tenant).api.token, each) for each in self._counts.elements()]
         self._pool = ThreadPoolExecutor(len(self._tokens))
         self._agents = [self._pool.submit(self._agent, agent) for agent in range(len(self._tokens))]
 
@@ -73,8 +77,8 @@ class Workload:
 
     def _agent(self, agent: int) -> None:
         resource = self._tokens[agent][1]
-        while not self.draining.wait(random.uniform(0, 2 * INTERVAL_S * AGENTS[resource])):
-            if resource != self.focus and random.random() > BACKGROUND_PACE:
+        while not self.draining.wait(random.uniform(0, 2 * INTERVAL_S * self._counts[resource])):
+            if resource != self.focus and random.random() >= self._background_pace:
                 continue
             write, value, began = uuid.uuid4().hex, 0, time.monotonic()
             if resource == COUNTER:
