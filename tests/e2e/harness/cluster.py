@@ -11,6 +11,9 @@ from .binaries import Binaries
 from .node import Node
 from .wait import wait_until
 
+# A sole node has no peer to watch, and the default timers take most of its idle CPU time.
+SLOW_TIMERS = {"raft.heartbeat_ms": 300, "raft.election_ms": 600}
+
 
 class Cluster:
     """Nodes that share keys in one directory. With `proxied`, a `Proxy` is in front of each peer port."""
@@ -27,7 +30,9 @@ class Cluster:
         self.binaries = binaries
         self.nodes: list[Node] = []
         self.operator_token = secrets.token_hex(16)
-        self._config = config or {}
+        self._config = dict(config or {})
+        if size == 1 and SLOW_TIMERS.keys().isdisjoint(self._config):
+            self._config |= SLOW_TIMERS
         self._proxied = proxied
         directory.mkdir(parents=True, exist_ok=True)
         (directory / "operator.token").touch(mode=0o600)
