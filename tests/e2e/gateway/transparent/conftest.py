@@ -50,10 +50,8 @@ def make_site(
 ) -> Callable[..., Site]:
     """Start replicas from `api_config` for the test's own tenant."""
 
-    def make(
-        options: str = "", top: str = "", *, replicas: int = 1, base: str = "", tenant: Tenant = tenant
-    ) -> Site:
-        config = api_config(upstream.url + base, options, top)
+    def make(options: str = "", top: str = "", *, replicas: int = 1, tenant: Tenant = tenant) -> Site:
+        config = api_config(upstream.url, options, top)
         return Site(tenant, upstream, [make_gateway(config, FILES, tenant=tenant) for _ in range(replicas)])
 
     return make

@@ -1,4 +1,4 @@
-"""A transparent upstream with a route for each kind of write, and clients that send only a credential."""
+"""A transparent upstream, and clients that send only a credential."""
 
 import socket
 import uuid
@@ -12,11 +12,10 @@ from approvals.tenant import Run, Tenant
 from harness import wait_until
 from harness.gateway import Gateway, MockUpstream
 
-from ..http_support import BEARER, KEYS, SECRET, operation_id
+from ..http_support import BEARER, SECRET, operation_id
 
 FILES = {"secret": f"{SECRET}\n"}
-SETTLE_MS = 500
-SETTLES = f"settle_ms = {SETTLE_MS}"
+SETTLES = "settle_ms = 500"
 STALE = (412, "stale_version")
 HELD = (503, "write_set_conflict")
 NOT_ALLOWED = (403, "outside_allowance")
@@ -45,46 +44,17 @@ ALSO = """also = [
     { resource = "{space}/files/{/ids/*}" },
     { resource = "{space}/files/{/template}", kind = "read", optional = true },
 ]"""
-BODY_TESTS = """status.body = [
-    { pointer = "/ok", equals = false, outcome = "failed" },
-    { pointer = "/errors", outcome = "unknown" },
-    { contains = "<Code>SlowDown</Code>", outcome = "no_effect" },
-]"""
-LISTED = ('headers = ["x-amz-*", "x-mode"]', 'ignore_headers = ["x-client-*"]')
 ROUTES = "".join(
     [
-        *(route(method, "/files/{*name}") for method in ("GET", "OPTIONS", "PROPFIND")),
-        *(
-            route(method, "/files/{*name}", SETTLES, *LISTED)
-            for method in ("PUT", "POST", "PATCH", "DELETE", "COPY", "MOVE")
-        ),
+        *(route(method, "/files/{*name}") for method in ("GET", "PROPFIND")),
+        *(route(method, "/files/{*name}", SETTLES) for method in ("PUT", "MOVE")),
         route("GET", "/tickets"),
-        route("POST", "/tickets", "creates = true", 'key_header = "X-Client-Token"'),
-        route("GET", "/tickets/{id}"),
-        route("PUT", "/tickets/{id}", SETTLES),
-        route("POST", "/payments", "creates = true", KEYS),
-        route("GET", "/settings"),
+        route("POST", "/tickets", "creates = true"),
         route("PUT", "/settings", "repeatable = true", SETTLES),
-        route("PUT", "/slow", "timeout_ms = 200", SETTLES),
-        # These two have no `settle_ms`.
-        route("GET", "/manual"),
+        # Without `settle_ms`, an unknown write blocks until it is resolved.
         route("PUT", "/manual"),
-        route("PUT", "/manual-repeatable", "repeatable = true"),
-        route("GET", "/strict"),
-        route("PUT", "/strict", "version.required = true"),
-        route("GET", "/inverted"),
-        route("PUT", "/inverted", "stale_check = false"),
-        route("POST", "/inverted", "stale_check = true"),
-        route("GET", "/summary", "stale_check = false", resource="/files/a"),
-        route("POST", "/search", 'kind = "read"', resource="/tickets"),
-        route("GET", "/logout", 'kind = "write"'),
         route("POST", "/batch", ALSO),
-        route("POST", "/chat", BODY_TESTS, SETTLES),
         route("PUT", "/by-field", resource="/files/{/name}"),
-        route("PUT", "/by-query", 'query = ["name"]', resource="/files/{query:name}"),
-        route("PUT", "/by-header", 'headers = ["x-name"]', resource="/files/{header:x-name}"),
-        route("PUT", "/names/{id}.json", resource="/files/{id}"),
-        route("PUT", "/paths/{id}", 'params.id = "path"', resource="/files/{id}"),
     ]
 )
 
@@ -112,12 +82,6 @@ class Site:
     def id(self, path: str) -> str:
         """Return the resource ID or the scope of a path."""
         return self.space + path
-
-    def resource(self, path: str) -> Any:
-        return self.tenant.orchestrator.call("GET", f"/v1/resources/{self.id(path)}")
-
-    def wait_for_waiters(self, path: str, count: int) -> None:
-        wait_until(f"{count} wait for {path}", lambda: len(self.resource(path)["waiting"]) == count)
 
     def operation(self, response: httpx.Response) -> Any:
         return self.tenant.auditor.call("GET", f"/v1/operations/{operation_id(response)}")
@@ -162,8 +126,8 @@ class Client:
     ) -> httpx.Response:
         return self.gateway.request(self.run.api, method, self.path(path), body, "", headers)
 
-    def get(self, path: str, headers: Mapping[str, str] | None = None) -> httpx.Response:
-        return self.send("GET", path, None, headers)
+    def get(self, path: str) -> httpx.Response:
+        return self.send("GET", path)
 
     def put(self, path: str, body: Any = b"x", headers: Mapping[str, str] | None = None) -> httpx.Response:
         return self.send("PUT", path, body, headers)
@@ -187,11 +151,8 @@ class Client:
         connection.sendall("\r\n".join(lines).encode() + b"\r\n\r\n" + body)
         return connection
 
-    def acquire(self, path: str, mode: str = "exclusive", **fields: Any) -> Any:
-        return self.run.api.acquire(self.site.id(path), mode, **fields)
-
-    def release(self, lease: Any) -> None:
-        self.run.api.call("DELETE", f"/v1/leases/{lease['id']}")
+    def acquire(self, path: str) -> Any:
+        return self.run.api.acquire(self.site.id(path), "exclusive")
 
 
 def disconnect(connection: socket.socket) -> None:

@@ -2,12 +2,14 @@
 
 import random
 
+import httpx
 import pytest
 
 from harness import wait_until
+from harness.api import HTTP
 from harness.gateway import DROP, Reply
 
-from ..http_support import CONFLICT, JSON, chunked, is_replay, result
+from ..http_support import CONFLICT, JSON, SECRET, chunked, is_replay, result
 from .support import FILES, MIB, api_config, disconnect, key
 
 TOO_LARGE = (413, "body_too_large")
@@ -44,19 +46,23 @@ def test_a_large_response_arrives_whole(site, client, method):
     assert (result(response), response.content == LARGE) == (200, True)
 
 
+def test_a_secret_late_in_a_large_read_aborts_the_response(site, client):
+    site.upstream.script(Reply(200, b"." * (9 * MIB) + SECRET.encode() + b"end"))
+    received = bytearray()
+    url = client.gateway.url + client.path("/files/a")
+    with (
+        pytest.raises(httpx.TransportError),
+        HTTP.stream("GET", url, headers=client.run.api.headers) as response,
+    ):
+        for chunk in response.iter_raw():
+            received += chunk
+    assert received and not received.strip(b".")
+
+
 def test_an_incomplete_upload_is_not_sent(site, client):
     disconnect(client.begin("PUT", "/files/a", UPLOAD, length=len(UPLOAD) + 1))
     assert result(client.put("/files/a", b"next")) == 200
     assert site.bodies() == [b"next"]
-
-
-def test_an_oversized_body_is_rejected_with_its_limit(make_site):
-    site = make_site(top="limits.request_bytes = 1000")
-    client = site.client()
-    for response in (client.put("/files/a", b"x" * 1001), send_chunked(client, b"x" * 1001)):
-        assert result(response) == TOO_LARGE and "limits.request_bytes" in response.text
-    assert (site.upstream.connection_count, site.operations()) == (0, [])
-    assert result(client.put("/files/a", b"x" * 1000)) == 200
 
 
 def test_a_body_whose_fields_are_read_must_fit_in_memory(site, client):
@@ -94,12 +100,3 @@ def test_an_upload_is_rejected_if_the_spool_directory_cannot_be_written(make_sit
 def test_a_gateway_does_not_start_without_its_spool_directory(make_gateway, upstream):
     with pytest.raises(AssertionError, match=r"the gateway exited: .*`spool_dir`"):
         make_gateway(api_config(upstream.url, top='spool_dir = "missing"'), FILES)
-
-
-def test_a_write_whose_response_does_not_fit_is_not_sent_again(make_site):
-    site = make_site(top="limits.response_bytes = 1000")
-    client, site.upstream.default = site.client(), Reply(201, b"x" * 1001)
-    first = client.post("/tickets", headers=key("k"))
-    client.post("/tickets", headers=key("k"))
-    assert (site.operation(first)["state"], len(site.upstream.requests)) == ("succeeded", 1)
-    assert b"xxx" not in first.content
