@@ -9,7 +9,7 @@ import httpx
 
 from approvals.tenant import Run, Tenant
 from harness import wait_until
-from harness.gateway import Gateway, Reply
+from harness.gateway import Gateway
 
 SECRET = "canary/7Qx+Zp9&k=Lm4?Vw~2Rt"
 TICKETS = "/tracker/projects/ops/tickets"
@@ -18,19 +18,11 @@ BODY = {"title": "disk full"}
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 JSON = {"Content-Type": "application/json"}
 BEARER = '{ type = "bearer", secret_file = "secret" }'
-KEYS = 'idempotency = { header = "Request-Key", retention_ms = 3600000 }'
 APPROVAL = 'approval = "writes"'
 UNKNOWN = (409, "outcome_unknown")
 PENDING = (409, "approval_pending")
 IN_PROGRESS = (409, "operation_in_progress")
-INVALID = (400, "invalid_field")
 CONFLICT = (422, "fingerprint_conflict")
-UNSUPPORTED = (415, "unsupported_media_type")
-LOOKUP = """
-    lookup.path = "/projects/{project}/tickets?marker={operation}"
-    lookup.expect = { "/marker" = "{operation}", "/state" = "done" }
-    lookup.insert_at = "/marker"
-"""
 MASK = "*rfmk*"
 AWS_FILES = {"id": "AKIDEXAMPLE0ACCESSKEY"}
 
@@ -85,19 +77,9 @@ def result(response: httpx.Response) -> int | tuple[int, str]:
     return (response.status_code, error) if error else response.status_code
 
 
-def rejected_field(response: httpx.Response) -> str | int | tuple[int, str]:
-    """Return the field that an `invalid_field` error names, or the result of any other response."""
-    return str(response.json()["field"]) if result(response) == INVALID else result(response)
-
-
 def masked(text: str) -> str:
     """Return the mask that replaces a text."""
     return MASK.ljust(len(text.encode()), "*")
-
-
-def raw_reply(status: int, *headers: str, body: bytes = b"") -> Reply:
-    """Return a response with exactly these header lines and bytes, after which the connection closes."""
-    return Reply(raw=["\r\n".join([f"HTTP/1.1 {status} Status", *headers, "", ""]).encode() + body])
 
 
 def chunked(*chunks: bytes) -> bytes:
@@ -139,9 +121,6 @@ class Agent:
         self, key: str | None = None, etag: str | None = None, path: str = TICKET, body: Any = BODY
     ) -> httpx.Response:
         return self.send("PUT", path, body, key=key, headers={"If-Match": etag} if etag else {})
-
-    def send_raw(self, method: str, path: str, *headers: str, body: bytes = b"") -> httpx.Response:
-        return self.gateway.send_raw(self.run.api, method, path, *headers, body=body)
 
     def release(self) -> None:
         self.run.api.call("DELETE", f"/v1/leases/{self.run.lease['id']}")

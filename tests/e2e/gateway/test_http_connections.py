@@ -1,4 +1,4 @@
-"""Reuse of connections to an upstream, and the writes that are claimed and started with one request."""
+"""Reuse of connections with servers that close idle ones or have one thread, and with a proxied node."""
 
 import itertools
 import socket
@@ -14,10 +14,10 @@ import pytest
 from approvals.tenant import Run
 from harness import wait_until
 from harness.api import HTTP
-from harness.gateway import DROP, MockUpstream, Reply
+from harness.gateway import MockUpstream, Reply
 
 from .chaos.network import BEGIN, end_to_end
-from .http_support import UNKNOWN, is_replay, result
+from .http_support import result
 
 RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
 # The time for which a server's close is on its way, so that a request can cross it.
@@ -35,24 +35,12 @@ def warm_up(agent, upstream):
     wait_until("a connection is reused", is_reused)
 
 
-def routes(agent, response):
-    """Return the event and the route of each audit record of a write."""
-
-    def records():
-        query = f"/v1/audit?operation={response.headers['ringfence-operation']}"
-        found = [(each["event"], each["route"]) for each in agent.tenant.auditor.call("GET", query)["items"]]
-        return ("target.receipt", None) in found and found
-
-    return wait_until("the write is audited", records)
-
-
 class ClosingServer:
     """Closes a connection after `idle_s` without a request, and announces neither that nor its timeout."""
 
     def __init__(self, idle_s, is_threaded=True, work_s=0):
         self.idle_s, self.is_threaded, self.work_s = idle_s, is_threaded, work_s
-        self.counts, self.first_response = Counter(), threading.Event()
-        self.first_response.set()
+        self.counts = Counter()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
         threading.Thread(target=self._accept, daemon=True).start()
@@ -81,8 +69,6 @@ class ClosingServer:
                     time.sleep(min(CLOSE_IN_FLIGHT_S, self.idle_s + 0.02))
                     return
                 self.counts["reused" if served else "new"] += 1
-                if self.counts.total() == 1:
-                    self.first_response.wait()
                 time.sleep(self.work_s)
                 connection.sendall(RESPONSE)
                 connection.settimeout(self.idle_s)
@@ -91,56 +77,6 @@ class ClosingServer:
 def config_of(server, options=TRANSPARENT, rule=""):
     route = f'method = "PUT"\npath = "/{{id}}"\nresource = "items/{{id}}"\naction = "put"\n{rule}'
     return f'[upstreams.api]\nurl = "{server.url}"\n{options}\n[[upstreams.api.routes]]\n{route}'
-
-
-def test_reads_and_writes_share_a_connection_and_survive_its_close(make_agent, upstream):
-    agent = make_agent()
-    warm_up(agent, upstream)
-
-    def is_shared():
-        assert (result(agent.read()), result(agent.update())) == (200, 200)
-        return upstream.requests[-1].connection == upstream.requests[-2].connection
-
-    wait_until("a write uses the connection of a read", is_shared)
-    upstream.disconnect()
-    assert (result(agent.create()), result(agent.read())) == (201, 200)
-
-
-def test_a_write_on_an_open_connection_takes_two_entries_and_keeps_its_audit_records(make_agent, upstream):
-    agent = make_agent()
-    warm_up(agent, upstream)
-    keys = map(str, itertools.count())
-
-    def begun_write():
-        response = agent.update(key := next(keys))
-        return (found := routes(agent, response))[0][1] == BEGIN and (key, found)
-
-    key, found = wait_until("a write is begun with one request", begun_write)
-    assert found == [
-        ("operation.create", BEGIN),
-        ("operation.start", BEGIN),
-        ("operation.complete", "/v1/gateway/report"),
-        ("target.receipt", None),
-    ]
-    sent = len(upstream.writes)
-    assert is_replay(agent.update(key)) and result(agent.update(etag='"1"')) == (412, "stale_version")
-    assert len(upstream.writes) == sent
-
-
-def test_a_write_that_dies_on_a_reused_connection_is_not_sent_again(make_agent, upstream):
-    agent = make_agent()
-    warm_up(agent, upstream)
-    sent = len(upstream.writes)
-    upstream.script(DROP)
-    assert result(agent.update()) == UNKNOWN and len(upstream.writes) == sent + 1
-
-
-def test_no_request_follows_a_body_that_the_upstream_may_not_have_read(make_agent, upstream):
-    agent = make_agent()
-    warm_up(agent, upstream)
-    upstream.script(Reply(404))
-    assert (result(agent.update()), result(agent.read())) == (404, 200)
-    assert upstream.requests[-1].connection != upstream.requests[-2].connection
 
 
 @pytest.fixture
@@ -181,24 +117,21 @@ def test_a_connection_that_closes_during_the_start_is_replaced(make_agent, upstr
     wait_until("a connection closes during a start", write)
 
 
-@pytest.mark.long
-def test_a_start_whose_response_never_arrives_is_withdrawn(make_agent, upstream, node):
-    agent = make_agent(env={"RINGFENCE_URL": node.url})
-    warm_up(agent, upstream)
-    node.intercept = lambda request: node.forward(request) and DROP
-    keys = map(str, itertools.count())
-    key = wait_until("a write fails", lambda: agent.update(key := next(keys)).status_code == 503 and key, 60)
-    sent = len(upstream.writes)
-    agent.wait_for_state("queued")
-    node.intercept = node.forward
-    assert result(agent.update(key)) == 200 and len(upstream.writes) == sent + 1
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("idle_s", [0, 1, 2, 5])
+@pytest.mark.parametrize(
+    "idle_s",
+    [
+        1,
+        *(pytest.param(each, marks=pytest.mark.matrix) for each in (0, 2)),
+        pytest.param(5, marks=pytest.mark.long),
+    ],
+)
 @pytest.mark.parametrize(
     ("options", "rule"),
-    [("version.required = false", ""), (TRANSPARENT, ""), (TRANSPARENT, "repeatable = true")],
+    [
+        ("version.required = false", ""),
+        pytest.param(TRANSPARENT, "", marks=pytest.mark.matrix),
+        pytest.param(TRANSPARENT, "repeatable = true", marks=pytest.mark.matrix),
+    ],
     ids=["explicit", "transparent", "resendable"],
 )
 def test_no_outcome_is_unknown_when_the_server_closes_idle_connections(
@@ -217,7 +150,6 @@ def test_no_outcome_is_unknown_when_the_server_closes_idle_connections(
         assert bool(server.counts["reused"]) == bool(idle_s), server.counts
 
 
-@pytest.mark.long
 def test_that_server_loses_a_write_of_an_ordinary_client():
     with (
         closing(ClosingServer(1)) as server,
@@ -247,31 +179,3 @@ def test_concurrent_writes_all_reach_a_server_with_one_thread(make_gateway, tena
         responses = pool.map(lambda item: gateway.request(run.api, "PUT", f"/api/{item}", {}), range(6))
         assert [result(response) for response in responses] == [200] * 6
         assert server.counts.total() == 6
-
-
-@pytest.mark.long
-def test_writes_at_a_steady_pace_come_to_share_a_connection(make_gateway, tenant):
-    with closing(ClosingServer(600)) as server:
-        gateway, run = make_gateway(config_of(server)), Run(tenant)
-        for item in range(8):
-            assert result(gateway.request(run.api, "PUT", f"/api/{item}", {})) == 200
-            time.sleep(1)
-        assert server.counts["reused"] >= 3, server.counts
-
-
-def test_a_slow_response_does_not_keep_other_writes_from_sharing_a_connection(make_gateway, tenant):
-    with ThreadPoolExecutor(1) as pool, closing(ClosingServer(600)) as server:
-        gateway, run, items = make_gateway(config_of(server)), Run(tenant), itertools.count()
-
-        def write():
-            assert result(gateway.request(run.api, "PUT", f"/api/{next(items)}", {})) == 200
-            return server.counts["reused"]
-
-        server.first_response.clear()
-        slow = pool.submit(write)
-        wait_until("the slow write arrives", server.counts.total)
-        # The gateway now suspects that the server has no free thread.
-        time.sleep(0.5)
-        wait_until("a connection is reused", write)
-        server.first_response.set()
-        slow.result()

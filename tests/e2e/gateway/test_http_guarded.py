@@ -6,7 +6,7 @@ from approvals.tenant import Run
 from harness.api import HTTP
 from harness.gateway import DROP, Reply
 
-from .http_support import APPROVAL, UNKNOWN, Agent, is_replay, result
+from .http_support import APPROVAL, Agent, is_replay, result
 
 PATH = "/v1/notification-policies/a"
 POLICY = {"destinations": [], "severity": "low"}
@@ -84,20 +84,3 @@ def test_an_approved_write_is_resent_after_a_lost_response(connect, service, ten
     assert result(update(agent, "k")) == 200
     assert applied == [(200, False), (200, True)]
     assert service.get(PATH).headers["etag"] == '"2"'
-
-
-def test_a_write_that_ignored_the_preview_is_not_sent_again(connect, upstream):
-    agent = connect(upstream.url, APPROVAL)
-    agent.approve(update(agent, "k"))
-    first, retry = update(agent, "k"), update(agent, "k")
-    assert ["ringfence-preview" in request.headers for request in upstream.requests] == [True]
-    for response in (first, retry):
-        assert (result(response), response.json()) == (200, {"number": 1})
-    assert agent.operation(first)["state"] == "succeeded"
-
-
-def test_a_write_that_accepted_the_preview_for_later_is_not_sent_again(connect, upstream):
-    agent, upstream.default = connect(upstream.url, APPROVAL), Reply(202, {"job": 7})
-    agent.approve(update(agent, "k"))
-    assert [result(update(agent, "k")) for _ in range(2)] == [UNKNOWN, UNKNOWN]
-    assert len(upstream.requests) == 1

@@ -1,4 +1,4 @@
-"""Health checks, metrics, TLS, reload and shutdown."""
+"""Health checks, metrics, logs, TLS, reload and shutdown."""
 
 import os
 import signal
@@ -13,7 +13,7 @@ from harness import wait_until
 from harness.api import HTTP
 from harness.gateway import MockUpstream
 
-from .http_support import IN_PROGRESS, TICKET, UNKNOWN, result, tracker_config
+from .http_support import IN_PROGRESS, SECRET, TICKET, UNKNOWN, result, tracker_config
 
 
 def certificate(directory, name, address="127.0.0.1"):
@@ -117,3 +117,26 @@ def test_a_write_that_outlasts_the_drain_still_blocks_its_resource(make_agent, u
     agent.gateway.start()
     assert {result(agent.create("k")), result(agent.update())} <= {IN_PROGRESS, UNKNOWN}
     assert len(upstream.requests) == 1
+
+
+def test_a_missing_secret_costs_nothing(make_agent, upstream):
+    agent = make_agent()
+    (agent.gateway.directory / "secret").unlink()
+    assert (agent.create("k").status_code, upstream.requests) == (503, [])
+    agent.gateway.write_file("secret", SECRET)
+    assert result(agent.create("k")) == 201
+
+
+def test_a_dropped_header_is_logged_once_for_each_upstream(make_agent, upstream):
+    second = f"""
+        [upstreams.wiki]
+        url = "{upstream.url}"
+        routes = [{{ method = "GET", path = "/pages", resource = "wiki/pages" }}]"""
+    agent, headers = make_agent(top=second), {"X-Zone": "private-value"}
+    for _ in range(2):
+        for response in (agent.read(headers=headers), agent.create(headers=headers)):
+            assert response.is_success
+        assert agent.read("/wiki/pages", headers=headers).is_success
+    lines = [line for line in agent.gateway.log.splitlines() if "x-zone" in line]
+    assert [("tracker" in line, "wiki" in line) for line in lines] == [(True, False), (False, True)]
+    assert "private-value" not in agent.gateway.log

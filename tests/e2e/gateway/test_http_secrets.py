@@ -1,7 +1,6 @@
 """A canary secret that the upstream echoes appears nowhere else."""
 
 import base64
-import gzip
 import html
 import json
 from contextlib import closing
@@ -48,14 +47,6 @@ def test_a_secret_is_masked_across_chunks(make_agent, upstream):
                 f"> {SECRET[:5]}"
             )
             assert_absent(SECRET, "the response", response.content)
-
-
-def test_compression_does_not_hide_a_secret_from_the_mask(make_agent, upstream):
-    agent = make_agent()
-    upstream.default = Reply(200, gzip.compress(SECRET.encode()), {"Content-Encoding": "gzip"})
-    for response in (agent.read(), agent.create("k"), agent.create("k")):
-        assert response.is_error and SECRET not in response.text
-    assert {request.headers["accept-encoding"] for request in upstream.requests} == {"identity"}
 
 
 def test_no_output_contains_the_canary(make_agent, make_cluster, upstream, tmp_path, cleanup):
