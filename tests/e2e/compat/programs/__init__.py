@@ -1,0 +1,1 @@
+"""The SDK tests and guide programs of each release, run against the current SDKs and server."""

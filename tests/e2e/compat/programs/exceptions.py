@@ -1,0 +1,135 @@
+"""The tests of earlier releases that fail with the current SDKs, and why."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from .runners import Result
+
+
+@dataclass(frozen=True)
+class ExpectedFailure:
+    """`error` is part of the failure's message, so that the entry does not hide another failure."""
+
+    release: str
+    suite: str
+    test: str
+    error: str
+    reason: str
+
+    def matches(self, result: Result) -> bool:
+        return result.test == self.test and result.error is not None and self.error in result.error
+
+
+ROLLS_BACK = "undoes the write, keeps the fence and frees the key"
+
+# No correct program is affected: the test depends on an internal detail, or on how a mistake was reported.
+JUSTIFIED = [
+    ExpectedFailure(
+        "0.1.1",
+        "python-once",
+        "sdk_python.test_once.test_result_that_the_cluster_cannot_store_still_succeeds",
+        "DID NOT RAISE Gone",
+        "The first call returns a result that cannot be stored, instead of raising. Its replay still raises.",
+    ),
+    ExpectedFailure(
+        "0.1.1",
+        "python-once",
+        "sdk_python.test_once.test_bad_slot_command_or_store_runs_nothing",
+        "not enough values to unpack",
+        "The test corrupts a key file that a rejected call left behind. Such a call now writes no file.",
+    ),
+    ExpectedFailure(
+        "0.1.1",
+        "python-guard",
+        "sdk_guard.library.test_vectors.test_grants",
+        "no attribute '_settings'",
+        "The test sets the clock through a private attribute. The tests of 0.1.2 check the same vectors.",
+    ),
+    ExpectedFailure(
+        "0.1.1",
+        "python-guard",
+        "sdk_guard.library.test_routes.test_input_outside_the_fingerprint_is_rejected",
+        "DID NOT RAISE ConfigurationError",
+        "A path parameter that the command omits is added to the fingerprint, so the route is now valid.",
+    ),
+    ExpectedFailure(
+        "0.1.1",
+        "typescript-guard",
+        "guard > routes > mistakes in a declaration fail at startup",
+        "Missing expected exception",
+        "A path parameter that the command omits is added to the fingerprint, so the route is now valid.",
+    ),
+    ExpectedFailure(
+        "0.1.1",
+        "typescript-guard",
+        f"guard > transactions > an error status {ROLLS_BACK}",
+        "409 null",
+        "The client gets the handler's error status instead of 500. The write is still rolled back.",
+    ),
+    *(
+        ExpectedFailure(
+            "0.1.1",
+            "typescript-guard",
+            f"guard > transactions > a {statement} by the handler {ROLLS_BACK}",
+            "500 unhandled",
+            "The statement now throws in the handler, so the application's error handler sends the 500.",
+        )
+        for statement in ("commit", "rollback")
+    ),
+    ExpectedFailure(
+        "0.1.1",
+        "typescript-client",
+        "transport > resumes a stream after its last complete revision, on a node that still has it",
+        "revision_compacted",
+        "The mock omits `Content-Type: text/event-stream`, which nodes send and the client now requires.",
+    ),
+    *(
+        ExpectedFailure(
+            "0.1.1",
+            f"services-{suite}",
+            f"sdk_guard.test_collide.test_scenarios_without_approval[{example}]",
+            "assert ({'safe', 'skipped'}, 'safe') ==",
+            "`collide` has new scenarios, which it skips because the release's file does not configure them.",
+        )
+        for suite, example in [("fastapi", "fastapi"), ("django", "django"), ("other", "express")]
+    ),
+]
+
+# A correct program of the release no longer works. Fix the SDK, and then remove the entry.
+KNOWN_REGRESSIONS = [
+    ExpectedFailure(
+        "0.1.1",
+        "python-guard",
+        "sdk_guard.library.test_asgi.test_command_has_secrets_sorted_sets_and_no_defaults_for_patch",
+        "{'password': {'sha256':",
+        "The command has a `SecretStr` field's digest instead of its value, which changes the fingerprint. "
+        "A key from before the upgrade, or an approval of the plain command, no longer matches.",
+    ),
+    ExpectedFailure(
+        "0.1.1",
+        "typescript-guard",
+        "guard > transactions > a handler must check the version",
+        "500 unhandled",
+        "`checkVersion` fails unless the handler itself has run a query. That rejects the test's constant, "
+        "but also a version that the application's transaction helper correctly read with `FOR UPDATE`.",
+    ),
+]
+
+EXCEPTIONS = [*JUSTIFIED, *KNOWN_REGRESSIONS]
+
+
+def problems(results: Sequence[Result], expected: Sequence[ExpectedFailure]) -> list[str]:
+    """Return the differences between a suite's results and its expected failures."""
+    found = [
+        f"{result.test} failed: {result.error}"
+        for result in results
+        if result.error is not None and not any(failure.matches(result) for failure in expected)
+    ]
+    found += [
+        f"{failure.test} no longer fails with {failure.error!r}; remove its entry from exceptions.py"
+        for failure in expected
+        if not any(map(failure.matches, results))
+    ]
+    if not any(result.error is None for result in results):
+        found.append("no test passed")
+    return found

@@ -1,0 +1,41 @@
+"""A release's tests, guides and examples from Git history, with the current SDKs in place of its own."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+from harness import REPOSITORY
+
+from ..releases import Release
+
+RELEASED = ("README.md", "docs", "examples", "pyproject.toml", "sdk", "tests/e2e")
+CURRENT = (
+    "sdk/python/src",
+    "sdk/typescript/dist",
+    "sdk/typescript/package.json",
+    "sdk/typescript/src",
+    # Tests check that the SDKs' migrations and error codes equal these.
+    "crates/guard/sql",
+    "docs/reference/errors.md",
+    # Installed by scripts/setup.
+    "sdk/typescript/node_modules",
+    "target",
+    "tests/e2e/prisma/stack/node_modules",
+)
+
+
+def extract(release: Release, tree: Path) -> Path:
+    """Fill the directory `tree` and return it."""
+    excluded = [f":(exclude){path}" for path in CURRENT]
+    command = ["git", "archive", release.commit, "--", *RELEASED, *excluded]
+    archive = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
+    assert archive.returncode == 0, (
+        f"cannot read {release} from Git history; run `git fetch --unshallow`: {archive.stderr.decode()}"
+    )
+    tree.mkdir(exist_ok=True)
+    subprocess.run(["tar", "-x"], cwd=tree, input=archive.stdout, check=True)
+    for path in CURRENT:
+        (tree / path).parent.mkdir(parents=True, exist_ok=True)
+        (tree / path).symlink_to(REPOSITORY / path)
+    shutil.copytree(Path(__file__).with_name("additions"), tree / "tests/e2e/additions")
+    return tree
