@@ -13,8 +13,6 @@ import pytest
 
 from harness import Binaries, Cluster, Postgres, Process, Service
 
-pytest_plugins = ["harness.selection"]
-
 
 @pytest.fixture(scope="session")
 def binaries() -> Binaries:
