@@ -1,7 +1,7 @@
-"""One three-node cluster and one browser for the package, and a tenant for each test."""
+"""One node and one browser for the package, and a tenant for each test."""
 
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from typing import Any
 from urllib.parse import urlencode
 
@@ -13,13 +13,14 @@ from gateway.conftest import background, make_agent, make_gateway, upstream
 from harness import Binaries, Cluster
 
 from .browser import Pages, launch, sign_in_code
+from .tab import SharedTab
 
 __all__ = ["background", "make_agent", "make_gateway", "upstream"]
 
 
 @pytest.fixture(scope="package")
 def cluster(tmp_path_factory: pytest.TempPathFactory, binaries: Binaries) -> Iterator[Cluster]:
-    with closing(Cluster(tmp_path_factory.mktemp("console"), binaries)) as cluster:
+    with closing(Cluster(tmp_path_factory.mktemp("console"), binaries, 1)) as cluster:
         yield cluster.start()
 
 
@@ -43,16 +44,36 @@ def new_page(browser: Browser) -> Iterator[Callable[..., Page]]:
     assert pages.errors == []
 
 
+@pytest.fixture(scope="package")
+def shared_tab(browser: Browser, cluster: Cluster) -> SharedTab:
+    return SharedTab(browser, cluster.urls[0])
+
+
 @pytest.fixture
-def open_console(new_page: Callable[..., Page], request: pytest.FixtureRequest) -> Callable[..., Page]:
-    """Sign in with these roles of a tenant, or as "operator", and open `path` at `origin`."""
+def open_console(
+    new_page: Callable[..., Page], shared_tab: SharedTab, cleanup: ExitStack, request: pytest.FixtureRequest
+) -> Callable[..., Page]:
+    """Sign in with these roles of a tenant, or as "operator", and open `path` at `origin`.
+
+    Pass `fresh=True` if the test changes the browser's clock, storage or connection.
+    """
 
     def open_console(
-        path: str, *roles: str, tenant: Tenant | None = None, origin: str | None = None, **options: Any
+        path: str,
+        *roles: str,
+        tenant: Tenant | None = None,
+        origin: str | None = None,
+        fresh: bool = False,
+        **options: Any,
     ) -> Page:
         tenant = tenant or request.getfixturevalue("tenant")
-        page = new_page(base_url=origin or tenant.cluster.urls[0], **options)
-        page.goto(f"/ui/sign-in?{urlencode({'next': path})}#code={sign_in_code(tenant, *roles)}")
+        origin = origin or tenant.cluster.urls[0]
+        link = f"/ui/sign-in?{urlencode({'next': path})}#code={sign_in_code(tenant, *roles)}"
+        if fresh or shared_tab.in_use or origin != shared_tab.origin or options.keys() - {"viewport"}:
+            page = new_page(base_url=origin, **options)
+            page.goto(link)
+        else:
+            page = cleanup.enter_context(shared_tab.open(link, **options))
         page.locator("#content").wait_for()
         return page
 

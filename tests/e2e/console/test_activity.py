@@ -2,7 +2,6 @@
 
 import re
 
-import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Run
@@ -49,7 +48,6 @@ def test_retries_and_a_resent_receipt_are_one_execution(tenant, open_console):
     expect(verdict(page).last).to_contain_text("The target sent no receipt")
 
 
-@pytest.mark.long
 def test_two_writes_are_two_executions(tenant, open_console):
     run = holder(tenant, "billing", ORDER)
     operation = start_charge(run, KEY)
@@ -63,7 +61,6 @@ def test_two_writes_are_two_executions(tenant, open_console):
     expect(verdict(page)).to_contain_text(re.compile("Executed 2 times.*orders/7.*None was claimed"))
 
 
-@pytest.mark.long
 def test_verdict_claims_no_more_than_the_journal_shows(tenant, open_console):
     run = holder(tenant, "billing", ORDER)
     operation = start_charge(run, KEY)
@@ -86,7 +83,6 @@ def test_verdict_claims_no_more_than_the_journal_shows(tenant, open_console):
     expect(page.get_by_text("This does not prove that nothing was executed")).to_be_visible()
 
 
-@pytest.mark.long
 def test_records_are_newest_first_and_expand(tenant, open_console):
     release(holder(tenant, "billing", ORDER))
     holder(tenant, "other", "orders/7")
@@ -96,7 +92,6 @@ def test_records_are_newest_first_and_expand(tenant, open_console):
     expect(page.locator("pre")).to_contain_text(audited(tenant, "lease.release")["hash"])
 
 
-@pytest.mark.long
 def test_run_is_listed_inspected_and_revoked(tenant, open_console):
     Run(tenant, name="older")
     run = holder(tenant, "billing", ORDER)

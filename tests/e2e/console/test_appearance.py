@@ -7,6 +7,7 @@ from approvals.tenant import Run
 
 from .browser import assert_accessible, check_appearance
 from .scenarios import ADMISSION, RULE, approval_page, button, open_request, pending, request_rows, unknown
+from .tab import navigate
 
 STEPS = [
     {
@@ -34,28 +35,26 @@ def test_inbox(open_console, tenant):
     tenant.approve(saga)
     expect(page.get_by_text("Approved by")).to_be_visible()
     check_appearance(page, "inbox")
-    page.goto(approval_page(closed))
+    navigate(page, approval_page(closed))
     expect(page.get_by_text("hotfix")).to_be_visible()
     check_appearance(page, "approval")
     button(page, "Approve").click()
     check_appearance(page, "approve")
 
 
-@pytest.mark.long
 def test_unknown_outcomes(open_console, tenant):
     operation = unknown(tenant, business_key="order-7")
     Run(tenant, name="refunds").acquire("orders/7").claim(resource="orders/7", action="refund")
     page = open_console("/ui/unknown", "approver", "auditor")
     expect(page.get_by_text("refunds")).to_be_visible()
     check_appearance(page, "unknown")
-    page.goto(f"/ui/operations/{operation['id']}")
+    navigate(page, f"/ui/operations/{operation['id']}")
     expect(page.get_by_text("refunds")).to_be_visible()
     check_appearance(page, "operation")
     button(page, "Resolve").click()
     check_appearance(page, "resolve")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["cluster", "policies"])
 def test_reference_pages(open_console, tenant, name):
     limits = {"scope": "orders/**", "max_ttl_ms": 60_000, "one_at_a_time": True, "exact": ["/amount"]}
@@ -65,7 +64,6 @@ def test_reference_pages(open_console, tenant, name):
     check_appearance(page, name)
 
 
-@pytest.mark.long
 def test_sign_in(new_page, cluster):
     page = new_page()
     page.goto(f"{cluster.urls[0]}/ui/sign-in?error=no_role")

@@ -1,6 +1,5 @@
 """Every page shows a degraded cluster, and the Cluster page shows differing settings and failing webhooks."""
 
-import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Tenant
@@ -14,7 +13,6 @@ from .scenarios import pending
 HEALTH_TIMEOUT_MS = 40_000
 
 
-@pytest.mark.long
 def test_every_page_shows_an_unreachable_member_and_a_lost_quorum(make_cluster, open_console):
     cluster = make_cluster()
     tenant, leader, (first, second) = Tenant(cluster), cluster.leader(), cluster.followers()
@@ -43,9 +41,8 @@ def test_every_page_shows_an_unreachable_member_and_a_lost_quorum(make_cluster, 
     expect(banners).to_be_empty()
 
 
-@pytest.mark.long
 def test_navigation_and_heartbeats_do_not_read_the_health(open_console):
-    page = open_console("/ui", "approver")
+    page = open_console("/ui", "approver", fresh=True)
     page.clock.install()
     with page.expect_response("**/v1/cluster/health"):
         page.reload()
@@ -59,7 +56,6 @@ def test_navigation_and_heartbeats_do_not_read_the_health(open_console):
     assert [url for url in requests if url.endswith("/health")] == []
 
 
-@pytest.mark.long
 def test_differing_settings_and_failing_webhooks_are_shown(make_cluster, upstream, open_console):
     upstream.default = Reply(503)
     cluster = make_cluster(start=False)

@@ -6,12 +6,12 @@ import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Tenant
+from harness.selection import first_in_ci
 
 from .browser import check_appearance
 from .scenarios import approval_page, approve, button, pending
 
 
-@pytest.mark.long
 def test_pages_recover_from_a_leader_kill(make_cluster, open_console):
     cluster = make_cluster()
     tenant, leader, follower = Tenant(cluster), cluster.leader(), cluster.followers()[0]
@@ -36,7 +36,6 @@ def test_pages_recover_from_a_leader_kill(make_cluster, open_console):
     expect(on_follower.get_by_text("Out of date")).to_have_count(0)
 
 
-@pytest.mark.long
 def test_a_lost_quorum_is_visible_and_keeps_typed_text(make_cluster, open_console):
     cluster = make_cluster()
     tenant, leader, followers = Tenant(cluster), cluster.leader(), cluster.followers()
@@ -68,7 +67,7 @@ def test_a_lost_quorum_is_visible_and_keeps_typed_text(make_cluster, open_consol
 
 def test_a_node_that_hangs_is_reported(open_console, tenant):
     pending(tenant)
-    page = open_console("/ui", "approver")
+    page = open_console("/ui", "approver", fresh=True)
     expect(button(page, "Approve")).to_be_enabled()
     held = []
     page.route("**/ui/api/**", lambda route: held.append(route))
@@ -88,19 +87,18 @@ def deny_quorum(route):
     route.fulfill(json=route.fetch().json() | {"quorum": False})
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("role", "heartbeat", "fail"),
-    [
+    first_in_ci(
         ("approver", "**/v1/summary", lambda route: None),
         ("approver", "**/v1/summary", lambda route: route.fulfill(status=503, json={"error": "no_leader"})),
         ("approver", "**/v1/summary", lambda route: route.abort()),
         ("operator", "**/v1/cluster/health", deny_quorum),
-    ],
+    ),
     ids=["slow", "no leader", "dropped", "slow quorum check"],
 )
 def test_one_failed_heartbeat_is_not_reported_as_an_outage(open_console, role, heartbeat, fail):
-    page = open_console("/ui/policies", role)
+    page = open_console("/ui/policies", role, fresh=True)
     expect(page.locator(".pulse")).to_have_text("Live")
     page.locator(".pulse").evaluate(RECORD_STATES)
     page.route(heartbeat, fail, times=1)
@@ -110,17 +108,15 @@ def test_one_failed_heartbeat_is_not_reported_as_an_outage(open_console, role, h
     assert page.evaluate("states") == []
 
 
-@pytest.mark.long
 def test_the_outage_banner_is_accessible(open_console, tenant):
     pending(tenant)
-    page = open_console("/ui", "approver")
+    page = open_console("/ui", "approver", fresh=True)
     expect(button(page, "Approve")).to_be_enabled()
     page.context.set_offline(True)
     expect(page.get_by_role("alert")).to_contain_text("Connection lost")
     check_appearance(page, "offline")
 
 
-@pytest.mark.long
 def test_an_open_page_sends_about_one_and_a_half_requests_a_second(open_console, tenant):
     pending(tenant)
     page = open_console("/ui", "approver")

@@ -8,6 +8,7 @@ from playwright.sync_api import expect
 from approvals.tenant import Run
 from gateway.http_support import is_replay, operation_id, result
 from harness import wait_until
+from harness.selection import first_in_ci
 
 from .browser import check_appearance
 from .history import ORDER, charge_receipt, holder, receipt, start_charge
@@ -66,8 +67,7 @@ def test_a_second_key_through_the_gateway_is_reported(make_agent, upstream, tena
     expect(page).to_have_url(re.compile(f"/ui/operations/{operation_id(second)}$"))
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("claimed", [None, A, B])
+@pytest.mark.parametrize("claimed", first_in_ci(None, A, B))
 def test_a_second_key_at_a_guard_is_found_by_its_receipts(tenant, make_service, postgres, visit, claimed):
     options = ("--tenant", tenant.name, "--token", tenant.target.token)
     releases = make_service("releases", tenant.cluster, *options, db=postgres.create_database())
@@ -94,7 +94,6 @@ def test_a_second_key_at_a_guard_is_found_by_its_receipts(tenant, make_service, 
         expect(page).to_have_url(re.compile(f"/ui/resources/{resource}$"))
 
 
-@pytest.mark.long
 def test_operations_without_receipts_are_compared(tenant, visit):
     run = holder(tenant, "billing", ORDER)
     first = start_charge(run, A, business_key="order-1042")
@@ -116,7 +115,6 @@ def test_operations_without_receipts_are_compared(tenant, visit):
     check_appearance(page, "verdict-duplicate")
 
 
-@pytest.mark.long
 def test_late_receipts_count_once_each(tenant, visit):
     run = holder(tenant, "billing", ORDER)
     for key in (A, B):
@@ -129,7 +127,6 @@ def test_late_receipts_count_once_each(tenant, visit):
         expect_verdict(visit("key", key), TWICE, "repeated")
 
 
-@pytest.mark.long
 def test_keys_that_only_receipts_name_are_compared(tenant, visit):
     run = holder(tenant, "billing", ORDER)
     for key, stage in ((A, "completed"), (A, "replayed"), (B, "completed")):
@@ -139,7 +136,6 @@ def test_keys_that_only_receipts_name_are_compared(tenant, visit):
         expect_verdict(visit("key", key), TWICE, "repeated")
 
 
-@pytest.mark.long
 def test_a_second_key_that_had_no_effect_is_not_a_duplicate(tenant, visit):
     run = holder(tenant, "billing", ORDER)
     first = start_charge(run, A)
@@ -159,7 +155,6 @@ def test_a_second_key_that_had_no_effect_is_not_a_duplicate(tenant, visit):
     expect_verdict(visit("key", "charge-declined"), headline, "unknown")
 
 
-@pytest.mark.long
 def test_receipts_that_name_no_write_or_no_command_are_never_green(tenant, visit):
     run = holder(tenant, "billing", ORDER)
     operation = start_charge(run, A)
@@ -176,7 +171,6 @@ def test_receipts_that_name_no_write_or_no_command_are_never_green(tenant, visit
     expect_verdict(visit("resource", "orders/8"), "No successful write recorded", "none")
 
 
-@pytest.mark.long
 def test_a_journal_that_was_not_read_to_its_end_is_never_green(tenant, open_console):
     run = Run(tenant).acquire(ORDER)
     run.complete(start_charge(run, A))

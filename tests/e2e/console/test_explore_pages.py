@@ -7,14 +7,10 @@ from approvals.tenant import Run, Tenant
 
 from .browser import check_appearance
 from .history import HOSTILE, HOSTILE_SHOWN, POLICY, collide, enqueue, receipt
+from .tab import navigate
 
 KEY = "update-7f3a9c1e"
 NEEDS_AUDITOR = "Your role cannot see"
-NAVIGATE = """(path) => {
-    history.pushState(null, "", path);
-    dispatchEvent(new PopStateEvent("popstate"));
-    return new Promise(requestAnimationFrame);
-}"""
 
 
 def populate(tenant, cleanup, text):
@@ -39,7 +35,7 @@ def populate(tenant, cleanup, text):
 
 def visit(page, path, text):
     """Navigate without a page load, and wait until the page shows `text`."""
-    page.evaluate(NAVIGATE, path)
+    navigate(page, path)
     content = page.locator("#content")
     expect(content).to_contain_text(text)
     expect(content.locator(".loading")).to_have_count(0)
@@ -77,7 +73,7 @@ def test_another_tenant_sees_nothing(cluster, tenant, open_console, cleanup):
     ("role", "actions"),
     [
         ("auditor", {}),
-        pytest.param("approver", {"leases": {"Freeze gateway"}}, marks=pytest.mark.long),
+        pytest.param("approver", {"leases": {"Freeze gateway"}}, marks=pytest.mark.matrix),
         pytest.param(
             "admin",
             {
@@ -86,7 +82,7 @@ def test_another_tenant_sees_nothing(cluster, tenant, open_console, cleanup):
                 "resource": {"Revoke", "Break glass"},
                 "run": {"Revoke run"},
             },
-            marks=pytest.mark.long,
+            marks=pytest.mark.matrix,
         ),
     ],
 )
@@ -105,8 +101,9 @@ def test_role_sees_only_its_actions_and_data(tenant, open_console, cleanup, role
         assert set(content.locator("button.danger").all_inner_texts()) == actions.get(name, set()), name
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("text", ["deploy checkout 1.4.2", "W" * 200], ids=["plain", "wide"])
+@pytest.mark.parametrize(
+    "text", ["W" * 200, pytest.param("deploy checkout 1.4.2", marks=pytest.mark.long)], ids=["wide", "plain"]
+)
 def test_pages_are_accessible_and_fit_a_phone(tenant, open_console, cleanup, text):
     paths = populate(tenant, cleanup, text)
     page = open_console("/ui/runs", "admin", "auditor")

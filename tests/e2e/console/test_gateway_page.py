@@ -3,7 +3,6 @@
 import re
 from dataclasses import replace
 
-import pytest
 from playwright.sync_api import expect
 
 from gateway.http_support import APPROVAL, TICKETS, result
@@ -36,7 +35,6 @@ def test_rejections_of_all_replicas_are_counted_together(make_agent, open_consol
     expect(page).to_have_url(re.compile(f"/ui/runs/{first.run.id}$"))
 
 
-@pytest.mark.long
 def test_replicas_that_disagree_are_flagged(make_agent, open_console):
     agent = make_agent()
     agent.release()
@@ -56,7 +54,6 @@ def test_replicas_that_disagree_are_flagged(make_agent, open_console):
     expect(rows(page, "Recent rejections")).to_have_count(17)
 
 
-@pytest.mark.long
 def test_a_tenant_without_a_gateway_sees_the_freeze_and_what_to_do(open_console):
     page = open_console("/ui/gateway", "auditor", "admin")
     expect(page.get_by_text("No gateway is reporting")).to_be_visible()
@@ -68,7 +65,6 @@ def test_a_tenant_without_a_gateway_sees_the_freeze_and_what_to_do(open_console)
     expect(page.locator(".tiles")).to_contain_text("Frozenincident 7")
 
 
-@pytest.mark.long
 def test_the_page_names_the_role_that_it_needs(open_console):
     page = open_console("/ui/gateway", "approver")
     expect(page.locator(".empty")).to_contain_text(re.compile("cannot see the gateway.*auditor", re.DOTALL))

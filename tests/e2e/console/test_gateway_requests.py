@@ -16,6 +16,7 @@ from harness import reserve_port
 
 from .browser import PHONE, assert_no_overflow, check_appearance
 from .scenarios import approval_page, button, definition, open_request, part, pending, request_rows
+from .tab import navigate
 from .test_untrusted_text import ESCAPED, INVISIBLE, MARKUP
 
 HASH = re.compile("[0-9a-f]{64}")
@@ -91,7 +92,7 @@ def test_every_page_leads_with_the_effect_and_shows_the_whole_request(open_conso
         assert operation["command"]["$gateway"]["body_sha256"] in scope.inner_text()
 
     for path in ("/ui", f"/ui/operations/{operation['id']}", approval_page(operation)):
-        page.goto(path)
+        navigate(page, path)
         expect_request(page.get_by_role("main"))
     button(page, "Approve").click()
     expect_request(page.get_by_role("dialog"))
@@ -108,7 +109,6 @@ def test_show_names_the_hidden_fields_and_flags_the_missing(review, make_agent):
     check_appearance(card.page, "gateway-approval")
 
 
-@pytest.mark.long
 def test_the_inbox_marks_and_filters_requests_with_warnings(open_console, make_agent):
     agent = make_agent(APPROVAL, create='show = ["/title"]')
     agent.create("complete")
@@ -131,7 +131,6 @@ def test_a_shortened_request_has_a_warning_and_keeps_the_selected_fields(review,
     assert_no_overflow(card.page)
 
 
-@pytest.mark.long
 def test_an_upload_shows_its_size_and_type(review, make_agent):
     upload = ("PUT", "/tracker/projects/ops/files/logs.zip", b"\xff" * 300_000)
     card = review(make_agent(APPROVAL).send(*upload, headers={"Content-Type": "application/zip"}))
@@ -142,7 +141,6 @@ def test_an_upload_shows_its_size_and_type(review, make_agent):
     expect(warnings(card.page.get_by_role("dialog"))).to_contain_text("not shown")
 
 
-@pytest.mark.long
 def test_a_text_body_keeps_its_lines(review, make_agent):
     body = f"first\n{MARKUP}{INVISIBLE}"
     card = review(make_agent(APPROVAL).create(body=body.encode(), headers={"Content-Type": "text/plain"}))
@@ -157,7 +155,6 @@ def test_ssh_shows_the_host_account_and_command_line(review, request_ssh):
     expect(part(card, "Command line").locator("pre")).to_have_text("mv /srv/r1 /srv/old")
 
 
-@pytest.mark.long
 def test_a_tool_call_shows_the_tool_its_description_and_its_arguments(
     open_console, tenant, make_gateway, tmp_path
 ):
@@ -251,11 +248,10 @@ def test_a_claim_by_release_0_1_1_warns_that_the_body_was_not_recorded(open_cons
     expect_warning(page.get_by_role("article"))
     button(page, "Approve").click()
     expect_warning(page.get_by_role("dialog"))
-    page.goto(f"/ui/operations/{operation['id']}")
+    navigate(page, f"/ui/operations/{operation['id']}")
     expect_warning(page)
 
 
-@pytest.mark.long
 def test_a_role_that_may_not_read_the_request_is_told_so(open_console, make_agent):
     make_agent(APPROVAL).create()
     card = open_console("/ui", "admin").get_by_role("article")

@@ -40,7 +40,6 @@ def test_an_approved_gateway_call_is_written_once(open_console, make_agent, upst
     assert len(upstream.writes) == 1
 
 
-@pytest.mark.long
 def test_the_reason_for_a_denial_reaches_the_agent(open_console, make_agent, upstream):
     agent = make_agent(APPROVAL)
     agent.create("k")
@@ -57,7 +56,6 @@ def test_the_reason_for_a_denial_reaches_the_agent(open_console, make_agent, ups
     assert upstream.requests == []
 
 
-@pytest.mark.long
 def test_an_admitted_run_can_acquire_leases(open_console, tenant):
     tenant.set_rules(ADMISSION)
     run = Run(tenant, name="triage", allow=["tickets/ops/**"])
@@ -132,7 +130,7 @@ def test_a_click_that_races_a_supersession_approves_nothing(open_console, tenant
 
 
 @pytest.mark.parametrize(
-    "viewport", [PHONE, pytest.param(DESKTOP, marks=pytest.mark.long)], ids=["phone", "desktop"]
+    "viewport", [PHONE, pytest.param(DESKTOP, marks=pytest.mark.matrix)], ids=["phone", "desktop"]
 )
 def test_a_refresh_moves_no_approval(open_console, tenant, viewport):
     (_, first), _ = pending(tenant, "release/a"), pending(tenant, "release/b")
@@ -169,7 +167,7 @@ def test_a_lost_response_is_retried_with_the_same_key(open_console, tenant):
 
 def test_an_approval_needs_only_the_keyboard(open_console, tenant):
     _, operation = pending(tenant)
-    page = open_console("/ui", "approver")
+    page = open_console("/ui", "approver", fresh=True)
     expect(button(page, "Approve")).to_be_enabled()
 
     def activate(target):

@@ -56,7 +56,6 @@ def test_a_row_keeps_its_decision_while_the_request_is_slow_to_reload(open_conso
     expect(request_rows(page).first).to_contain_text(outcome)
 
 
-@pytest.mark.long
 def test_filters_combine_stay_in_the_address_and_choose_the_next_request(open_console, tenant):
     pending(tenant, "release/eu/a", name="Canary")
     pending(tenant, "release/us/a", name="Canary")
@@ -84,7 +83,6 @@ def test_filters_combine_stay_in_the_address_and_choose_the_next_request(open_co
     expect(rows).to_have_count(5)
 
 
-@pytest.mark.long
 def test_an_approval_page_leads_to_the_next_request(open_console, tenant):
     (_, first), (_, second) = pending(tenant, "release/a"), pending(tenant, "release/b")
     page = open_console(approval_page(second), "approver")
@@ -96,7 +94,6 @@ def test_an_approval_page_leads_to_the_next_request(open_console, tenant):
     expect(page.get_by_role("article", name="deploy release/b")).to_contain_text("Approved by")
 
 
-@pytest.mark.long
 def test_two_hundred_requests_are_listed_and_filtered(open_console, tenant):
     tenant.set_rules(RULE)
     run = Run(tenant, name="rollout").acquire("release/eu/**")

@@ -2,7 +2,6 @@
 
 import re
 
-import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Run, Tenant
@@ -10,6 +9,7 @@ from approvals.tenant import Run, Tenant
 from .browser import check_appearance
 from .history import audited, enqueue, holder, read_lease
 from .scenarios import RULE, approval_page
+from .tab import navigate
 
 RELEASE = "release/prod-eu"
 
@@ -24,7 +24,6 @@ def confirm(page, button, reason):
     expect(dialog).to_have_count(0)
 
 
-@pytest.mark.long
 def test_tree_expands_by_keyboard_searches_and_pages(tenant, open_console):
     bulk = Run(tenant, name="importer")
     write_set = [{"scope": f"orders/eu/{number:03}", "mode": "shared"} for number in range(120)]
@@ -66,7 +65,6 @@ def test_tree_expands_by_keyboard_searches_and_pages(tenant, open_console):
     assert [url for url in requests if "/v1/leases" in url] == []
 
 
-@pytest.mark.long
 def test_a_root_blocker_links_to_the_approval_that_it_waits_for(tenant, open_console, cleanup):
     tenant.set_rules(RULE)
     deployer = holder(tenant, "deployer", RELEASE)
@@ -78,7 +76,7 @@ def test_a_root_blocker_links_to_the_approval_that_it_waits_for(tenant, open_con
     marked = page.locator(".blocker", has_text="Waiting for approval")
     expect(page.locator(".blocker")).to_have_count(2)
     for path in ("/ui/leases", f"/ui/leases/{waiting['id']}"):
-        page.goto(path)
+        navigate(page, path)
         expect(marked).to_contain_text(re.compile("Root blocker.*deployer"))
         link = marked.get_by_role("link", name=f"deploy {RELEASE}")
         expect(link).to_have_attribute("href", approval_page(operation))
@@ -88,7 +86,6 @@ def test_a_root_blocker_links_to_the_approval_that_it_waits_for(tenant, open_con
     expect(page.locator(".blocker")).to_contain_text("Root blocker")
 
 
-@pytest.mark.long
 def test_root_blocker_is_the_holder_that_waits_for_nothing(tenant, open_console, cleanup):
     deployer = holder(tenant, "deployer", RELEASE)
     for name in ("hotfix", "canary"):
@@ -164,7 +161,6 @@ def test_break_glass_names_the_holders_and_can_be_released(tenant, open_console)
     assert read_lease(tenant, {"id": record["lease"]})["reason"] == "released"
 
 
-@pytest.mark.long
 def test_freeze_and_unfreeze_record_their_reasons(tenant, open_console):
     page = open_console("/ui/leases", "approver")
     for action, reason, frozen in (("Freeze", "incident 42", True), ("Unfreeze", "run revoked", False)):
@@ -174,7 +170,6 @@ def test_freeze_and_unfreeze_record_their_reasons(tenant, open_console):
         assert (tenant.admin.call("GET", "/v1/summary")["freeze_reason"] is not None) == frozen
 
 
-@pytest.mark.long
 def test_unavailable_lease_points_to_the_journal(cluster, open_console):
     lease = holder(Tenant(cluster), "stranger", RELEASE).lease
     page = open_console(f"/ui/leases/{lease['id']}", "auditor")

@@ -10,7 +10,7 @@ from harness import Api, Cluster, ConsoleClient
 from harness.api import HTTP
 
 from .oidc_provider import CALLBACK, Provider, Visitor
-from .scenarios import approve
+from .scenarios import approve, button
 
 GROUPS = [
     {"group": "payments-leads", "tenant": "payments", "roles": ["approver"]},
@@ -95,6 +95,7 @@ def test_a_person_signs_in_and_the_audit_names_them_as_the_approver(sso, new_pag
     page.get_by_label("Account").fill("lead")
     page.get_by_role("button", name="Continue").click()
     expect(page).to_have_url(sso.nodes[0].url + path)
+    button(page, "Approve").wait_for()
     with page.expect_response("**/approve") as approved:
         approve(page)
 

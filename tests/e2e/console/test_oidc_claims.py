@@ -45,7 +45,6 @@ def roles(outcome):
     return [principal.partition(":")[0] for principal in outcome.principals]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("groups", "expected"),
     [
@@ -62,7 +61,6 @@ def test_groups_are_a_list_a_string_or_the_keys_of_an_object(by_group, groups, e
     assert roles(by_group.sign_in(ADDRESS | {"groups": groups})) == expected
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("source", ["id_token", "userinfo"])
 @pytest.mark.parametrize(
     "unused",
@@ -78,7 +76,6 @@ def test_the_type_of_an_unused_claim_does_not_matter(by_group, source, unused):
     assert outcome.principals == ["approver:a@example.test"], outcome.log
 
 
-@pytest.mark.long
 def test_the_id_token_takes_precedence_over_userinfo(by_group):
     other = {"email": "b@example.test"} | VERIFIED
     outcome = by_group.sign_in(ADDRESS | VERIFIED, userinfo=other | ON_CALL)
@@ -86,7 +83,6 @@ def test_the_id_token_takes_precedence_over_userinfo(by_group):
     assert roles(by_group.sign_in({"groups": ["staff"]}, userinfo=other | ON_CALL)) == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("marker", ["_claim_names", "hasgroups"])
 def test_omitted_groups_are_logged_as_overage(by_group, marker):
     sources = {"src1": {"endpoint": f"{by_group.provider.origin}/directory"}}
@@ -99,12 +95,10 @@ def test_omitted_groups_are_logged_as_overage(by_group, marker):
     assert "overage" in outcome.log and "groups_claim" in outcome.log
 
 
-@pytest.mark.long
 def test_overage_does_not_prevent_a_match_by_address(by_address):
     assert roles(by_address.sign_in(ADDRESS | VERIFIED | {"hasgroups": True})) == ["auditor"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("claims", "code", "setting"),
     [(ADDRESS, "no_role", "oidc.groups_claim"), (ON_CALL, "no_name", "oidc.name_claim")],
@@ -116,7 +110,6 @@ def test_a_missing_claim_is_logged_with_its_setting_and_the_received_names(by_gr
     assert "private" not in outcome.log
 
 
-@pytest.mark.long
 def test_the_description_of_an_error_is_logged_as_escaped_text(by_group):
     error = {"error": "invalid_scope", "error_description": "E42: no such scope\nsecond line\x1b[2J"}
     outcome = by_group.sign_in(error=error)
@@ -125,7 +118,6 @@ def test_the_description_of_an_error_is_logged_as_escaped_text(by_group):
     assert "\x1b" not in outcome.log
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("address", "expected"),
     [
@@ -145,7 +137,6 @@ def test_a_verified_address_matches_exactly_but_in_any_case(by_address, address,
     assert roles(by_address.sign_in({"email": address} | VERIFIED)) == expected
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("id_token", "userinfo"),
     [
@@ -197,13 +188,11 @@ UNVERIFIED_SOURCES = [
 ]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("id_token", "userinfo"), UNVERIFIED_SOURCES, ids=json.dumps)
 def test_an_unverified_address_is_not_a_name(by_group, id_token, userinfo):
     assert by_group.sign_in(id_token | ON_CALL, userinfo=userinfo).error == "no_name"
 
 
-@pytest.mark.long
 def test_an_unverified_address_is_not_a_group(make_site):
     groups = [entry("admin", group=ADDRESS["email"])]
     site = make_site(name_claim="sub", groups_claim="email", groups=groups).start()
@@ -213,7 +202,6 @@ def test_an_unverified_address_is_not_a_group(make_site):
         assert outcome.principals == [] and "verified" in outcome.log, (id_token, userinfo)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "selector",
     [{}, {"group": "sre", "domain": "example.test"}, {"email": "a@example.test", "domain": "example.test"}],
@@ -224,7 +212,6 @@ def test_an_entry_needs_exactly_one_selector(make_site, selector):
     assert all(text in message for text in ("oidc.groups", "email", "domain")), message
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("begin", ["/ops/ringfence", ""], ids=["prefixed", "bare"])
 def test_sign_in_stays_under_the_path_prefix(make_site, cleanup, begin):
     site = make_site(groups=GROUPS[:1])

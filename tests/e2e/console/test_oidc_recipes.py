@@ -14,8 +14,6 @@ from docs.pages import read
 
 from .oidc_mock import KEY, Key, Site
 
-pytestmark = pytest.mark.long
-
 ALICE = "alice@example.com"
 ADDRESS = {"email": ALICE, "email_verified": True}
 APPROVER = [f"approver:{ALICE}"]

@@ -49,7 +49,6 @@ VALID_SIGNATURES = {
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("case", VALID_SIGNATURES)
 def test_a_valid_signature_is_accepted(site, case):
     outcome = site.sign_in(PERSON, **VALID_SIGNATURES[case])
@@ -98,7 +97,6 @@ def test_an_invalid_signature_is_rejected(site, case):
     assert site.sign_in(PERSON, **INVALID_SIGNATURES[case]).error == "invalid_response"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("error", ["invalid_client", "unauthorized_client"])
 def test_a_rejected_client_names_its_settings(site, monkeypatch, error):
     monkeypatch.setattr(site.provider, "redeem", lambda _: (401, {"error": error}))
@@ -106,7 +104,6 @@ def test_a_rejected_client_names_its_settings(site, monkeypatch, error):
     assert all(word in log for word in [error, "oidc.client_id", "oidc.client_secret_file"]), log
 
 
-@pytest.mark.long
 def test_a_public_client_has_no_secret_that_could_sign(tmp_path, binaries):
     with closing(Site(tmp_path, binaries, client_secret_file=None, groups=GROUPS)) as site:
         assert site.start().sign_in(PERSON, algorithms=LISTED).principals == SIGNED_IN
@@ -139,13 +136,11 @@ def test_a_wrong_or_missing_claim_is_rejected(site, changes):
     assert site.sign_in(PERSON | changes).error == "invalid_response"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("suffix", ["/", "/other", "0"])
 def test_the_issuer_must_match_exactly(site, suffix):
     assert site.sign_in(PERSON | {"iss": site.provider.issuer + suffix}).error == "invalid_response"
 
 
-@pytest.mark.long
 def test_a_token_that_expired_minutes_ago_is_rejected(site):
     assert site.sign_in(PERSON | {"exp": int(time.time()) - 600}).error == "invalid_response"
 
@@ -155,7 +150,6 @@ def test_the_nonce_of_an_earlier_sign_in_is_rejected(site):
     assert site.sign_in(PERSON | {"nonce": site.provider.request["nonce"]}).error == "invalid_response"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("changes", [{"aud": [CLIENT]}, {"azp": CLIENT}, {"exp": 4e9 + 0.5}], ids=json.dumps)
 def test_other_valid_forms_of_a_claim_are_accepted(site, changes):
     assert site.sign_in(PERSON | changes).principals == SIGNED_IN
@@ -168,7 +162,6 @@ def test_userinfo_about_another_person_is_rejected(site, subject):
     assert outcome.error in ("invalid_response", "provider_unavailable")
 
 
-@pytest.mark.long
 def test_a_second_audience_is_rejected_until_it_is_trusted(site, tmp_path, binaries):
     shared = PERSON | {"aud": [CLIENT, "project-7"], "azp": CLIENT}
     outcome = site.sign_in(shared)

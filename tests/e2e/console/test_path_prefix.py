@@ -32,7 +32,7 @@ def serve(make_cluster, cleanup):
 
 
 @pytest.mark.parametrize(
-    "strips", [True, pytest.param(False, marks=pytest.mark.long)], ids=["stripped", "kept"]
+    "strips", [True, pytest.param(False, marks=pytest.mark.matrix)], ids=["stripped", "kept"]
 )
 def test_the_console_stays_below_the_prefix(serve, new_page, strips):
     tenant, url = serve(strips)
@@ -72,7 +72,6 @@ def test_the_console_stays_below_the_prefix(serve, new_page, strips):
     assert [request for request in requests if not request.startswith(f"{url}/ui")] == []
 
 
-@pytest.mark.long
 def test_a_node_that_is_opened_directly_adds_the_prefix(serve, new_page):
     tenant, _ = serve(strips=True)
     [node] = tenant.cluster.urls

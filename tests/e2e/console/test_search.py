@@ -2,7 +2,6 @@
 
 import re
 
-import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Run, Tenant
@@ -52,7 +51,6 @@ def test_an_id_finds_its_object(open_console, tenant):
     expect(page.get_by_label(BOX)).to_have_value("")
 
 
-@pytest.mark.long
 def test_an_auditor_finds_a_finished_operation_by_its_keys_and_resource(open_console, tenant):
     path = f"/ui/operations/{charge(tenant, 'charge-7')['id']}"
     page = open_console("/ui", "auditor")
@@ -67,7 +65,6 @@ def test_an_auditor_finds_a_finished_operation_by_its_keys_and_resource(open_con
     assert found(page, "Resources") == [f"/ui/resources/{ORDER}"]
 
 
-@pytest.mark.long
 def test_other_roles_search_without_the_journal(open_console, tenant):
     finished = charge(tenant, "charge-7")
     lost, (_, waiting) = unknown(tenant, key="lost-1"), pending(tenant, key="deploy-1")
@@ -87,7 +84,6 @@ def test_other_roles_search_without_the_journal(open_console, tenant):
     assert [url for url in requests if "/v1/audit" in url] == []
 
 
-@pytest.mark.long
 def test_a_name_finds_runs_and_leads_to_the_filtered_list(open_console, tenant):
     runs = [Run(tenant, name=f"Nightly reindex {number}") for number in range(7)]
     Run(tenant, name="deployer")
@@ -105,7 +101,6 @@ def test_a_name_finds_runs_and_leads_to_the_filtered_list(open_console, tenant):
     expect(page.get_by_text("No ended runs with this name")).to_be_visible()
 
 
-@pytest.mark.long
 def test_a_prefix_finds_resources_and_their_requests(open_console, tenant):
     _, operation = pending(tenant, name=HOSTILE)
     holder(tenant, "migration", "release/prod-us/db")
@@ -123,7 +118,6 @@ def test_a_prefix_finds_resources_and_their_requests(open_console, tenant):
     assert len(found(page, "Resources")) == 3
 
 
-@pytest.mark.long
 def test_another_tenant_and_odd_text_find_nothing(open_console, cluster, tenant):
     run, operation = pending(tenant, key="deploy-1")
     page = open_console("/ui", "approver", "auditor", tenant=Tenant(cluster))
@@ -141,7 +135,6 @@ def test_another_tenant_and_odd_text_find_nothing(open_console, cluster, tenant)
         assert page.locator(".empty-title, .notice, .result").all_inner_texts() == ["Nothing found"], text
 
 
-@pytest.mark.long
 def test_a_failed_lookup_is_reported_beside_the_other_results(open_console, tenant):
     _, operation = pending(tenant)
     page = open_console("/ui/policies", "approver")
@@ -154,7 +147,6 @@ def test_a_failed_lookup_is_reported_beside_the_other_results(open_console, tena
     expect(page.get_by_role("alert")).to_have_count(0)
 
 
-@pytest.mark.long
 def test_the_operator_has_no_search(open_console):
     page = open_console("/ui/search?q=release", "operator")
     expect(page.get_by_text("The operator has no tenant")).to_be_visible()
@@ -171,7 +163,6 @@ def finished_charges(tenant, count):
     return paths
 
 
-@pytest.mark.long
 def test_a_resource_finds_its_unknown_outcomes_and_then_its_newest_operations(open_console, tenant):
     lost = Run(tenant).lose_outcome(ORDER)
     expected = [f"/ui/operations/{lost['id']}", *reversed(finished_charges(tenant, 8))]
@@ -184,7 +175,6 @@ def test_a_resource_finds_its_unknown_outcomes_and_then_its_newest_operations(op
     assert found(page, "Operations") == expected
 
 
-@pytest.mark.long
 def test_a_search_reports_that_it_did_not_reach_the_newest_operations(open_console, tenant):
     finished_charges(tenant, 3)
     page = open_console("/ui", "approver")

@@ -2,7 +2,6 @@
 
 from urllib.parse import urlencode
 
-import pytest
 from playwright.sync_api import expect
 
 from .browser import PHONE, sign_in_code
@@ -41,9 +40,9 @@ def test_a_link_works_once_and_leaves_the_address_bar(new_page, tenant, cluster)
     assert second.url == f"{cluster.urls[0]}/ui/sign-in"
 
 
-def test_sign_in_continues_only_to_console_pages(open_console, cluster):
+def test_sign_in_continues_only_to_console_pages(open_console, upstream):
     page = open_console("/ui", "approver")
-    other = cluster.urls[1]
+    other = upstream.url
     for target in (
         f"{other}/ui/runs",
         other.removeprefix("http:"),
@@ -57,23 +56,21 @@ def test_sign_in_continues_only_to_console_pages(open_console, cluster):
 
 def test_revoking_the_token_ends_the_session(open_console, tenant):
     pending(tenant)
-    page = open_console("/ui", "approver")
+    page = open_console("/ui", "approver", fresh=True)
     expect(page.get_by_role("article")).to_be_visible()
     tenant.delete_approver()
     expect(page.get_by_role("alert")).to_contain_text("Your session has ended")
     expect(page.get_by_role("article")).to_have_count(0)
 
 
-@pytest.mark.long
 def test_the_theme_is_kept(open_console):
-    page = open_console("/ui", "auditor", color_scheme="light")
+    page = open_console("/ui", "auditor", color_scheme="light", fresh=True)
     page.get_by_label("Theme").select_option("dark")
     page.reload()
     expect(page.get_by_label("Theme")).to_have_value("dark")
     expect(page.locator("body")).to_have_css("background-color", "rgb(14, 17, 22)")
 
 
-@pytest.mark.long
 def test_a_freeze_is_shown_on_every_page(open_console, tenant):
     page = open_console("/ui/nowhere", "auditor", viewport=PHONE)
     expect(page.get_by_role("heading", name="Page not found")).to_be_visible()

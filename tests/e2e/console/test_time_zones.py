@@ -12,8 +12,8 @@ from .scenarios import approval_page, definition, pending
     ("zone", "minutes", "name"),
     [
         ("Asia/Kolkata", 330, "UTC+5:30"),
-        pytest.param("Pacific/Marquesas", -570, "UTC-9:30", marks=pytest.mark.long),
-        pytest.param("UTC", 0, "UTC", marks=pytest.mark.long),
+        pytest.param("Pacific/Marquesas", -570, "UTC-9:30", marks=pytest.mark.matrix),
+        pytest.param("UTC", 0, "UTC", marks=pytest.mark.matrix),
     ],
 )
 def test_a_time_names_its_zone(open_console, tenant, zone, minutes, name):

@@ -13,6 +13,7 @@ from harness.gateway import DROP, Reply
 
 from .browser import PHONE, assert_no_overflow, check_appearance
 from .scenarios import approval_page, button, definition, part, unknown_rows
+from .tab import navigate
 from .test_untrusted_text import ESCAPED, INVISIBLE, MARKUP
 
 NOTE = "/wiki/notes/plan"
@@ -91,11 +92,11 @@ def notice(scope):
 
 
 def open_operation(page, operation):
-    page.goto(f"/ui/operations/{operation}")
+    navigate(page, f"/ui/operations/{operation}")
 
 
 def timeline(page):
-    page.goto(PAGE)
+    navigate(page, PAGE)
     button(page, "Table").click()
     return page.get_by_role("table", name="Timeline").locator("tbody tr")
 
@@ -128,7 +129,6 @@ def test_a_stale_write_is_explained_with_its_request_and_time(open_console, star
     )
 
 
-@pytest.mark.long
 def test_a_waiting_write_shows_its_blocker_and_is_not_a_retry(open_console, start, upstream, background):
     new_agent = start()
     first, second = new_agent("first"), new_agent("second")
@@ -141,7 +141,7 @@ def test_a_waiting_write_shows_its_blocker_and_is_not_a_retry(open_console, star
     page = open_console(PAGE, "auditor")
     expect(entry(page, "Blocking")).to_contain_text(re.compile(f"PUT {NOTE}.*being sent.*first"))
     expect(entry(page, "Waiting")).to_contain_text(re.compile(f"PUT {NOTE}.*not been sent.*second"))
-    page.goto("/ui/leases")
+    navigate(page, "/ui/leases")
     for scope, write in ((".blocker-head", blocking), (".blocked", waiting)):
         expect(page.locator(scope)).to_contain_text(f"PUT {NOTE}")
         expect(time_of(page.locator(f"{scope} .write-summary"), write["requested_at"])).to_be_visible()
@@ -157,7 +157,7 @@ def test_a_waiting_write_shows_its_blocker_and_is_not_a_retry(open_console, star
         [re.compile(r"second.*fence \d+ after waiting; ended"), re.compile(r"first.*fence \d+; ended")]
     )
     expect(rows).to_have_count(4)
-    page.goto(f"/ui/activity?operation={waiting['operation']}")
+    navigate(page, f"/ui/activity?operation={waiting['operation']}")
     expect(page.get_by_role("region", name="Verdict")).to_contain_text(re.compile("Executed once.*0 replays"))
 
 
@@ -178,14 +178,13 @@ def test_a_settled_write_is_not_described_as_blocking(open_console, start, upstr
         button(page, "Resolve").click()
         expect(notice(page.get_by_role("dialog"))).to_contain_text("Other writes already proceed")
         expect_no_blocking(page.locator("body"))
-    page.goto(PAGE)
+    navigate(page, PAGE)
     expect(page.get_by_text("No run holds or awaits")).to_be_visible()
     writes = page.get_by_role("list", name="Gateway writes")
     expect(writes).to_contain_text("It holds back only its own retry")
     expect_no_blocking(writes)
 
 
-@pytest.mark.long
 def test_an_unknown_write_shows_when_it_settles(open_console, start, upstream):
     agent = start("settle_ms = 600000")("agent")
     upstream.script(DROP)
@@ -200,7 +199,6 @@ def test_an_unknown_write_shows_when_it_settles(open_console, start, upstream):
     check_appearance(page, "transparent-unknown")
 
 
-@pytest.mark.long
 def test_a_resent_write_that_still_blocks_can_be_resolved(open_console, start, upstream):
     new_agent = start(put="repeatable = true")
     first, second = new_agent("first"), new_agent("second")
@@ -225,7 +223,6 @@ def test_a_resent_write_that_still_blocks_can_be_resolved(open_console, start, u
     expect(page.get_by_role("region", name="Verdict")).to_contain_text("The gateway started 2 attempts")
 
 
-@pytest.mark.long
 def test_waiting_for_an_identical_request_is_not_a_retry(open_console, start, upstream, background):
     agent = start()("agent")
     gate = upstream.hold(200)
@@ -239,7 +236,6 @@ def test_waiting_for_an_identical_request_is_not_a_retry(open_console, start, up
     expect(rows).to_have_count(4)
 
 
-@pytest.mark.long
 def test_the_lease_of_an_approved_write_is_on_the_timeline(open_console, start):
     agent = start('approval = "writes"')("agent")
     agent.approve(put(agent))
@@ -248,7 +244,9 @@ def test_the_lease_of_an_approved_write_is_on_the_timeline(open_console, start):
     expect(rows.filter(has_text=f"Automatic lease for {ROUTE}")).to_have_count(1)
 
 
-@pytest.mark.parametrize("key", ["", pytest.param("mine", marks=pytest.mark.long)], ids=["keyless", "keyed"])
+@pytest.mark.parametrize(
+    "key", ["", pytest.param("mine", marks=pytest.mark.matrix)], ids=["keyless", "keyed"]
+)
 def test_a_rejection_quotes_the_holder_as_text(open_console, start, key):
     new_agent = start(wait_ms=100)
     new_agent(MARKUP + INVISIBLE).run.acquire(RESOURCE)
@@ -272,7 +270,6 @@ def test_a_rejection_quotes_the_holder_as_text(open_console, start, key):
         check_appearance(page, "transparent-rejected-operation")
 
 
-@pytest.mark.long
 def test_a_write_to_an_unreachable_upstream_is_a_rejection(open_console, start, upstream):
     agent = start()("agent")
     upstream.close()
@@ -304,7 +301,7 @@ def test_an_approver_sees_every_resource(open_console, start):
     operation = request_merge(start)
     page = open_console("/ui", "approver")
     for path in ("/ui", f"/ui/operations/{operation['id']}", approval_page(operation)):
-        page.goto(path)
+        navigate(page, path)
         expect_resources(page.get_by_role("main"))
     button(page, "Approve").click()
     expect_resources(page.get_by_role("dialog"))
@@ -314,7 +311,7 @@ def test_a_request_cannot_be_approved_before_its_resources_are_shown(open_consol
     operation = request_merge(start)
     page = open_console("/ui/runs", "approver")
     page.route(f"**/v1/operations/{operation['id']}", lambda route: route.abort())
-    page.goto(approval_page(operation))
+    navigate(page, approval_page(operation))
     button(page, "Approve").click()
     expect(definition(page.get_by_role("dialog"), "Further resources")).to_have_text("Could not be loaded")
     expect(button(page, "Approve operation")).to_be_disabled()

@@ -11,6 +11,7 @@ from harness.gateway import DROP, Reply
 
 from .browser import DESKTOP, PHONE, assert_no_overflow, check_appearance, page_height
 from .scenarios import button, definition, part, unknown, unknown_rows
+from .tab import navigate
 
 
 def test_resolving_a_write_unblocks_the_next(open_console, make_agent, upstream):
@@ -47,7 +48,6 @@ def test_resolving_a_write_unblocks_the_next(open_console, make_agent, upstream)
     assert result(agent.update("next")) == 200
 
 
-@pytest.mark.long
 def test_an_operation_can_be_resolved_as_failed_from_the_list(open_console, tenant):
     operation = unknown(tenant)
     page = open_console("/ui/unknown", "approver")
@@ -59,7 +59,6 @@ def test_an_operation_can_be_resolved_as_failed_from_the_list(open_console, tena
     assert tenant.state(operation) == "failed"
 
 
-@pytest.mark.long
 def test_a_phone_shows_short_rows_and_resolves_one_operation_after_another(open_console, tenant):
     run = Run(tenant, name="billing")
     operations = [run.lose_outcome(f"orders/{number}") for number in range(12)]
@@ -91,7 +90,6 @@ def test_a_phone_shows_short_rows_and_resolves_one_operation_after_another(open_
     expect(page.get_by_role("article", name="write orders/1")).to_be_visible()
 
 
-@pytest.mark.long
 def test_an_operation_that_another_approver_resolves_stays_open(open_console, tenant):
     first, _ = (Run(tenant).lose_outcome(f"orders/{number}") for number in range(2))
     page = open_console("/ui/unknown", "approver")
@@ -105,7 +103,6 @@ def test_an_operation_that_another_approver_resolves_stays_open(open_console, te
     expect(page.get_by_role("article", name="write orders/1")).to_be_visible()
 
 
-@pytest.mark.long
 def test_the_resolver_sees_the_unconfirmed_response(open_console, make_agent, upstream):
     agent = make_agent()
     upstream.script(
@@ -122,7 +119,7 @@ def test_the_resolver_sees_the_unconfirmed_response(open_console, make_agent, up
 
     expect_response(part(page, "Unconfirmed response"))
     check_appearance(page, "gateway-unknown")
-    page.goto(f"/ui/operations/{operation['id']}")
+    navigate(page, f"/ui/operations/{operation['id']}")
     expect_response(page.get_by_role("region", name="Unconfirmed response"))
     expect(page.get_by_role("region", name="Result")).to_have_count(0)
     button(page, "Resolve").click()
@@ -134,7 +131,7 @@ def test_the_resolver_sees_the_unconfirmed_response(open_console, make_agent, up
     [
         (Reply(202, b"\xff" * 10), "Binary, 10 bytes"),
         pytest.param(
-            Reply(200, chunks=[b"{"], truncated=True), "Did not arrive completely", marks=pytest.mark.long
+            Reply(200, chunks=[b"{"], truncated=True), "Did not arrive completely", marks=pytest.mark.matrix
         ),
     ],
     ids=["binary", "incomplete"],

@@ -8,6 +8,7 @@ from approvals.tenant import Run
 
 from .browser import PHONE, assert_no_overflow
 from .scenarios import approval_page, button, open_request, pending, request_rows, unknown, unknown_rows
+from .tab import navigate
 
 MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
 INVISIBLE = "\u202e\u2066\u200b\u00ad\u00a0\u2028\u3164\ufe0f\u2800\U000e0041"
@@ -22,7 +23,7 @@ def test_markup_and_invisible_characters_are_shown_as_text(open_console, tenant)
     page = open_console("/ui", "approver", viewport=PHONE)
     expect(request_rows(page).locator(".request-origin")).to_contain_text(MARKUP + ESCAPED)
     assert_no_overflow(page)
-    page.goto("/ui/unknown")
+    navigate(page, "/ui/unknown")
     expect(unknown_rows(page)).to_contain_text(MARKUP + ESCAPED)
     assert_no_overflow(page)
     inbox = f"/ui?open={waiting['approval']}"
@@ -32,7 +33,7 @@ def test_markup_and_invisible_characters_are_shown_as_text(open_console, tenant)
         f"/ui/unknown?open={lost['id']}",
         f"/ui/operations/{lost['id']}",
     ):
-        page.goto(path)
+        navigate(page, path)
         expect(page.locator(".run-link")).to_contain_text(MARKUP + ESCAPED)
         expect(page.locator(".json")).to_contain_text(f'"{MARKUP}{ESCAPED}": [')
         expect(page.locator(".json")).to_contain_text(r"\u001b[2K\u{7f}\u{85}")

@@ -1,6 +1,5 @@
 """Long lists leave a page usable on a phone, and say what they leave out."""
 
-import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Run
@@ -9,8 +8,6 @@ from gateway.http_support import SECRET, tracker_config
 from .browser import PHONE, assert_accessible, assert_no_overflow, page_height
 from .history import ORDER, enqueue, holder, start_charge
 from .scenarios import RULE, button, unknown
-
-pytestmark = pytest.mark.long
 
 
 def region(page, name):
