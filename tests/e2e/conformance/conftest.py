@@ -8,7 +8,7 @@ import pytest
 from harness import Binaries, Cluster, Postgres
 from sdk_guard.support import temporary_database
 
-from .services import IN_CI, SERVICES, Service
+from .services import Service
 
 
 @pytest.fixture(scope="package")
@@ -17,10 +17,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory, binaries: Binaries) -> Ite
         yield cluster.start()
 
 
-@pytest.fixture(
-    scope="module",
-    params=[pytest.param(name, marks=() if name in IN_CI else pytest.mark.long) for name in SERVICES],
-)
+@pytest.fixture(scope="module")
 def service(
     request: pytest.FixtureRequest,
     tmp_path_factory: pytest.TempPathFactory,

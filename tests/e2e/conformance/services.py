@@ -18,8 +18,7 @@ FILES = {
     if not file.name.startswith("_")
 }
 SERVICES = ("rust/axum", *FILES)
-# The long suite runs the others.
-IN_CI = ("rust/axum", "python/fastapi_asyncpg", "typescript/drizzle")
+ONE_PER_LANGUAGE = ("rust/axum", "python/fastapi_asyncpg", "typescript/drizzle")
 
 
 class Service:

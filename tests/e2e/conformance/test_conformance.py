@@ -4,10 +4,22 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
+
 from harness import wait_until
 from harness.api import HTTP
 
-from .services import IN_CI, SERVICES
+from .services import ONE_PER_LANGUAGE, SERVICES
+
+# These scenarios send few requests, and their outcome depends on the adapter.
+WIRING = ["proper", "first-test", "lost-answer", "altered", "stale-fence", "variant"]
+
+
+def services(further=()):
+    """Run a test with every service. All but one of each language get the mark `further`."""
+    assert set(ONE_PER_LANGUAGE) <= set(SERVICES)
+    cases = [pytest.param(name, marks=() if name in ONE_PER_LANGUAGE else further) for name in SERVICES]
+    return pytest.mark.parametrize("service", cases, indirect=True)
 
 
 def collide(cluster, service, tmp_path, routes, *scenarios):
@@ -39,29 +51,42 @@ def not_safe(outcomes):
     return {name: outcome["verdict"] for name, outcome in outcomes.items() if outcome["verdict"] != "safe"}
 
 
-def test_json_writes(cluster, service, tmp_path):
-    assert not_safe(collide(cluster, service, tmp_path, "notes.yaml")) == {"other-approval": "skipped"}
-
-
-def test_form_writes(cluster, service, tmp_path):
-    scenarios = ["proper", "first-test", "lost-answer", "altered", "stale-fence", "variant"]
-    outcomes = collide(cluster, service, tmp_path, "forms.yaml", *scenarios)
+def assert_safe(cluster, service, tmp_path, routes, *scenarios):
+    outcomes = collide(cluster, service, tmp_path, routes, *scenarios)
     assert (not_safe(outcomes), len(outcomes)) == ({}, len(scenarios))
-    text = HTTP.get(service.url + outcomes["proper"]["requests"][0]["path"]).json()["text"]
-    assert text.endswith(" & más+1")
+    return outcomes
 
 
-def test_external_effects(cluster, service, tmp_path):
-    scenarios = ["proper", "lost-answer", "copies", "restart", "altered", "stale-fence", "no-grant"]
-    scenarios += ["worker-killed", "preview", "variant"]
-    outcomes = collide(cluster, service, tmp_path, "charges.yaml", *scenarios)
-    assert (not_safe(outcomes), len(outcomes)) == ({}, len(scenarios))
-    for name, outcome in outcomes.items():
+def assert_effects_happen_once(cluster, service, tmp_path, *scenarios):
+    for name, outcome in assert_safe(cluster, service, tmp_path, "charges.yaml", *scenarios).items():
         charges = HTTP.get(service.url + outcome["requests"][0]["path"]).json()["charges"]
         assert len(charges) == len(set(charges)), name
         assert bool(charges) == (name not in ("no-grant", "preview")), name
 
 
-def test_ci_covers_every_language():
-    assert set(IN_CI) <= set(SERVICES)
-    assert {name.split("/")[0] for name in IN_CI} == {"rust", "python", "typescript"}
+@services()
+def test_json_writes(cluster, service, tmp_path):
+    assert_safe(cluster, service, tmp_path, "notes.yaml", *WIRING, "no-grant", "preview", "fault")
+
+
+@services()
+def test_external_effects(cluster, service, tmp_path):
+    assert_effects_happen_once(cluster, service, tmp_path, "proper", "lost-answer", "stale-fence")
+
+
+@services(further=pytest.mark.long)
+def test_json_writes_in_every_scenario(cluster, service, tmp_path):
+    assert not_safe(collide(cluster, service, tmp_path, "notes.yaml")) == {"other-approval": "skipped"}
+
+
+@services(further=pytest.mark.matrix)
+def test_external_effects_in_every_scenario(cluster, service, tmp_path):
+    scenarios = ["proper", "copies", "restart", "altered", "no-grant", "worker-killed", "preview", "variant"]
+    assert_effects_happen_once(cluster, service, tmp_path, *scenarios)
+
+
+@services(further=pytest.mark.matrix)
+def test_form_writes(cluster, service, tmp_path):
+    outcomes = assert_safe(cluster, service, tmp_path, "forms.yaml", *WIRING)
+    text = HTTP.get(service.url + outcomes["proper"]["requests"][0]["path"]).json()["text"]
+    assert text.endswith(" & más+1")

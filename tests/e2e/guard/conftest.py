@@ -9,7 +9,7 @@ import pytest
 
 from harness import Api, Binaries, Cluster, Postgres
 
-from .examples import SDK_EXAMPLES, Example
+from .examples import Example
 from .support import Releases
 
 
@@ -38,8 +38,7 @@ def dsn(postgres: Postgres) -> Iterator[str]:
     postgres.sql(f"{dsn} dbname=postgres", f"DROP DATABASE {dsn.rpartition('dbname=')[2]} (FORCE)")
 
 
-# In CI, tests/e2e/sdk_guard covers the SDKs without starting a service for each test.
-@pytest.fixture(params=["rust", *(pytest.param(each, marks=pytest.mark.long) for each in SDK_EXAMPLES)])
+@pytest.fixture(params=["rust", "fastapi", "express", pytest.param("django", marks=pytest.mark.matrix)])
 def language(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

@@ -33,14 +33,9 @@ def target(start_releases, dsn):
     return start_releases("rust", dsn).url
 
 
-def test_example_is_safe(collide, releases):
-    code, verdicts = collide(releases.url)
-    assert (code, verdicts.get("preview")) == (0, "safe")
-
-
 def test_target_that_writes_on_preview_is_unsafe(collide, target):
     with nginx(f'location / {{ proxy_pass {target}; proxy_set_header Ringfence-Preview ""; }}') as url:
-        code, verdicts = collide(url)
+        code, verdicts = collide(url, "--scenario=paused", "--scenario=preview")
     assert (code, [scene for scene, verdict in verdicts.items() if verdict == "unsafe"]) == (1, ["preview"])
 
 
@@ -50,7 +45,9 @@ def test_https_target_needs_a_trusted_certificate(collide, target, binaries, tmp
         binaries.cli("cluster", "certs", "--dir", directory, "--name", "test", "--node", "1=127.0.0.1")
     certificate = f"ssl_certificate {own}/node-1.pem; ssl_certificate_key {own}/node-1-key.pem;"
     with nginx(f"{certificate} location / {{ proxy_pass {target}; }}", tls=True) as url:
-        code, verdicts = collide(url, "--target-ca-file", own / "ca.pem")
+        code, verdicts = collide(
+            url, "--scenario=lost-answer", "--scenario=restart", "--target-ca-file", own / "ca.pem"
+        )
         assert (code, verdicts.get("lost-answer")) == (0, "safe")
         assert collide(url, "--gate", SSL_CERT_FILE=str(own / "ca.pem"))[0] == 0
         for untrusted in ([], ["--target-ca-file", other / "ca.pem"]):
@@ -59,8 +56,8 @@ def test_https_target_needs_a_trusted_certificate(collide, target, binaries, tmp
             assert "safe" not in verdicts.values()
 
 
-def test_policy_may_require_lease_limits(collide, target, cluster, cleanup):
+def test_example_is_safe_even_if_a_policy_requires_lease_limits(collide, target, cluster, cleanup):
     set_rules(cluster, {"scope": "release/**", "require": ["max_hold_ms", "stall_ms"]})
     cleanup.callback(set_rules, cluster)
     code, verdicts = collide(target)
-    assert (code, verdicts.get("stale-fence")) == (0, "safe")
+    assert (code, verdicts.get("stale-fence"), verdicts.get("preview")) == (0, "safe", "safe")

@@ -18,7 +18,6 @@ from harness import Postgres, wait_until
 
 from .support import Json, judge, migrations, value
 
-long = pytest.mark.long
 Connect = Callable[[], psycopg.Connection]
 TABLES = ("marks", "lives", "ends", "fence_holders")
 
@@ -111,9 +110,8 @@ def conflicts() -> Iterator[Any]:
     overlaps = [("a/b", "a/b"), ("a/b", "a/**"), ("a/b", "a/b/**"), ("a/**", "a/b/c"), ("a/b/**", "a/b")]
     for own, other in overlaps:
         for own_mode, mode in ["xx", "xs", "xo", "ox", "os"]:
-            marks = [] if (own_mode, mode, other) in [("x", "s", "a/**"), ("x", "x", "a/b/c")] else [long]
             name = f"{own}:{own_mode}-{other}:{mode}"
-            yield pytest.param({own: own_mode}, newer(other, mode), id=name, marks=marks)
+            yield pytest.param({own: own_mode}, newer(other, mode), id=name)
     events = {
         "second-scope": ({"a/b": "x", "c": "x"}, newer("c", "s")),
         "incarnation": ({"a/b": "x"}, newer("c", "x", "second")),
@@ -121,7 +119,7 @@ def conflicts() -> Iterator[Any]:
         "effect": ({"a/b": "x"}, claim_effect),
     }
     for name, (scopes, event) in events.items():
-        yield pytest.param(scopes, event, id=name, marks=long)
+        yield pytest.param(scopes, event, id=name)
 
 
 @pytest.fixture(scope="module")
@@ -185,7 +183,6 @@ def test_other_lease_with_the_same_fence_is_rejected(connect, name, write):
     assert write(database, grant)
 
 
-@long
 def test_grant_whose_first_write_was_rolled_back_is_recorded_again(connect, name):
     database = connect()
     older, grant = repeated(database, Grant(name, 4, {"a/b": "x"})), Grant(name, 5, {"a/b": "x"})
@@ -197,7 +194,6 @@ def test_grant_whose_first_write_was_rolled_back_is_recorded_again(connect, name
     assert not by_judge(database, older)
 
 
-@long
 @pytest.mark.parametrize("analyzed", [False, True])
 def test_plans_for_an_empty_table_do_not_scan_the_records(postgres, dsn, name, write, analyzed):
     postgres.sql(dsn, migrations() + "VACUUM ANALYZE" * analyzed)
@@ -231,7 +227,7 @@ def state(database: psycopg.Connection, cluster: str) -> Any:
     return value(database, f"SELECT ARRAY({' UNION ALL '.join(rows)} ORDER BY 1)")
 
 
-@pytest.mark.parametrize("histories", [2, pytest.param(60, marks=long)])
+@pytest.mark.parametrize("histories", [2, pytest.param(60, marks=pytest.mark.long)])
 def test_random_histories_match_the_schema_without_the_shortcut(postgres, dsn, connect, cleanup, histories):
     postgres.sql(dsn, migrations("000[1-8]*"))
     current, reference = connect(), cleanup.enter_context(psycopg.connect(dsn, autocommit=True))

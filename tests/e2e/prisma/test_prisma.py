@@ -2,12 +2,9 @@
 
 import subprocess
 
-import pytest
-
 from harness import REPOSITORY
 
 
-@pytest.mark.long
 def test_prisma_writes_in_the_guards_transaction():
     command = ["node", "--test", "test/guard/prisma.js"]
     directory = REPOSITORY / "sdk/typescript"

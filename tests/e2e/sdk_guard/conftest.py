@@ -1,4 +1,4 @@
-"""The tests share a three-node cluster and one process per example, and use distinct resources."""
+"""The tests share one node and one process per example, and use distinct resources."""
 
 import uuid
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ from .support import temporary_database
 
 @pytest.fixture(scope="package")
 def cluster(tmp_path_factory: pytest.TempPathFactory, binaries: Binaries) -> Iterator[Cluster]:
-    with closing(Cluster(tmp_path_factory.mktemp("cluster"), binaries)) as cluster:
+    with closing(Cluster(tmp_path_factory.mktemp("cluster"), binaries, 1)) as cluster:
         yield cluster.start()
 
 

@@ -4,11 +4,14 @@ import json
 
 import pytest
 
-from guard.examples import SDK_EXAMPLES, Example
+from guard.examples import Example
 from guard.support import COMMAND, CREATE, PREVIEW, Releases, error_of
 from harness import wait_until
 
 from .support import CURRENT, approve, claim, revoke
+
+# The framework has no part in the connection to the cluster.
+ONE_PER_SDK = ["fastapi", "express"]
 
 
 def test_only_the_approved_command_is_written(cluster, releases, run, name):
@@ -65,8 +68,11 @@ def test_revoked_lease_is_rejected(cluster, releases, run, name):
     assert releases.eventual_error(name, lease["grant"], CREATE) == (409, "stale_fence")
 
 
-@pytest.mark.long
-def test_stream_survives_the_loss_of_each_node(cluster, releases, run, name):
+@pytest.mark.parametrize("kind", ONE_PER_SDK)
+def test_stream_survives_the_loss_of_each_node(kind, make_cluster, dsn, tmp_path, name, cleanup):
+    cluster = make_cluster()
+    example = Example(kind, tmp_path, dsn, cluster.urls, cluster.role("target").token)
+    run, releases = cluster.run(), Releases(cleanup.enter_context(example).url)
     for node in cluster.nodes:
         release = f"{name}-{node.id}"
         lease = run.acquire(f"release/{release}")
@@ -78,8 +84,7 @@ def test_stream_survives_the_loss_of_each_node(cluster, releases, run, name):
             node.start().wait_ready()
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("kind", SDK_EXAMPLES)
+@pytest.mark.parametrize("kind", ONE_PER_SDK)
 def test_without_a_token_across_a_key_rotation_and_an_outage(kind, make_cluster, dsn, tmp_path, name):
     cluster = make_cluster(1)
     run, [node] = cluster.run(), cluster.nodes

@@ -3,6 +3,8 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from guard.support import CREATE
 from harness import REPOSITORY, wait_until
 
@@ -22,6 +24,13 @@ def collide(cluster, example, directory, routes, *flags):
     return {outcome["scene"]: outcome["verdict"] for outcome in outcomes}
 
 
+def test_handler_checks_versions_atomically(cluster, example, tmp_path):
+    """tests/e2e/conformance runs the scenarios that the guard decides."""
+    verdicts = collide(cluster, example, tmp_path, ROUTES, "--scenario=race", "--scenario=create-race")
+    assert (verdicts["race"], verdicts["create-race"]) == ("safe", "safe")
+
+
+@pytest.mark.long
 def test_scenarios_without_approval(cluster, example, tmp_path):
     worker = f"worker: {{ kill: [sh, -c, 'kill -9 {example.process.pid}'] }}\n"
     with ThreadPoolExecutor() as pool:

@@ -1,4 +1,4 @@
-// The long suite runs this file, from tests/e2e/prisma.
+// tests/e2e/prisma runs this file.
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 import { migrate } from "ringfence/guard";

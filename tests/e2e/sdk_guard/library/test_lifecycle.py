@@ -175,7 +175,6 @@ def test_forked_worker_follows_the_stream_itself(cluster, client, shared_dsn, ru
     assert worker.exitcode == 0
 
 
-@pytest.mark.long
 def test_cluster_is_reached_over_tls(cluster, binaries, shared_dsn, tmp_path, monkeypatch):
     certs = tmp_path / "certs"
     binaries.cli("cluster", "certs", "--dir", certs, "--name", "test", "--node", "1=127.0.0.1")
