@@ -2,6 +2,7 @@
 
 import re
 from collections import Counter
+from functools import cache
 from urllib.parse import unquote, urlsplit
 
 from harness import REPOSITORY
@@ -22,13 +23,18 @@ def anchors(page):
         seen[slug] += 1
 
 
+@cache
+def anchor_set(page):
+    return set(anchors(page))
+
+
 def resolves(page, link):
     url = urlsplit(link)
     if url.scheme:
         # A rustdoc path such as `crate::level` also parses as a scheme.
         return url.scheme in ("http", "https", "mailto")
     target = page.parent / unquote(url.path) if url.path else page
-    return target.exists() and (not url.fragment or (target.is_file() and url.fragment in anchors(target)))
+    return target.exists() and (not url.fragment or (target.is_file() and url.fragment in anchor_set(target)))
 
 
 def broken_links(page):

@@ -7,8 +7,6 @@ import tomllib
 from contextlib import AsyncExitStack
 
 import anyio
-import pytest
-from mcp import ClientSession, StdioServerParameters, stdio_client
 
 from harness import REPOSITORY, reserve_port, wait_until
 
@@ -23,6 +21,9 @@ def pattern(text):
 
 async def overwrite_after_a_stale_read(entry, path):
     """Return the first agent's result."""
+    # At the top, this import would cost every worker a second.
+    from mcp import ClientSession, StdioServerParameters, stdio_client
+
     async with AsyncExitStack() as cleanup:
 
         async def connect():
@@ -38,7 +39,6 @@ async def overwrite_after_a_stale_read(entry, path):
             return await first.call_tool("write_file", {"path": path, "content": "first"})
 
 
-@pytest.mark.long
 def test_guide(tmp_path, binaries, spawn):
     env = {"PATH": f"{binaries.ringfence.parent}:{os.environ['PATH']}", "no_proxy": "*"}
 

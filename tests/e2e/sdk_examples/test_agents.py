@@ -10,11 +10,15 @@ import pytest
 
 from docs.pages import blocks
 from harness import REPOSITORY, reserve_port
+from harness.selection import first_in_ci
 
 from . import restricted
 
 GUIDE = "guides/agent-frameworks.md"
 EXAMPLES = REPOSITORY / "examples/agents"
+AGENTS = ["langgraph_agent.py", "openai_agent.py", "pydantic_agent.py"]
+# Each start of an agent spends seconds on imports.
+one_agent_in_ci = pytest.mark.parametrize("agent", first_in_ci(*AGENTS), indirect=True)
 
 
 @pytest.fixture
@@ -27,13 +31,7 @@ def tickets(cluster, make_service):
     return make_service("tickets", cluster)
 
 
-@pytest.fixture(
-    params=[
-        "langgraph_agent.py",
-        "openai_agent.py",
-        pytest.param("pydantic_agent.py", marks=pytest.mark.long),
-    ]
-)
+@pytest.fixture(params=AGENTS)
 def agent(request, cluster, tickets, spawn, tmp_path):
     # Tracing is requested, so an example that left it on would connect to this port, which is not allowed.
     collector = f"http://127.0.0.1:{reserve_port()}"
@@ -81,7 +79,7 @@ def test_resumed_agent_repeats_no_effect(agent, effects, cluster):
     assert [operation["state"] for operation in operations] == ["succeeded"] * 2
 
 
-@pytest.mark.long
+@one_agent_in_ci
 def test_unknown_outcome_stops_the_agent_until_resolved(agent, effects, cluster):
     agent("in:page_on_call")
     message = agent(status=1).stderr
@@ -93,7 +91,7 @@ def test_unknown_outcome_stops_the_agent_until_resolved(agent, effects, cluster)
     assert effects() == {"tickets": 1, "pages": 1}
 
 
-@pytest.mark.long
+@one_agent_in_ci
 def test_framework_alone_repeats_the_effect(agent, effects, tmp_path):
     examples = shutil.copytree(EXAMPLES, tmp_path / "unprotected")
     tools = examples / "incident_tools.py"
@@ -103,7 +101,7 @@ def test_framework_alone_repeats_the_effect(agent, effects, tmp_path):
     assert effects() == {"tickets": 1, "pages": 2}
 
 
-@pytest.mark.long
+@one_agent_in_ci
 def test_unexpected_connection_is_detected(agent, effects, cluster):
     agent(status=99, ALLOWED_URLS=cluster.urls[0])
     assert effects() == {"tickets": 0, "pages": 0}

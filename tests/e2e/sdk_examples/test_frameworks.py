@@ -18,8 +18,6 @@ import ringfence
 from approvals.tenant import Tenant
 from harness import REPOSITORY, Cluster
 
-pytestmark = pytest.mark.long
-
 
 @dataclass
 class Refund:

@@ -3,6 +3,8 @@
 import json
 import re
 
+import pytest
+
 from docs.pages import blocks
 
 from .commands import run
@@ -21,6 +23,7 @@ for (const entry of JSON.parse(process.argv[2])) {
 """
 
 
+@pytest.mark.long
 def test_tarball(source, tmp_path, cluster_dir):
     project = tmp_path / "project"
     create_project(source, project)

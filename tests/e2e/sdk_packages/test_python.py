@@ -60,6 +60,7 @@ def test_sources_have_a_copy_of_the_migrations_and_no_symlink():
     assert_has_migrations(package / "src")
 
 
+@pytest.mark.long
 def test_wheel(source, tmp_path, cluster_dir, postgres):
     python = install(tmp_path, f"{build_wheel(source)}[postgres]")
     check(python, tmp_path, cluster_dir, QUICKSTARTS)
@@ -73,6 +74,7 @@ def test_wheel(source, tmp_path, cluster_dir, postgres):
     assert int(run(python, "-c", migrate, postgres.create_database(), cwd=tmp_path)) == newest
 
 
+@pytest.mark.long
 def test_git_url(source, tmp_path, cluster_dir):
     identity = ["-c", "user.name=test", "-c", "user.email=test@example.com"]
     for args in (["init"], ["add", "."], [*identity, "commit", "-m", "Test"]):

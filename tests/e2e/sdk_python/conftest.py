@@ -1,4 +1,4 @@
-"""One three-node cluster for the package, and a new tenant for each test."""
+"""One node for the package, and a new tenant for each test."""
 
 import os
 import sys
@@ -32,16 +32,16 @@ def anyio_backend() -> str:
 
 @pytest.fixture(scope="package")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory, binaries: Binaries) -> Iterator[Cluster]:
-    with closing(Cluster(tmp_path_factory.mktemp("sdk-python"), binaries)) as cluster:
+    with closing(Cluster(tmp_path_factory.mktemp("sdk-python"), binaries, 1)) as cluster:
         yield cluster.start()
 
 
 @pytest.fixture
-def cluster(shared_cluster: Cluster) -> Cluster:
-    for node in shared_cluster.nodes:
-        if not node.running:
-            node.start().wait_ready()
-    return shared_cluster
+def cluster(
+    request: pytest.FixtureRequest, shared_cluster: Cluster, make_cluster: Callable[..., Cluster]
+) -> Cluster:
+    """The shared node, or a new cluster for a test that is marked with `three_nodes`."""
+    return make_cluster(request.param) if hasattr(request, "param") else shared_cluster
 
 
 @pytest.fixture
@@ -54,8 +54,12 @@ def connect(cluster: Cluster, tenant: Tenant, cleanup: ExitStack) -> Callable[..
     """Create a client that tries the leader first."""
 
     def make(role: str = "orchestrator", url: str | None = None, timeout: float = 60) -> ringfence.Client:
-        urls = url or sorted(cluster.urls, key=cluster.leader().url.__ne__)
-        return cleanup.enter_context(ringfence.Client(urls, getattr(tenant, role).token, timeout=timeout))
+        urls = cluster.urls
+        if len(urls) > 1:
+            urls.sort(key=cluster.leader().url.__ne__)
+        return cleanup.enter_context(
+            ringfence.Client(url or urls, getattr(tenant, role).token, timeout=timeout)
+        )
 
     return make
 
@@ -73,7 +77,7 @@ def run(client: ringfence.Client) -> Iterator[ringfence.Run]:
 
 @pytest.fixture
 def relay(cluster: Cluster) -> Iterator[Relay]:
-    with closing(Relay(cluster.leader().url)) as relay:
+    with closing(Relay(cluster.urls[0])) as relay:
         yield relay
 
 

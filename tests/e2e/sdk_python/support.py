@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+import pytest
 import ringfence
 
 from harness import Process, wait_until
@@ -9,6 +10,7 @@ from harness.api import HTTP
 from harness.gateway import MockUpstream, Received, Reply
 
 SCOPE = "group/on-call"
+three_nodes = pytest.mark.parametrize("cluster", [3], indirect=True, ids=["three-nodes"])
 GATED = {"scope": "group/**", "approval": "per_operation", "statement": "at_start"}
 
 

@@ -196,7 +196,6 @@ def test_invalid_gateway_url_is_rejected(run, url):
         ringfence.GatewayAuth(run, url=url)
 
 
-@pytest.mark.long
 def test_wait_outlasts_the_redirect_limit_of_httpx(run, upstream):
     upstream.default, started = PENDING, time.monotonic()
     response = httpx.post(upstream.url, auth=ringfence.GatewayAuth(run, url=upstream.url, wait=12))

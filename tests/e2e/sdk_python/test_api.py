@@ -171,7 +171,6 @@ def test_mutual_tls(make_cluster, binaries, tmp_path, monkeypatch):
         ringfence.Client(url).jwks()
 
 
-@pytest.mark.long
 def test_type_checker_distinguishes_blocking_from_async():
     pytest.importorskip("mypy")
     source = """

@@ -12,10 +12,9 @@ import ringfence
 from harness import REPOSITORY, wait_until
 from harness.api import HTTP
 from harness.gateway import Reply
+from harness.selection import first_in_ci
 
 from .support import SCOPE, printed
-
-pytestmark = pytest.mark.long
 
 LIBRARIES = REPOSITORY / "target/tools/concurrency"
 GEVENT = "import gevent.monkey; gevent.monkey.patch_all()"
@@ -107,7 +106,7 @@ def test_green_threads(client, start, setup):
     assert process.stdout == "exercised\nheld\n"
 
 
-@pytest.mark.parametrize("patch", [GEVENT, EVENTLET], ids=["gevent", "eventlet"])
+@pytest.mark.parametrize("patch", first_in_ci(GEVENT, EVENTLET), ids=["gevent", "eventlet"])
 def test_green_threads_with_a_tls_client_from_before_the_patch(
     make_cluster, start, tmp_path, binaries, patch
 ):
@@ -211,7 +210,7 @@ def test_multiprocessing(start, method):
     assert_prints(start(IMPORT, BLOCKING, main), "exercised\n-15 True\n")
 
 
-@pytest.mark.parametrize("worker", ["sync", "gthread", "gevent"])
+@pytest.mark.parametrize("worker", first_in_ci("sync", "gthread", "gevent"))
 def test_gunicorn_with_a_preloaded_client(client, start, worker, pool):
     app = """
         def app(environ, respond):

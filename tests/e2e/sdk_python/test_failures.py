@@ -10,9 +10,10 @@ import ringfence
 from harness import holds_for, reserve_port, wait_until
 from harness.gateway import DROP, Reply
 
-from .support import SCOPE, waiter
+from .support import SCOPE, three_nodes, waiter
 
 
+@three_nodes
 def test_leader_killed_while_holding_waiting_and_watching(cluster, connect, run, pool):
     client = connect()
     with connect().run() as other, client.watch(SCOPE) as events:
@@ -26,7 +27,7 @@ def test_leader_killed_while_holding_waiting_and_watching(cluster, connect, run,
         assert [next(events)["type"] for _ in range(4)] == ["granted", "queued", "ended", "granted"]
 
 
-@pytest.mark.long
+@three_nodes
 def test_leader_hangs_while_holding_and_waiting(cluster, connect, client, run, pool, cleanup):
     with connect().run() as other:
         with run.lease(SCOPE, ttl=10) as first:
@@ -98,7 +99,6 @@ def test_lease_is_lost_while_renewals_hang(connect, relay):
         holds_for("a late response does not revive it", lambda: lease.reason == "expired", 1)
 
 
-@pytest.mark.long
 def test_rate_limit_is_waited_out(make_cluster):
     cluster = make_cluster(1, config={"limits.requests_per_second": 3, "limits.burst": 1})
     with ringfence.Client(cluster.urls, cluster.role("orchestrator").token) as client, client.run() as run:

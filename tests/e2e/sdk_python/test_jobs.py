@@ -71,7 +71,6 @@ def test_invalid_job_starts_nothing(client):
     assert list(client.runs()) == []
 
 
-@pytest.mark.long
 def test_order_holds_with_more_conflicts_than_a_plan_lists(client):
     names = [f"j{n}" for n in range(160)]
     assert client.plan(dict.fromkeys(names, "item/a"))["conflicts_truncated"]

@@ -126,7 +126,6 @@ def test_no_secret_in_repr_or_logs(client, tenant, caplog):
         assert not any(secret in text for secret in (tenant.orchestrator.token, run.token, lease.grant))
 
 
-@pytest.mark.long
 def test_wait_longer_than_the_ttl_keeps_its_position(client, run, pool):
     with client.run() as other:
         with run.lease(SCOPE):
@@ -137,7 +136,6 @@ def test_wait_longer_than_the_ttl_keeps_its_position(client, run, pool):
         holds_for("the lease is held", lambda: not acquired.result().lost.is_set(), 4)
 
 
-@pytest.mark.long
 def test_stall_and_max_hold_end_a_lease(run):
     stalling = run.lease(SCOPE, ttl=600, stall=3).acquire()
     limited = run.lease("item/1", ttl=3, max_hold=4).acquire()

@@ -283,7 +283,6 @@ def test_business_key_is_claimed_again_unless_denied(
         assert add("T-1") == "added"
 
 
-@pytest.mark.long
 def test_cluster_without_the_recovery_routes_behaves_as_before(make_cluster, define, effect):
     cluster = make_cluster(1, config={"cluster.max_feature_level": 8})
     effect.side_effect = [ringfence.NoEffect(), "added"]

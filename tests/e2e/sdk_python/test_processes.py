@@ -59,7 +59,7 @@ def test_ctrl_c_releases_the_lease(client, script, holder):
     assert [run["state"] for run in client.runs()] == ["ended"]
 
 
-@pytest.mark.parametrize("holder", ["sync", "asyncio", pytest.param("jobs", marks=pytest.mark.long)])
+@pytest.mark.parametrize("holder", ["sync", "asyncio", pytest.param("jobs", marks=pytest.mark.matrix)])
 def test_ctrl_c_leaves_the_queue(client, run, script, holder):
     with run.lease(SCOPE):
         process = script(HOLDERS[holder])
@@ -124,7 +124,6 @@ def test_sigterm_leaves_a_started_operation_unknown(client, script):
     assert [each["state"] for each in client.operations()] == ["unknown"]
 
 
-@pytest.mark.long
 def test_sigterm_ends_the_process_if_the_cluster_hangs(script, relay, cleanup):
     process, resumed = script(HOLDERS["sync"], RINGFENCE_URL=relay.url), threading.Event()
     printed(process, "held")
@@ -136,7 +135,6 @@ def test_sigterm_ends_the_process_if_the_cluster_hangs(script, relay, cleanup):
     assert "/v1/leases/cancel" in hung
 
 
-@pytest.mark.long
 def test_sigterm_handler_can_be_removed(client, script):
     process = script("""
         import signal
@@ -147,7 +145,6 @@ def test_sigterm_handler_can_be_removed(client, script):
     assert process.wait() == -signal.SIGTERM and client.get_resource(SCOPE)["holders"]
 
 
-@pytest.mark.long
 def test_sigterm_ends_the_first_process_of_a_container(cluster, tenant, client, spawn):
     unshare = ["unshare", "--pid", "--fork", "--kill-child"]
     if not shutil.which("unshare") or subprocess.run([*unshare, "true"]).returncode:
@@ -243,16 +240,16 @@ def test_forked_child_leaves_the_parent_alone(script):
     assert process.wait() == 0, process.stderr
 
 
-@pytest.mark.long
-def test_client_works_after_interrupts_at_random_points(script):
-    process = script("""
+@pytest.mark.parametrize("count", [500, pytest.param(3000, marks=pytest.mark.long)])
+def test_client_works_after_interrupts_at_random_points(script, count):
+    process = script(f"""
         import random, signal
         signal.signal(signal.SIGALRM, signal.default_int_handler)
         with client.run() as run, run.lease("item/held") as lease:
-            for n in range(3000):
+            for n in range({count}):
                 try:
                     signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-5, 2e-3))
-                    with run.lease(f"item/{n}"):
+                    with run.lease(f"item/{{n}}"):
                         time.sleep(1)
                 except KeyboardInterrupt:
                     pass

@@ -11,8 +11,6 @@ from harness.api import HTTP
 
 from . import runs
 
-pytestmark = pytest.mark.long
-
 
 def post(guide, path, grant, key, **body):
     return HTTP.post(guide.url() + path, headers={"Ringfence-Grant": grant, "Idempotency-Key": key}, **body)
@@ -20,7 +18,7 @@ def post(guide, path, grant, key, **body):
 
 @runs("provider.py", "payments_app.py", "resolve.py")
 def test_python_payment_and_resolution(guide):
-    guide.replace("ExternalEffect(30", "ExternalEffect(2")
+    guide.replace("ExternalEffect(30", "ExternalEffect(6")
     guide.replace(
         "    if cents > 100_000:", "    assert cents != 13, 'the call times out'\n    if cents > 100_000:"
     )
@@ -69,7 +67,7 @@ def charges(guide):
 
 @runs("payments-app.ts")
 def test_typescript_payment(guide, charges):
-    guide.replace("deadlineMs: 30_000", "deadlineMs: 2_000")
+    guide.replace("deadlineMs: 30_000", "deadlineMs: 6_000")
     guide.serve("payments-app.ts")
     assert guide.write("POST", "/orders/41/charge", "order/41", json={"amount": 5}).json() == {"id": "ch_1"}
     grant = guide.cluster.run().acquire("order/42")["grant"]

@@ -2,14 +2,11 @@
 
 import json
 
-import pytest
-
 from guard.support import attempt_for
 
 from . import runs
 
 
-@pytest.mark.long
 @runs("reseed.py")
 def test_reseeding_rejects_an_earlier_grant(guide):
     earlier = attempt_for(guide.cluster.run().acquire("note/a"))

@@ -2,14 +2,10 @@
 
 import json
 
-import pytest
-
 from docs.pages import blocks
 from harness.api import HTTP
 
 from . import runs
-
-pytestmark = pytest.mark.long
 
 TABLE = "CREATE TABLE {} (id text PRIMARY KEY, version bigint NOT NULL, text text NOT NULL)"
 

@@ -25,7 +25,6 @@ def test_express(guide):
     assert (read.headers["etag"], read.json()) == ('"3"', {"text": "más"})
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "name",
     [
