@@ -1,33 +1,46 @@
 """Full segments are compressed once a rollback is impossible, and nothing that a reader sees changes."""
 
+from concurrent.futures import ThreadPoolExecutor
 from itertools import chain
 
-import pytest
-
 from approvals.tenant import Tenant
-from capacity.history import FILLER, finish_many
+from capacity.history import ENOUGH_TO_ARCHIVE, FILLER, finish_many
 from data_files.damage import is_compressed
-from data_files.populated import segments
+from data_files.populated import finish_bulky, segments
 from harness import wait_until
 
 from .exports import export, records
 
 
-@pytest.mark.long
+def fill_a_segment_of_each_journal(tenant, node):
+    finish_bulky(tenant.orchestrator, 75)
+    finish_many(tenant.orchestrator, ENOUGH_TO_ARCHIVE)
+    fields = [f"{number:0120}" for number in range(20)]
+    receipt = {"stage": "completed", "resource": "blob/0", "changed_fields": fields}
+    with ThreadPoolExecutor(20) as pool:
+        while len(segments(node, "audit")) < 2:
+            list(pool.map(lambda _: tenant.target.call("POST", "/v1/audit", receipt), range(100)))
+    wait_until("the archive has a full segment", lambda: len(segments(node, "archive")) > 1)
+
+
 def test_records_exports_and_replays_are_the_same_after_compression(make_cluster, tmp_path):
     cluster = make_cluster(1, config={"cluster.max_feature_level": 8})
     [node], tenant = cluster.nodes, Tenant(cluster)
-    ids = finish_many(tenant.orchestrator, 12_000)
+    ids = finish_many(tenant.orchestrator, 100)
+    fill_a_segment_of_each_journal(tenant, node)
     key, operation = min(ids.items(), key=lambda item: item[1])
+
+    # Each export and restart appends records.
+    count = int(node.metric("ringfence_audit_records")) - 1
 
     def observe(name):
         lines = export(cluster, cluster.operator, tmp_path / name, "--all-tenants")
         return (
-            lines.read_text().splitlines()[1:20_000],
-            records(cluster, lines)[:20_000],
+            lines.read_text().splitlines()[1:count],
+            records(cluster, lines)[:count],
             tenant.auditor.call("GET", f"/v1/audit?operation={operation}&limit=2")["items"],
             tenant.orchestrator.call("POST", "/v1/operations", FILLER, key),
-            tenant.orchestrator.call("GET", "/v1/operations?limit=1000")["items"],
+            tenant.orchestrator.call("GET", "/v1/operations?limit=100")["items"],
         )
 
     before = observe("before")

@@ -8,8 +8,6 @@ from approvals.tenant import outcome
 
 from .history import CLAIM, KEY
 
-pytestmark = pytest.mark.long
-
 
 def test_operations_are_found_after_a_kill(evicted):
     node = evicted.node.start()

@@ -62,7 +62,6 @@ def test_results_survive_two_restores_with_new_audit_keys(history):
         source = node
 
 
-@pytest.mark.long
 def test_restored_archive_grows_and_reaches_a_new_member(evicted):
     node = evicted.cluster.new_node()
     restore(node, back_up(evicted, evicted.node), *by_config(node))
@@ -123,7 +122,6 @@ def test_unrestorable_archive_is_a_warning_if_no_key_is_lost(cached, cause):
     assert claim_again(cached, node.start()) == (422, "key_retired")
 
 
-@pytest.mark.long
 @unrestorable
 def test_unrestorable_archive_is_an_error_if_keys_would_be_lost(evicted, cause):
     node = evicted.cluster.new_node()

@@ -3,8 +3,6 @@
 import json
 import re
 
-import pytest
-
 from harness import wait_until
 
 from .deployment import DeployedNode
@@ -51,7 +49,6 @@ def test_a_healthy_cluster(deployment, profile):
     assert set(re.findall(r"(?m)^(?:OK|WARN) +(\w+)", text)) == CHECKS
 
 
-@pytest.mark.long
 def test_a_node_down_and_then_no_quorum(make_deployment):
     deployment = make_deployment().start()
     _, second, third = deployment.nodes
@@ -71,7 +68,6 @@ def test_a_node_down_and_then_no_quorum(make_deployment):
     assert problems(deployment)["reachability"]["status"] == "fail"
 
 
-@pytest.mark.long
 def test_a_sole_voter_with_an_expiring_certificate_and_a_held_level(make_deployment):
     deployment = make_deployment("--days", 10, size=1).start({"RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL": "3"})
     found = problems(deployment)
@@ -96,7 +92,6 @@ def test_a_wrong_token(deployment):
     assert any(each["status"] == "fail" and "token" in each["message"] + each["next"] for each in found)
 
 
-@pytest.mark.long
 def test_a_replaced_node_in_a_tenants_profile(make_deployment, cleanup, tmp_path):
     deployment = make_deployment().start()
     profile = deployment.create_tenant(tmp_path / "tenant")

@@ -10,8 +10,6 @@ from harness import reserve_port, wait_until
 from webhooks.receiver import Receiver
 from webhooks.support import count, freeze
 
-pytestmark = pytest.mark.long
-
 HEALTH = "/v1/cluster/health"
 
 

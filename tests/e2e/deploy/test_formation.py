@@ -23,7 +23,7 @@ def assert_stays_unready(*nodes):
     "order",
     [
         "321",
-        *(pytest.param(order, marks=pytest.mark.long) for order in ["123", "132", "213", "231", "312"]),
+        *(pytest.param(order, marks=pytest.mark.matrix) for order in ["123", "132", "213", "231", "312"]),
     ],
 )
 def test_moved_directories_form_a_cluster_in_any_order(make_deployment, tmp_path, order):
@@ -48,7 +48,7 @@ def test_a_single_node_needs_the_flag(make_deployment):
     node.start("--bootstrap").wait_ready()
 
 
-@pytest.mark.parametrize("wiped_id", [1, pytest.param(3, marks=pytest.mark.long)])
+@pytest.mark.parametrize("wiped_id", [1, pytest.param(3, marks=pytest.mark.matrix)])
 def test_a_wiped_node_forms_no_cluster(make_deployment, tmp_path, wiped_id):
     deployment = make_deployment().start()
     profile, cluster_id = deployment.create_tenant(tmp_path / "profile"), deployment.jwks()["cluster"]
@@ -74,7 +74,6 @@ def test_a_wiped_node_forms_no_cluster(make_deployment, tmp_path, wiped_id):
     assert others[0].get("/.well-known/jwks.json").json()["cluster"] == cluster_id
 
 
-@pytest.mark.long
 def test_a_wiped_majority_forms_no_cluster(make_deployment):
     deployment = make_deployment().start()
     *wiped, survivor = deployment.nodes
@@ -142,7 +141,6 @@ def test_an_expired_certificate_stops_the_start_until_it_is_renewed(make_deploym
     deployment.start()
 
 
-@pytest.mark.long
 def test_a_node_from_another_init_is_reported(make_deployment):
     deployment, other = make_deployment(size=2), make_deployment(size=2)
     first, second = deployment.nodes

@@ -2,8 +2,6 @@
 
 import json
 
-import pytest
-
 from harness import wait_until
 
 from .network import ADDRESSES, WORKSTATION
@@ -28,7 +26,6 @@ def deploy(network, *hosts):
     return node
 
 
-@pytest.mark.long
 def test_a_name_that_does_not_resolve(network):
     node = deploy(network, "a.example", "misspelled.example")
     wait_until(

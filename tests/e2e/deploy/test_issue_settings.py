@@ -94,7 +94,6 @@ def test_rotated_keys_come_from_the_ca_directory_and_not_from_the_other_node(mak
     )
 
 
-@pytest.mark.long
 def test_the_source_is_the_latest_file_of_a_current_node(make_deployment):
     deployment = make_deployment()
     for node, age_s in zip(deployment.nodes, (300, 200, 100), strict=True):
@@ -109,7 +108,6 @@ def test_the_source_is_the_latest_file_of_a_current_node(make_deployment):
     assert issued(deployment, 5)["limits"] == {"connections": 200}
 
 
-@pytest.mark.long
 def test_a_later_edit_of_a_node_without_the_settings_is_pointed_out(make_deployment):
     deployment = make_deployment()
     configure(deployment.nodes[0].directory, SHARED, FILES, age_s=100)
@@ -121,7 +119,6 @@ def test_a_later_edit_of_a_node_without_the_settings_is_pointed_out(make_deploym
     assert all(word in notes for word in ["webhooks", "oidc", "--from"]), notes
 
 
-@pytest.mark.long
 def test_equal_settings_get_no_note(make_deployment):
     deployment = make_deployment()
     for node in deployment.nodes:
@@ -130,7 +127,6 @@ def test_equal_settings_get_no_note(make_deployment):
     assert "note" not in deployment.issue("--node", NEW).stderr
 
 
-@pytest.mark.long
 def test_a_misspelt_setting_is_pointed_out_before_the_node_starts(make_deployment):
     deployment = make_deployment()
     configure(deployment.nodes[0].directory, "\n[console]\nsesion_hours = 4\n")
@@ -138,7 +134,6 @@ def test_a_misspelt_setting_is_pointed_out_before_the_node_starts(make_deploymen
     assert "sesion_hours" in deployment.issue("--node", NEW).stderr
 
 
-@pytest.mark.long
 def test_from_selects_a_file_elsewhere_and_an_absolute_path_is_kept(make_deployment, tmp_path):
     deployment = make_deployment()
     fetched = deployment.nodes[0].directory.rename(tmp_path / "fetched")
@@ -152,7 +147,6 @@ def test_from_selects_a_file_elsewhere_and_an_absolute_path_is_kept(make_deploym
     assert (deployment.directory / "node-4/chat.url").read_text() == FILES["chat.url"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("missing", ["chat.url", "absent.toml"])
 def test_a_missing_file_changes_nothing(make_deployment, tmp_path, missing):
     deployment = make_deployment()
@@ -166,7 +160,6 @@ def test_a_missing_file_changes_nothing(make_deployment, tmp_path, missing):
     assert contents(deployment.directory) == before and not (deployment.directory / "node-4").exists()
 
 
-@pytest.mark.long
 def test_a_path_outside_the_nodes_directory_overwrites_nothing(make_deployment, tmp_path):
     deployment = make_deployment()
     (tmp_path / "fetched").mkdir()
@@ -180,7 +173,6 @@ def test_a_path_outside_the_nodes_directory_overwrites_nothing(make_deployment, 
     assert "chat.url" in result.stdout + result.stderr
 
 
-@pytest.mark.long
 def test_the_new_node_delivers_webhooks_while_it_leads(make_deployment, cleanup, tmp_path):
     deployment = make_deployment()
     pager = cleanup.enter_context(closing(Receiver("pager", tmp_path))).start()

@@ -3,8 +3,6 @@
 import json
 import re
 
-import pytest
-
 from docs.pages import blocks
 from harness import wait_until
 
@@ -32,7 +30,6 @@ def status(reader):
     return json.loads(reader.type("ringfence cluster status --output json"))
 
 
-@pytest.mark.long
 def test_from_nothing_through_a_failover_to_a_replaced_node(network):
     reader = Reader(network)
     reader.open("operating/deploy.md", until="Profiles")

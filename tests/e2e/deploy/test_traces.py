@@ -102,10 +102,10 @@ def test_without_an_endpoint_no_span_is_started(start, upstream):
     ("variable", "value", "exports"),
     [
         ("OTEL_TRACES_EXPORTER", "none", False),
-        pytest.param("OTEL_TRACES_EXPORTER", "console", False, marks=pytest.mark.long),
-        pytest.param("OTEL_TRACES_EXPORTER", "console, otlp", True, marks=pytest.mark.long),
-        pytest.param("OTEL_TRACES_EXPORTER", "", True, marks=pytest.mark.long),
-        pytest.param("OTEL_SDK_DISABLED", "true", False, marks=pytest.mark.long),
+        pytest.param("OTEL_TRACES_EXPORTER", "console", False, marks=pytest.mark.matrix),
+        pytest.param("OTEL_TRACES_EXPORTER", "console, otlp", True, marks=pytest.mark.matrix),
+        pytest.param("OTEL_TRACES_EXPORTER", "", True, marks=pytest.mark.matrix),
+        pytest.param("OTEL_SDK_DISABLED", "true", False, marks=pytest.mark.matrix),
     ],
 )
 def test_export_can_be_turned_off(start, collector, variable, value, exports):
@@ -116,7 +116,6 @@ def test_export_can_be_turned_off(start, collector, variable, value, exports):
     assert len({span.service for span in collector.spans(trace)}) == (2 if exports else 0)
 
 
-@pytest.mark.long
 def test_a_malformed_tracestate_does_not_break_the_trace(start, collector, upstream):
     system = start({"OTEL_EXPORTER_OTLP_ENDPOINT": collector.url} | PROMPT)
     trace = system.write(tracestate="not a list")
@@ -125,7 +124,7 @@ def test_a_malformed_tracestate_does_not_break_the_trace(start, collector, upstr
     assert trace in upstream.writes[-1].headers["traceparent"]
 
 
-@pytest.mark.parametrize("failure", ["refuses", pytest.param("hangs", marks=pytest.mark.long)])
+@pytest.mark.parametrize("failure", ["refuses", pytest.param("hangs", marks=pytest.mark.matrix)])
 def test_a_dead_collector_delays_no_request(start, collector, failure):
     for _ in range(100):
         collector.hold()

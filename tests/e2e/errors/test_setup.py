@@ -39,7 +39,6 @@ def test_plain_http_to_a_tls_node_suggests_https(make_cluster, binaries, tmp_pat
     assert "use https://" in cluster.cli("cluster", "status", check=False).stderr
 
 
-@pytest.mark.long
 def test_a_node_that_waits_for_bootstrap_names_the_option(make_cluster):
     cluster = make_cluster(1, start=False)
     node = cluster.nodes[0].start().wait_listening()

@@ -11,8 +11,6 @@ from docs.pages import blocks
 
 from .chart import CHART, GATEWAY, PAGE, conventional_pod, documented_values, render, variants
 
-pytestmark = pytest.mark.long
-
 
 def pod(item):
     return item["spec"].get("jobTemplate", item)["spec"]["template"]

@@ -10,8 +10,6 @@ from .application import ArgoCd, ArgoCdByLabel, Flux
 from .chart import CHART, documented_values, helm, variants
 from .shell import NAMESPACE, NEEDS_ROOT
 
-pytestmark = pytest.mark.long
-
 RESTORE = {"restore": {"file": "monday.backup"}}
 JOB = ("Job", "ringfence-restore")
 RESTORED, BACKUPS = "data-ringfence-0", "ringfence-backups"
@@ -31,6 +29,7 @@ def example_values():
     return documented_values("spec")["spec"]["source"]["helm"]["valuesObject"]
 
 
+@pytest.mark.long
 def test_claims_survive_pruning_and_the_deletion_of_the_application(application):
     application.sync(RESTORE)
     before = claims(application)
@@ -49,6 +48,7 @@ def test_claims_survive_pruning_and_the_deletion_of_the_application(application)
     assert before.items() <= claims(application).items()
 
 
+@pytest.mark.long
 def test_example_keeps_the_claims_of_the_stateful_set(control_plane, namespace):
     application = ArgoCdByLabel(control_plane, namespace)
     application.sync(example_values())
@@ -60,6 +60,7 @@ def test_example_keeps_the_claims_of_the_stateful_set(control_plane, namespace):
     assert claims(application) == before
 
 
+@pytest.mark.long
 def test_pending_backup_claim_does_not_keep_the_application_progressing(control_plane, namespace):
     application = ArgoCd(control_plane, namespace)
     application.sync({})
@@ -67,6 +68,7 @@ def test_pending_backup_claim_does_not_keep_the_application_progressing(control_
     assert application.progressing_claims() == []
 
 
+@pytest.mark.long
 def test_restore_job_is_recreated_only_if_its_pod_changes(application):
     def job_after(values):
         application.sync(values)
@@ -104,6 +106,7 @@ def assert_nodes_wait(operator):
     assert all("not in a cluster yet" in pod.process.stderr for pod in nodes())
 
 
+@pytest.mark.long
 @NEEDS_ROOT
 def test_restore_by_commits(operator):
     application, values = ArgoCd(operator.plane, NAMESPACE), example_values()
@@ -139,6 +142,7 @@ def test_restore_by_commits(operator):
     assert application.extraneous() == []
 
 
+@pytest.mark.long
 @NEEDS_ROOT
 def test_empty_nodes_form_no_cluster_after_a_failed_restore(operator):
     application = ArgoCd(operator.plane, NAMESPACE)

@@ -6,8 +6,6 @@ import pytest
 
 from .chart import GATEWAY, documented_values, helm, render, variants
 
-pytestmark = pytest.mark.long
-
 
 def node_configs(values):
     files = render(values)["ConfigMap", "ringfence"]["data"]

@@ -10,9 +10,10 @@ from gateway.http_support import SECRET, UNKNOWN, is_replay, result, tracker_con
 from gateway.real.sshd import Sshd
 from gateway.real.support import holder
 from gateway.tools.hosts import OK, RawHost, code, text
-from gateway.tools.support import Mock, first_in_ci
+from gateway.tools.support import Mock
 from harness import reserve_port, wait_until
 from harness.gateway import DROP, Reply
+from harness.selection import first_in_ci
 
 from .forward_proxy import (
     ADDRESS,
@@ -48,7 +49,6 @@ def states(tenant):
     return {operation["state"] for operation in tenant.auditor.items("/v1/operations")}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("scheme", ["https", "http"])
 def test_reads_and_writes_use_a_tunnel(connect, make_server, make_proxy, tls, ca, scheme):
     server = make_server(tls if scheme == "https" else None)
@@ -65,7 +65,6 @@ def test_reads_and_writes_use_a_tunnel(connect, make_server, make_proxy, tls, ca
     assert not shows_a_password(agent.gateway.log)
 
 
-@pytest.mark.long
 def test_the_upstream_is_verified_inside_the_tunnel(connect, make_server, make_proxy, tls, ca):
     server = make_server(tls)
     proxy = make_proxy(server.port)
@@ -75,7 +74,6 @@ def test_the_upstream_is_verified_inside_the_tunnel(connect, make_server, make_p
     assert "certificate" in response.text and proxy.tunnels
 
 
-@pytest.mark.long
 def test_a_response_that_is_lost_in_the_tunnel_is_unknown(connect, upstream, make_proxy):
     agent = connect(make_proxy(upstream.port))
     upstream.script(DROP)
@@ -83,7 +81,6 @@ def test_a_response_that_is_lost_in_the_tunnel_is_unknown(connect, upstream, mak
     assert len(upstream.writes) == 1
 
 
-@pytest.mark.long
 def test_the_token_endpoint_and_the_collector_use_the_proxy(
     connect, upstream, make_server, make_proxy, cleanup
 ):
@@ -100,7 +97,6 @@ def test_the_token_endpoint_and_the_collector_use_the_proxy(
     assert proxy.tunnels == {f"{REMOTE}:{port}" for port in ports}
 
 
-@pytest.mark.long
 def test_a_refused_token_endpoint_names_the_setting(connect, upstream, make_server, make_proxy):
     url = remote(make_server().url)
     auth = f'{{ type = "oauth2", token_url = "{url}", client_id = "bot", secret_file = "secret" }}'
@@ -109,7 +105,7 @@ def test_a_refused_token_endpoint_names_the_setting(connect, upstream, make_serv
     assert "proxy.exclude" in response.text
 
 
-@pytest.mark.parametrize("fault", first_in_ci(*reversed(FAULTS)))
+@pytest.mark.parametrize("fault", FAULTS)
 def test_a_failed_tunnel_leaves_a_write_unsent(connect, upstream, make_proxy, tenant, fault):
     proxy = make_proxy(reserve_port() if fault == "refused port" else upstream.port)
     agent = connect(proxy, proxy.faulty_settings(fault))
@@ -127,7 +123,6 @@ def test_a_failed_tunnel_leaves_a_write_unsent(connect, upstream, make_proxy, te
     assert not shows_a_password(agent.gateway.log)
 
 
-@pytest.mark.long
 def test_an_upstream_that_is_down_behind_the_proxy_costs_no_write(connect, make_proxy, tenant):
     port = reserve_port()
     response = connect(make_proxy(port), url=f"http://{REMOTE}:{port}").create()
@@ -135,14 +130,12 @@ def test_an_upstream_that_is_down_behind_the_proxy_costs_no_write(connect, make_
     assert "proxy.exclude" in response.text
 
 
-@pytest.mark.long
 def test_a_server_that_is_not_a_proxy_names_the_setting(connect, upstream, make_server, make_proxy, tls):
     proxy, url = make_proxy(upstream.port), make_server(tls).url.replace("https:", "http:")
     response = connect(proxy, proxy.settings(url=url)).create()
     assert result(response) == NOT_SENT and "proxy.url" in response.text, response.text
 
 
-@pytest.mark.long
 def test_a_changed_password_and_a_removed_proxy_are_reloaded(connect, upstream, make_proxy):
     proxy, url = make_proxy(upstream.port), remote(upstream.url, INTERNAL[0])
     agent = connect(
@@ -157,7 +150,6 @@ def test_a_changed_password_and_a_removed_proxy_are_reloaded(connect, upstream, 
     wait_until("the upstream is called directly", lambda: agent.read().is_success, 15)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("exclude", "proxied"),
     [
@@ -186,7 +178,6 @@ def test_excluded_and_loopback_hosts_are_called_directly(
     assert proxy.tunnels == {f"{host}:{upstream.port}" for host in proxied}
 
 
-@pytest.mark.long
 def test_the_usual_proxy_variables_are_ignored(make_agent, connect, upstream, make_proxy):
     proxy = make_proxy(upstream.port, authenticates=False)
     env = dict.fromkeys(("HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY"), proxy.url)
@@ -195,14 +186,12 @@ def test_the_usual_proxy_variables_are_ignored(make_agent, connect, upstream, ma
     assert result(connect(proxy, env={"NO_PROXY": "*", "no_proxy": "*"}).read()) == 200
 
 
-@pytest.mark.long
 def test_the_cluster_is_called_directly(connect, upstream, make_proxy, cluster):
     proxy = make_proxy(upstream.port)
     agent = connect(proxy, env={"RINGFENCE_URL": remote(cluster.urls[0], INTERNAL[0])})
     assert (result(agent.create()), proxy.tunnels) == (201, {f"{REMOTE}:{upstream.port}"})
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("trusted", [True, False])
 def test_an_https_proxy_is_verified_against_the_systems_cas(
     connect, make_server, make_proxy, tls, ca, cleanup, trusted
@@ -216,7 +205,6 @@ def test_an_https_proxy_is_verified_against_the_systems_cas(
     assert trusted or ("proxy.url" in response.text and "certificate" in response.text), response.text
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("allowed", [True, False])
 def test_ssh_uses_a_tunnel(make_gateway, make_proxy, tenant, tmp_path, cleanup, allowed):
     sshd = cleanup.enter_context(closing(Sshd(tmp_path / "sshd"))).start()
@@ -237,9 +225,8 @@ def test_ssh_uses_a_tunnel(make_gateway, make_proxy, tenant, tmp_path, cleanup, 
     assert proxy.tunnels == {f"{REMOTE}:{sshd.port}"} and "unknown" not in states(tenant)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("allowed", [True, False])
-@pytest.mark.parametrize("kind", ["sse legacy", "json modern"])
+@pytest.mark.parametrize("kind", first_in_ci("sse legacy", "json modern"))
 def test_an_mcp_server_uses_a_tunnel(
     make_gateway, make_proxy, tenant, tmp_path, cleanup, tls, ca, kind, allowed
 ):

@@ -3,8 +3,6 @@
 import json
 from contextlib import closing
 
-import pytest
-
 from approvals.tenant import Run, Tenant, outcome
 from gateway.http_support import APPROVAL, PENDING, SECRET, TICKET, TICKETS, result, tracker_config
 from gateway.real.sshd import KeyPair
@@ -37,7 +35,6 @@ def summary(found):
     return [(each["request"], each["error"], each["count"]) for each in found]
 
 
-@pytest.mark.long
 def test_rejections_are_listed_newest_first_and_counted(make_agent, upstream, tenant):
     agent = make_agent()
     unleased = agent.other(None)
@@ -77,7 +74,6 @@ def test_only_the_tenants_auditors_read_and_only_its_gateways_report(make_agent,
         assert outcome(writer.send("POST", "/v1/gateways", replica)) == (403, "forbidden")
 
 
-@pytest.mark.long
 def test_other_responses_are_not_rejections(make_agent, upstream, tenant, cluster):
     agent = make_agent(APPROVAL)
     upstream.script(Reply(404))
@@ -101,21 +97,18 @@ def test_other_responses_are_not_rejections(make_agent, upstream, tenant, cluste
     assert summary(found) == [(f"GET {MISSING}", "not_found", 1)]
 
 
-@pytest.mark.long
 def test_a_rejected_query_is_not_quoted(make_agent, tenant):
     agent = make_agent()
     assert result(agent.read(f"{TICKET}?access_token=canary")) == (400, "invalid_field")
     assert "canary" not in json.dumps(rejections(tenant, f"GET {TICKET}"))
 
 
-@pytest.mark.long
 def test_an_unreachable_upstream_is_a_rejection(make_agent, tenant):
     response = make_agent(url=f"http://127.0.0.1:{reserve_port()}").create()
     [found] = rejections(tenant, f"POST {TICKETS}")
     assert (found["error"], found["detail"]) == ("busy", response.json()["detail"])
 
 
-@pytest.mark.long
 def test_the_newest_50_are_kept_however_long_they_are(make_agent, tenant):
     agent = make_agent()
     agent.read(MISSING)
@@ -130,7 +123,6 @@ def test_the_newest_50_are_kept_however_long_they_are(make_agent, tenant):
     assert sorted(int(request.split("/")[3]) for request in requests()) == list(range(50))
 
 
-@pytest.mark.long
 def test_a_rejected_tool_call_is_listed(make_gateway, tenant, tmp_path, cleanup):
     server = cleanup.enter_context(closing(Mock(tmp_path / "mock", "json modern")))
     gateway, run = make_gateway(server.table()), Run(tenant, allow=["notes/mine/**"])
@@ -145,7 +137,6 @@ def test_a_rejected_tool_call_is_listed(make_gateway, tenant, tmp_path, cleanup)
     assert found[0]["error"] == "outside_allowance" and "canary" not in json.dumps(found)
 
 
-@pytest.mark.long
 def test_upstreams_are_described_and_follow_a_reload(
     make_agent, upstream, tenant, tmp_path, cleanup, binaries
 ):
@@ -178,7 +169,6 @@ def test_upstreams_are_described_and_follow_a_reload(
     assert {"protocol": "mcp", "routes": 3}.items() <= found["notes"].items()
 
 
-@pytest.mark.long
 def test_every_node_lists_all_replicas_until_one_falls_silent(make_cluster, make_agent):
     cluster = make_cluster(3)
     tenant = Tenant(cluster)

@@ -6,7 +6,6 @@ import tomllib
 from contextlib import closing
 
 import httpx
-import pytest
 
 from deploy.deployment import Deployment
 from docs.pages import blocks
@@ -19,7 +18,6 @@ from .certificates import Certificate
 PAGE = "operating/network.md"
 
 
-@pytest.mark.long
 def test_the_console_is_served_under_the_prefix(tmp_path, binaries, cleanup, ca):
     port, site = reserve_port(), Certificate(tmp_path, ca)
     origin = f"https://127.0.0.1:{port}"

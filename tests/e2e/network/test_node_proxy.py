@@ -3,6 +3,7 @@
 import pytest
 
 from harness import reserve_port, wait_until
+from harness.selection import first_in_ci
 from webhooks.support import freeze
 
 from .forward_proxy import FAULTS, REMOTE, shows_a_password
@@ -49,7 +50,6 @@ def test_webhooks_sign_in_and_traces_use_the_proxy(start, destinations, make_pro
     assert not shows_a_password(node.log)
 
 
-@pytest.mark.long
 def test_the_proxy_and_the_ca_can_come_from_the_environment(start, destinations, make_proxy, ca):
     proxy = make_proxy(*destinations.ports)
     env = {f"RINGFENCE_PROXY_{key.upper()}": value for key, value in proxy.settings().items()}
@@ -57,8 +57,7 @@ def test_the_proxy_and_the_ca_can_come_from_the_environment(start, destinations,
     assert_all_calls_arrive(cluster, destinations, proxy)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("fault", first_in_ci(*FAULTS))
 def test_each_failed_call_is_logged_with_the_setting(start, destinations, make_proxy, fault):
     proxy = make_proxy(*([reserve_port()] if fault == "refused port" else destinations.ports))
     cluster, node = start(proxy, proxy.faulty_settings(fault))
@@ -79,7 +78,6 @@ def test_each_failed_call_is_logged_with_the_setting(start, destinations, make_p
     assert destinations.receiver.path not in node.log + doctor.stdout
 
 
-@pytest.mark.long
 def test_the_usual_proxy_variables_are_ignored(start, destinations, make_proxy):
     proxy = make_proxy(*destinations.ports, authenticates=False)
     names = ("HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY")

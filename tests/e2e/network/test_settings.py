@@ -7,8 +7,8 @@ import pytest
 
 from docs.pages import blocks
 from gateway.http_support import tracker_config
-from gateway.tools.support import first_in_ci
 from harness import reserve_port
+from harness.selection import first_in_ci
 
 from .forward_proxy import PASSWORD, section, shows_a_password
 
@@ -66,7 +66,6 @@ def test_a_bad_value_is_rejected_by_name(make_cluster, binaries, tmp_path, case)
         assert not shows_a_password(error)
 
 
-@pytest.mark.long
 def test_the_example_of_the_manual_is_valid(make_cluster, binaries, tmp_path):
     settings = tomllib.loads(blocks("operating/network.md", "toml")[0])["proxy"] | {"url": URL}
     cluster = make_cluster(1, config={"proxy": settings}, start=False)

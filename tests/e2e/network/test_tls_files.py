@@ -10,8 +10,8 @@ from cryptography.hazmat.primitives.serialization import PrivateFormat
 
 from gateway.http_support import tracker_config
 from gateway.real.support import program
-from gateway.tools.support import first_in_ci
 from harness import reserve_port, wait_until
+from harness.selection import first_in_ci
 
 from .certificates import Certificate
 
@@ -86,8 +86,7 @@ def test_the_error_names_the_cause_and_the_fix(make_cluster, binaries, tmp_path,
     assert leaf.key_file.read_text().splitlines()[-3] not in error
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("case", [*KEYS, "pkcs8", "legacy"])
+@pytest.mark.parametrize("case", first_in_ci(*KEYS, "pkcs8", "legacy"))
 def test_the_keys_that_the_manual_lists_work(make_cluster, binaries, tmp_path, issue, ca, case):
     leaf = issue(case)
     if case in FAULTS:

@@ -7,7 +7,6 @@ import pytest
 
 from gateway.http_support import result
 from gateway.real.support import program
-from gateway.tools.support import first_in_ci
 from harness import wait_until
 from webhooks.support import count, freeze
 
@@ -29,7 +28,7 @@ def self_signed(directory, case):
     return served, trusted
 
 
-@pytest.mark.parametrize("case", first_in_ci(*reversed(REJECTED), "valid", "not a CA"))
+@pytest.mark.parametrize("case", ["valid", "not a CA", *REJECTED])
 def test_a_self_signed_upstream(make_agent, make_server, tmp_path, ca, case):
     served, trusted = self_signed(tmp_path, case)
     server = make_server(served.server_context())
@@ -41,7 +40,6 @@ def test_a_self_signed_upstream(make_agent, make_server, tmp_path, ca, case):
     assert case not in REJECTED or cause in response.json()["detail"].lower(), response.text
 
 
-@pytest.mark.long
 def test_the_default_certificate_of_openssl_is_accepted(make_agent, make_server, tmp_path):
     served = Certificate(tmp_path)
     request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=receiver -addext subjectAltName=IP:127.0.0.1"
@@ -51,7 +49,6 @@ def test_the_default_certificate_of_openssl_is_accepted(make_agent, make_server,
     assert result(agent.create()) == 201
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("case", ["valid", *REJECTED])
 def test_a_self_signed_receiver_provider_and_collector(make_cluster, tmp_path, cleanup, case):
     served, trusted = self_signed(tmp_path, case)
@@ -86,7 +83,6 @@ def private_cluster(make_cluster, binaries, tmp_path, ca):
     return env
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])
 def test_without_a_ca_file_the_cli_trusts_the_system(private_cluster, binaries, tmp_path, ca, variable):
     (directory := tmp_path / "system").mkdir()
@@ -96,7 +92,6 @@ def test_without_a_ca_file_the_cli_trusts_the_system(private_cluster, binaries, 
     assert listed.returncode == 0, listed.stderr
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("case", ["another system CA", "no system CA", "another CA file"])
 def test_the_cli_explains_an_untrusted_cluster(private_cluster, binaries, tmp_path, ca, case):
     other = str(Certificate(tmp_path, is_ca=True).file)

@@ -23,12 +23,14 @@ def flip_middle_bytes(file):
     ("corrupt", "pattern"),
     [
         pytest.param(flip_middle_bytes, "log/*1.wal", id="log"),
-        pytest.param(flip_middle_bytes, "snapshots/*", id="snapshot", marks=pytest.mark.long),
-        pytest.param(flip_middle_bytes, "node.json", id="identity", marks=pytest.mark.long),
-        pytest.param(flip_middle_bytes, "audit/*.wal", id="journal", marks=pytest.mark.long),
-        pytest.param(shutil.rmtree, "log", id="missing-log", marks=pytest.mark.long),
+        pytest.param(flip_middle_bytes, "snapshots/*", id="snapshot", marks=pytest.mark.matrix),
+        pytest.param(flip_middle_bytes, "node.json", id="identity", marks=pytest.mark.matrix),
+        pytest.param(flip_middle_bytes, "audit/*.wal", id="journal", marks=pytest.mark.matrix),
+        pytest.param(shutil.rmtree, "log", id="missing-log", marks=pytest.mark.matrix),
         pytest.param(shutil.rmtree, "audit", id="missing-journal"),
-        pytest.param(lambda file: file.unlink(), "node.json", id="missing-identity", marks=pytest.mark.long),
+        pytest.param(
+            lambda file: file.unlink(), "node.json", id="missing-identity", marks=pytest.mark.matrix
+        ),
     ],
 )
 def test_corrupt_node_is_told_to_keep_its_data(make_cluster, corrupt, pattern):

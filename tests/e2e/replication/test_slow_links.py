@@ -14,6 +14,11 @@ SNAPSHOT_OFTEN = {"raft.snapshot_every": 400}
 ENTRIES_UNTIL_COMPACTION = 1700
 
 
+def backlogs(in_ci, *others):
+    cases = [in_ci, *(pytest.param(*case, marks=pytest.mark.long) for case in others)]
+    return pytest.mark.parametrize(("count", "mbit_per_s"), cases)
+
+
 def start_cluster(make_cluster, config=None):
     cluster = make_cluster(proxied=True, config=config)
     wait_until("operations are enabled", lambda: cluster.leader().metric("ringfence_feature_level") > 1)
@@ -49,10 +54,7 @@ def assert_catches_up(cluster, follower, backlog_bytes):
 
 
 # Each backlog exceeds the 4 MiB socket buffer, which the kernel delivers even after the sender times out.
-@pytest.mark.parametrize(
-    ("count", "mbit_per_s"),
-    [(55, 16), pytest.param(30, 2, marks=pytest.mark.long), pytest.param(200, 100, marks=pytest.mark.long)],
-)
+@backlogs((55, 16), (30, 2), (200, 100))
 def test_follower_catches_up_from_the_log(make_cluster, count, mbit_per_s):
     cluster, follower = start_cluster(make_cluster)
     follower.stop()
@@ -62,8 +64,7 @@ def test_follower_catches_up_from_the_log(make_cluster, count, mbit_per_s):
     assert_catches_up(cluster, follower, count * 200_000)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("count", "mbit_per_s"), [(95, None), (7, 2)])
+@backlogs((7, 16), (95, None), (7, 2))
 def test_follower_catches_up_on_commands_that_grow_when_canonicalized(make_cluster, count, mbit_per_s):
     cluster, follower = start_cluster(make_cluster)
     follower.stop()
@@ -74,20 +75,21 @@ def test_follower_catches_up_on_commands_that_grow_when_canonicalized(make_clust
     assert_catches_up(cluster, follower, count * 850_000)
 
 
-@pytest.mark.long
-def test_lagging_follower_restores_the_quorum_after_the_leader_dies(make_cluster):
+@backlogs((30, 16), (30, 2))
+def test_lagging_follower_restores_the_quorum_after_the_leader_dies(make_cluster, count, mbit_per_s):
     cluster, follower = start_cluster(make_cluster)
     run = cluster.run()
     follower.stop()
-    create_operations(cluster, 30, random_command(200_000))
+    create_operations(cluster, count, random_command(200_000))
     cluster.leader().kill()
 
-    follower.proxy.throttle(2)
+    follower.proxy.throttle(mbit_per_s)
     follower.start().wait_ready(CATCH_UP_TIMEOUT_S)
 
     run.acquire("after/recovery")
 
 
+# In CI, tests/processes/cluster covers the next two transfers at full bandwidth.
 @pytest.mark.long
 @pytest.mark.parametrize(("count", "mbit_per_s"), [(10, 1), (20, 2), (200, 100)])
 def test_follower_catches_up_from_a_snapshot(make_cluster, count, mbit_per_s):

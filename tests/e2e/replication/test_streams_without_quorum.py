@@ -11,7 +11,7 @@ from harness.api import HTTP
 END_TIMEOUT_S = 25
 
 
-@pytest.mark.parametrize("role", ["leader", pytest.param("follower", marks=pytest.mark.long)])
+@pytest.mark.parametrize("role", ["leader", pytest.param("follower", marks=pytest.mark.matrix)])
 def test_node_without_quorum_ends_and_refuses_streams(make_cluster, cleanup, role):
     cluster = make_cluster()
     readers = {"/v1/watch": cluster.role("orchestrator"), "/v1/fences": cluster.role("target")}

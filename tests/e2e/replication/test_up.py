@@ -67,7 +67,7 @@ def local(tmp_path, binaries, spawn):
 
 
 @pytest.mark.parametrize(
-    "reuse_ports", [False, pytest.param(True, marks=pytest.mark.long)], ids=["new-ports", "reused-ports"]
+    "reuse_ports", [False, pytest.param(True, marks=pytest.mark.matrix)], ids=["new-ports", "reused-ports"]
 )
 def test_up_starts_a_replacement_node(local, reuse_ports):
     local.replace_node_3_and_stop("node-4.toml", reuse_ports)
@@ -80,7 +80,7 @@ def test_up_starts_a_replacement_node(local, reuse_ports):
         assert local.up.stop() == 0
 
 
-@pytest.mark.parametrize("resolution", ["started", pytest.param("removed", marks=pytest.mark.long)])
+@pytest.mark.parametrize("resolution", ["started", pytest.param("removed", marks=pytest.mark.matrix)])
 def test_up_waits_for_a_member_that_it_cannot_start(local, resolution):
     url = local.replace_node_3_and_stop("elsewhere.toml")
 

@@ -1,7 +1,5 @@
 """Sessions and cluster health across failures, rotations, restores and upgrades."""
 
-import pytest
-
 from compat.levels import HOLD, levels
 from harness import ConsoleClient, wait_until
 
@@ -22,7 +20,6 @@ def unreachable(health):
     return {node["id"] for node in health["nodes"] if not node["reachable"]}
 
 
-@pytest.mark.long
 def test_a_session_survives_lost_nodes_and_health_reports_them(make_cluster):
     cluster = make_cluster()
     leader, (second, survivor) = cluster.leader(), cluster.followers()
@@ -95,7 +92,6 @@ def test_a_restore_ends_sessions_even_if_it_keeps_tokens(make_cluster, binaries,
     assert statuses(open_session(approver.at(node.url))) == {200}
 
 
-@pytest.mark.long
 def test_sign_in_names_the_feature_level_until_it_rises(make_cluster):
     cluster = make_cluster(1, config={HOLD: 7})
     [node] = cluster.nodes

@@ -125,7 +125,6 @@ def test_the_guard_connects_over_https(cluster, spawn, tmp_path):
     assert target.start().put(lease, 0).status_code == 201
 
 
-@pytest.mark.long
 def test_the_target_passes_collide(cluster, target, tmp_path):
     routes = (REPOSITORY / "examples/collide/notification-policy.yaml").read_text()
     (tmp_path / "routes.yaml").write_text(routes.split("  - name: delete")[0])
@@ -133,7 +132,6 @@ def test_the_target_passes_collide(cluster, target, tmp_path):
     assert "SAFE" in cluster.cli(*arguments, token=cluster.role("orchestrator").token).stdout
 
 
-@pytest.mark.long
 def test_the_demo_needs_nothing_but_the_binary(binaries, tmp_path, monkeypatch):
     installed = shutil.copy(binaries.ringfence, tmp_path)
     monkeypatch.chdir(tmp_path)

@@ -2,8 +2,6 @@
 
 from urllib.parse import parse_qs, urlsplit
 
-import pytest
-
 from harness import ConsoleClient
 
 from .support import CONSOLE, gated_tenant, request_approval
@@ -14,7 +12,6 @@ def test_ui_prints_a_link_to_the_console_url(cluster, tenant):
     assert link.startswith(f"{CONSOLE}/ui/sign-in#code=")
 
 
-@pytest.mark.long
 def test_links_have_the_path_prefix(make_cluster, pager):
     console = "https://ops.example.test/ringfence"
     cluster = make_cluster(1, config={"console.url": f"{console}/ui", "webhooks": [pager.start().config()]})

@@ -10,8 +10,6 @@ from harness import holds_for, wait_until
 
 from .support import count, freeze, wait_idle
 
-pytestmark = pytest.mark.long
-
 # Allows for the time between the start of a request and its arrival at the receiver.
 TOLERANCE_S = 0.15
 
