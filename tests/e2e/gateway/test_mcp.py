@@ -169,7 +169,6 @@ def test_cancelled_call_leaves_the_queue(mcp, tenant, upstream):
     holds_for("nothing is sent", lambda: not upstream.requests, 0.3)
 
 
-@pytest.mark.long
 def test_lease_that_stays_taken_is_in_progress(mcp, tenant, upstream):
     Run(tenant).api.acquire("tickets/ops")
     mcp.http(ticket(), "in_progress")

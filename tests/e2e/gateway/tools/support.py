@@ -10,8 +10,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from approvals.tenant import Run, Tenant
 from harness import wait_until
 from harness.gateway import Gateway
@@ -42,12 +40,6 @@ def returns(text: str, **members: Any) -> Step:
 
 def raises(code: int, message: str = "scripted", **fields: Any) -> Step:
     return Step(error=json.dumps({"code": code, "message": message}), **fields)
-
-
-def first_in_ci(*cases: Any) -> list[Any]:
-    """Mark all parameters but the first as long."""
-    values = [case if isinstance(case, tuple) else (case,) for case in cases[1:]]
-    return [cases[0], *(pytest.param(*case, marks=pytest.mark.long) for case in values)]
 
 
 def is_alive(pid: int) -> bool:
@@ -101,9 +93,7 @@ class Mock(Store):
 
     def wait_for(self, count: int = 1, event: str = "tools/call") -> Any:
         """Wait for the event with this number, counted from 1."""
-        return wait_until(f"the server has {count} of {event}", lambda: self.events(event)[count - 1 :], 20)[
-            0
-        ]
+        return wait_until(f"the server has {count} of {event}", lambda: self.events(event)[count - 1 :])[0]
 
     def change_tool(self, name: str, **members: Any) -> None:
         self.update(tools=[each | members if each["name"] == name else each for each in TOOLS])
@@ -155,18 +145,19 @@ class Site:
         token = (run or self.run()).api.token
         return self.cleanup.enter_context(sdk_host(self.url(replica, upstream), token, modern=modern))
 
+    def _listed(self) -> list[Any]:
+        return sorted(self.tenant.auditor.items("/v1/operations"), key=lambda each: each["created_at"])
+
     def operations(self) -> list[Any]:
-        auditor = self.tenant.auditor
-        listed = sorted(auditor.items("/v1/operations"), key=lambda operation: operation["created_at"])
-        return [auditor.call("GET", f"/v1/operations/{operation['id']}") for operation in listed]
+        return [self.tenant.auditor.call("GET", f"/v1/operations/{each['id']}") for each in self._listed()]
 
     def states(self) -> list[str]:
-        return [operation["state"] for operation in self.operations()]
+        return [operation["state"] for operation in self._listed()]
 
     def wait_for_state(self, state: str) -> Any:
         """Wait until an operation has this state, and return it."""
         return wait_until(
-            f"an operation is {state}", lambda: [it for it in self.operations() if it["state"] == state], 20
+            f"an operation is {state}", lambda: [it for it in self.operations() if it["state"] == state]
         )[0]
 
     def resolve(self, state: str) -> None:

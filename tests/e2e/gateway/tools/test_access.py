@@ -7,7 +7,6 @@ from harness import wait_until
 from .hosts import OK, TOOL_ERROR, code, text
 from .support import HOLD, raises, returns, tool_table
 
-long = pytest.mark.long
 STALE = "stale_version"
 
 
@@ -22,7 +21,6 @@ def test_a_write_after_a_stale_read_is_rejected_with_advice_to_read_again(make_s
     assert code(host.call("read", path="a")) == code(host.call("write", path="a", slot="s")) == OK
 
 
-@long
 def test_writes_to_one_resource_never_overlap_across_replicas(make_site, background):
     site = make_site(replicas=2)
     site.server.script(HOLD)
@@ -35,7 +33,6 @@ def test_writes_to_one_resource_never_overlap_across_replicas(make_site, backgro
     assert len({call["pid"] for call in site.server.calls}) == 2
 
 
-@long
 def test_a_failed_read_counts_only_if_it_says_that_the_object_does_not_exist(make_site):
     site = make_site(options="version = { required = true }")
     host = site.host()
@@ -47,7 +44,6 @@ def test_a_failed_read_counts_only_if_it_says_that_the_object_does_not_exist(mak
         assert [code(host.call(name, path=f"p{number}")) for name in ("read", "write")] == [TOOL_ERROR, OK]
 
 
-@long
 def test_reading_another_file_does_not_clear_a_stale_read_of_a_server_with_one_resource(make_site, make_mock):
     also = 'also = [{ resource = "all/paths/{/path}", optional = true }]'
     config = make_mock().table(name="all", write=also, read=also).replace('"all/{/path}"', '"all/all"')
@@ -58,7 +54,6 @@ def test_reading_another_file_does_not_clear_a_stale_read_of_a_server_with_one_r
     assert code(host.call("read", path="a")) == code(host.call("write", path="a")) == OK
 
 
-@long
 @pytest.mark.parametrize("option", ["stale_check = false", "creates = true"])
 def test_a_tool_can_be_exempt_from_the_stale_check(make_site, option):
     site = make_site(write=option)
@@ -67,7 +62,6 @@ def test_a_tool_can_be_exempt_from_the_stale_check(make_site, option):
     assert (code(host.call("book", path="a")), code(host.call("write", path="a"))) == (STALE, OK)
 
 
-@long
 def test_an_argument_that_cannot_name_a_resource_is_rejected(make_site):
     site = make_site()
     host = site.raw()
@@ -83,7 +77,6 @@ def test_an_argument_that_cannot_name_a_resource_is_rejected(make_site):
     assert code(host.call("read", path=".")) == OK
 
 
-@long
 def test_a_run_sees_and_calls_only_what_its_allow_list_reaches(make_site):
     site = make_site(more=tool_table("notes", "unlisted", "admin/all"))
     host = site.host(run=site.run(allow=["notes/mine/**"]))
@@ -100,7 +93,6 @@ def test_a_run_sees_and_calls_only_what_its_allow_list_reaches(make_site):
     assert code(host.call("write", path="mine/a")) == code(proposer.call("read", path="a")) == OK
 
 
-@long
 def test_a_freeze_stops_reads_and_writes_but_not_a_call_in_progress(make_site, background):
     site = make_site()
     host, admin = site.host(), site.tenant.admin
@@ -115,7 +107,6 @@ def test_a_freeze_stops_reads_and_writes_but_not_a_call_in_progress(make_site, b
     assert code(host.call("write", path="b")) == OK
 
 
-@long
 def test_a_write_is_audited_with_its_action_and_resource(make_site):
     site = make_site(write='action = "edit"')
     host = site.host()

@@ -11,7 +11,6 @@ from .hosts import OK, RawHost, code, text
 from .mock_server import LEGACY, MODERN, VERSION_KEY
 from .support import tool_table
 
-pytestmark = pytest.mark.long
 COMMAND = 'mcp.command = ["server"]'
 URL = 'mcp.url = "https://notes.test/mcp"'
 BEARER = 'auth = { type = "bearer", secret_file = "secret" }'

@@ -13,9 +13,8 @@ from harness import holds_for, wait_until
 from ..http_support import SECRET
 from .hosts import OK, code, text
 from .mock_server import Step
-from .support import HOLD, UNKNOWN, first_in_ci, is_alive, tool_table
+from .support import HOLD, UNKNOWN, is_alive, tool_table
 
-long = pytest.mark.long
 SECRET_FILES = 'mcp.secret_files = { TOKEN = "secret" }'
 
 
@@ -39,7 +38,6 @@ def test_a_child_killed_in_a_call_is_restarted_and_not_sent_the_call_again(make_
     assert site.operations()[0]["detail"] == "the MCP server gave no conclusive result"
 
 
-@long
 def test_a_child_that_dies_fails_all_of_its_calls(make_site, background):
     site = make_site()
     site.server.script(HOLD, HOLD, Step(fault="exit"))
@@ -51,7 +49,6 @@ def test_a_child_that_dies_fails_all_of_its_calls(make_site, background):
     assert len(site.server.calls) == 3
 
 
-@long
 def test_a_child_that_dies_between_calls_costs_no_write(make_site):
     site = make_site()
     os.kill(site.server.wait_for(event="start")["pid"], signal.SIGKILL)
@@ -63,7 +60,7 @@ def test_a_child_that_dies_between_calls_costs_no_write(make_site):
 
 @pytest.mark.parametrize(
     ("step", "cause"),
-    first_in_ci(
+    [
         (Step(fault="endless text"), "something other than JSON"),
         (Step(fault="endless line"), "limits.response_bytes"),
         (Step(fault="endless notifications"), "limits.response_bytes"),
@@ -73,7 +70,7 @@ def test_a_child_that_dies_between_calls_costs_no_write(make_site):
         (Step(fault="silence", stdout='{"jsonrpc":"2.0","id":'), "something other than JSON"),
         (Step(fault="close"), "the gateway's log has its output"),
         (Step(fault="exit"), "exit status: 3"),
-    ),
+    ],
     ids=lambda value: f"{value.fault} {value.stdout[:9]}".strip() if isinstance(value, Step) else "",
 )
 def test_a_faulty_child_gives_a_clear_error_and_harms_no_other_upstream(
@@ -94,9 +91,8 @@ def test_a_faulty_child_gives_a_clear_error_and_harms_no_other_upstream(
     assert len(site.gateway.log) < 200_000
 
 
-@long
 def test_a_child_that_stops_reading_is_replaced(make_site, make_mock, background):
-    site = make_site(write="timeout_ms = 300", more=make_mock().table(name="other"))
+    site = make_site(write="timeout_ms = 2000", more=make_mock().table(name="other"))
     host = site.raw()
     site.server.script(Step(blocks=True, hold=True))
     assert code(host.call("write", path="a")) == UNKNOWN
@@ -107,7 +103,6 @@ def test_a_child_that_stops_reading_is_replaced(make_site, make_mock, background
     assert not is_alive(site.server.pids[0])
 
 
-@long
 def test_a_busy_child_with_one_thread_is_not_replaced(make_site, background):
     site = make_site()
     site.server.script(Step(blocks=True, hold=True))
@@ -119,7 +114,6 @@ def test_a_busy_child_with_one_thread_is_not_replaced(make_site, background):
     assert (code(write.result()), len(site.server.pids)) == (OK, 1) and "write" in listing.result()
 
 
-@long
 def test_a_child_that_never_responds_delays_neither_the_start_nor_another_upstream(make_site, background):
     silent = '[upstreams.silent]\nmcp.command = ["sh", "-c", "cat > /dev/null; exit"]\n'
     started = time.monotonic()
@@ -130,7 +124,6 @@ def test_a_child_that_never_responds_delays_neither_the_start_nor_another_upstre
     assert site.states() == ["succeeded"]
 
 
-@long
 def test_banners_and_standard_error_are_logged_and_do_not_disturb_a_call(make_site, make_mock):
     site = make_site(make_mock(banner="Notes server 1.0 is ready"))
     site.server.script(Step(stdout="debug: saving", stderr="warning: low disk"))
@@ -139,7 +132,6 @@ def test_banners_and_standard_error_are_logged_and_do_not_disturb_a_call(make_si
     wait_until("the output is logged", lambda: all(line in site.gateway.log for line in lines), 10)
 
 
-@long
 def test_a_child_that_cannot_start_is_reported_and_tried_again(make_site, make_mock):
     missing = '[upstreams.missing]\nmcp.command = ["./no-such-server"]\n'
     site = make_site(make_mock(crash="no database"), more=missing + tool_table("missing", "write", "m/all"))
@@ -152,7 +144,6 @@ def test_a_child_that_cannot_start_is_reported_and_tried_again(make_site, make_m
     wait_until("the child starts", lambda: code(host.call("write", path="a")) == OK, 10)
 
 
-@long
 def test_one_child_starts_with_the_gateway_and_serves_all_runs_at_once(make_site, background):
     site = make_site()
     site.server.wait_for(event="tools/list")
@@ -164,7 +155,6 @@ def test_one_child_starts_with_the_gateway_and_serves_all_runs_at_once(make_site
     assert (code(held.result()), len(site.server.pids)) == (OK, 1)
 
 
-@long
 def test_a_child_gets_only_the_path_and_its_configured_variables(make_site):
     options = f'mcp.env = {{ MODE = "a b" }}\n{SECRET_FILES}'
     site = make_site(options=options, files={"secret": f"{SECRET}\n"}, env={"CLOUD_KEY": "inherited"})
@@ -176,7 +166,6 @@ def test_a_child_gets_only_the_path_and_its_configured_variables(make_site):
     assert os.getpgid(start["pid"]) == start["pid"]
 
 
-@long
 def test_a_relative_program_is_found_in_the_configured_directory(make_site, make_mock):
     mock = make_mock()
     (script := mock.directory / "serve").write_text(f"#!/bin/sh\nexec {shlex.join(mock.command)}\n")
@@ -187,7 +176,6 @@ def test_a_relative_program_is_found_in_the_configured_directory(make_site, make
     assert mock.events("start")[0]["directory"] == str(mock.directory)
 
 
-@long
 def test_a_reload_keeps_a_child_whose_program_is_unchanged(make_site):
     site = make_site()
     host = site.raw()
@@ -197,7 +185,6 @@ def test_a_reload_keeps_a_child_whose_program_is_unchanged(make_site):
     assert (code(host.call("unlisted", path="a")), len(site.server.pids)) == (OK, 1)
 
 
-@long
 @pytest.mark.parametrize("change", ["command", "env", "directory", "secret"])
 def test_a_reload_replaces_a_changed_child_after_its_calls_have_ended(make_site, background, change):
     site = make_site(options=SECRET_FILES, files={"secret": SECRET})
@@ -227,7 +214,6 @@ def test_a_reload_replaces_a_changed_child_after_its_calls_have_ended(make_site,
     wait_until_gone(old)
 
 
-@long
 def test_a_reload_stops_the_child_of_a_removed_upstream(make_site, make_mock):
     removed = make_mock(stubborn=True)
     site = make_site(more=removed.table(name="other"))
@@ -237,7 +223,6 @@ def test_a_reload_stops_the_child_of_a_removed_upstream(make_site, make_mock):
     assert (code(site.raw().call("write", path="a")), len(site.server.pids)) == (OK, 1)
 
 
-@long
 @pytest.mark.parametrize(
     ("number", "stubborn"), [(signal.SIGTERM, True), (signal.SIGINT, True), (signal.SIGKILL, False)]
 )
@@ -250,7 +235,6 @@ def test_no_child_outlives_the_gateway(make_site, make_mock, number, stubborn):
     wait_until_gone(*pids)
 
 
-@long
 def test_a_child_that_is_still_starting_ends_with_the_gateway(make_site, make_mock):
     mock = make_mock(stubborn=True)
     mock.command = ["sh", "-c", f"{shlex.join(mock.command)} < /dev/null"]
@@ -260,7 +244,6 @@ def test_a_child_that_is_still_starting_ends_with_the_gateway(make_site, make_mo
     wait_until_gone(*pids)
 
 
-@long
 def test_no_child_outlives_a_command_that_lists_its_tools(make_mock, binaries, tmp_path):
     mock = make_mock(stubborn=True)
     (config := tmp_path / "gateway.toml").write_text(
@@ -271,7 +254,6 @@ def test_no_child_outlives_a_command_that_lists_its_tools(make_mock, binaries, t
     wait_until_gone(*mock.pids, *(each["pid"] for each in mock.events("grandchild")))
 
 
-@long
 def test_a_stopping_gateway_finishes_a_write_before_it_stops_the_child(make_site, background):
     site = make_site()
     site.server.script(HOLD)

@@ -8,11 +8,11 @@ import pytest
 
 from harness import wait_until
 
+from ..matrix import in_ci
 from .hosts import OK, TOOL_ERROR, code, sdk_host, text
 from .mock_server import Step
-from .support import KINDS, first_in_ci, returns, tool_table
+from .support import KINDS, returns, tool_table
 
-long = pytest.mark.long
 NUMBERS = "[123456789012345678901234567890,0.10,1E+2,-0,0.123456789012345678901234567890]"
 ARGUMENTS = f'"z":{NUMBERS},"path":"a","m":{{"y":null,"b":"\\u00e9\\n\\/ é😀\u2028"}}'
 CONTENT = [
@@ -25,7 +25,7 @@ CONTENT = [
 RESULT = f'"z":1,"structuredContent":{{{ARGUMENTS}}},"content":[{",".join(CONTENT)}],"_meta":{{"x/y":[]}}'
 
 
-@pytest.mark.parametrize("kind", first_in_ci(*KINDS))
+@pytest.mark.parametrize("kind", KINDS)
 def test_unknown_members_their_order_and_exact_numbers_are_kept(make_site, kind):
     site = make_site(kind)
     complete = ',"resultType":"complete"'
@@ -39,25 +39,23 @@ def test_unknown_members_their_order_and_exact_numbers_are_kept(make_site, kind)
     assert ['"arguments":{' + ARGUMENTS + "}" in call["raw"] for call in site.server.calls] == [True] * 4
 
 
-@long
 def test_numbers_that_differ_beyond_a_double_are_different_arguments(make_site):
     host = make_site().raw()
     calls = [f'{{"path":"a","slot":"s","n":12345678901234567890123456789{digit}}}' for digit in (0, 1)]
     assert [code(host.call_raw("write", each).json()) for each in calls] == [OK, "fingerprint_conflict"]
 
 
-@long
 def test_line_breaks_in_a_request_do_not_split_the_childs_message(make_site):
     site = make_site()
     assert code(site.raw().call_raw("write", '{\r\n"path":\n"a", "n": [\n1\n]\n}').json()) == OK
     assert site.server.arguments == [{"path": "a", "n": [1]}]
 
 
-@long
 @pytest.mark.parametrize("kind", ["stdio legacy", "sse modern"])
-def test_large_arguments_and_results_arrive_whole(make_site, kind):
+@pytest.mark.parametrize("lines", [20_000, pytest.param(400_000, marks=pytest.mark.long)])
+def test_large_arguments_and_results_arrive_whole(make_site, kind, lines):
     site = make_site(kind)
-    host, large = site.raw(), "line é\n" * 400_000
+    host, large = site.raw(), "line é\n" * lines
     site.server.script(*[returns(large)] * 2)
     for name in ("read", "write"):
         response = host.call(name, path="a", text=large)
@@ -65,7 +63,6 @@ def test_large_arguments_and_results_arrive_whole(make_site, kind):
         assert site.server.arguments[-1] == {"path": "a", "text": large}
 
 
-@long
 @pytest.mark.parametrize("kind", ["stdio legacy", "sse legacy"])
 def test_the_gateway_responds_to_a_servers_requests_itself(make_site, kind):
     site = make_site(kind)
@@ -83,7 +80,6 @@ def test_the_gateway_responds_to_a_servers_requests_itself(make_site, kind):
     assert site.server.events("initialize")[0]["message"]["params"]["capabilities"] == {}
 
 
-@long
 @pytest.mark.parametrize(
     ("kind", "greetings"),
     [
@@ -103,7 +99,6 @@ def test_the_era_of_a_server_is_found_once(make_site, kind, greetings):
     assert tuple(len(site.server.events(name)) for name in ("initialize", "server/discover")) == greetings
 
 
-@long
 @pytest.mark.parametrize("version", ["2024-11-05", "2025-03-26", "2025-06-18", "1999-01-01"])
 def test_a_server_may_select_any_supported_revision(make_site, make_mock, version):
     site = make_site(make_mock("json legacy", version=version))
@@ -133,8 +128,7 @@ def exercise(host):
     return tools, responses, [each for each in progress if each[2] == "writing"]
 
 
-@long
-@pytest.mark.parametrize("transport", ["stdio", "json", "sse"])
+@pytest.mark.parametrize("transport", in_ci(["stdio", "json", "sse"], "sse"))
 def test_a_server_of_the_official_sdk_behaves_as_without_the_gateway(make_site, spawn, tmp_path, transport):
     notes = tmp_path / "notes.txt"
     target = command = [sys.executable, str(Path(__file__).with_name("sdk_server.py")), transport, str(notes)]

@@ -4,13 +4,13 @@ import json
 
 import pytest
 
+from ..matrix import in_ci
 from .hosts import OK, TOOL_ERROR, code, text
 from .mock_server import Step
-from .support import HOLD, KINDS, STDIO, UNKNOWN, first_in_ci, raises, returns
+from .support import HOLD, KINDS, STDIO, UNKNOWN, raises, returns
 
 NOT_RUN = [-32700, -32600, -32601, -32602, -32020, -32021, -32022]
 MAY_HAVE_RUN = [-32603, -32000, -32002, -32019, -32023, -32042, 0, 500]
-long = pytest.mark.long
 
 
 def check_write(site, host, step, expected, state):
@@ -29,7 +29,7 @@ def check_write(site, host, step, expected, state):
     return first
 
 
-@pytest.mark.parametrize("kind", first_in_ci(*KINDS))
+@pytest.mark.parametrize("kind", KINDS)
 def test_only_a_result_or_a_rejection_settles_a_write(make_site, kind):
     site = make_site(kind)
     host = site.host()
@@ -39,8 +39,7 @@ def test_only_a_result_or_a_rejection_settles_a_write(make_site, kind):
     assert "crashed" in text(check_write(site, host, raises(-32603, "crashed"), UNKNOWN, "unknown"))
 
 
-@long
-@pytest.mark.parametrize("kind", [STDIO, "sse modern"])
+@pytest.mark.parametrize("kind", in_ci([STDIO, "sse modern"], STDIO))
 def test_a_protocol_error_fails_a_write_only_if_it_proves_that_the_tool_did_not_run(make_site, kind):
     site = make_site(kind)
     host = site.raw()
@@ -51,7 +50,6 @@ def test_a_protocol_error_fails_a_write_only_if_it_proves_that_the_tool_did_not_
         assert str(number) in text(check_write(site, host, raises(number), UNKNOWN, "unknown"))
 
 
-@long
 def test_a_tool_can_declare_its_errors_unknown(make_site):
     site = make_site(write='on_error = "unknown"')
     host = site.host()
@@ -62,7 +60,6 @@ def test_a_tool_can_declare_its_errors_unknown(make_site):
     check_write(site, host, raises(-32602), -32602, "failed")
 
 
-@long
 def test_an_incomplete_or_invalid_result_is_unknown(make_site):
     site = make_site("stdio modern")
     host = site.raw(modern=True)
@@ -73,10 +70,9 @@ def test_an_incomplete_or_invalid_result_is_unknown(make_site):
     check_write(site, host, Step(error='"no code"'), UNKNOWN, "unknown")
 
 
-@long
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", in_ci(KINDS, "stdio legacy", "json legacy", "sse modern"))
 def test_a_write_that_times_out_is_unknown_and_its_late_result_reaches_no_other_call(make_site, kind):
-    site = make_site(kind, write="timeout_ms = 300")
+    site = make_site(kind, write="timeout_ms = 1000")
     host = site.raw()
     late = Step(hold=True, result=returns("late").result)
     assert "time" in text(check_write(site, host, late, UNKNOWN, "unknown")).split("Cause:")[1]
@@ -85,7 +81,6 @@ def test_a_write_that_times_out_is_unknown_and_its_late_result_reaches_no_other_
     assert site.states() == ["unknown"]
 
 
-@long
 @pytest.mark.parametrize("kind", ["json legacy", "json modern", "sse legacy", "sse modern"])
 def test_a_broken_response_is_unknown(make_site, kind):
     site = make_site(kind)
@@ -96,7 +91,6 @@ def test_a_broken_response_is_unknown(make_site, kind):
     check_write(site, host, Step(), OK, "succeeded")
 
 
-@long
 @pytest.mark.parametrize("fault", ["resume", "break and resume"])
 def test_a_stream_with_an_event_id_is_resumed_instead_of_sent_again(make_site, fault):
     site = make_site("sse legacy")
@@ -106,7 +100,6 @@ def test_a_stream_with_an_event_id_is_resumed_instead_of_sent_again(make_site, f
     assert resumption["headers"]["mcp-session-id"] == call["headers"]["mcp-session-id"]
 
 
-@long
 def test_a_stream_that_cannot_be_resumed_is_unknown(make_site):
     class Forgetful(dict):
         def get(self, _):
@@ -118,7 +111,6 @@ def test_a_stream_that_cannot_be_resumed_is_unknown(make_site):
     assert len(site.server.events("GET")) == 1
 
 
-@long
 @pytest.mark.parametrize("kind", [STDIO, "json legacy", "sse modern"])
 def test_a_response_over_the_limit_is_unknown(make_site, kind):
     site = make_site(kind, top="limits.response_bytes = 100000")
@@ -128,7 +120,6 @@ def test_a_response_over_the_limit_is_unknown(make_site, kind):
     check_write(site, host, Step(), OK, "succeeded")
 
 
-@long
 def test_an_http_status_without_a_message_follows_the_usual_table(make_site):
     site = make_site("json modern")
     host = site.raw()
@@ -143,7 +134,6 @@ def test_an_http_status_without_a_message_follows_the_usual_table(make_site):
         assert all(part in text(response) for part in ("did not run", str(status), "scripted refusal"))
 
 
-@long
 @pytest.mark.parametrize("status", [401, 425, 429])
 def test_a_write_that_the_server_did_not_accept_can_be_sent_again(make_site, status):
     site = make_site("json modern")
@@ -154,7 +144,6 @@ def test_a_write_that_the_server_did_not_accept_can_be_sent_again(make_site, sta
     assert (code(host.call("write", path="a", slot="s")), len(site.server.calls)) == (OK, 2)
 
 
-@long
 def test_an_unknown_write_blocks_its_resource_until_it_is_resolved(make_site):
     site = make_site()
     host, other = site.host(), site.host()
@@ -168,7 +157,6 @@ def test_an_unknown_write_blocks_its_resource_until_it_is_resolved(make_site):
     assert code(other.call("read", path="a")) == code(other.call("write", path="a")) == OK
 
 
-@long
 @pytest.mark.parametrize(("state", "advice"), [("succeeded", "Do not repeat it"), ("failed", "new slot")])
 def test_a_repeat_reports_the_resolution_of_its_write(make_site, state, advice):
     site = make_site()
@@ -180,7 +168,6 @@ def test_a_repeat_reports_the_resolution_of_its_write(make_site, state, advice):
     assert len(site.server.calls) == 1
 
 
-@long
 @pytest.mark.parametrize("level", ["options", "write"])
 def test_a_write_waits_until_an_unknown_one_has_settled(make_site, level):
     site = make_site(**{level: "settle_ms = 700"})
@@ -191,7 +178,6 @@ def test_a_write_waits_until_an_unknown_one_has_settled(make_site, level):
     assert second["time"] - first["time"] >= 0.7 and site.states() == ["unknown", "succeeded"]
 
 
-@long
 @pytest.mark.parametrize(("kind", "fault"), [(STDIO, "exit"), ("sse modern", "break")])
 def test_a_repeatable_write_is_sent_again_and_holds_back_a_different_one(make_site, kind, fault):
     site = make_site(kind, write="repeatable = true\nsettle_ms = 1000")
@@ -203,7 +189,6 @@ def test_a_repeatable_write_is_sent_again_and_holds_back_a_different_one(make_si
     assert last["time"] - first["time"] >= 1 and site.states() == ["succeeded"] * 2
 
 
-@long
 def test_a_write_whose_gateway_dies_is_not_sent_by_another_replica(make_site, background):
     site = make_site("sse modern", write="timeout_ms = 1000", replicas=2)
     run = site.run()

@@ -10,9 +10,7 @@ from holders.mcp_host import McpHost
 
 from .hosts import OK, code, sdk_host, text
 from .mock_server import Step
-from .support import HOLD, TOOLS, first_in_ci, returns, tool, tool_table
-
-long = pytest.mark.long
+from .support import HOLD, TOOLS, returns, tool, tool_table
 
 
 class Relay(McpHost):
@@ -51,7 +49,7 @@ def make_relay(binaries, cluster, cleanup):
     return make
 
 
-@pytest.mark.parametrize("modern", first_in_ci(False, True))
+@pytest.mark.parametrize("modern", [False, True])
 def test_a_host_gets_only_the_upstream_tools_and_a_run_of_its_own(make_site, binaries, cluster, modern):
     site = make_site()
     orchestrator = site.tenant.orchestrator
@@ -70,7 +68,6 @@ def test_a_host_gets_only_the_upstream_tools_and_a_run_of_its_own(make_site, bin
     wait_until("the run has ended", lambda: orchestrator.call("GET", path)["state"] != "active", 10)
 
 
-@long
 @pytest.mark.parametrize("number", [None, signal.SIGTERM, signal.SIGINT])
 @pytest.mark.parametrize("is_own", [True, False], ids=["own run", "joined run"])
 def test_the_relay_ends_only_a_run_that_it_created(make_site, make_relay, is_own, number):
@@ -83,7 +80,6 @@ def test_the_relay_ends_only_a_run_that_it_created(make_site, make_relay, is_own
     assert (run["state"] == "active") != is_own
 
 
-@long
 def test_a_host_that_starts_a_process_for_each_call_keeps_its_run_in_a_file(
     make_site, make_relay, tmp_path, capfd
 ):
@@ -103,7 +99,6 @@ def test_a_host_that_starts_a_process_for_each_call_keeps_its_run_in_a_file(
     assert call("--run-file", file, path="b") == "stale_version"
 
 
-@long
 def test_a_stored_run_is_replaced_only_if_it_has_ended_normally(make_site, cluster, tmp_path):
     site, file = make_site(), tmp_path / "run"
     orchestrator = site.tenant.orchestrator
@@ -127,7 +122,6 @@ def test_a_stored_run_is_replaced_only_if_it_has_ended_normally(make_site, clust
     assert "was revoked" in start().stderr and orchestrator.items("/v1/runs", state="active") == []
 
 
-@long
 def test_a_call_that_awaits_approval_is_withdrawn_when_its_run_ends(make_site, make_relay):
     site = make_site(options='approval = "writes"')
     relay = make_relay(site, token=site.tenant.orchestrator.token)
@@ -139,7 +133,6 @@ def test_a_call_that_awaits_approval_is_withdrawn_when_its_run_ends(make_site, m
     )
 
 
-@long
 def test_options_limit_the_upstreams_and_the_resources(make_site, make_mock, make_relay):
     other = make_mock()
     site = make_site(more=other.table(name="other"))
@@ -153,7 +146,6 @@ def test_options_limit_the_upstreams_and_the_resources(make_site, make_mock, mak
     assert "--upstream" in text(make_relay(site, "--upstream", "misspelled").listing())
 
 
-@long
 def test_shared_and_long_names_are_changed_and_reach_their_own_tools(make_site, make_mock, make_relay):
     names = ["x" * 64, "x" * 100 + "1", "x" * 100 + "2"]
     other = make_mock(tools=TOOLS + [tool(name) for name in names])
@@ -170,7 +162,6 @@ def test_shared_and_long_names_are_changed_and_reach_their_own_tools(make_site, 
     assert (len(site.server.calls), code(relay.use("write", path="a"))) == (3, -32602)
 
 
-@long
 def test_an_intent_store_adds_the_lease_and_operation_tools(make_site, make_mock, make_relay, tmp_path):
     mock = make_mock(tools=[*TOOLS, tool("http_request")])
     site = make_site(mock, more=tool_table("notes", "http_request", "notes/all"))
@@ -180,7 +171,6 @@ def test_an_intent_store_adds_the_lease_and_operation_tools(make_site, make_mock
     assert [call["message"]["params"]["name"] for call in mock.calls] == ["http_request"]
 
 
-@long
 def test_a_canceled_write_is_retried_and_a_canceled_read_is_stopped(make_site, make_relay):
     site = make_site()
     relay, server = make_relay(site), site.server
@@ -200,7 +190,6 @@ def test_a_canceled_write_is_retried_and_a_canceled_read_is_stopped(make_site, m
     assert not relay._responses.keys() & canceled
 
 
-@long
 def test_a_cancellation_that_crosses_the_response_still_makes_the_repeat_a_retry(make_site, make_relay):
     site = make_site()
     relay = make_relay(site)
@@ -209,7 +198,6 @@ def test_a_cancellation_that_crosses_the_response_still_makes_the_repeat_a_retry
     assert (text(relay.use("write", path="a")), len(site.server.calls)) == (text(first), 1)
 
 
-@long
 def test_a_write_survives_its_relay_and_the_next_relay_of_the_run_gets_the_result(make_site, make_relay):
     site = make_site()
     token = site.run().api.token
@@ -223,7 +211,6 @@ def test_a_write_survives_its_relay_and_the_next_relay_of_the_run_gets_the_resul
     assert (text(relay.use("write", path="a")), len(site.server.calls)) == ("first", 1)
 
 
-@long
 def test_the_relay_says_whether_a_call_was_sent_while_the_gateway_is_down(make_site, make_relay):
     site = make_site()
     relay = make_relay(site)
@@ -242,7 +229,6 @@ def test_the_relay_says_whether_a_call_was_sent_while_the_gateway_is_down(make_s
     assert site.server.arguments == [{"path": "a"}, {"path": "b"}]
 
 
-@long
 def test_an_upstream_that_is_down_is_left_out_with_a_note(make_site, make_mock, make_relay, capfd):
     site = make_site(more=make_mock(crash="no database").table(name="broken"))
     assert make_relay(site).names() == ["notes__read", "notes__write", "notes__book"]
@@ -250,7 +236,6 @@ def test_an_upstream_that_is_down_is_left_out_with_a_note(make_site, make_mock, 
     assert "exit status: 1" in text(make_relay(site, "--upstream", "broken").listing())
 
 
-@long
 def test_exact_numbers_and_unknown_content_pass_through_the_relay(make_site, make_relay):
     site = make_site()
     site.server.script(Step(result=f'{{"z":{10**30 + 1},"content":[{{"type":"hologram"}}]}}'))

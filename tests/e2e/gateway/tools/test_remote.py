@@ -18,7 +18,6 @@ from .hosts import OK, code, text
 from .mock_server import Step
 from .support import tool, tool_table
 
-pytestmark = pytest.mark.long
 FILES = {"secret": f"{SECRET}\n", **AWS_FILES}
 METHODS = ["server/discover", "initialize", "notifications/initialized", "tools/list", "tools/call"]
 

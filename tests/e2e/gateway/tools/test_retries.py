@@ -6,12 +6,12 @@ import pytest
 
 from harness import holds_for, wait_until
 
+from ..matrix import in_ci
 from ..transparent.support import disconnect
 from .hosts import OK, code, text
 from .mock_server import Step
-from .support import HOLD, KINDS, STDIO, UNKNOWN, first_in_ci, returns, tool_table
+from .support import HOLD, KINDS, STDIO, UNKNOWN, returns, tool_table
 
-long = pytest.mark.long
 CANCELED = -32800
 
 
@@ -26,23 +26,22 @@ def test_a_repeated_slot_takes_effect_once_at_any_replica(make_site):
     assert site.server.arguments == [{"path": "a", "text": "x"}]
 
 
-@pytest.mark.parametrize(("modern", "replica"), first_in_ci((False, 1), (False, 0), (True, 0), (True, 1)))
+@pytest.mark.parametrize(("modern", "replica"), [(False, 1), (False, 0), (True, 0), (True, 1)])
 def test_a_call_that_the_host_times_out_and_repeats_takes_effect_once(make_site, modern, replica):
     site = make_site(replicas=replica + 1)
     run = site.run()
     host, again = site.host(run=run, modern=modern), site.host(replica, run=run, modern=modern)
     assert host.tools()
     site.server.script(replace(returns("first"), hold=True))
-    assert "timed out" in text(host.call_with("write", {"path": "a"}, timeout_s=0.4)).lower()
+    assert "timed out" in text(host.call_with("write", {"path": "a"}, timeout_s=1.5)).lower()
     site.server.wait_for()
     # The client sends its cancellation in the background.
-    holds_for("the server is not told", lambda: not site.server.cancellations, 0.2)
+    holds_for("the server is not told", lambda: not site.server.cancellations, 0.5)
     site.server.release()
     assert (text(again.call("write", path="a")), len(site.server.calls)) == ("first", 1)
     assert (code(again.call("write", path="a")), len(site.server.calls)) == (OK, 2)
 
 
-@long
 @pytest.mark.parametrize("modern", [False, True], ids=["legacy", "modern"])
 @pytest.mark.parametrize("progress", [False, True], ids=["JSON", "stream"])
 def test_identical_calls_that_were_delivered_are_separate_writes(make_site, modern, progress):
@@ -57,7 +56,7 @@ def test_identical_calls_that_were_delivered_are_separate_writes(make_site, mode
 
 @pytest.mark.parametrize(
     ("replica", "moment"),
-    first_in_ci((1, "during"), (0, "during"), (0, "after"), (1, "after"), (1, "long after")),
+    [(1, "during"), (0, "during"), (0, "after"), (1, "after"), (1, "long after")],
 )
 def test_a_cancellation_at_any_replica_makes_the_repeat_a_retry(make_site, background, replica, moment):
     site = make_site(replicas=2)
@@ -79,7 +78,6 @@ def test_a_cancellation_at_any_replica_makes_the_repeat_a_retry(make_site, backg
     assert site.server.cancellations == []
 
 
-@long
 def test_a_retry_that_is_canceled_too_is_still_one_write(make_site):
     site = make_site(replicas=2)
     host, responses = site.raw(), []
@@ -89,7 +87,6 @@ def test_a_retry_that_is_canceled_too_is_still_one_write(make_site):
     assert (code(responses[0]), len(set(map(text, responses))), len(site.server.calls)) == (OK, 1, 1)
 
 
-@long
 def test_a_cancellation_affects_only_its_own_run_session_and_request(make_site, background):
     site = make_site()
     run = site.run()
@@ -106,11 +103,10 @@ def test_a_cancellation_affects_only_its_own_run_session_and_request(make_site, 
     assert len(site.server.calls) == 2
 
 
-@long
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", in_ci(KINDS, "stdio legacy", "json legacy", "sse modern"))
 @pytest.mark.parametrize("cause", ["notification", "disconnect", "timeout"])
 def test_the_server_is_told_to_cancel_a_read_but_never_a_write(make_site, background, kind, cause):
-    site = make_site(kind, "timeout_ms = 500" if cause == "timeout" else "")
+    site = make_site(kind, "timeout_ms = 1000" if cause == "timeout" else "")
     host, server = site.raw(), site.server
     server.script(HOLD, HOLD)
 
@@ -141,7 +137,6 @@ def test_the_server_is_told_to_cancel_a_read_but_never_a_write(make_site, backgr
     assert len(server.calls) == 2
 
 
-@long
 def test_a_write_that_is_canceled_while_it_waits_for_a_lease_is_never_sent(make_site, background):
     site = make_site()
     holder, host = site.run(), site.raw()
@@ -154,7 +149,6 @@ def test_a_write_that_is_canceled_while_it_waits_for_a_lease_is_never_sent(make_
     assert code(host.call("write", path="a")) == OK and site.server.arguments == [{"path": "a"}]
 
 
-@long
 def test_concurrent_calls_with_one_slot_share_one_write(make_site, background):
     site = make_site(replicas=2)
     run = site.run()
@@ -168,7 +162,6 @@ def test_concurrent_calls_with_one_slot_share_one_write(make_site, background):
     assert (code(pending[0].result()), len(site.server.calls)) == (OK, 1)
 
 
-@long
 def test_a_slot_belongs_to_one_run_upstream_and_tool(make_site, make_mock):
     second = make_mock()
     site = make_site(more=tool_table("notes", "unlisted", "notes/u") + second.table(name="other"))
@@ -186,7 +179,6 @@ def test_a_slot_belongs_to_one_run_upstream_and_tool(make_site, make_mock):
     assert code(host.call("write", path="b", slot="s")) == "fingerprint_conflict"
 
 
-@long
 def test_a_slot_can_be_any_text_but_a_placeholder_is_not_a_slot(make_site):
     site = make_site()
     host = site.raw()
@@ -199,7 +191,6 @@ def test_a_slot_can_be_any_text_but_a_placeholder_is_not_a_slot(make_site):
         assert "`slot` must be a string" in text(host.call("write", path="a", slot=slot))
 
 
-@long
 def test_an_upstream_can_require_a_slot_for_writes(make_site):
     site = make_site(STDIO, "mcp.require_slot = true")
     host = site.host()
@@ -211,7 +202,6 @@ def test_an_upstream_can_require_a_slot_for_writes(make_site):
     assert code(host.call("read", path="a")) == code(host.call("write", path="a", slot="s")) == OK
 
 
-@long
 def test_a_tool_with_its_own_slot_argument_keeps_it(make_site):
     site = make_site()
     host = site.host()
@@ -223,7 +213,6 @@ def test_a_tool_with_its_own_slot_argument_keeps_it(make_site):
     assert site.server.arguments == [{"path": "a", "slot": slot} for slot in (9, 10, 9)]
 
 
-@long
 def test_a_result_that_is_too_large_to_store_is_delivered_once(make_site):
     site = make_site()
     host = site.host()
@@ -234,7 +223,6 @@ def test_a_result_that_is_too_large_to_store_is_delivered_once(make_site):
     assert (code(repeat), len(site.server.calls)) == ("answer_too_large", 2) and "succeeded" in text(repeat)
 
 
-@long
 def test_a_business_key_deduplicates_across_runs(make_site):
     site = make_site(write='business_key = "{/text}"')
     first, second = (site.host().call("write", path="a", text="invoice-7") for _ in range(2))

@@ -10,9 +10,8 @@ from harness import wait_until
 from ..http_support import BEARER, MASK, SECRET
 from .hosts import OK, TOOL_ERROR, code, messages, text
 from .mock_server import Step
-from .support import STDIO, UNKNOWN, first_in_ci, raises, returns
+from .support import STDIO, UNKNOWN, raises, returns
 
-long = pytest.mark.long
 FILES = {"secret": f"{SECRET}\n"}
 SECRET_FILES = 'mcp.secret_files = { TOKEN = "secret" }'
 LEAK = f"the token is {SECRET}."
@@ -23,7 +22,7 @@ def assert_no_leak(site, *values):
         assert not any(part in str(value) for part in ("7Qx+Zp9", "Lm4?Vw")), value
 
 
-@pytest.mark.parametrize("kind", first_in_ci(STDIO, "sse modern"))
+@pytest.mark.parametrize("kind", [STDIO, "sse modern"])
 def test_a_secret_appears_in_no_result_error_description_operation_or_log(make_site, make_mock, kind):
     mock = make_mock(kind, banner=LEAK)
     mock.change_tool("write", description=LEAK)
@@ -50,7 +49,6 @@ def test_a_secret_appears_in_no_result_error_description_operation_or_log(make_s
     assert_no_leak(site, seen)
 
 
-@long
 def test_an_escaped_or_encoded_secret_is_masked_and_the_result_stays_json(make_site):
     site = make_site(options=SECRET_FILES, files=FILES)
     host = site.raw()
@@ -69,7 +67,6 @@ def test_an_escaped_or_encoded_secret_is_masked_and_the_result_stays_json(make_s
         assert_no_leak(site, written)
 
 
-@long
 def test_a_secret_of_several_lines_is_masked_too(make_site):
     lines = [
         "-----BEGIN KEY-----",
@@ -87,7 +84,6 @@ def test_a_secret_of_several_lines_is_masked_too(make_site):
     assert_no_leak(site, response)
 
 
-@long
 def test_an_approver_and_the_commands_see_a_masked_description(make_site, make_mock, background, binaries):
     mock = make_mock(banner=LEAK)
     mock.change_tool("write", description=LEAK)
@@ -103,7 +99,6 @@ def test_an_approver_and_the_commands_see_a_masked_description(make_site, make_m
     assert_no_leak(site, outputs)
 
 
-@long
 def test_a_rotated_secret_stays_masked(make_site):
     site = make_site(options=SECRET_FILES, files=FILES)
     host = site.raw()
@@ -114,7 +109,6 @@ def test_a_rotated_secret_stays_masked(make_site):
     assert text(host.call("write", path="a")).count(MASK) == 2
 
 
-@long
 def test_arguments_with_a_mask_or_the_run_credential_are_not_sent(make_site):
     site = make_site(options=SECRET_FILES, files=FILES)
     host = site.raw()

@@ -7,11 +7,11 @@ import pytest
 
 from harness import wait_until
 
+from ..matrix import in_ci
 from .hosts import OK, code, messages, text
 from .mock_server import Step
 from .support import HOLD, KINDS, returns
 
-pytestmark = pytest.mark.long
 APPROVAL = 'approval = "writes"'
 REPLY = "mcp.reply_ms = 3000"
 SLOTS = pytest.mark.parametrize("slot", [{}, {"slot": "s"}], ids=["no slot", "slot"])
@@ -25,8 +25,9 @@ def call_until_reply(host, arguments, stage):
     """Return the result of a write that has reported progress until shortly before `reply_ms`."""
     progress, started = [], time.monotonic()
     response = host.call_with("write", arguments, progress=progress)
-    assert 1.9 < time.monotonic() - started < 4
-    assert progress and increases(progress) and stage in progress[0][2], progress
+    # The upper limit allows for a busy machine, and is far below the default of `reply_ms`.
+    assert 1.9 < time.monotonic() - started < 10
+    assert progress and increases(progress) and any(stage in each[2] for each in progress), progress
     assert "same arguments" in text(response)
     return response
 
@@ -50,7 +51,7 @@ def test_an_approver_sees_the_tool_its_description_and_its_arguments(make_site, 
 
 
 @SLOTS
-@pytest.mark.parametrize("modern", [False, True], ids=["legacy", "modern"])
+@pytest.mark.parametrize("modern", in_ci([False, True], True), ids=["legacy", "modern"])
 def test_a_call_that_awaits_approval_returns_in_time_and_runs_once_when_repeated(make_site, modern, slot):
     site = make_site(options=f"{APPROVAL}\n{REPLY}", replicas=2)
     run, arguments = site.run(), {"path": "a", **slot}

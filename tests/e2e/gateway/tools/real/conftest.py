@@ -13,6 +13,8 @@ from ...real.support import on_free_port
 from .hosts import CLIENTS, Endpoint, Host
 from .servers import Repository
 
+PLACEHOLDER = "<tmp_path>"
+
 
 @pytest.fixture
 def notes(tmp_path: Path) -> Path:
@@ -31,15 +33,23 @@ def repository(tmp_path: Path, cleanup: ExitStack) -> Repository:
     return repository
 
 
+@pytest.fixture(scope="session")
+def drafts() -> dict[tuple[str, ...], str]:
+    """The output for each list of arguments, with PLACEHOLDER for the test's directory in both."""
+    return {}
+
+
 @pytest.fixture
-def draft(binaries: Binaries) -> Callable[..., str]:
-    """Return the output of `gateway init --mcp`, with only its port changed."""
+def draft(binaries: Binaries, drafts: dict[tuple[str, ...], str], tmp_path: Path) -> Callable[..., str]:
+    """Return the output of `gateway init --mcp` on a free port. It is cached, because it starts a server."""
 
     def init(name: str, command: Sequence[str], *options: object) -> str:
-        server = ("--", *command) if command else ()
-        return on_free_port(
-            binaries.cli("gateway", "init", "--mcp", "--name", name, *options, *server).stdout
-        )
+        args = ("--name", name, *options, *(("--", *command) if command else ()))
+        key = tuple(str(arg).replace(str(tmp_path), PLACEHOLDER) for arg in args)
+        if key not in drafts:
+            printed = binaries.cli("gateway", "init", "--mcp", *args).stdout
+            drafts[key] = on_free_port(printed).replace(str(tmp_path), PLACEHOLDER)
+        return drafts[key].replace(PLACEHOLDER, str(tmp_path))
 
     return init
 

@@ -6,11 +6,10 @@ import pytest
 
 from harness import wait_until
 
+from ...matrix import in_ci
 from ...presets.github_stripe_support import approve, deny, operations
 from .hosts import CLIENTS, TIMEOUT_CODES, TRANSPORTS, CallError, rejection, text
 from .servers import filesystem, with_settings
-
-pytestmark = pytest.mark.long
 
 
 @pytest.fixture
@@ -34,8 +33,8 @@ def pending(tenant):
     return approval
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
-@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript2-old"))
 def test_a_call_is_held_with_progress_until_it_is_approved(
     make_gateway, config, agent, tenant, plan, edit, background, client, transport
 ):
@@ -54,7 +53,7 @@ def test_a_call_is_held_with_progress_until_it_is_approved(
     assert plan.read_text() == "first\nsecond\n"
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
+@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
 def test_a_denied_call_returns_the_reason(
     make_gateway, config, agent, tenant, plan, edit, background, transport
 ):
@@ -65,7 +64,7 @@ def test_a_denied_call_returns_the_reason(
     assert plan.read_text() == "first\n"
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
+@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
 def test_a_late_approval_applies_when_the_model_calls_again(
     make_gateway, config, agent, tenant, plan, edit, transport
 ):
@@ -81,8 +80,8 @@ def test_a_late_approval_applies_when_the_model_calls_again(
     assert operations(tenant) == [("notes/all", "edit_file", "succeeded")]
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
-@pytest.mark.parametrize("client", ["python-old", "typescript2-new"])
+@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
+@pytest.mark.parametrize("client", in_ci(["python-old", "typescript2-new"], "python-old"))
 def test_a_host_that_times_out_on_a_held_call_needs_one_approval(
     make_gateway, config, agent, tenant, plan, edit, client, transport
 ):

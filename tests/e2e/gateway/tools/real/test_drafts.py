@@ -8,8 +8,6 @@ import pytest
 from .hosts import Endpoint
 from .servers import everything, filesystem, serve_everything
 
-pytestmark = pytest.mark.long
-
 
 @pytest.fixture
 def check(binaries, tmp_path):
@@ -24,7 +22,15 @@ def check(binaries, tmp_path):
     return run
 
 
-@pytest.mark.parametrize("server", ["filesystem", "git", "everything", "everything over HTTP"])
+@pytest.mark.parametrize(
+    "server",
+    [
+        "filesystem",
+        pytest.param("git", marks=pytest.mark.matrix),
+        pytest.param("everything", marks=pytest.mark.matrix),
+        "everything over HTTP",
+    ],
+)
 def test_a_draft_is_valid_and_works(
     draft, check, make_gateway, agent, connect, spawn, notes, repository, server
 ):

@@ -5,10 +5,11 @@ import re
 
 import pytest
 
+from ...matrix import in_ci
 from .hosts import CLIENTS, TRANSPORTS, Endpoint, text
 from .servers import everything, filesystem, serve_everything
 
-pytestmark = pytest.mark.long
+SERVERS = ("child", "url")
 SLOW = "trigger-long-running-operation"
 CALLS = [
     ("echo", {"message": 'Grüße, 世界 🙂 "quoted" \\ \n\u2028 \u0000'}),
@@ -75,7 +76,7 @@ def assert_same_progress(direct, proxied):
     assert [value for value, _ in actual] == sorted({value for value, _ in actual})
 
 
-@pytest.fixture(params=["child", "url"])
+@pytest.fixture
 def server(request, draft, spawn):
     """The direct endpoint of server-everything, and its drafted configuration."""
     if request.param == "child":
@@ -84,8 +85,9 @@ def server(request, draft, spawn):
     return Endpoint(url), draft("demo", (), "--upstream-url", url)
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
-@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("server", in_ci(SERVERS, "url"), indirect=True)
+@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript2-new"))
 def test_everything(make_gateway, server, connect, agent, client, transport):
     endpoint, config = server
     gateway, direct = make_gateway(config), connect(endpoint, old_era(client))
@@ -99,8 +101,9 @@ def test_everything(make_gateway, server, connect, agent, client, transport):
     assert_same_progress(direct, proxied)
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
-@pytest.mark.parametrize("client", ["python-new", "typescript1-old"])
+@pytest.mark.parametrize("server", in_ci(SERVERS, "child"), indirect=True)
+@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
+@pytest.mark.parametrize("client", in_ci(["python-new", "typescript1-old"], "python-new"))
 def test_the_results_of_writes_and_their_replays(
     make_gateway, server, connect, agent, tenant, client, transport
 ):
@@ -116,8 +119,8 @@ def test_the_results_of_writes_and_their_replays(
     assert_same_progress(direct, proxied)
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
-@pytest.mark.parametrize("client", ["python-new", "typescript1-old"])
+@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
+@pytest.mark.parametrize("client", in_ci(["python-new", "typescript1-old"], "typescript1-old"))
 def test_filesystem(make_gateway, draft, connect, agent, notes, client, transport):
     direct = connect(Endpoint(command=filesystem(notes)), old_era(client))
     proxied = agent(make_gateway(draft("notes", filesystem(notes))), "notes", client, transport)
@@ -140,6 +143,7 @@ def test_filesystem(make_gateway, draft, connect, agent, notes, client, transpor
     assert results[4]["content"][0]["type"] == "audio"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("transport", TRANSPORTS)
 @pytest.mark.parametrize("client", ["python-old", "typescript2-new"])
 def test_git(make_gateway, draft, connect, agent, repository, client, transport):

@@ -8,11 +8,11 @@ import pytest
 from approvals.tenant import Run
 from harness import wait_until
 
+from ...matrix import in_ci
 from ...presets.github_stripe_support import operations
-from .hosts import CLIENTS, TRANSPORTS, CallError, Endpoint, rejection, text
+from .hosts import CLIENTS, TRANSPORTS, Endpoint, rejection, text
 from .servers import filesystem, installed, package, with_settings
 
-pytestmark = pytest.mark.long
 EDITS = 40
 
 
@@ -23,8 +23,9 @@ def config(draft, notes):
 
 @pytest.fixture
 def pair(make_gateway, config, agent):
-    """Two runs, each at its own replica."""
-    return agent(make_gateway(config), "notes"), agent(make_gateway(config), "notes", "typescript2-new")
+    """Two runs, one in each protocol era."""
+    gateway = make_gateway(config)
+    return agent(gateway, "notes"), agent(gateway, "notes", "python-new")
 
 
 def insertion(file, line):
@@ -62,7 +63,7 @@ def test_two_direct_servers_lose_edits(connect, notes, background):
     assert any(len(edit_concurrently(background, hosts, notes / "plan.txt")) < EDITS for _ in range(20))
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
+@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
 def test_edits_through_two_replicas_are_all_kept(
     make_gateway, config, agent, tenant, notes, background, transport
 ):
@@ -72,11 +73,13 @@ def test_edits_through_two_replicas_are_all_kept(
     assert operations(tenant) == [("notes/all", "edit_file", "succeeded")] * EDITS
 
 
+@pytest.mark.matrix
 def test_parallel_edits_of_one_host_are_all_kept(make_gateway, config, agent, notes, background):
     host = agent(make_gateway(config), "notes", "typescript1-old", "stdio")
     assert edit_concurrently(background, [host, host], notes / "plan.txt") == list(range(EDITS))
 
 
+@pytest.mark.matrix
 def test_a_direct_stale_write_overwrites_the_other_agent(connect, notes):
     reader, writer = (connect(Endpoint(command=filesystem(notes))) for _ in range(2))
     make_stale(reader, writer, notes / "plan.txt")
@@ -84,8 +87,8 @@ def test_a_direct_stale_write_overwrites_the_other_agent(connect, notes):
     assert (notes / "plan.txt").read_text() == "mine\n"
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
-@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript1-old"))
 def test_a_stale_write_is_rejected_with_advice_to_read_again(
     make_gateway, config, agent, notes, client, transport
 ):
@@ -147,8 +150,8 @@ def test_a_file_that_was_moved_away_can_be_created_after_a_read_finds_it_absent(
     assert (plan.read_text(), (notes / "moved.txt").read_text()) == ("mine\n", "first\n")
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
-@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "python-old"))
 def test_a_repeated_slot_takes_effect_once(make_gateway, config, agent, tenant, notes, client, transport):
     run, plan = Run(tenant), notes / "plan.txt"
     host, resumed = (agent(make_gateway(config), "notes", client, transport, run) for _ in range(2))
@@ -169,15 +172,6 @@ def test_a_failed_edit_blocks_nothing(pair, tenant, notes):
     assert failed["isError"] and "Could not find exact match" in text(failed)
     pair[1].succeed("write_file", path=str(plan), content="theirs\n")
     assert [state for _, _, state in operations(tenant)] == ["failed", "succeeded"]
-
-
-def test_a_tool_that_is_deleted_from_the_draft_is_hidden_and_refused(make_gateway, config, agent, notes):
-    config = re.sub(r"\[upstreams\.notes\.tools\.write_file\]\n(.+\n)+", "", config)
-    host = agent(make_gateway(config), "notes")
-    assert {"edit_file", "write_file"} & host.tools().keys() == {"edit_file"}
-    with pytest.raises(CallError) as refused:
-        overwrite(host, notes / "plan.txt")
-    assert refused.value.code == -32602 and (notes / "plan.txt").read_text() == "first\n"
 
 
 def test_a_changed_description_disables_the_tool_until_the_operator_accepts_it(

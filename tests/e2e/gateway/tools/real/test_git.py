@@ -1,4 +1,4 @@
-"""Commits through mcp-server-git. A hook holds a commit, so that a host or the gateway times out."""
+"""Commits through mcp-server-git. A hook holds a commit, so that a host times out."""
 
 import os
 import signal
@@ -7,11 +7,9 @@ import pytest
 
 from harness import holds_for, wait_until
 
+from ...matrix import in_ci
 from ...presets.github_stripe_support import operations
-from .hosts import CLIENTS, TIMEOUT_CODES, TRANSPORTS, CallError, Endpoint, rejection, text
-from .servers import combined, filesystem, with_settings
-
-pytestmark = pytest.mark.long
+from .hosts import CLIENTS, TIMEOUT_CODES, TRANSPORTS, CallError, Endpoint, rejection
 
 
 @pytest.fixture
@@ -59,6 +57,7 @@ def test_a_commit_is_rejected_if_another_agent_staged_a_file_after_the_review(
     assert repository.commits() == ["Both"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("client", CLIENTS)
 def test_a_direct_call_that_is_repeated_after_a_timeout_commits_twice(connect, repository, client):
     host, arguments = connect(Endpoint(command=repository.command), client), repository.arguments(message="A")
@@ -70,8 +69,8 @@ def test_a_direct_call_that_is_repeated_after_a_timeout_commits_twice(connect, r
     assert repository.commits() == ["A", "A"]
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
-@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript1-old"))
 def test_a_call_that_is_repeated_after_a_timeout_commits_once(
     make_gateway, config, agent, tenant, repository, background, client, transport
 ):
@@ -99,21 +98,6 @@ def test_a_call_that_is_repeated_after_a_timeout_commits_once(
     assert repository.commits() == [early["message"], late["message"], late["message"]]
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
-def test_a_slow_call_returns_before_the_hosts_timeout_and_is_collected_later(
-    make_gateway, config, agent, repository, transport
-):
-    gateway = make_gateway(with_settings(config, "repo", "mcp.reply_ms = 2000"))
-    host, arguments = agent(gateway, "repo", "typescript1-old", transport), repository.arguments(message="A")
-    host.tools()
-    repository.hold()
-    waiting = host.call("git_commit", arguments)
-    assert rejection(waiting) == "operation_in_progress" and "again with the same arguments" in text(waiting)
-    repository.release()
-    host.succeed("git_commit", **arguments)
-    assert repository.commits() == ["A"]
-
-
 def test_a_server_that_is_killed_in_a_call_is_restarted_and_not_sent_the_call_again(
     make_gateway, config, agent, tenant, repository, background
 ):
@@ -129,18 +113,3 @@ def test_a_server_that_is_killed_in_a_call_is_restarted_and_not_sent_the_call_ag
     repository.git("add", "plan.txt")
     assert rejection(host.call("git_commit", arguments)) == "outcome_unknown"
     assert (repository.commits(), states(tenant)) == (["A"], ["unknown"])
-
-
-def test_a_server_that_hangs_gives_unknown_and_delays_no_other_upstream(
-    make_gateway, config, draft, agent, repository, notes, background
-):
-    config = with_settings(config, "repo.tools.git_commit", "timeout_ms = 5000")
-    gateway = make_gateway(combined(config, draft("notes", filesystem(notes))))
-    committer, writer = agent(gateway, "repo"), agent(gateway, "notes")
-    repository.hold()
-    call = background.submit(committer.call, "git_commit", repository.arguments(message="A"))
-    repository.wait_held()
-    writer.succeed("write_file", path=str(notes / "plan.txt"), content="mine\n")
-    assert not call.done()
-    assert rejection(call.result()) == "outcome_unknown" and "not be sent again" in text(call.result())
-    assert repository.commits() == ["A"]

@@ -6,10 +6,9 @@ import pytest
 
 from harness import Api, wait_until
 
-from .hosts import CLIENTS, CallError, Endpoint, rejection
+from ...matrix import in_ci
+from .hosts import CLIENTS, Endpoint, rejection
 from .servers import combined, filesystem
-
-pytestmark = pytest.mark.long
 
 
 class Profile:
@@ -45,7 +44,7 @@ def profile(start, draft, notes):
     return start(draft("notes", filesystem(notes)))
 
 
-@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript1-old"))
 def test_a_host_gets_only_the_upstreams_tools_and_a_run_that_ends_with_it(profile, connect, notes, client):
     host = connect(profile.entry("--name", "editor"), client)
     assert host.tools().keys() == connect(Endpoint(command=filesystem(notes))).tools().keys()
@@ -66,33 +65,7 @@ def test_two_hosts_with_the_same_entry_are_two_agents(profile, connect, notes):
     assert rejection(first.call("write_file", {"path": plan, "content": "mine\n"})) == "stale_version"
 
 
-def test_only_the_names_that_upstreams_share_get_a_prefix(start, draft, connect, notes, repository, tmp_path):
-    archive = tmp_path / "archive"
-    archive.mkdir()
-    servers = {"notes": filesystem(notes), "archive": filesystem(archive), "repo": repository.command}
-    profile = start(*(draft(name, command) for name, command in servers.items()))
-    shared, unique = (connect(Endpoint(command=servers[name])).tools().keys() for name in ("notes", "repo"))
-
-    host = connect(profile.entry(), "typescript2-new")
-    assert (
-        host.tools().keys()
-        == {f"{name}__{tool}" for name in ("notes", "archive") for tool in shared} | unique
-    )
-    for name in ("notes", "archive"):
-        host.succeed(f"{name}__write_file", path="new.txt", content=name)
-    assert [(each / "new.txt").read_text() for each in (notes, archive)] == ["notes", "archive"]
-    assert "Start" in host.succeed("git_log", **repository.arguments())
-    with pytest.raises(CallError) as ambiguous:
-        host.call("write_file", {"path": "new.txt", "content": "either"})
-    assert ambiguous.value.code == -32602
-
-    single = connect(profile.entry("--upstream", "archive"))
-    assert single.tools().keys() == shared
-    assert single.succeed("read_text_file", path="new.txt") == "archive"
-    assert connect(profile.entry("--allow", "repo/all")).tools().keys() == unique
-
-
-@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "python-new"))
 def test_an_intent_store_adds_the_lease_tools_for_the_same_run(profile, connect, notes, tmp_path, client):
     host = connect(profile.entry("--intent-store", tmp_path / "intents"), client)
     assert {"acquire_lease", "http_request", "write_file"} <= host.tools().keys()

@@ -6,10 +6,10 @@ import pytest
 
 from harness import wait_until
 
+from ...matrix import in_ci
 from .hosts import TRANSPORTS, Endpoint, rejection, text
 from .servers import command_setting, everything, filesystem, serve_everything
 
-pytestmark = pytest.mark.long
 CANARY = "canary-7f3a91c2e5d8"
 TOOL = """
 [upstreams.demo.tools.get-env]
@@ -18,7 +18,7 @@ kind = "{kind}"
 """
 
 
-@pytest.fixture(params=["child", "url"])
+@pytest.fixture(params=in_ci(["child", "url"], "child"))
 def config(request, spawn):
     """An upstream with the canary in its environment. Over HTTP, the canary is also its bearer token."""
     if request.param == "child":
@@ -40,7 +40,7 @@ def test_a_direct_call_returns_the_secret(connect):
     assert json.loads(host.succeed("get-env"))["API_KEY"] == CANARY
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
+@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
 def test_a_read_that_contains_the_secret_is_withheld(make_gateway, config, agent, tenant, transport):
     gateway = make_gateway(config + TOOL.format(kind="read"), {"secret": f"{CANARY}\n"})
     host = agent(gateway, "demo", "python-new", transport)
@@ -49,20 +49,13 @@ def test_a_read_that_contains_the_secret_is_withheld(make_gateway, config, agent
     assert_no_canary(tenant, gateway, host, result)
 
 
-@pytest.mark.parametrize("transport", TRANSPORTS)
+@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
 def test_the_secret_is_masked_in_a_write_and_its_replay(make_gateway, config, agent, tenant, transport):
     gateway = make_gateway(config + TOOL.format(kind="write"), {"secret": f"{CANARY}\n"})
     host = agent(gateway, "demo", "typescript1-old", transport)
     first, replay = (host.succeed("get-env", slot="step-1") for _ in range(2))
     assert first == replay and json.loads(first)["API_KEY"]
     assert_no_canary(tenant, gateway, host, first)
-
-
-def test_a_child_gets_only_the_path_and_its_configured_variables(make_gateway, agent):
-    config = f'[upstreams.demo]\n{command_setting(everything())}\nmcp.env.REGION = "eu"\n'
-    host = agent(make_gateway(config + TOOL.format(kind="read"), env={"OTHER_KEY": CANARY}), "demo")
-    variables = json.loads(host.succeed("get-env"))
-    assert variables.keys() == {"PATH", "REGION"} and variables["REGION"] == "eu"
 
 
 def test_the_secret_is_masked_in_errors_and_in_the_servers_log(make_gateway, draft, agent, tenant, tmp_path):
