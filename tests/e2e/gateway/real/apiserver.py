@@ -30,7 +30,7 @@ def run_apiserver(directory: Path) -> Iterator[httpx.Client]:
         start(
             "etcd",
             f"""--listen-client-urls={etcd} --advertise-client-urls={etcd} --listen-peer-urls={peer}
-            --initial-advertise-peer-urls={peer} --initial-cluster=default={peer}""",
+            --initial-advertise-peer-urls={peer} --initial-cluster=default={peer} --unsafe-no-fsync""",
         )
 
         port, key = reserve_port(), ec.generate_private_key(ec.SECP256R1())
@@ -42,7 +42,7 @@ def run_apiserver(directory: Path) -> Iterator[httpx.Client]:
             "kube-apiserver",
             f"""--etcd-servers={etcd} --bind-address=127.0.0.1 --advertise-address=127.0.0.1
             --secure-port={port} --cert-dir=. --endpoint-reconciler-type=none --authorization-mode=RBAC
-            --token-auth-file=tokens.csv --service-account-issuer={url}
+            --token-auth-file=tokens.csv --service-account-issuer={url} --enable-priority-and-fairness=false
             --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key""",
         )
         wait_ready(server, (directory / "apiserver.key").exists)

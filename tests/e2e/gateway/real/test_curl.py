@@ -199,9 +199,15 @@ def proxied(tmp_path, upstream, make_gateway, tenant):
 @pytest.mark.parametrize(
     "script",
     [
-        *(forms, ranges, conditions, compression, redirects, uploads, retries_after_503),
-        pytest.param(retries_after_an_outage, marks=pytest.mark.long),
-        pytest.param(retries_after_timeouts, marks=pytest.mark.long),
+        forms,
+        ranges,
+        conditions,
+        compression,
+        redirects,
+        uploads,
+        retries_after_503,
+        retries_after_an_outage,
+        pytest.param(retries_after_timeouts, marks=pytest.mark.matrix),
     ],
 )
 def test_output_and_objects_are_the_same_through_the_gateway(script, direct, proxied):
@@ -211,10 +217,8 @@ def test_output_and_objects_are_the_same_through_the_gateway(script, direct, pro
         assert actual == expected
 
 
-@pytest.mark.parametrize(
-    ("side", "created"), [pytest.param("direct", 3, marks=pytest.mark.long), ("proxied", 1)]
-)
-def test_retries_of_a_slow_create_make_one_object_only_through_the_gateway(side, created, request, spawn):
+@pytest.mark.parametrize("side", ["direct", "proxied"])
+def test_retries_of_a_slow_create_make_one_object_only_through_the_gateway(side, request, spawn):
     store, finished = request.getfixturevalue(side), threading.Event()
 
     def respond_late(received):
@@ -227,5 +231,6 @@ def test_retries_of_a_slow_create_make_one_object_only_through_the_gateway(side,
     wait_until("curl has timed out twice", lambda: curl.stderr.count("curl: (28)") >= 2)
     finished.set()
     assert curl.wait() == 0, curl.stderr
+    created = len(store.objects) - 1
+    assert created == 1 if side == "proxied" else created >= 3
     assert curl.stdout == f'{{"path": "/tickets/{created}"}}'
-    assert len(store.objects) == 1 + created

@@ -15,8 +15,6 @@ from harness import Process, reserve_port, wait_until
 
 from .support import holder, on_free_port, program, recipe, relay, resolve, result, wait_ready
 
-pytestmark = pytest.mark.long
-
 PASSWORD = "gitea-account-password"
 ISSUE = {"title": "Disk full"}
 SETTINGS = """

@@ -11,8 +11,6 @@ from ..test_http_process import certificate
 from .apiserver import TOKEN, run_apiserver
 from .support import holder, program, recipe, relay, run_client
 
-pytestmark = pytest.mark.long
-
 SETTINGS = {"metadata": {"name": "settings"}, "data": {"mode": "first"}}
 
 

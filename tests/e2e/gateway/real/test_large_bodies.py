@@ -17,8 +17,6 @@ from harness.api import HTTP
 
 from .support import program, result, run_client
 
-pytestmark = pytest.mark.long
-
 MIB, GIB = 1 << 20, 1 << 30
 
 
@@ -96,6 +94,7 @@ def memory_mib(process):
     return {name: round(int(size) / 1024, 1) for name, size in sizes}
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1800)
 def test_gibibyte_in_each_direction_needs_under_100_mib(hasher, make_gateway, tenant, tmp_path):
     gateway = make_gateway(config(f"http://127.0.0.1:{hasher.server_port}", tmp_path), FILES)

@@ -185,7 +185,7 @@ def test_lease_end_sends_term_and_the_next_holder_waits(sshd, gateway, tenant, r
 @pytest.mark.parametrize(
     ("status", "error", "failures"),
     # The gateway's client retries a 503 for 10 s before the check fails.
-    [(429, "rate_limited", 3), pytest.param(503, "no_leader", 30, marks=pytest.mark.long)],
+    [(429, "rate_limited", 3), pytest.param(503, "no_leader", 30, marks=pytest.mark.matrix)],
 )
 def test_failed_lease_check_does_not_stop_the_command(
     sshd, make_gateway, cluster, upstream, run, background, cleanup, status, error, failures

@@ -6,8 +6,6 @@ from harness.gateway import Reply
 
 from .support import holder, program, run_client
 
-pytestmark = pytest.mark.long
-
 PASSWORD = "state-store-7Qx9Lm4Vw"
 BACKEND = """
 terraform {

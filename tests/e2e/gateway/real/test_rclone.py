@@ -166,8 +166,15 @@ def test_recipe_has_at_most_40_lines():
     assert len((REPOSITORY / "examples/gateway/webdav.toml").read_text().splitlines()) <= 40
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("script", [copy_and_sync, move_and_delete, awkward_names, large_file])
+@pytest.mark.parametrize(
+    "script",
+    [
+        copy_and_sync,
+        move_and_delete,
+        pytest.param(awkward_names, marks=pytest.mark.matrix),
+        pytest.param(large_file, marks=pytest.mark.long),
+    ],
+)
 def test_output_and_files_are_the_same_through_the_gateway(script, proxied, new_remote, tmp_path, spawn):
     direct = Side(tmp_path / "direct", spawn)
     proxied.remote = new_remote()
@@ -177,7 +184,6 @@ def test_output_and_files_are_the_same_through_the_gateway(script, proxied, new_
         assert actual == expected
 
 
-@pytest.mark.long
 def test_upload_after_a_stale_download_is_rejected(proxied, new_remote):
     first, second, stored = new_remote(), new_remote(), proxied.root / "notes"
     stored.write_text("start\n")
@@ -202,7 +208,6 @@ def test_upload_after_a_stale_download_is_rejected(proxied, new_remote):
     assert stored.read_text() == "start\nsecond\nfirst\n"
 
 
-@pytest.mark.long
 def test_one_of_two_concurrent_edits_is_stored(proxied, new_remote):
     remotes, stored = {name: new_remote() for name in ("first", "second")}, proxied.root / "notes"
     stored.write_text("start\n")

@@ -11,8 +11,6 @@ from harness import Process, reserve_port
 from ..http_support import AWS_FILES, SECRET, aws_auth
 from .support import TOOLS, holder, run_client, wait_ready
 
-pytestmark = pytest.mark.long
-
 PROGRAMS = TOOLS / "aws/bin"
 CONTENT = b"the only copy\n"
 CHECKSUMS = ["x-amz-checksum-*", "x-amz-sdk-checksum-algorithm"]
@@ -103,17 +101,14 @@ def test_move_fails_without_loss_until_its_header_is_declared(connect, bucket, s
     rejected = connect()(*move)
     assert (stored("source"), stored("destination")) == (CONTENT, None)
     assert rejected.returncode != 0
+    assert "x-amz-copy-source" in rejected.stderr and "`headers`" in rejected.stderr, rejected.stderr
 
     moved = connect("x-amz-copy-source")(*move)
     assert moved.returncode == 0, moved.stderr
     assert (stored("source"), stored("destination")) == (None, CONTENT)
 
 
-def test_cli_prints_the_header_and_the_setting(connect, bucket):
-    rejected = connect()("s3", "mv", f"s3://{bucket}/source", f"s3://{bucket}/destination")
-    assert "x-amz-copy-source" in rejected.stderr and "`headers`" in rejected.stderr, rejected.stderr
-
-
+@pytest.mark.matrix
 def test_upload_keeps_its_metadata_or_fails(connect, moto, bucket, stored, tmp_path):
     (tmp_path / "file").write_bytes(CONTENT)
     upload = ("s3", "cp", "file", f"s3://{bucket}/a b+c", "--metadata=owner=ops", "--cache-control=no-store")
