@@ -24,8 +24,14 @@ from aiohttp import web
 from localstripe import resources, server
 
 resources.store.dump_to_disk = lambda: None
-resources.random = random.Random(1)
 resources.time = types.SimpleNamespace(time=lambda: 1767225600)
+
+async def reset(request):
+    resources.store.clear()
+    resources.random = random.Random(1)
+    return web.Response()
+
+server.app.router.add_post("/_config/reset", reset)
 web.run_app(server.app, host="127.0.0.1", port=int(sys.argv[1]))
 """
 
@@ -37,7 +43,9 @@ class LocalStripe:
         port = reserve_port()
         self._process = Process([installed("stripe", "bin/python"), "-c", LAUNCHER, port], output)
         headers = {"Authorization": f"Bearer {KEY}"}
-        self._http = httpx.Client(base_url=f"http://127.0.0.1:{port}", headers=headers, trust_env=False)
+        self._http = httpx.Client(
+            base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60, trust_env=False
+        )
         self._gates: list[threading.Event] = []
         self.front = MockUpstream()
         self.front.default = self._forward
@@ -45,9 +53,15 @@ class LocalStripe:
     def wait_ready(self) -> None:
         wait_ready(self._process, lambda: self._http.get("/v1/customers").is_success)
 
+    def reset(self) -> None:
+        """Delete all objects and recorded requests, and restart the sequence of IDs."""
+        self._release_responses()
+        self.front.reset()
+        self.front.default = self._forward
+        self._http.post("/_config/reset").raise_for_status()
+
     def close(self) -> None:
-        for gate in self._gates:
-            gate.set()
+        self._release_responses()
         self.front.close()
         self._http.close()
         self._process.kill()
@@ -67,6 +81,10 @@ class LocalStripe:
 
     def items(self, collection: str) -> Any:
         return self._http.get(f"/v1/{collection}?limit=100").raise_for_status().json()["data"]
+
+    def _release_responses(self) -> None:
+        while self._gates:
+            self._gates.pop().set()
 
     def _forward(self, request: Received) -> Reply:
         # localstripe accepts any key.

@@ -11,7 +11,6 @@ from approvals.tenant import Run
 from ..http_support import BEARER, SECRET, aws_auth, result
 from ..transparent.support import FILES, NOT_ALLOWED, SETTLES, route, upstream_table
 
-long = pytest.mark.long
 URL = "https://service.example.test"
 NAMES = {
     "s3": "files",
@@ -143,13 +142,11 @@ def test_init_prints_a_short_stanza_that_passes_check(init, check, preset):
     assert "is valid" in checked.stdout and checked.stderr == ""
 
 
-@long
 @pytest.mark.parametrize("preset", NAMES)
 def test_init_needs_only_the_preset(init, check, preset):
     assert check(init("--preset", preset).stdout).stderr == ""
 
 
-@long
 def test_check_names_a_missing_secret_file(init, binaries, tmp_path):
     config = init("--preset", "stripe", "--upstream-url", URL).stdout
     (tmp_path / "gateway.toml").write_text(config)
@@ -158,7 +155,6 @@ def test_check_names_a_missing_secret_file(init, binaries, tmp_path):
     assert rejected.returncode != 0 and secret_file in rejected.stderr
 
 
-@long
 @pytest.mark.parametrize("preset", NAMES)
 def test_the_printed_routes_behave_as_the_preset_does(init, check, explain, preset):
     options = ("--preset", preset, "--name", "api", "--upstream-url", URL)
@@ -169,7 +165,6 @@ def test_the_printed_routes_behave_as_the_preset_does(init, check, explain, pres
     assert [explain(full, *request) for request, _ in REQUESTS[preset]] == plans
 
 
-@long
 def test_a_printed_route_can_be_edited_or_removed(init, explain):
     full = init("--preset", "s3", "--name", "api", "--upstream-url", URL, "--routes").stdout
     edited = full.replace('action = "put"', 'action = "publish"')
@@ -185,7 +180,6 @@ def test_an_unknown_preset_is_an_error_that_lists_the_presets(init, check):
         assert all(name in rejected.stderr for name in ("gitlab", *NAMES)), rejected.stderr
 
 
-@long
 @pytest.mark.parametrize(
     ("args", "word"),
     [
@@ -201,7 +195,6 @@ def test_init_rejects_options_that_give_no_valid_stanza(init, args, word):
     assert rejected.returncode != 0 and rejected.stdout == "" and word in rejected.stderr
 
 
-@long
 @pytest.mark.parametrize("options", [(), ("--routes",)], ids=["short", "routes"])
 def test_a_name_with_a_dot_is_quoted(init, check, options):
     config = init("--preset", "s3", "--name", "files.eu", "--upstream-url", URL, *options).stdout
@@ -247,7 +240,6 @@ def test_actions_narrow_a_preset(make_gateway, tenant, upstream):
     assert len(upstream.requests) == 2
 
 
-@long
 def test_no_actions_leave_only_the_own_routes(explain):
     config = stanza("stripe", "actions = []") + own_route("GET", "/v1/balance", "api/money", "read")
     assert target(explain(config, "GET", "/v1/balance")) == ("money", "read")
@@ -273,7 +265,7 @@ def test_own_routes_extend_and_override_a_preset(init, explain):
     assert target(explain(config, "GET", "/reports/a")) == ("reports/a", "read")
 
 
-@pytest.mark.parametrize("order", [1, pytest.param(-1, marks=long)], ids=["default first", "default last"])
+@pytest.mark.parametrize("order", [1, -1], ids=["default first", "default last"])
 def test_when_selects_a_route_by_its_query(explain, order):
     routes = [
         own_route("PUT", "/{id}", "api/{id}", "replace"),
@@ -290,14 +282,12 @@ def test_when_selects_a_route_by_its_query(explain, order):
     assert {query: explain(config, "PUT", f"/a{query}")["action"] for query in actions} == actions
 
 
-@long
 def test_when_can_match_any_query(explain):
     config = upstream_table(URL, f'{SETTLES}\nquery = ["*"]')
     config += own_route("PUT", "/{id}", "api/{id}", "configure", 'when = ["query:*"]')
     assert (explain(config, "PUT", "/a?b")["action"], explain(config, "PUT", "/a")) == ("configure", None)
 
 
-@long
 def test_literal_segments_can_follow_a_wildcard(explain):
     config = PLAIN + own_route("PUT", "/{*name}", "api/{name}", "put")
     config += own_route("PUT", "/{*name}/meta/tags", "api/{name}", "tag")
@@ -349,7 +339,6 @@ def test_hosts_default_to_the_upstream_s_address(make_gateway, tenant, upstream)
         assert result(gateway.request(run, "GET", "/ops/a", headers={"Host": host})) == 200
 
 
-@long
 def test_upstreams_of_an_earlier_configuration_can_share_an_address(check):
     tables = (upstream_table(f"{URL}/{name}", name=name) + route("GET", "/a", upstream=name) for name in "ab")
     assert "is valid" in check("".join(tables)).stdout

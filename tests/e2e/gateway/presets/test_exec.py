@@ -6,6 +6,7 @@ import os
 import re
 import signal
 import stat
+import subprocess
 import tempfile
 from functools import partial
 from pathlib import Path
@@ -41,7 +42,6 @@ from .exec_support import (
     wait_for_message,
 )
 
-long = pytest.mark.long
 ADMISSION = {"scope": "ringfence/runs/**", "actions": ["admit"], "approval": "per_operation"}
 WAITING = rf"(?m)^ringfence: PUT {re.escape(FILE)} is waiting for approval: (\S+)\n"
 
@@ -93,7 +93,6 @@ def test_the_allow_list_has_the_allowed_and_the_leased_scopes(session, gateway, 
     assert len(upstream.requests) == 3
 
 
-@long
 @pytest.mark.parametrize("program", ["déploy (new).sh", "d" * 200], ids=["unusual", "long"])
 def test_any_program_name_gives_a_run_name(launch, gateway, tenant, tmp_path, program):
     (script := tmp_path / program).write_text("#!/bin/sh\necho ran\n")
@@ -103,9 +102,8 @@ def test_any_program_name_gives_a_run_name(launch, gateway, tenant, tmp_path, pr
     assert run["name"].startswith("d")
 
 
-@long
 def test_a_scope_is_leased_while_the_command_runs(session, gateway, tenant):
-    command = session(gateway, "--scope", "ops/files/**", "--ttl", "1s")
+    command = session(gateway, "--scope", "ops/files/**", "--ttl", "3s")
 
     def holders():
         return tenant.orchestrator.call("GET", "/v1/resources/ops/files/a")["holders"]
@@ -116,13 +114,12 @@ def test_a_scope_is_leased_while_the_command_runs(session, gateway, tenant):
         str(holder["fence"]),
     )
     assert command.env["RINGFENCE_GRANT"] and Path(command.env["RINGFENCE_GRANT_FILE"]).read_text()
-    holds_for("the lease is renewed", holders, 2)
+    holds_for("the lease is renewed", holders, 4)
     assert command.put().status == 200
     assert [each["lease"] for each in holders()] == [holder["lease"]]
     assert (command.finish(), holders()) == (0, [])
 
 
-@long
 def test_a_scope_needs_no_gateway(session, tenant):
     command = session(None, "--scope", "ops/files/a")
     assert "RINGFENCE_FENCE" in command.env
@@ -130,7 +127,6 @@ def test_a_scope_needs_no_gateway(session, tenant):
     assert command.finish(9) == 9
 
 
-@long
 def test_a_held_scope_keeps_the_command_from_starting(launch, gateway, tenant):
     Run(tenant).api.acquire("ops/files/a")
     process = launch(gateway, ["echo", "ran"], "--scope", "ops/files/a")
@@ -152,7 +148,6 @@ def test_commands_with_one_run_credential_are_one_writer(launch, gateway, tenant
     assert {each["id"] == run.id: each["state"] for each in runs(tenant)} == {True: "active", False: "ended"}
 
 
-@long
 def test_a_nested_exec_joins_the_outer_run(session, gateway, tenant, binaries):
     outer = session(gateway, "--allow", "ops/files/a")
     assert outer.curl(FILE).status == 200
@@ -164,7 +159,6 @@ def test_a_nested_exec_joins_the_outer_run(session, gateway, tenant, binaries):
     assert run["state"] == "active" and [each["run"] for each in operations(tenant)] == [run["id"]] * 2
 
 
-@long
 def test_the_command_can_use_the_cli_as_its_run(session, gateway, tenant, binaries):
     command = session(gateway, "--allow", "ops/files/a")
     lease = (binaries.ringfence, "lease", "exec", "--scope")
@@ -175,7 +169,7 @@ def test_the_command_can_use_the_cli_as_its_run(session, gateway, tenant, binari
 
 @pytest.mark.parametrize(
     ("script", "code"),
-    [("exit 42", 42), pytest.param("exit 255", 255, marks=long), pytest.param("kill -9 $$", 137, marks=long)],
+    [("exit 42", 42), ("exit 255", 255), ("kill -9 $$", 137)],
 )
 def test_the_exit_code_and_the_output_are_the_command_s(launch, gateway, tenant, script, code):
     process = launch(gateway, ["sh", "-c", f"echo out; echo err >&2; {script}"])
@@ -183,14 +177,12 @@ def test_the_exit_code_and_the_output_are_the_command_s(launch, gateway, tenant,
     assert [run["state"] for run in runs(tenant)] == ["ended"]
 
 
-@long
 def test_arguments_and_standard_input_reach_the_command(launch, gateway, binaries):
     script = """echo input | "$0" exec -- sh -c 'cat; printf "[%s]" "$@"' sh --allow '' 'a b' -- '*'"""
     process = launch(gateway, ["sh", "-c", script, binaries.ringfence])
     assert output(process) == "input\n[--allow][][a b][--][*]"
 
 
-@long
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP], ids=lambda each: each.name)
 def test_a_command_can_still_write_while_it_handles_a_signal(launch, gateway, tenant, upstream, number):
     script = """trap '"$@"; exit 7' INT TERM HUP; echo ready >&2; while :; do sleep 0.05; done"""
@@ -200,7 +192,7 @@ def test_a_command_can_still_write_while_it_handles_a_signal(launch, gateway, te
     assert [run["state"] for run in runs(tenant)] == ["ended"]
 
 
-@pytest.mark.parametrize("options", [(), pytest.param(("--scope", "ops/files/a"), marks=long)], ids=str)
+@pytest.mark.parametrize("options", [(), ("--scope", "ops/files/a")], ids=str)
 @pytest.mark.parametrize("end", ["exit", "SIGKILL"])
 def test_no_file_process_or_listener_outlives_exec(session, gateway, scratch, end, options):
     command = session(gateway, *options, env={"TMPDIR": scratch})
@@ -214,7 +206,6 @@ def test_no_file_process_or_listener_outlives_exec(session, gateway, scratch, en
     assert command.run(*CURL, FILE).returncode == 7
 
 
-@long
 def test_the_credential_of_a_finished_command_is_useless(session, gateway, tenant):
     command = session(gateway)
     credential = Api(tenant.cluster.urls, command.env["RINGFENCE_TOKEN"])
@@ -223,7 +214,6 @@ def test_the_credential_of_a_finished_command_is_useless(session, gateway, tenan
     assert result(gateway.request(credential, "GET", "/api/ops/files/a")) == (409, "run_ended")
 
 
-@long
 def test_a_temporary_path_too_long_for_a_socket_affects_only_node(launch, gateway, upstream, tmp_path):
     # The path of a Unix socket is limited to 107 bytes.
     (directory := tmp_path / ("a directory " + "x" * 100)).mkdir()
@@ -249,7 +239,6 @@ def test_an_unreachable_gateway_is_named(launch, tenant):
     assert all(run["state"] == "ended" for run in runs(tenant))
 
 
-@long
 @pytest.mark.parametrize("server", ["node", "other", "no URL"])
 def test_an_address_that_is_not_a_gateway_is_named(launch, tenant, upstream, server):
     upstream.default = Reply(200, b"<html>")
@@ -259,13 +248,11 @@ def test_an_address_that_is_not_a_gateway_is_named(launch, tenant, upstream, ser
     assert all(run["state"] == "ended" for run in runs(tenant))
 
 
-@long
 def test_the_option_overrides_the_gateway_variable(launch, gateway):
     env = {"RINGFENCE_GATEWAY_URL": f"http://127.0.0.1:{reserve_port()}"}
     assert "number" in output(launch(None, put(), "--gateway", f"{gateway.url}/", env=env))
 
 
-@long
 def test_a_gateway_that_stops_is_reported_and_can_return(make_gateway, session, upstream):
     gateway = make_gateway(f'listen = "127.0.0.1:{reserve_port()}"\n{api_config(upstream.url)}', FILES)
     command = session(gateway)
@@ -284,13 +271,12 @@ def test_a_command_that_cannot_start_is_named(launch, gateway, tenant, tmp_path,
     assert ([run["state"] for run in runs(tenant)], list(scratch.iterdir())) == (["ended"] * 2, [])
 
 
-@pytest.mark.parametrize("option", ["--allow", pytest.param("--name", marks=long)])
+@pytest.mark.parametrize("option", ["--allow", "--name"])
 def test_a_run_credential_cannot_be_given_new_terms(launch, gateway, tenant, option):
     value = "ops/files/a" if option == "--allow" else "other"
     fails(launch(gateway, ["echo", "ran"], option, value, token=Run(tenant).api.token), 2, option, "run")
 
 
-@long
 def test_bad_arguments_and_tokens_start_nothing(launch, gateway, tenant):
     fails(launch(gateway, []), 2, "COMMAND")
     fails(launch(gateway, ["echo", "ran"], "--allow", "ops//a"), 2, "ops//a")
@@ -345,7 +331,6 @@ def test_exec_finds_the_gateway_of_a_local_cluster(local, config_file, upstream,
     assert not [role for role, token in tokens.items() if token in environment]
 
 
-@long
 def test_a_default_directory_that_others_can_write_is_not_used(local, config_file, tmp_path):
     up(local, "--gateway", config_file)
     output(local("exec", "--", "true"))
@@ -353,7 +338,6 @@ def test_a_default_directory_that_others_can_write_is_not_used(local, config_fil
     fails(local("exec", "--", "echo", "ran"), 2)
 
 
-@long
 def test_a_restart_replaces_or_removes_the_gateway_s_address(local, config_file):
     for _ in range(2):
         cluster = up(local, "--gateway", config_file)
@@ -363,7 +347,6 @@ def test_a_restart_replaces_or_removes_the_gateway_s_address(local, config_file)
     fails(local("exec", "--", "echo", "ran"), 2, "--gateway")
 
 
-@long
 def test_the_sample_store_rejects_a_stale_write(local, binaries):
     up(local, "--sample")
     note = "https://notes.test/plan"
@@ -436,7 +419,6 @@ def test_after_a_revoke_the_next_write_fails_with_the_reason(session, gateway, t
     assert [run["state"] for run in runs(tenant)] == ["revoked"]
 
 
-@long
 def test_a_revoke_stops_a_command_that_holds_a_lease(session, gateway, tenant):
     command = session(gateway, "--scope", "ops/files/a")
     tenant.admin.call("POST", f"/v1/runs/{runs(tenant)[0]['id']}/revoke", {"reason": "went astray"})
@@ -457,7 +439,6 @@ def test_a_write_is_held_until_it_is_approved(launch, gateway, tenant, upstream)
     assert len(process.stderr.splitlines()) == len(operations(tenant)) == 1
 
 
-@long
 def test_a_denied_write_fails_with_the_reason(launch, gateway, tenant, upstream):
     tenant.set_rules(GATED_FILES)
     process = launch(gateway, put())
@@ -468,7 +449,6 @@ def test_a_denied_write_fails_with_the_reason(launch, gateway, tenant, upstream)
     assert (upstream.requests, len(operations(tenant))) == ([], 1)
 
 
-@long
 def test_a_write_fails_when_its_approval_expires(launch, gateway, tenant, upstream):
     tenant.set_rules(GATED_FILES | {"approve_within_ms": 1000})
     process = launch(gateway, put())
@@ -477,7 +457,6 @@ def test_a_write_fails_when_its_approval_expires(launch, gateway, tenant, upstre
     assert (upstream.requests, len(operations(tenant))) == ([], 1)
 
 
-@long
 @pytest.mark.parametrize("action", ["freeze", "revoke"])
 def test_a_freeze_or_a_revoke_ends_a_held_write(launch, gateway, tenant, upstream, action):
     tenant.set_rules(GATED_FILES)
@@ -487,11 +466,10 @@ def test_a_freeze_or_a_revoke_ends_a_held_write(launch, gateway, tenant, upstrea
         tenant.admin.call("POST", "/v1/gateway/freeze", {"frozen": True, "reason": "incident 7"})
     else:
         tenant.admin.call("POST", f"/v1/runs/{runs(tenant)[0]['id']}/revoke", {"reason": "incident 7"})
-    assert process.wait(15) == 22
+    assert process.wait() == 22
     assert rejection(process) and upstream.requests == []
 
 
-@long
 def test_a_held_write_delays_no_other_request(session, gateway, tenant, background):
     tenant.set_rules(GATED_FILES)
     command = session(gateway)
@@ -502,7 +480,6 @@ def test_a_held_write_delays_no_other_request(session, gateway, tenant, backgrou
     assert held.result().status == 200
 
 
-@long
 @pytest.mark.parametrize(
     "headers", [(), ("--header", "Transfer-Encoding: chunked")], ids=["sized", "chunked"]
 )
@@ -518,15 +495,17 @@ def test_a_large_held_body_arrives_intact(session, gateway, tenant, upstream, ba
     wait_until("the copy is removed", lambda: all(each.stat().st_size < MIB for each in temporary.rglob("*")))
 
 
-@long
 @pytest.mark.parametrize("retry", ["before the approval", "after the approval"])
 def test_a_client_that_gives_up_and_retries_needs_one_approval(
     session, gateway, tenant, upstream, background, retry
 ):
     tenant.set_rules(GATED_FILES)
     command = session(gateway)
-    assert command.run(*put(), "--max-time", 1).returncode == 28
-    approval = pending_approval(tenant)
+    with subprocess.Popen(put(), env=command.env) as client:
+        approval = pending_approval(tenant)
+        client.kill()
+    # The disconnect must reach the proxy before the approval does, and nothing shows when it has.
+    holds_for("the write is held", lambda: not upstream.requests, 0.5)
     if retry == "before the approval":
         response = background.submit(command.put)
         holds_for("the retry is held", lambda: not response.done(), 1)
@@ -539,7 +518,6 @@ def test_a_client_that_gives_up_and_retries_needs_one_approval(
     assert len(upstream.requests) == len(operations(tenant)) == 1
 
 
-@long
 def test_the_end_of_the_run_withdraws_its_request_for_approval(launch, gateway, tenant, upstream):
     tenant.set_rules(GATED_FILES)
     process = launch(gateway, put())
@@ -548,7 +526,6 @@ def test_the_end_of_the_run_withdraws_its_request_for_approval(launch, gateway, 
     assert (tenant.approver.items("/v1/approvals", state="pending"), upstream.requests) == ([], [])
 
 
-@long
 @pytest.mark.parametrize("options", [(), ("--scope", "ops/files/a")], ids=str)
 def test_a_run_waits_for_admission(launch, gateway, tenant, upstream, options):
     tenant.set_rules(ADMISSION)
@@ -562,12 +539,11 @@ def test_a_run_waits_for_admission(launch, gateway, tenant, upstream, options):
     assert len(upstream.writes) == 1
 
 
-@long
 def test_a_run_that_is_not_admitted_writes_nothing(launch, gateway, tenant, upstream):
     tenant.set_rules(ADMISSION)
     process = launch(gateway, put())
     approval = pending_approval(tenant)
     wait_for_message(process, approval["id"])
     deny(tenant, approval, "unexpected")
-    assert process.wait(15) in (4, 22) and upstream.requests == []
+    assert process.wait() in (4, 22) and upstream.requests == []
     assert re.search("denied|revoked", process.stderr), process.stderr

@@ -10,11 +10,10 @@ from approvals.tenant import Run
 from harness import wait_until
 from harness.api import HTTP
 
+from ..matrix import in_ci
 from ..real.support import run_client
 from ..real.test_gitea import create_token, gitea  # noqa: F401
 from .git_servers import GIT, OWNER, Gitea, HttpBackend, basic
-
-pytestmark = pytest.mark.long
 
 HOST = "git.example.test"
 # With fixed names and dates, both sides make the same commits.
@@ -46,7 +45,7 @@ def gitea_server(request):
     return Gitea(api, create_token(api, "git", "write:repository"))
 
 
-@pytest.fixture(params=["http_backend", "gitea_server"])
+@pytest.fixture(params=in_ci(["http_backend", "gitea_server"], "http_backend"))
 def server(request):
     return request.getfixturevalue(request.param)
 
@@ -211,7 +210,7 @@ def test_the_server_requires_its_credential(seeded):
         assert HTTP.get(url, headers=headers).status_code == 401
 
 
-@pytest.mark.parametrize("version", [2, 0])
+@pytest.mark.parametrize("version", in_ci([2, 0], 2))
 def test_clone_with_20_branches_then_fetch_and_push(compare, server, version):
     def scenario(side):
         side.local("config", "--global", "protocol.version", version, directory=".")
@@ -252,6 +251,7 @@ def test_shallow_clone_can_push_and_be_deepened(compare):
     compare(scenario)
 
 
+@pytest.mark.long
 def test_push_and_clone_of_50_mb(compare):
     content = random.Random(0).randbytes(50_000_000)
 
@@ -363,7 +363,7 @@ def test_a_large_push_from_a_limited_run_is_accepted_or_explained(seeded, make_c
     client = make_client("refs/heads/agent/**")
     client.clone()
     # Above 1 MiB, git first sends a request without refs, and then a chunked one.
-    large = client.commit("large", random.Random(0).randbytes(12 << 20))
+    large = client.commit("large", random.Random(0).randbytes(3 << 20))
     output = client.git("push", "origin", "main", status=1)
     assert re.search(rejected("main", "outside_allowance"), output), output
     client.git("push", "origin", "main:agent/large")

@@ -9,6 +9,7 @@ from pathlib import Path
 import jsonschema
 import pytest
 
+from ..matrix import in_ci
 from ..real.support import program
 from . import github_openapi as openapi
 from .github_mock import API, FIRST_COMMIT, HOST, REPO, TOKEN, GitHub, Repository
@@ -25,8 +26,6 @@ from .github_stripe_support import (
     pending_approval,
     wait_while_running,
 )
-
-pytestmark = pytest.mark.long
 
 WIDGETS = "github/acme/widgets"
 ONLY_WIDGETS = ("--allow", f"{WIDGETS}/**")
@@ -63,9 +62,10 @@ def pygithub(script):
     return [installed("github", "bin/python"), "-uc", PYTHON + textwrap.dedent(script)]
 
 
-def clients(**scripts):
-    """Parametrize a test with one script per client. Its `command` fixture runs the script."""
-    return pytest.mark.parametrize("command", list(scripts.items()), ids=list(scripts), indirect=True)
+def clients(*chosen, **scripts):
+    """Parametrize a test with one script per client. CI runs the chosen ones, by default all."""
+    cases = in_ci(scripts.items(), *((name, scripts[name]) for name in chosen or scripts))
+    return pytest.mark.parametrize("command", cases, ids=list(scripts), indirect=True)
 
 
 @dataclass
@@ -209,6 +209,7 @@ def test_issues_are_created_edited_and_commented_on(compare, fenced, tenant, com
 
 @pytest.mark.parametrize("public_name", [True, False], ids=["links_to_the_public_name", "links_to_the_url"])
 @clients(
+    "gh",
     gh="gh api --paginate 'repos/Acme/Widgets/issues?per_page=2' --jq '.[].number'",
     pygithub='print(*(issue.number for issue in github.get_repo("Acme/Widgets").get_issues()), sep="\\n")',
 )
@@ -222,6 +223,7 @@ def test_a_run_limited_to_a_repository_lists_all_pages(compare, direct, fenced, 
 
 
 @clients(
+    "pygithub",
     gh="""
         file='repos/Acme/Widgets/contents/docs/how%20to/README.md'
         sha=$(gh api -X PUT $file -f message=add -f content=b25l --jq .content.sha)
@@ -251,6 +253,7 @@ def test_file_paths_may_have_slashes(compare, direct, fenced, tenant, command):
 
 
 @clients(
+    "gh",
     gh=f"""
         git=repos/Acme/Widgets/git
         for name in agent/fix/one agent/fix/two; do
@@ -308,6 +311,7 @@ def test_spellings_of_a_repository_share_one_resource(compare, direct, fenced, t
 
 
 @clients(
+    "pygithub",
     gh="""
         issue=$(gh api repos/acme/widgets/issues -f title=new --jq .url)
         comment=$(gh api "$(gh api "$issue" --jq .comments_url)" -f body=typo --jq .url)
@@ -327,6 +331,7 @@ def test_urls_in_bodies_can_be_followed(compare, command):
 
 
 @clients(
+    "gh",
     gh="gh api user --jq .login; gh api rate_limit --jq .rate.used",
     pygithub='print(github.get_user().login, github.get_rate_limit().rate.used, sep="\\n")',
 )
@@ -335,6 +340,7 @@ def test_a_limited_run_can_read_its_account_and_rate_limit(compare, command):
 
 
 @clients(
+    "gh",
     gh="""
         gh api repos/Acme/Widgets/issues/7 || echo failed
         gh api repos/Acme/Widgets/issues -f title= || echo failed
@@ -471,6 +477,7 @@ def test_a_retry_after_a_timeout_creates_one_issue(direct, fenced, tenant, comma
 
 
 @clients(
+    "gh",
     gh="""
         issue=repos/Acme/Widgets/issues/1
         read_title() { title=$(gh api $issue --jq .title); }
@@ -525,6 +532,7 @@ def test_a_request_outside_the_allow_list_fails_with_the_reason(fenced, command)
 
 
 @clients(
+    "gh",
     gh="gh api -X PUT repos/Acme/Widgets/pulls/5/merge -f merge_method=squash",
     pygithub='connect(lazy=True).get_repo("Acme/Widgets").get_pull(5).merge(merge_method="squash")',
 )

@@ -17,8 +17,6 @@ from ..real.apiserver import TOKEN, run_apiserver
 from ..real.support import TOOLS, holder, program, run_client
 from ..test_http_process import certificate
 
-pytestmark = pytest.mark.long
-
 # The clients use this address, at which nothing listens, instead of localhost:8080 if they have no context.
 ENV = {"KUBERNETES_MASTER": f"http://127.0.0.1:{reserve_port()}"}
 PASSWORD = "hunter2-Zq81-database-password"
@@ -194,6 +192,17 @@ def direct(apiserver, ca_file, make_namespace, tmp_path):
 
     direct.namespace = namespace
     return direct
+
+
+@pytest.fixture
+def create_settings(apiserver, namespace):
+    """Create the ConfigMap of `first.yaml` directly, which is much faster than with kubectl."""
+
+    def create(namespace=namespace):
+        body = {"metadata": {"name": "settings"}, "data": {"mode": "first"}}
+        apiserver.post(f"/api/v1/namespaces/{namespace}/configmaps", json=body).raise_for_status()
+
+    return create
 
 
 @pytest.fixture
@@ -404,7 +413,9 @@ def test_a_run_limited_to_a_namespace_has_discovery_and_works_there(compare, mod
     "command",
     [
         "kubectl -n $OTHER apply -f second.yaml",
-        "kubectl -n $OTHER apply --server-side --force-conflicts -f second.yaml",
+        pytest.param(
+            "kubectl -n $OTHER apply --server-side --force-conflicts -f second.yaml", marks=pytest.mark.matrix
+        ),
         "kubectl -n $OTHER create configmap new",
         "kubectl -n $OTHER create configmap new --dry-run=server",
         "kubectl -n $OTHER delete configmap settings",
@@ -414,15 +425,17 @@ def test_a_run_limited_to_a_namespace_has_discovery_and_works_there(compare, mod
         "kubectl create namespace $NS-new",
         "kubectl delete namespace $OTHER --wait=false",
         "kubectl create clusterrole $NS --verb=get --resource=pods",
-        "helm -n $OTHER install demo ./chart",
+        pytest.param("helm -n $OTHER install demo ./chart", marks=pytest.mark.matrix),
     ],
 )
-def test_a_limited_run_is_rejected_elsewhere(run, make_namespace, namespace, mode, writes, command):
+def test_a_limited_run_is_rejected_elsewhere(
+    run, create_settings, make_namespace, namespace, mode, writes, command
+):
     other = make_namespace("b")
-    succeeded(run(f"kubectl -n {other} apply -f first.yaml"))
+    create_settings(other)
     rejected = run(command, "--allow", f"k8s/{namespace}/**", env={"OTHER": other})
     assert_rejected(rejected, "outside_allowance", "k8s/")
-    assert (mode(other), writes()) == ("first", [f"create k8s/{other}/configmaps/settings"])
+    assert (mode(other), writes()) == ("first", [])
 
 
 def test_a_lease_on_a_namespace_holds_back_the_apply_of_another_run(
@@ -443,7 +456,11 @@ def test_a_lease_on_a_namespace_holds_back_the_apply_of_another_run(
 
 
 @pytest.mark.parametrize(
-    "command", ["kubectl -n $NS apply -f first.yaml", "helm -n $NS install demo ./chart"]
+    "command",
+    [
+        "kubectl -n $NS apply -f first.yaml",
+        pytest.param("helm -n $NS install demo ./chart", marks=pytest.mark.matrix),
+    ],
 )
 def test_a_write_that_waits_too_long_names_the_holder(start_gateway, run, tenant, namespace, mode, command):
     other = holder(tenant, f"k8s/{namespace}/**")
@@ -479,14 +496,16 @@ def test_two_api_versions_of_an_object_share_an_id(run, tenant):
     [
         "kubectl -n $NS --as=reader delete configmap settings",
         "kubectl -n $NS --as=reader --as-group=system:masters get configmap settings",
-        "helm -n $NS --kube-as-user=reader list",
+        pytest.param("helm -n $NS --kube-as-user=reader list", marks=pytest.mark.matrix),
     ],
 )
-def test_impersonation_is_rejected(run, mode, writes, command):
-    succeeded(run("kubectl -n $NS apply -f first.yaml"))
+def test_impersonation_is_rejected(run, create_settings, mode, writes, command):
+    create_settings()
+    # This caches discovery, whose errors kubectl does not print in full.
+    succeeded(run("kubectl -n $NS get configmaps"))
     rejected = run(command)
     assert_rejected(rejected, "mpersonat")
-    assert (rejected.stdout, mode(), len(writes("any"))) == ("", "first", 1)
+    assert (rejected.stdout, mode(), writes("any")) == ("", "first", [])
 
 
 @pytest.mark.parametrize(
@@ -513,17 +532,22 @@ def test_unsupported_requests_are_rejected_with_the_reason(run, command, reason)
     ids=["no body", "dry run in the body", "other body"],
 )
 def test_a_delete_is_a_dry_run_only_if_the_api_server_treats_it_as_one(
-    compare, writes, mode, options, is_write
+    compare, direct, create_settings, writes, mode, options, is_write
 ):
-    compare("kubectl -n $NS create -f first.yaml")
+    create_settings()
+    create_settings(direct.namespace)
     delete = "kubectl delete --raw /api/v1/namespaces/$NS/configmaps/settings?dryRun=All"
     compare(f"echo '{json.dumps(options)}' | {delete} -f -" if options else delete)
     assert mode() == (None if is_write else "first")
-    assert writes("any")[1:] == (["delete k8s/NS/configmaps/settings"] if is_write else [])
+    assert writes("any") == (["delete k8s/NS/configmaps/settings"] if is_write else [])
 
 
 @pytest.mark.parametrize(
-    "command", ["kubectl -n $NS apply -f second.yaml", "helm -n $NS upgrade demo ./chart --set mode=second"]
+    "command",
+    [
+        "kubectl -n $NS apply -f second.yaml",
+        pytest.param("helm -n $NS upgrade demo ./chart --set mode=second", marks=pytest.mark.matrix),
+    ],
 )
 def test_a_freeze_is_printed_with_its_reason(run, tenant, mode, command):
     succeeded(run("helm -n $NS install demo ./chart"))
@@ -539,8 +563,15 @@ def test_a_narrowed_preset_rejects_other_actions(start_gateway, run, mode):
     assert mode() == "first"
 
 
-@pytest.mark.parametrize("location", ["default", "KUBECONFIG"])
-@pytest.mark.parametrize("address", ["name", "loopback"])
+@pytest.mark.parametrize(
+    ("address", "location"),
+    [
+        ("name", "default"),
+        ("loopback", "KUBECONFIG"),
+        pytest.param("name", "KUBECONFIG", marks=pytest.mark.matrix),
+        pytest.param("loopback", "default", marks=pytest.mark.matrix),
+    ],
+)
 def test_the_kubeconfig_of_the_user_keeps_its_contexts(
     start_gateway, run, apiserver, ca_file, home, namespace, mode, writes, cleanup, address, location
 ):
@@ -635,10 +666,10 @@ def test_the_data_of_a_secret_is_hidden_from_the_approver(approve, apiserver, na
     assert PASSWORD not in visible and ENCODED not in visible
 
 
-@pytest.mark.parametrize("role", ["approver", "auditor"])
-def test_the_data_of_a_secret_is_not_in_its_finished_operation(run, tenant, role):
+def test_the_data_of_a_secret_is_not_in_its_finished_operation(run, tenant):
     succeeded(run("kubectl -n $NS apply -f secret.yaml"))
     [listed] = tenant.auditor.items("/v1/operations")
-    operation = getattr(tenant, role).call("GET", f"/v1/operations/{listed['id']}")
-    assert operation["state"] == "succeeded"
-    assert [value for value in (PASSWORD, ENCODED) if value in json.dumps(operation)] == []
+    for reader in (tenant.approver, tenant.auditor):
+        operation = reader.call("GET", f"/v1/operations/{listed['id']}")
+        assert operation["state"] == "succeeded"
+        assert [value for value in (PASSWORD, ENCODED) if value in json.dumps(operation)] == []

@@ -27,7 +27,6 @@ from .exec_support import (
     wait_for_message,
 )
 
-long = pytest.mark.long
 SCOPE = ("--scope", f"{RELEASE}=deploy")
 # Records its start, waits while the file `hold` exists, and exits with the code in the file `code`.
 SCRIPT = """#!/bin/sh
@@ -107,7 +106,6 @@ def test_a_finished_key_reports_its_outcome_and_runs_nothing(project, tenant, co
     assert [run["state"] for run in runs(tenant)] == ["ended"] * 3
 
 
-@long
 @pytest.mark.parametrize("code", [127, 137, 255])
 def test_any_exit_code_of_a_command_that_ran_is_a_failure(project, code):
     project.write("code", str(code))
@@ -115,7 +113,6 @@ def test_any_exit_code_of_a_command_that_ran_is_a_failure(project, code):
     project.replay(code, "failed")
 
 
-@long
 def test_a_replay_needs_no_lease(project, tenant):
     output(project.deploy())
     Run(tenant).api.acquire(RELEASE)
@@ -150,7 +147,6 @@ def test_a_file_that_changes_after_the_request_stops_the_command(project, tenant
     assert project.resource["holders"] == []
 
 
-@long
 def test_a_file_that_changes_during_the_wait_for_the_lease_stops_the_command(project, tenant):
     holder = Run(tenant).api
     lease = holder.acquire(RELEASE)
@@ -161,9 +157,7 @@ def test_a_file_that_changes_during_the_wait_for_the_lease_stops_the_command(pro
     assert output(process, 3) == "" and "plan" in process.stderr and project.starts == []
 
 
-@pytest.mark.parametrize(
-    "change", ["arguments", *(pytest.param(each, marks=long) for each in ("directory", "content", "files"))]
-)
+@pytest.mark.parametrize("change", ["arguments", "directory", "content", "files"])
 def test_a_key_cannot_be_used_for_another_command(project, launch, tenant, tmp_path, change):
     output(project.deploy("--file", "plan"))
     second = Project(launch, tenant, tmp_path / "other") if change == "directory" else project
@@ -175,7 +169,6 @@ def test_a_key_cannot_be_used_for_another_command(project, launch, tenant, tmp_p
     assert len({*project.starts, *second.starts}) == 1
 
 
-@long
 def test_a_denied_command_never_runs(project, tenant):
     tenant.set_rules(GATED)
     process = project.deploy()
@@ -185,7 +178,6 @@ def test_a_denied_command_never_runs(project, tenant):
     assert project.starts == []
 
 
-@long
 @pytest.mark.parametrize("end", ["expired", "canceled"])
 def test_a_canceled_command_never_runs(project, tenant, end):
     tenant.set_rules(GATED | {"approve_within_ms": 1000 if end == "expired" else 60_000})
@@ -198,7 +190,6 @@ def test_a_canceled_command_never_runs(project, tenant, end):
     assert project.starts == []
 
 
-@long
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL], ids=lambda each: each.name)
 def test_an_interrupted_wait_for_approval_keeps_the_key_usable(project, tenant, number):
     tenant.set_rules(GATED)
@@ -211,7 +202,6 @@ def test_an_interrupted_wait_for_approval_keeps_the_key_usable(project, tenant, 
     assert (output(process), len(project.starts)) == ("deployed\n", 1)
 
 
-@long
 def test_a_held_lease_keeps_the_key_and_its_approval_usable(project, tenant):
     tenant.set_rules(GATED)
     holder = Run(tenant).api
@@ -223,9 +213,7 @@ def test_a_held_lease_keeps_the_key_and_its_approval_usable(project, tenant):
     assert output(project.deploy()) == "deployed\n"
 
 
-@pytest.mark.parametrize(
-    "options", [("--wait", "60s"), pytest.param((), marks=long)], ids=["wait", "no wait"]
-)
+@pytest.mark.parametrize("options", [("--wait", "60s"), ()], ids=["wait", "no wait"])
 def test_concurrent_invocations_run_the_command_once(project, options):
     project.write("hold")
     processes = [project.deploy(*options) for _ in range(4)]
@@ -237,7 +225,6 @@ def test_concurrent_invocations_run_the_command_once(project, options):
     assert project.operation["state"] == "succeeded"
 
 
-@long
 def test_concurrent_invocations_of_one_run_run_the_command_once(project, launch, binaries):
     once = f"'{binaries.ringfence}' exec --scope {RELEASE}:optimistic=deploy --once k -- ./deploy.sh"
     project.write("hold")
@@ -250,7 +237,6 @@ def test_concurrent_invocations_of_one_run_run_the_command_once(project, launch,
     assert sorted(output(process).splitlines()) == ["deployed", "exited 0", *["exited 3"] * 3]
 
 
-@long
 @pytest.mark.parametrize("leaver", [None, 0, 1])
 def test_invocations_that_wait_together_need_one_approval(project, tenant, leaver):
     tenant.set_rules(GATED)
@@ -265,7 +251,6 @@ def test_invocations_that_wait_together_need_one_approval(project, tenant, leave
     assert (len(project.starts), project.operation["state"]) == (1, "succeeded")
 
 
-@long
 def test_a_running_key_is_reported_and_left_alone(project):
     process = project.begin()
     project.replay(3, "running", project.operation["id"])
@@ -273,10 +258,9 @@ def test_a_running_key_is_reported_and_left_alone(project):
     assert (output(process), project.operation["state"]) == ("deployed\n", "succeeded")
 
 
-@long
 def test_a_command_can_outlast_its_ttl(project):
-    process = project.begin("--ttl", "1s")
-    holds_for("the operation is running", lambda: project.operation["state"] == "running", 3)
+    process = project.begin("--ttl", "3s")
+    holds_for("the operation is running", lambda: project.operation["state"] == "running", 4)
     project.finish()
     assert (output(process), project.operation["state"]) == ("deployed\n", "succeeded")
 
@@ -305,15 +289,15 @@ def kill_command(project, _tenant, _process):
         pytest.param(kill_command, 137, id="command killed"),
         pytest.param(signal_exec(signal.SIGKILL), -9, id="exec killed"),
         pytest.param(revoke_lease, 3, id="lease revoked"),
-        pytest.param(revoke_run, 3, id="run revoked", marks=long),
+        pytest.param(revoke_run, 3, id="run revoked"),
         *(
-            pytest.param(signal_exec(number), 128 + number, id=number.name, marks=long)
+            pytest.param(signal_exec(number), 128 + number, id=number.name)
             for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
         ),
     ],
 )
 def test_an_interrupted_command_is_unknown_and_its_successor_sees_that(project, tenant, interrupt, code):
-    process = project.begin("--ttl", "2s")
+    process = project.begin("--ttl", "3s")
     interrupt(project, tenant, process)
     assert process.wait() == code, process.stderr
     wait_until("the script has stopped", lambda: not is_alive(project.starts[0]))
@@ -325,14 +309,12 @@ def test_an_interrupted_command_is_unknown_and_its_successor_sees_that(project, 
     assert "unknown" in successor.stderr and project.operation["id"] in successor.stderr
 
 
-@long
 def test_a_command_that_exits_cleanly_after_a_signal_is_still_unknown(project):
     project.write("deploy.sh", SCRIPT.replace("echo $$", "trap 'exit 0' TERM; echo $$"))
     assert project.begin().stop() != 0
     assert project.operation["state"] == "unknown"
 
 
-@long
 @pytest.mark.parametrize(("state", "code"), [("succeeded", 0), ("failed", 1)])
 def test_one_at_a_time_blocks_the_successor_until_the_outcome_is_resolved(project, tenant, state, code):
     tenant.set_rules({"scope": "release/**", "one_at_a_time": True})
@@ -346,7 +328,7 @@ def test_one_at_a_time_blocks_the_successor_until_the_outcome_is_resolved(projec
     assert output(successor) == "deployed\n" and "unknown" not in successor.stderr
 
 
-@pytest.mark.parametrize("code", [127, pytest.param(126, marks=long)])
+@pytest.mark.parametrize("code", [127, 126])
 def test_a_command_that_cannot_start_keeps_its_key_and_its_approval(project, tenant, code):
     tenant.set_rules(GATED)
     project.script.unlink()
@@ -365,11 +347,11 @@ def test_a_command_that_cannot_start_keeps_its_key_and_its_approval(project, ten
     ("options", "word"),
     [
         (("--once", "k", "--scope", RELEASE), "action"),
-        pytest.param(("--once", "k"), "--scope", marks=long),
-        pytest.param(("--once", "", *SCOPE), "--once", marks=long),
-        pytest.param(("--file", "plan", *SCOPE), "--once", marks=long),
-        pytest.param(("--once", "k", "--file", "missing.plan", *SCOPE), "missing.plan", marks=long),
-        pytest.param(("--once", "k", "--file", "/dev", *SCOPE), "/dev", marks=long),
+        (("--once", "k"), "--scope"),
+        (("--once", "", *SCOPE), "--once"),
+        (("--file", "plan", *SCOPE), "--once"),
+        (("--once", "k", "--file", "missing.plan", *SCOPE), "missing.plan"),
+        (("--once", "k", "--file", "/dev", *SCOPE), "/dev"),
     ],
     ids=["no action", "no scope", "empty key", "no key", "missing file", "directory"],
 )
@@ -379,7 +361,6 @@ def test_incomplete_options_claim_nothing(launch, tenant, options, word):
     assert operations(tenant) == [] and all(run["state"] == "ended" for run in runs(tenant))
 
 
-@long
 def test_the_first_scope_and_its_first_action_name_the_operation(launch, tenant):
     scopes = ("--scope", "zone/b=rollout,deploy", "--scope", "release/a=build")
     assert output(launch(None, ["sh", "-c", 'echo "$RINGFENCE_LEASE"'], *scopes, "--once", "k")).strip()
@@ -387,7 +368,6 @@ def test_the_first_scope_and_its_first_action_name_the_operation(launch, tenant)
     assert (operation["resource"], operation["action"]) == ("zone/b", "rollout")
 
 
-@long
 def test_an_approved_command_also_waits_for_the_admission_of_its_run(project, tenant):
     tenant.set_rules({"scope": "ringfence/runs/**", "actions": ["admit"], "approval": "per_operation"}, GATED)
     process = project.deploy()
@@ -412,7 +392,7 @@ def session(launch, tmp_path):
 
 @pytest.mark.parametrize(
     "scope",
-    ["ops/files/**", *(pytest.param(each, marks=long) for each in ("ops/files/a", "ops/files/a:optimistic"))],
+    ["ops/files/**", "ops/files/a", "ops/files/a:optimistic"],
 )
 def test_the_command_s_writes_do_not_wait_for_it_but_another_run_s_do(
     session, launch, gateway, tenant, upstream, scope
@@ -429,7 +409,6 @@ def test_the_command_s_writes_do_not_wait_for_it_but_another_run_s_do(
     assert [each["state"] for each in operations(tenant)] == ["succeeded"] * 4
 
 
-@long
 def test_a_policy_applies_to_the_command_and_to_its_write_separately(launch, gateway, tenant, upstream):
     tenant.set_rules(GATED_FILES | {"one_at_a_time": True})
     process = launch(gateway, put(), "--scope", "ops/files/a=deploy,put", "--once", "k")
@@ -441,7 +420,6 @@ def test_a_policy_applies_to_the_command_and_to_its_write_separately(launch, gat
     assert len(upstream.writes) == 1
 
 
-@long
 def test_a_write_with_an_action_that_the_scope_omits_fails_at_once(session, gateway, upstream):
     command = session(gateway, "--scope", "ops/files/**=deploy", "--once", "k")
     result = command.run(*put(), "--max-time", 10)

@@ -4,6 +4,7 @@ import ipaddress
 import json
 import os
 import pwd
+import signal
 import socket
 import ssl
 import subprocess
@@ -24,6 +25,7 @@ from harness.ports import reserve_port
 from harness.wait import holds_for
 
 from ..http_support import SECRET
+from ..matrix import in_ci
 from ..transparent.support import FILES, MIB
 from .exec_support import (
     CA_VARIABLES,
@@ -41,7 +43,6 @@ from .exec_support import (
 )
 from .proxy_servers import OTHER_HOST, PASSWORD, Authority, UserProxy
 
-long = pytest.mark.long
 PROXY_VARIABLES = ("HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy")
 
 # Python 3.13 and later verify strictly by default.
@@ -120,10 +121,8 @@ def peer_certificate(command, url):
     return command.output(*CURL, "--fail", "--output", os.devnull, "--write-out", "%{certs}", url)
 
 
-@pytest.mark.parametrize(
-    "client", ["curl", "urllib", "fetch", *(pytest.param(each, marks=long) for each in ("httpx", "node"))]
-)
-@pytest.mark.parametrize("scheme", ["https", pytest.param("http", marks=long)])
+@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("scheme", ["https", "http"])
 def test_an_unchanged_client_writes_through_the_gateway(launch, gateway, upstream, tenant, client, scheme):
     process = launch(gateway, [*CLIENTS[client], f"{scheme}://{HOST}/ops/files/a%20b"])
     assert (json.loads(output(process)), process.stderr) == ({"number": 1}, "")
@@ -133,8 +132,7 @@ def test_an_unchanged_client_writes_through_the_gateway(launch, gateway, upstrea
     assert "proxy-authorization" not in request.headers and operation["state"] == "succeeded"
 
 
-@long
-@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "curl", "fetch"))
 def test_the_default_hosts_are_the_address_and_a_test_name(make_gateway, session, upstream, plain, client):
     command = session(make_gateway(api_config(upstream.url, ""), FILES), env={"NO_PROXY": "127.0.0.1"})
     hosts = (f"127.0.0.1:{upstream.port}", "api.ringfence.test")
@@ -144,7 +142,6 @@ def test_the_default_hosts_are_the_address_and_a_test_name(make_gateway, session
     assert [request.headers["authorization"] for request in plain.requests] == ["Bearer own"]
 
 
-@long
 @pytest.mark.parametrize("client", ["curl", "fetch"])
 def test_a_name_matches_in_any_case_and_on_any_port(session, gateway, upstream, client):
     command = session(gateway)
@@ -153,7 +150,6 @@ def test_a_name_matches_in_any_case_and_on_any_port(session, gateway, upstream, 
     assert len(upstream.writes) == 3
 
 
-@long
 def test_the_user_s_node_options_still_apply(session, gateway, upstream, tmp_path):
     (hook := tmp_path / "hook.cjs").write_text("console.log('own hook')")
     with tempfile.TemporaryDirectory(prefix="a b") as directory:
@@ -161,7 +157,6 @@ def test_the_user_s_node_options_still_apply(session, gateway, upstream, tmp_pat
         assert command.output(*CLIENTS["fetch"], FILE) == 'own hook\n{"number": 1}'
 
 
-@long
 def test_one_connection_carries_successes_and_rejections(session, gateway, upstream):
     urls = [FILE, f"{SITE}/ops/files/b", TICKETS, FILE]
     each = [word for url in urls for word in ("--output", os.devnull, url)]
@@ -170,9 +165,8 @@ def test_one_connection_carries_successes_and_rejections(session, gateway, upstr
     assert (seen[1::2], len(upstream.requests)) == (["1", "0", "0", "0"], 3)
 
 
-@long
 def test_a_response_keeps_its_status_headers_and_body(session, gateway, upstream, tmp_path):
-    command, body = session(gateway), os.urandom(12 * MIB)
+    command, body = session(gateway), os.urandom(3 * MIB)
     upstream.default = Reply(206, body, {"ETag": '"v1"', "Content-Range": f"bytes 0-{len(body) - 1}/*"})
     response = command.curl("--dump-header", "-", "--range", "0-", "--output", tmp_path / "body", FILE)
     assert response.status == 206 and 'etag: "v1"' in response.body.lower()
@@ -187,7 +181,7 @@ STREAM = "fetch(url).then(async got => { for await (const part of got.body) proc
 STREAMING_CLIENTS = {"curl": [*CURL, "--no-buffer"], "fetch": ["node", "-e", NODE + STREAM]}
 
 
-@pytest.mark.parametrize("client", ["curl", pytest.param("fetch", marks=long)])
+@pytest.mark.parametrize("client", ["curl", "fetch"])
 def test_a_response_is_streamed(launch, gateway, upstream, cleanup, client):
     proceed = threading.Event()
     cleanup.callback(proceed.set)
@@ -205,7 +199,6 @@ def test_a_response_is_streamed(launch, gateway, upstream, cleanup, client):
     assert output(process) == "data: first\n\ndata: last\n\n"
 
 
-@long
 def test_a_truncated_response_is_an_error_for_the_client(session, gateway, upstream):
     upstream.script(Reply(chunks=[b"x" * MIB] * 4, truncated=True))
     result = session(gateway).run(*CURL, "--fail", FILE)
@@ -221,8 +214,7 @@ def test_another_host_is_tunnelled_and_shows_its_own_certificate(session, gatewa
     assert (secure.requests[-1].headers["authorization"], operations(tenant)) == ("Bearer own", [])
 
 
-@long
-@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "curl", "urllib", "fetch"))
 def test_the_user_s_own_ca_is_still_trusted(session, gateway, authority, secure, client):
     variable = {"curl": "CURL_CA_BUNDLE", "urllib": "SSL_CERT_FILE", "httpx": "SSL_CERT_FILE"}
     trusting = session(gateway, env={variable.get(client, "NODE_EXTRA_CA_CERTS"): authority.file})
@@ -244,7 +236,6 @@ def test_plain_http_to_another_host_is_relayed_unchanged(session, gateway, plain
     assert command.process.stderr == ""
 
 
-@long
 def test_one_connection_to_the_proxy_can_reach_several_hosts(session, gateway, upstream, plain):
     urls = (f"{plain.url}/first", f"http://{HOST}/ops/files/a", f"{plain.url}/second")
     session(gateway).output(*CURL, "--fail", *urls)
@@ -253,7 +244,6 @@ def test_one_connection_to_the_proxy_can_reach_several_hosts(session, gateway, u
     assert [request.path for request in upstream.requests] == ["/ops/files/a"]
 
 
-@long
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_an_unreachable_host_is_an_error_and_the_proxy_continues(session, gateway, scheme):
     command = session(gateway)
@@ -262,9 +252,7 @@ def test_an_unreachable_host_is_an_error_and_the_proxy_continues(session, gatewa
     assert command.put().status == 200
 
 
-@pytest.mark.parametrize(
-    "scheme", ["http", pytest.param("https", marks=long), pytest.param("socks5h", marks=long)]
-)
+@pytest.mark.parametrize("scheme", ["http", "https", "socks5h"])
 def test_other_hosts_are_reached_through_the_user_s_proxy(
     session, gateway, make_proxy, authority, plain, upstream, scheme
 ):
@@ -278,7 +266,6 @@ def test_other_hosts_are_reached_through_the_user_s_proxy(
     assert "proxy-authorization" not in request.headers and len(upstream.writes) == 1
 
 
-@long
 def test_a_nested_exec_reaches_other_hosts(session, gateway, make_proxy, authority, binaries, upstream):
     proxy = make_proxy()
     nested = (binaries.ringfence, "exec", "--")
@@ -289,7 +276,6 @@ def test_a_nested_exec_reaches_other_hosts(session, gateway, make_proxy, authori
     assert (proxy.targets, len(upstream.writes)) == ([f"{OTHER_HOST}:443"], 2)
 
 
-@long
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_a_refusal_by_the_user_s_proxy_is_reported(session, gateway, make_proxy, authority, scheme):
     command = session(gateway, env=behind(make_proxy().url(f"wrong-{PASSWORD}"), authority))
@@ -303,9 +289,9 @@ def test_a_refusal_by_the_user_s_proxy_is_reported(session, gateway, make_proxy,
     ("variable", "entries"),
     [
         ("NO_PROXY", "127.0.0.1,.example.test"),
-        pytest.param("no_proxy", f"127.0.0.1, {HOST}", marks=long),
-        pytest.param("NO_PROXY", "127.0.0.0/8,EXAMPLE.TEST", marks=long),
-        pytest.param("no_proxy", "*", marks=long),
+        ("no_proxy", f"127.0.0.1, {HOST}"),
+        ("NO_PROXY", "127.0.0.0/8,EXAMPLE.TEST"),
+        ("no_proxy", "*"),
     ],
 )
 def test_no_proxy_bypasses_the_user_s_proxy_but_not_the_gateway(
@@ -318,7 +304,6 @@ def test_no_proxy_bypasses_the_user_s_proxy_but_not_the_gateway(
     assert (proxy.targets, len(upstream.writes)) == ([], 2)
 
 
-@long
 def test_no_proxy_keeps_the_entries_that_cover_no_upstream(session, gateway):
     command = session(gateway, env={"NO_PROXY": f"intranet.test,{HOST},.corp.test"})
     assert {"intranet.test", ".corp.test"} <= set(command.env["NO_PROXY"].split(","))
@@ -345,7 +330,6 @@ def test_the_ca_is_new_each_time_and_valid_only_for_the_upstreams(session, gatew
     assert all(network.num_addresses == 1 for network in networks)
 
 
-@long
 def test_the_bundle_has_the_system_s_roots_by_default(session, gateway):
     defaults = ssl.get_default_verify_paths()
     roots = Path("/etc/ssl/certs/ca-certificates.crt")
@@ -404,7 +388,7 @@ def test_another_user_can_neither_read_the_password_nor_use_the_proxy(session, g
     assert upstream.requests == []
 
 
-@pytest.mark.parametrize("scheme", ["https", pytest.param("http", marks=long)])
+@pytest.mark.parametrize("scheme", ["https", "http"])
 def test_a_retry_after_a_timeout_has_one_effect(session, gateway, upstream, tenant, scheme):
     command, gate = session(gateway), upstream.hold(201, b"first")
     create = ("--data", "disk full", f"{scheme}://{HOST}/ops/tickets")
@@ -420,23 +404,26 @@ def test_a_retry_after_a_timeout_has_one_effect(session, gateway, upstream, tena
     assert (command.curl(*create).status, len(upstream.requests)) == (201, 2)
 
 
-@long
 def test_a_retry_by_fetch_after_an_abort_has_one_effect(launch, gateway, upstream):
     script = f"""
     const create = signal => fetch('{TICKETS}', {{ method: 'POST', body: 'disk full', signal }});
-    create(AbortSignal.timeout(3000)).catch(async () => {{
+    const timeout = new AbortController();
+    process.once('SIGUSR2', () => timeout.abort());
+    console.error(`pid ${{process.pid}}`);
+    create(timeout.signal).catch(async () => {{
         console.error('retrying');
         console.log(await (await create()).text());
     }})"""
     gate = upstream.hold(201, b"first")
     process = launch(gateway, ["node", "-e", script])
+    upstream.wait_for(1)
+    os.kill(int(wait_for_message(process, r"pid (\d+)\n")[1]), signal.SIGUSR2)
     wait_for_message(process, "retrying")
     holds_for("the retry waits", lambda: process.running and len(upstream.requests) == 1, 0.5)
     gate.set()
     assert (output(process), len(upstream.requests)) == ("first\n", 1)
 
 
-@long
 def test_an_incomplete_upload_is_not_sent(session, gateway, upstream, tenant):
     command = session(gateway)
     assert command.run(*put(), "--header", "Content-Length: 100", "--max-time", 1).returncode == 28

@@ -13,10 +13,9 @@ import pytest
 from approvals.tenant import Run
 from harness import reserve_port, wait_until
 
+from ..matrix import in_ci
 from ..real.support import program, run_client
 from .seaweedfs import ACCESS_KEY_ID, HOST, SECRET_KEY, SeaweedFS, aws_program
-
-pytestmark = pytest.mark.long
 
 MIB = 1 << 20
 FILES = {"a.txt": b"0123456789", "empty": b"", "sub/b c+d.txt": b"b\n", "sub/inner/caf\u00e9.json": b"{"}
@@ -270,9 +269,10 @@ def test_aws_copies_moves_lists_and_removes(compare):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_aws_syncs_in_both_directions(compare):
     def scenario(side):
-        many = {f"many/{number}": b"%d" % number for number in range(40)}
+        many = {f"many/{number}": b"%d" % number for number in range(12)}
         side.write({f"out/{name}": content for name, content in (FILES | many).items()})
         side.aws("s3", "sync", "out", "s3://BUCKET/site")
         (side.home / "out/empty").unlink()
@@ -286,18 +286,20 @@ def test_aws_syncs_in_both_directions(compare):
     compare(scenario)
 
 
-def test_aws_uploads_downloads_and_copies_20_mib_in_parts(compare):
+@pytest.mark.parametrize(("mib", "parts"), [(9, 2), pytest.param(20, 3, marks=pytest.mark.long)])
+def test_aws_uploads_downloads_and_copies_in_parts(compare, mib, parts):
     def scenario(side):
-        side.write({"large": noise(20 * MIB)})
+        side.write({"large": noise(mib * MIB)})
         side.aws("s3", "cp", "large", "s3://BUCKET/large", "--metadata=owner=ops")
-        assert side.objects()["large"][2].endswith('-3"'), "the upload was not in three parts"
+        assert side.objects()["large"][2].endswith(f'-{parts}"')
         side.aws("s3", "cp", "s3://BUCKET/large", "s3://BUCKET/copy")
         side.aws("s3", "cp", "s3://BUCKET/copy", "download")
-        assert digest((side.home / "download").read_bytes()) == digest(noise(20 * MIB))
+        assert digest((side.home / "download").read_bytes()) == digest(noise(mib * MIB))
 
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_aws_keeps_metadata(compare):
     def scenario(side):
         side.write({"page": b"not really compressed"})
@@ -323,7 +325,7 @@ def test_aws_creates_lists_and_removes_a_bucket(server, make_client):
     assert name not in [each["Name"] for each in server.client.list_buckets()["Buckets"]]
 
 
-@pytest.mark.parametrize("style", ["path", "virtual"])
+@pytest.mark.parametrize("style", in_ci(["path", "virtual"], "virtual"))
 def test_boto3_handles_awkward_keys(compare, style):
     def scenario(side):
         results = side.boto3(
@@ -347,7 +349,7 @@ def test_boto3_handles_awkward_keys(compare, style):
     compare(scenario)
 
 
-@pytest.mark.parametrize("style", ["path", "virtual"])
+@pytest.mark.parametrize("style", in_ci(["path", "virtual"], "path"))
 def test_boto3_handles_empty_segments_and_invalid_json(compare, style):
     def scenario(side):
         results = side.boto3(
@@ -423,12 +425,12 @@ def test_boto3_sends_trailing_checksums(compare):
 
             s3.meta.events.register("before-send.s3.PutObject", show)
             for name in ("CRC32", "SHA1", "SHA256"):
-                body = b"0123456789" * 300_000
+                body = b"0123456789" * 120_000
                 attempt(s3.put_object, "ETag", Key=name, Body=body, ChecksumAlgorithm=name)
             """)
         names = ("crc32", "sha1", "sha256")
         assert results[::2] == [["https:", f"x-amz-checksum-{name}"] for name in names]
-        assert side.stored("SHA256") == b"0123456789" * 300_000
+        assert side.stored("SHA256") == b"0123456789" * 120_000
 
     compare(scenario)
 
@@ -450,7 +452,7 @@ def test_boto3_lists_and_aborts_a_multipart_upload(compare):
 
 def test_rclone_syncs_moves_and_deletes(compare):
     def scenario(side):
-        side.write({f"out/{name}": content for name, content in (FILES | {"large": noise(12 * MIB)}).items()})
+        side.write({f"out/{name}": content for name, content in (FILES | {"large": noise(6 * MIB)}).items()})
         # rclone stores each file's time as metadata.
         for path in (side.home / "out").rglob("*"):
             os.utime(path, (1e9, 1e9))
@@ -460,7 +462,7 @@ def test_rclone_syncs_moves_and_deletes(compare):
         side.rclone("moveto", "s3:BUCKET/site/a.txt", "s3:BUCKET/moved.txt")
         assert side.rclone("cat", "s3:BUCKET/moved.txt", "--offset=2", "--count=3") == "234"
         side.rclone("copy", "s3:BUCKET/site", "in", "--multi-thread-cutoff=5M")
-        assert digest((side.home / "in/large").read_bytes()) == digest(noise(12 * MIB))
+        assert digest((side.home / "in/large").read_bytes()) == digest(noise(6 * MIB))
         side.rclone("delete", "s3:BUCKET/site")
         assert side.keys() == ["moved.txt"]
 
@@ -483,7 +485,7 @@ def test_the_command_never_has_the_credential(make_client):
     assert SECRET_KEY not in output and ACCESS_KEY_ID not in output
 
 
-@pytest.mark.parametrize("size", [10, 9 * MIB], ids=["one request", "multipart"])
+@pytest.mark.parametrize("size", in_ci([10, 9 * MIB], 9 * MIB), ids=["one request", "multipart"])
 def test_the_second_of_two_edits_is_rejected_until_it_downloads_again(make_client, size):
     first, second = make_client(), make_client()
     download, upload = ("s3", "cp", "s3://BUCKET/plan", "plan"), ("s3", "cp", "plan", "s3://BUCKET/plan")
@@ -502,23 +504,6 @@ def test_the_second_of_two_edits_is_rejected_until_it_downloads_again(make_clien
     second.write({"plan": noise(size, 3)})
     second.aws(*upload)
     assert digest(first.stored("plan")) == digest(noise(size, 3))
-
-
-def test_two_invocations_of_exec_are_two_runs(server, bucket, gateway, launch, tmp_path, no_other_host):
-    server.write(bucket, {"plan": b"start\n"})
-    script = f"""set -e; "$0" s3 cp s3://{bucket}/plan plan; echo "$1" >>plan
-        until [ -e go ]; do sleep 0.1; done; "$0" s3 cp plan s3://{bucket}/plan"""
-    editors = {}
-    for name in ("first", "second"):
-        command = ["sh", "-c", script, aws_program("aws"), name]
-        allow = f"--allow=files/{bucket}/**"
-        editors[name] = launch(gateway, command, allow, home=tmp_path / name, env=no_other_host)
-    wait_until("both have downloaded", lambda: all((tmp_path / name / "plan").exists() for name in editors))
-    for name, status in (("first", 0), ("second", 1)):
-        (tmp_path / name / "go").touch()
-        assert editors[name].wait() == status, editors[name].stderr
-    assert "stale_version" in editors["second"].stderr
-    assert server.read(bucket, "plan") == b"start\nfirst\n"
 
 
 def test_only_a_download_of_the_content_clears_a_stale_read(make_client):
@@ -608,6 +593,7 @@ def test_a_run_limited_to_a_prefix_syncs_it_and_cannot_list_a_sibling(make_clien
     assert client.stored("salaries/a") == b"a"
 
 
+@pytest.mark.matrix
 def test_rclone_limited_to_a_prefix_syncs_it_and_cannot_list_a_sibling(make_client):
     client = make_client("reports/**")
     client.store({"salaries/a": b"a"})

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from ..matrix import in_ci
 from .github_stripe_support import (
     Start,
     approve,
@@ -20,8 +21,6 @@ from .github_stripe_support import (
 )
 from .stripe_mock import CARD, KEY, LocalStripe
 from .stripe_programs import LIBRARIES
-
-pytestmark = pytest.mark.long
 
 HOST = "api.stripe.example.test"
 GATED = {"scope": "stripe/**", "actions": ["refund"], "approval": "per_operation"}
@@ -55,32 +54,41 @@ def wait_for_retries(process, count):
     )
 
 
-@pytest.fixture(params=LIBRARIES)
+def libraries(*chosen):
+    """Run a test with each library, and in CI with the chosen ones."""
+    return pytest.mark.parametrize("library", in_ci(LIBRARIES, *chosen), indirect=True)
+
+
+@pytest.fixture
 def library(request):
     return LIBRARIES[request.param]
 
 
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("localstripe")
+    with (
+        closing(LocalStripe(directory / "direct")) as direct,
+        closing(LocalStripe(directory / "fenced")) as fenced,
+    ):
+        direct.wait_ready()
+        fenced.wait_ready()
+        yield {"direct": direct, "fenced": fenced}
+
+
 @pytest.fixture
-def make_stripe(tmp_path, cleanup):
-    def make(name):
-        stripe = cleanup.enter_context(closing(LocalStripe(tmp_path / f"localstripe-{name}")))
-        stripe.wait_ready()
-        return stripe
-
-    return make
-
-
-@pytest.fixture
-def direct(make_stripe, tmp_path, cleanup):
-    stripe, home = make_stripe("direct"), tmp_path / "direct"
+def direct(servers, tmp_path, cleanup):
+    stripe, home = servers["direct"], tmp_path / "direct"
+    stripe.reset()
     return Side(
         stripe, direct_starter(home, {"BASE": stripe.front.url, "STRIPE_API_KEY": KEY}, cleanup), home
     )
 
 
 @pytest.fixture
-def fenced(make_stripe, make_gateway, launch, tmp_path):
-    stripe = make_stripe("fenced")
+def fenced(servers, make_gateway, launch, tmp_path):
+    stripe = servers["fenced"]
+    stripe.reset()
     config = f"""
         [upstreams.stripe]
         preset = "stripe"
@@ -123,6 +131,7 @@ def compare(direct, fenced):
     return run
 
 
+@libraries(*LIBRARIES)
 def test_customers_are_created_updated_listed_and_deleted(compare, fenced, tenant, library):
     create = 'api.customers.create({"email": "a+b@example.test", "metadata": {"plan": "Größe & more"}})'
     command = library.command(
@@ -150,6 +159,7 @@ def test_customers_are_created_updated_listed_and_deleted(compare, fenced, tenan
     )
 
 
+@libraries("node")
 def test_a_charge_is_made_expanded_and_refunded(compare, fenced, tenant, library):
     command = library.command(
         f'api.tokens.create({{"card": {json.dumps(CARD)}}})',
@@ -172,6 +182,7 @@ def test_a_charge_is_made_expanded_and_refunded(compare, fenced, tenant, library
     ]
 
 
+@libraries("node")
 def test_a_declined_card_raises_the_same_error_and_is_recorded_as_failed(compare, tenant, library):
     command = library.command(
         f'api.tokens.create({{"card": {json.dumps({**CARD, "number": "4000000000000341"})}}})',
@@ -183,6 +194,7 @@ def test_a_declined_card_raises_the_same_error_and_is_recorded_as_failed(compare
     assert ("stripe/charges", "create", "failed") in operations(tenant)
 
 
+@libraries("node")
 def test_a_connected_account_must_be_in_the_allow_list(compare, fenced, library):
     def steps(account):
         options = f'on_account("{account}")'
@@ -200,6 +212,7 @@ def test_a_connected_account_must_be_in_the_allow_list(compare, fenced, library)
     assert [request.headers["stripe-account"] for request in fenced.stripe.front.requests] == ["acct_1"] * 2
 
 
+@libraries("python")
 def test_a_refund_waits_for_approval_and_happens_once(fenced, tenant, library):
     tenant.set_rules(GATED)
     charge = fenced.stripe.charge(5000)
@@ -221,6 +234,7 @@ def test_a_refund_waits_for_approval_and_happens_once(fenced, tenant, library):
     assert operations(tenant) == REFUNDED
 
 
+@libraries("node")
 def test_a_refund_happens_once_if_the_library_retries_while_it_waits(fenced, tenant, library):
     tenant.set_rules(GATED)
     process = fenced.start(library.command(refund(fenced.stripe.charge(5000))), env=IMPATIENT)
@@ -235,6 +249,7 @@ def test_a_refund_happens_once_if_the_library_retries_while_it_waits(fenced, ten
     assert operations(tenant) == REFUNDED
 
 
+@libraries("python")
 def test_a_refund_happens_once_if_the_library_retries_a_slow_response(fenced, tenant, library):
     # Unlike Stripe, localstripe ignores idempotency keys, so it would execute a second copy.
     response = fenced.stripe.hold_next_response()
@@ -247,6 +262,7 @@ def test_a_refund_happens_once_if_the_library_retries_a_slow_response(fenced, te
     assert operations(tenant) == REFUNDED
 
 
+@libraries("node")
 def test_a_programs_own_key_is_replayed_in_a_later_run(fenced, library):
     charge = fenced.stripe.charge(5000)
     step = 'api.refunds.create({{"charge": "{}", "amount": {}}}, with_key("ticket-7"))'
@@ -258,6 +274,7 @@ def test_a_programs_own_key_is_replayed_in_a_later_run(fenced, library):
     assert fenced.refunds() == [1250]
 
 
+@libraries("python")
 def test_a_denial_is_raised_with_its_reason(fenced, tenant, library):
     tenant.set_rules(GATED)
     process = fenced.start(library.command(refund(fenced.stripe.charge(5000))))
@@ -286,6 +303,7 @@ def test_a_post_with_a_query_is_rejected(fenced):
     assert fenced.stripe.front.requests == []
 
 
+@libraries("node")
 def test_a_request_outside_the_allow_list_is_raised_with_the_reason(fenced, library):
     command = library.command(refund(fenced.stripe.charge(5000)), "api.refunds.list()")
     process = fenced.start(command, "--allow", "stripe/customers/**")
@@ -301,6 +319,7 @@ def test_a_request_outside_the_allow_list_is_raised_with_the_reason(fenced, libr
     assert fenced.stripe.front.requests == []
 
 
+@libraries("node")
 def test_a_stale_update_is_rejected_until_the_customer_is_read_again(fenced, library):
     customer = fenced.stripe.create("customers", name="old")
     read = f'api.customers.retrieve("{customer}")'

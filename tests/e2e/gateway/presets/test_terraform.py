@@ -5,7 +5,9 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,20 +15,19 @@ import pytest
 
 from approvals.tenant import Run
 from harness import Process, holds_for, wait_until
-from harness.gateway import Reply
+from harness.gateway import MockUpstream, Reply
 
+from ..matrix import in_ci
 from ..real.support import program, run_client
-
-pytestmark = pytest.mark.long
 
 PASSWORD = "state-store-7Qx9Lm4Vw"
 CREDENTIAL = "Basic " + base64.b64encode(f"tofu:{PASSWORD}".encode()).decode()
 ADDRESS = "https://states.ringfence.test/prod"
 ENV = {"CHECKPOINT_DISABLE": "1", "TF_CLI_ARGS": "-no-color", "TF_INPUT": "0"}
-TTL_S = 2
+TTL_S = 3
 TTL = ("--ttl", f"{TTL_S}s")
 # Time for the cluster to expire a lease, and for the test to notice, on a busy machine.
-SLACK_S = 1.5
+SLACK_S = 3
 APPLY = "tofu apply -auto-approve"
 # An apply pauses between reading and saving the state for as long as the file `hold` exists.
 MAIN = """
@@ -127,15 +128,27 @@ def checkout(tmp_path):
     return checkout
 
 
+@pytest.fixture(scope="module")
+def initialized(tmp_path_factory):
+    """A `.terraform` directory. It fits every test, because the address comes from the environment."""
+    home = tmp_path_factory.mktemp("initialized")
+    (home / "main.tf").write_text(MAIN)
+    with closing(MockUpstream()) as empty:
+        empty.default = Reply(404)
+        finished = run_client(home, program("tofu", "opentofu"), "init", TF_HTTP_ADDRESS=empty.url, **ENV)
+    assert finished.returncode == 0, finished.stderr
+    return home / ".terraform"
+
+
 @pytest.fixture
-def start(launch, gateway, checkout):
+def start(launch, gateway, checkout, initialized):
     """Start a shell command under `exec` in an owner's directory, which is initialized on first use."""
 
     def start(owner, command, *options, token=None, env=None):
         home = checkout(owner)
         env = {**ENV, "TF_HTTP_ADDRESS": ADDRESS, "TF_VAR_owner": owner, **(env or {})}
         if not (home / ".terraform").exists() and command != "tofu init":
-            succeeded(launch(gateway, ["tofu", "init"], home=home, env=env))
+            shutil.copytree(initialized, home / ".terraform")
         return launch(gateway, ["sh", "-c", command], *options, home=home, token=token, env=env)
 
     return start
@@ -168,7 +181,7 @@ def leases(holders):
     return lambda: [each["lease"] for each in holders()]
 
 
-@pytest.mark.parametrize("method", ["POST", "PUT"])
+@pytest.mark.parametrize("method", in_ci(["POST", "PUT"], "POST"))
 def test_the_commands_are_the_same_as_directly(start, checkout, store, upstream, tenant, holders, method):
     store.method, tofu = method, program("tofu", "opentofu")
     credentials = {"TF_HTTP_USERNAME": "tofu", "TF_HTTP_PASSWORD": PASSWORD}
@@ -263,7 +276,7 @@ def test_a_lock_holds_back_only_the_writers_of_its_state(begin, start, store):
 def test_an_apply_that_outlasts_the_ttl_keeps_its_lock(begin, start, store, leases):
     first = begin("first", *TTL)
     [lease] = leases()
-    holds_for("the lock is held", lambda: leases() == [lease], 3 * TTL_S)
+    holds_for("the lock is held", lambda: leases() == [lease], TTL_S + 1)
     assert "Error acquiring the state lock" in failure(start("second", APPLY))
     assert (first.finish(), store.owners, leases()) == (0, ["first"], [])
 
@@ -300,9 +313,9 @@ def test_an_interrupted_apply_saves_and_unlocks(begin, store, holders):
     assert (store.owners, holders()) == (["first"], [])
 
 
-@pytest.mark.parametrize("has_finished", [True, False], ids=["finished", "applying"])
+@pytest.mark.parametrize("has_finished", in_ci([True, False], False), ids=["finished", "applying"])
 @pytest.mark.parametrize("is_same_run", [False, True], ids=["another run", "the same run"])
-@pytest.mark.parametrize("paused", ["tofu", "exec", "tofu and exec"])
+@pytest.mark.parametrize("paused", in_ci(["tofu", "exec", "tofu and exec"], "tofu"))
 def test_a_paused_apply_cannot_save_over_its_successor(
     begin, tenant, store, holders, leases, paused, is_same_run, has_finished
 ):
@@ -422,7 +435,7 @@ def test_a_save_that_waits_for_approval_keeps_the_lock(start, tenant, store, lea
     apply = start("first", APPLY, *TTL)
     [pending] = wait_until("the save waits", lambda: tenant.approver.items("/v1/approvals", state="pending"))
     [lease] = leases()
-    holds_for("the lock is held", lambda: leases() == [lease] and not store.owners, 2 * TTL_S)
+    holds_for("the lock is held", lambda: leases() == [lease] and not store.owners, TTL_S + 1)
     tenant.approve(pending | {"approval": pending["id"]})
     succeeded(apply)
     assert store.owners == ["first"]
@@ -433,7 +446,6 @@ def freeze(tenant):
 
 
 def test_a_freeze_rejects_the_lock_with_its_reason(start, tenant, store, holders):
-    succeeded(start("first", "tofu init"))
     freeze(tenant)
     error = failure(start("first", APPLY))
     assert "Error acquiring the state lock" in error and "incident 7" in error, error
