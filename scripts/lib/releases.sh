@@ -6,6 +6,12 @@ release_commits() { awk '!/^#/ { print $2 }' tests/fixtures/releases; }
 # release_version COMMIT
 release_version() { awk -v commit="$1" '$2 == commit { print $1 }' tests/fixtures/releases; }
 
+# release_commit VERSION
+release_commit() {
+  awk -v version="$1" '$1 == version { print $2; found = 1 } END { exit !found }' tests/fixtures/releases ||
+    die "release $1 is not in tests/fixtures/releases"
+}
+
 # extract_release COMMIT DIRECTORY: replaces the directory. The files get the current time, so that cargo rebuilds them.
 extract_release() {
   git cat-file -e "$1" 2>/dev/null || die "commit $1 is missing; run git fetch --unshallow"

@@ -26,7 +26,7 @@ ACCEPTED_0_1_0 = {
         "The response repeats the request's rules, and omits the field unless the request set it."
     ),
 }
-ACCEPTED = {"0.1.0": ACCEPTED_0_1_0, "0.1.1": {}}
+ACCEPTED = {"0.1.0": ACCEPTED_0_1_0}
 
 
 def baseline():
@@ -54,7 +54,7 @@ def corrected_baseline():
 def test_a_running_node_is_compatible_with_the_release(make_cluster, release):
     current = make_cluster(1).leader().get("/openapi.json").raise_for_status().json()
     old = corrected_baseline() if release.version == "0.1.0" else release.read_json("openapi.json")
-    changes, accepted = breaking_changes(old, current, EXTENSIBLE), ACCEPTED[release.version]
+    changes, accepted = breaking_changes(old, current, EXTENSIBLE), ACCEPTED.get(release.version, {})
     unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in accepted)]
     assert not unexpected, "\n".join(unexpected)
 

@@ -1,8 +1,11 @@
 """Feature levels."""
 
-from harness import Cluster, wait_until
+import re
 
-NEWEST_LEVEL = 9
+from harness import REPOSITORY, Cluster, wait_until
+
+_SOURCE = (REPOSITORY / "crates/core/src/level.rs").read_text()
+NEWEST_LEVEL = max(map(int, re.findall(r"const \w+: u32 = (\d+);", _SOURCE)))
 HOLD = "cluster.max_feature_level"
 
 

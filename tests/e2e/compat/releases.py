@@ -50,7 +50,23 @@ def _read_releases() -> list[Release]:
 RELEASES = _read_releases()
 
 
+def _releases_since(version: str) -> list[Release]:
+    return RELEASES[[release.version for release in RELEASES].index(version) :]
+
+
 def since(version: str) -> pytest.MarkDecorator:
     """Limit a test's `release` fixture to this release and the later ones."""
-    first = [release.version for release in RELEASES].index(version)
-    return pytest.mark.parametrize("release", RELEASES[first:], ids=str)
+    return pytest.mark.parametrize("release", _releases_since(version), ids=str)
+
+
+def matrix_since(version: str) -> pytest.MarkDecorator:
+    """Like `since`, but only the newest release is tested on every commit."""
+    *earlier, newest = _releases_since(version)
+    cases = [pytest.param(release, marks=pytest.mark.matrix) for release in earlier]
+    return pytest.mark.parametrize("release", [*cases, newest], ids=str)
+
+
+def only(version: str) -> pytest.MarkDecorator:
+    """Limit a test's `release` fixture to this release."""
+    [release] = (release for release in RELEASES if release.version == version)
+    return pytest.mark.parametrize("release", [release], ids=str)

@@ -90,6 +90,8 @@ class Shop(MockUpstream):
         )
 
     def _apply(self, request: Received) -> Reply:
+        if request.method == "GET":
+            return Reply(200, {})
         effect = _effect(request.path)
         reply = self.next_reply.pop(effect, None)
         if reply in (None, DROP):

@@ -14,7 +14,7 @@ from harness import REPOSITORY, Api, wait_until
 from . import client_frames
 from .clock import SOON_AFTER_S, backdated
 from .mcp import Mcp
-from .releases import since
+from .releases import matrix_since, only, since
 from .sdks import SDKS, run_agent
 from .state import assert_preserved, stable
 from .targets import APPROVED, SLED, TARGETS, SledService, assert_statement_admits_write
@@ -60,7 +60,7 @@ def test_a_guard_keeps_its_fences_and_keys(
     target.assert_stale(service, current)
 
 
-@since("0.1.1")
+@matrix_since("0.1.1")
 def test_a_sled_guard_keeps_its_fences_and_keys(stored, expected, release, cleanup, tmp_path):
     stored.nodes[0].env |= backdated(SOON_AFTER_S)
     cluster = stored.start()
@@ -81,6 +81,7 @@ def test_a_sled_guard_keeps_its_fences_and_keys(stored, expected, release, clean
     SLED.assert_stale(service, current)
 
 
+@matrix_since("0.1.0")
 def test_receipts_in_an_old_outbox_are_delivered(cluster, make_service, postgres, release):
     target, db, auditor = TARGETS["postgres"], postgres.create_database(), cluster.role("auditor")
     postgres.sql(db, release.read_bytes("guard.sql.xz").decode())
@@ -94,6 +95,7 @@ def test_receipts_in_an_old_outbox_are_delivered(cluster, make_service, postgres
     wait_until("the audit journal has the receipts", delivered)
 
 
+@matrix_since("0.1.0")
 def test_credentials_grants_and_statements_are_accepted(cluster, make_service, postgres, release):
     signed = release.read_json("signed-tokens.json")
     Api(cluster.urls, signed["credential"]).acquire("app/new")
@@ -104,6 +106,7 @@ def test_credentials_grants_and_statements_are_accepted(cluster, make_service, p
     assert_statement_admits_write(service, signed["key"], grant, statement)
 
 
+@matrix_since("0.1.0")
 def test_mcp_resumes_from_its_intent_store(cluster, expected, binaries, tmp_path, release):
     responses = json.loads((release.unpack("notebook.tar.xz", tmp_path) / "responses.json").read_text())
     run = Api(cluster.urls, expected["tokens"]["default"]["holder"])
@@ -124,7 +127,8 @@ def test_an_sdk_resumes_from_its_intent_store(sdk, cluster, expected, release, t
     }
 
 
-@since("0.1.1")
+# Later releases record the cluster.
+@only("0.1.1")
 def test_a_python_intent_store_is_not_replayed_on_another_cluster(make_cluster, release, tmp_path):
     store = release.unpack("python-intents.tar.xz", tmp_path) / "store"
     orchestrator, calls = make_cluster(1).role("orchestrator"), []
@@ -137,7 +141,7 @@ def test_a_python_intent_store_is_not_replayed_on_another_cluster(make_cluster, 
         assert calls == [] and {operation["state"] for operation in client.operations()} == {"canceled"}
 
 
-@since("0.1.1")
+@matrix_since("0.1.1")
 def test_the_python_sdk_of_a_release_shares_a_current_intent_store(make_cluster, release, tmp_path):
     source = tmp_path / "release/sdk/python/src"
     source.parent.mkdir(parents=True)
@@ -160,6 +164,7 @@ def test_the_python_sdk_of_a_release_shares_a_current_intent_store(make_cluster,
     assert others == ["current", "Failed", "OutcomeUnknown"]
 
 
+@matrix_since("0.1.0")
 def test_client_frames_get_the_same_responses(cluster, release):
     exchanges = release.read_json("client-frames.json")
     new = client_frames.exchange(cluster.urls[0], [bytes.fromhex(each["sent"]) for each in exchanges])

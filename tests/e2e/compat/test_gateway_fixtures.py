@@ -39,14 +39,16 @@ def start_gateway(stored, records, shop, sshd, cleanup, tmp_path):
     def start(tenant):
         gateway = Gateway(tmp_path / tenant, stored, "", tenant=tenant)
         gateway.env |= stored.cli_env(records[tenant]["token"]) | stored.nodes[0].env
-        ssh.configure(gateway, shop, sshd)
+        ssh.configure(gateway, shop, sshd, cleanup)
         cleanup.callback(gateway.kill)
         return gateway.start()
 
     return start
 
 
-@pytest.mark.parametrize("held", [pytest.param(True, marks=pytest.mark.long), False], ids=["held", "raised"])
+@pytest.mark.parametrize(
+    "held", [pytest.param(True, marks=pytest.mark.matrix), False], ids=["held", "raised"]
+)
 def test_old_keys_replay_and_unfinished_writes_finish(
     held, stored, expected, records, start_gateway, shop, sshd, release
 ):

@@ -7,11 +7,11 @@ import pytest
 
 from harness import REPOSITORY
 
-from .releases import RELEASES, since
+from .releases import matrix_since, only, since
 from .sdk_api import python_changes, typescript_api, typescript_changes
 
-# Reported changes that break no caller, as {glob pattern: reason}.
-ACCEPTED = {
+# Reported changes that break no caller of 0.1.1, as {glob pattern: reason}.
+ACCEPTED_0_1_1 = {
     "ErrorDetails: *: interface ErrorDetails *": "It declares `cause` itself, for targets before ES2022.",
     "OnceOptions: removed or changed: store: *": "The option became optional.",
     "GuardedRoutes: removed or changed: constructor(*": "Only the type of the class is exported.",
@@ -20,10 +20,12 @@ ACCEPTED = {
     "Transaction: removed or changed: *": "The type was not exported; `transaction` now spells it out.",
     "*Lease.__*enter__: *different kind of object": "An alias of a method became a method.",
 }
+ACCEPTED = {"0.1.1": ACCEPTED_0_1_1}
 
 
-def assert_accepted(changes):
-    unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in ACCEPTED)]
+def assert_accepted(release, changes):
+    accepted = ACCEPTED.get(release.version, {})
+    unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in accepted)]
     assert not unexpected, "\n".join(unexpected)
 
 
@@ -51,17 +53,19 @@ def baseline(release, tmp_path):
 
 
 @since("0.1.1")
-def test_the_python_api_is_compatible(baseline):
-    assert_accepted(python_changes(baseline / "python", REPOSITORY / "sdk/python/src"))
+def test_the_python_api_is_compatible(release, baseline):
+    assert_accepted(release, python_changes(baseline / "python", REPOSITORY / "sdk/python/src"))
 
 
-@since("0.1.1")
-def test_the_typescript_api_is_compatible(baseline, tmp_path):
+@matrix_since("0.1.1")
+def test_the_typescript_api_is_compatible(release, baseline, tmp_path):
     old = typescript_api(baseline / "typescript", tmp_path / "old")
-    assert_accepted(typescript_changes(old, typescript_api(REPOSITORY / "sdk/typescript", tmp_path / "new")))
+    assert_accepted(
+        release, typescript_changes(old, typescript_api(REPOSITORY / "sdk/typescript", tmp_path / "new"))
+    )
 
 
-@pytest.mark.parametrize("release", RELEASES[1:2], ids=str)
+@only("0.1.1")
 def test_changes_to_the_python_api_are_reported(baseline, tmp_path):
     edits = [
         ("ringfence/__init__.py", "from ._jobs import Job\n", "", "ringfence.Job: *removed"),
@@ -77,7 +81,7 @@ def test_changes_to_the_python_api_are_reported(baseline, tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES[1:2], ids=str)
+@only("0.1.1")
 def test_changes_to_the_typescript_api_are_reported(baseline, tmp_path):
     edits = [
         ("dist/index.d.ts", "canonicalJson, ", "", "*: removed or changed: *canonicalJson*"),

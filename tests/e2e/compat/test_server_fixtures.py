@@ -7,12 +7,13 @@ from contextlib import closing
 
 import pytest
 
+from data_files.damage import is_compressed
 from harness import Api, reserve_port, wait_until
 from harness.gateway import MockUpstream
 
 from .clock import SOON_AFTER_S, backdated
 from .levels import HOLD, levels, wait_level_raised
-from .releases import since
+from .releases import matrix_since, since
 from .replication import append_entries, snapshots
 from .state import assert_preserved, replay, visible_state
 from .webhooks import send_webhooks
@@ -28,6 +29,15 @@ def assert_retries_replay(cluster, release):
         if request["body"].get("resource") == "deploy/eu/superseded":
             del request["retry"]["body"]["approval"]  # This retry requests a new approval, with a random ID.
         assert_preserved(request["retry"], replay(cluster.urls, request), request["path"])
+
+
+def assert_chain_continues(cluster, old_head):
+    export, head = cluster.directory / "export.jsonl", cluster.directory / "head.json"
+    head.write_text(json.dumps(old_head))
+    auditor, old_size = cluster.role("auditor"), old_head["size"]
+    wait_until("a new head is signed", lambda: auditor.call("GET", "/v1/audit/head")["size"] > old_size)
+    cluster.cli("audit", "export", export, token=auditor.token)
+    cluster.cli("audit", "verify", export, "--head", head)
 
 
 def assert_export_is_readable(binaries, directory):
@@ -50,6 +60,7 @@ def test_the_log_replays_to_the_same_state_at_the_old_level(stored, expected, re
     assert levels(stored) == {release.level}
 
 
+@matrix_since("0.1.0")
 def test_the_state_survives_a_snapshot_at_the_new_level(stored, expected, release):
     node = stored.start().nodes[0]
     wait_level_raised(stored)
@@ -78,17 +89,24 @@ def test_the_keyed_requests_cover_every_route_that_takes_a_key(release):
     assert {route(request["path"]) for request in release.read_json("keyed-requests.json.xz")} == keyed
 
 
-def test_the_audit_journal_continues_the_old_chain(stored, expected, tmp_path):
-    stored.start()
-    export, head = tmp_path / "export.jsonl", tmp_path / "head.json"
-    head.write_text(json.dumps(expected["audit_head"]))
-    auditor, old_size = stored.role("auditor"), expected["audit_head"]["size"]
-    wait_until("a new head is signed", lambda: auditor.call("GET", "/v1/audit/head")["size"] > old_size)
-    stored.cli("audit", "export", export, token=auditor.token)
-    stored.cli("audit", "verify", export, "--head", head)
+@matrix_since("0.1.0")
+def test_the_audit_journal_continues_the_old_chain(stored, expected):
+    assert_chain_continues(stored.start(), expected["audit_head"])
 
 
-@since("0.1.1")
+@since("0.1.2")
+def test_compressed_segments_serve_reads_retries_and_exports(unpack_node):
+    cluster = unpack_node("compressed.tar.xz")
+    for journal in ("audit", "archive"):
+        assert is_compressed(min(cluster.nodes[0].data_dir.glob(f"{journal}/*.wal")))
+    expected = json.loads((cluster.directory / "expected.json").read_text())
+    assert_same_state(cluster.start(), expected)
+    for request in expected["requests"]:
+        replay(cluster.urls, request)
+    assert_chain_continues(cluster, expected["audit_head"])
+
+
+@matrix_since("0.1.1")
 def test_sessions_freezes_and_held_runs_are_kept(stored, release):
     stored.nodes[0].env |= backdated(SOON_AFTER_S)
     wait_level_raised(stored.start())
@@ -98,7 +116,7 @@ def test_sessions_freezes_and_held_runs_are_kept(stored, release):
         assert_preserved(read["body"], response.json(), read["path"])
 
 
-@since("0.1.1")
+@matrix_since("0.1.1")
 def test_a_webhook_continues_after_its_last_event(stored, cleanup):
     receiver = cleanup.enter_context(closing(MockUpstream()))
     send_webhooks(stored.nodes[0], receiver)
@@ -111,6 +129,7 @@ def test_an_audit_export_verifies_and_decrypts(binaries, tmp_path, release):
     assert_export_is_readable(binaries, release.unpack("audit-export.tar.xz", tmp_path))
 
 
+@matrix_since("0.1.0")
 def test_a_head_of_another_journal_is_named_as_such(binaries, tmp_path, release, make_cluster):
     export, head = release.unpack("audit-export.tar.xz", tmp_path) / "export.jsonl", tmp_path / "other.json"
     auditor = make_cluster(1).role("auditor")

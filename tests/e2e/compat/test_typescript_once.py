@@ -9,7 +9,7 @@ import ringfence
 from harness import REPOSITORY
 from harness.process import environment
 
-from .releases import since
+from .releases import only, since
 from .sdks import run_agent
 
 PRELUDE = """
@@ -39,7 +39,8 @@ def run_current(orchestrator, script):
     return json.loads(result.stdout)
 
 
-@since("0.1.1")
+# Later releases record the cluster.
+@only("0.1.1")
 def test_a_store_of_a_release_is_not_replayed_on_another_cluster(make_cluster, release, tmp_path):
     store = release.unpack("typescript-intents.tar.xz", tmp_path) / "store"
     orchestrator = make_cluster(1).role("orchestrator")
@@ -100,7 +101,7 @@ def test_the_sdk_of_a_release_shares_a_current_store(make_cluster, release, tmp_
     assert again == ["current", old["outcomes"]["large"], "answer_too_large", "outcome_unknown"]
 
 
-@since("0.1.1")
+@only("0.1.1")
 def test_a_cluster_of_a_release_leaves_an_attempt_without_effect_unknown(make_cluster, old):
     script = """
     const options = { resource: "app/old", action: "deploy", slot: "old" };

@@ -73,6 +73,18 @@ class Workload:
         self._rejections()
         return self
 
+    def recover(self) -> "Workload":
+        """Add the keyed requests of level 9, which `run` leaves out."""
+        under_lease = {"lease": self.lease["id"]}
+        for verb in ("preempt", "requeue", "resume"):
+            path = f"/v1/operations/{self._claim(f'app/eu/{verb}', business_key=verb)['id']}"
+            if verb != "preempt":
+                self._post("holder", f"{path}/start", under_lease)
+            if verb == "resume":
+                self._post("holder", f"{path}/unknown", {})
+            self._record("holder", f"{path}/{verb}", under_lease)
+        return self
+
     def api(self, actor: str) -> Api:
         return Api(self._urls, self.tokens[actor])
 

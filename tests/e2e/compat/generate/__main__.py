@@ -8,12 +8,14 @@ from pathlib import Path
 from harness import Binaries
 
 from ..clock import WRITTEN_AT_S, backdated
-from . import api, node, peers, settings, up
+from . import api, compressed, node, peers, settings, transparent, up
 from .build import Build
 
 GROUPS = {
     "peers": peers.write,
     "node": node.write,
+    "compressed": compressed.write,
+    "settling": transparent.write_settling,
     "up": up.write,
     "settings": settings.write,
     "api": api.write,

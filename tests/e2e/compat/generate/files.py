@@ -7,6 +7,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from harness import Cluster
+
 SECRETS = ("signing.pem", "audit.key", "operator.token")
 
 
@@ -29,3 +31,8 @@ def pack(file: Path, paths: Iterable[Path]) -> None:
     with tarfile.open(file, "w:xz") as archive:
         for path in sorted(paths):
             archive.add(path, path.name, filter=anonymise)
+
+
+def pack_node(file: Path, cluster: Cluster, *others: Path) -> None:
+    """Archive the data directory and the secrets of a cluster's first node, which must have stopped."""
+    pack(file, [cluster.nodes[0].data_dir, *(cluster.directory / name for name in SECRETS), *others])

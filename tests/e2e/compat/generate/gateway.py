@@ -30,7 +30,7 @@ class GatewayFixtures:
         gateway = self._gateways[tenant] = Gateway(
             self._cluster.directory / f"gateway-{tenant}", self._cluster, "", tenant=tenant
         )
-        ssh.configure(gateway, self._shop, self._sshd)
+        ssh.configure(gateway, self._shop, self._sshd, self._stack)
         self._stack.callback(gateway.kill)
         gateway.start()
         run = workload.api("holder")

@@ -4,6 +4,7 @@ import json
 from contextlib import ExitStack, closing
 from pathlib import Path
 
+from capacity.history import finish_many
 from harness import Api, Cluster, Node, wait_until
 from harness.gateway import MockUpstream
 
@@ -18,8 +19,9 @@ from ..webhooks import send_webhooks
 from ..workload import Workload
 from . import features, guards
 from .build import Build
-from .files import SECRETS, pack, write_json
+from .files import pack, pack_node, write_json
 from .gateway import GatewayFixtures
+from .transparent import TransparentFixtures
 
 # A finished operation moves to the archive once this many others have finished after it.
 RECENT_OPERATIONS = 1000
@@ -29,24 +31,26 @@ def write(build: Build, scratch: Path, output: Path) -> None:
     with ExitStack() as stack:
         cluster = stack.enter_context(closing(Cluster(scratch, build.binaries, 1, CONFIG)))
         receiver = stack.enter_context(closing(MockUpstream()))
-        gateways = GatewayFixtures(cluster, stack)
+        gateways, transparent = GatewayFixtures(cluster, stack), TransparentFixtures(cluster, stack)
         node = cluster.nodes[0]
         send_webhooks(node, receiver)
         cluster.start()
         (output / "openapi.json").write_bytes(node.get("/openapi.json").content)
         # The workload runs three times, so that its results are in the archive, the snapshot and the log.
-        archived = Workload(cluster.operator, "archived").run()
+        archived = Workload(cluster.operator, "archived").run().recover()
         gateways.run("archived", archived)
         _write_audit_export(cluster, archived.api("auditor"), output / "audit-export.tar.xz")
         filler = cluster.role("orchestrator", tenant="filler")
         # With a second tenant, an export hides the records of the other one.
         redacted = output / "audit-export-redacted.tar.xz"
         _write_audit_export(cluster, cluster.role("auditor", tenant="filler"), redacted)
-        _finish_operations(filler, RECENT_OPERATIONS - 100)
-        in_snapshot = Workload(cluster.operator, "snapshot").run()
+        transparent.run("archived")
+        finish_many(filler, RECENT_OPERATIONS - 100)
+        in_snapshot = Workload(cluster.operator, "snapshot").run().recover()
         gateways.run("snapshot", in_snapshot)
+        transparent.run("snapshot")
         reads = features.use(cluster, "snapshot")
-        _finish_operations(filler, 100)
+        finish_many(filler, 100)
         node.stop()
         before = snapshots(node)
         node.config |= {"raft.snapshot_every": 200_000, "operations.retention_days": 30}
@@ -54,21 +58,25 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         member = cluster.add_member()
         cluster.cli("cluster", "remove", member.id)
         member.kill()
-        in_log = Workload(cluster.operator, "default").run()
+        in_log = Workload(cluster.operator, "default").run().recover()
         _write_client_files(cluster, in_log, output)
         _write_sdk_stores(build, cluster, in_log, output)
         gateways.run("default", in_log)
         gateways.write("default", in_log, output)
+        transparent.run("log")
+        transparent.write(output)
         guards.write(cluster, in_log, output)
         reads += features.use(cluster, "log")
         write_json(output / "feature-reads.json.xz", reads)
         features.wait_delivered(receiver)
 
         workloads = {"archived": archived, "snapshot": in_snapshot, "default": in_log}
-        _write_expected_state(cluster, workloads, output)
+        tokens = {tenant: each.tokens for tenant, each in workloads.items()}
+        tokens |= {tenant: record["tokens"] for tenant, record in transparent.tenants.items()}
+        _write_expected_state(cluster, tokens, output)
         node.kill()
         assert before and snapshots(node) == before, "the last workload must be in the log only"
-        pack(output / "node.tar.xz", [node.data_dir, *(scratch / name for name in SECRETS)])
+        pack_node(output / "node.tar.xz", cluster)
 
         node.start().wait_ready()
         requests = [r | {"retry": replay(cluster.urls, r)} for each in workloads.values() for r in each.keyed]
@@ -78,18 +86,12 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         cluster.cli("cluster", "backup", output / "cluster.backup")
 
 
-def _finish_operations(api: Api, count: int) -> None:
-    for _ in range(count):
-        operation = api.call("POST", "/v1/operations", {"resource": "a/b", "action": "c", "command": {}})
-        api.call("POST", f"/v1/operations/{operation['id']}/cancel", {})
-
-
-def _wait_signed(node: Node) -> None:
+def wait_signed(node: Node) -> None:
     wait_until("all audit records are signed", lambda: node.metric("ringfence_audit_unsigned_records") == 0)
 
 
 def _write_audit_export(cluster: Cluster, auditor: Api, archive: Path) -> None:
-    _wait_signed(cluster.nodes[0])
+    wait_signed(cluster.nodes[0])
     names = ("export.jsonl", "audit.key", "head.json", "jwks.json", "decrypted.jsonl")
     export, key, head, jwks, decrypted = files = [cluster.directory / name for name in names]
     export.unlink(missing_ok=True)
@@ -118,18 +120,18 @@ def _write_sdk_stores(build: Build, cluster: Cluster, workload: Workload, output
         pack(output / f"{sdk}-intents.tar.xz", [store, results])
 
 
-def _write_expected_state(cluster: Cluster, workloads: dict[str, Workload], output: Path) -> None:
+def _write_expected_state(cluster: Cluster, tokens: dict[str, dict[str, str]], output: Path) -> None:
     node = cluster.nodes[0]
-    _wait_signed(node)
+    wait_signed(node)
     gauges = ("fence", "leases", "runs", "tokens", "request_records", "archived_operations")
     metrics = {f"ringfence_{name}": node.metric(f"ringfence_{name}") for name in gauges}
     assert all(metrics.values()), metrics
     expected = {
         "cluster": cluster.operator.call("GET", "/v1/cluster")["cluster"],
-        "audit_head": workloads["default"].api("auditor").call("GET", "/v1/audit/head"),
+        "audit_head": Api(cluster.urls, tokens["default"]["auditor"]).call("GET", "/v1/audit/head"),
         "metrics": metrics,
-        "tokens": {tenant: each.tokens for tenant, each in workloads.items()},
-        "state": {tenant: visible_state(cluster.urls, each.tokens) for tenant, each in workloads.items()},
+        "tokens": tokens,
+        "state": {tenant: visible_state(cluster.urls, each) for tenant, each in tokens.items()},
     }
     write_json(output / "node-state.json.xz", expected)
 

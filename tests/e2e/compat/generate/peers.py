@@ -1,7 +1,7 @@
 """Captures the peer protocol on a three-node cluster."""
 
 from collections import defaultdict
-from contextlib import closing
+from contextlib import ExitStack, closing
 from io import BytesIO
 from pathlib import Path
 
@@ -12,8 +12,9 @@ from ..peer_traffic import recorded_frames, start_recording
 from ..replication import CONFIG, ENTRIES_UNTIL_PURGE, append_entries, transfer_leadership
 from ..workload import Workload
 from .build import Build
+from .transparent import TransparentFixtures
 
-MAX_FILE_BYTES = 400_000
+MAX_FILE_BYTES = 800_000
 # Hexadecimal digits kept per message variant, beyond its first frame.
 VARIANT_BUDGET = 220_000
 # The enum variants that the capture must contain. Raft response 5 (`Failed`) needs a failing node.
@@ -55,6 +56,8 @@ def _exercise(cluster: Cluster) -> None:
     failed.stop()
     append_entries(cluster, run, ENTRIES_UNTIL_PURGE - cluster.leader().applied_index)
     cluster.wait_caught_up(failed.start().wait_ready())
+    with ExitStack() as stack:
+        TransparentFixtures(cluster, stack).run("forwarded", cluster.followers()[0].url)
     _change_members(cluster)
 
 

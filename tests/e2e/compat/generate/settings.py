@@ -8,6 +8,8 @@ from pathlib import Path
 from gateway.real.sshd import KeyPair
 from helm.chart import variants
 
+from ..transparent.presets import PRESETS, SECRET_FILES, preset_writes
+from ..transparent.upstreams import preset_config
 from .build import Build
 from .files import pack, write_json
 
@@ -15,6 +17,8 @@ VERSION = '{"metadata": {"name": "flags", "resourceVersion": "7"}, "data": {"b":
 CONFIGMAPS = "/kubernetes/api/v1/namespaces/prod/configmaps"
 ISSUES = "/gitea/api/v1/repos/Owner/APP/issues"
 REFUND = "/billing/eu/Shop/orders/007/refunds/a%2Fb?z=1&expand=x:y"
+EXAMPLES = ("gitea.toml", "kubernetes.toml", "webdav.toml")
+SECRETS = ("gitea.token", "kubernetes.token", "webdav.password", "secret", "key-id", *SECRET_FILES)
 # For each configuration, the arguments of `gateway check`.
 CHECKS: dict[str, list[list[str]]] = {
     "container.toml": [[]],
@@ -27,6 +31,7 @@ CHECKS: dict[str, list[list[str]]] = {
         ["POST", f"{CONFIGMAPS}?fieldManager=agent", "--body", VERSION],
         ["PUT", f"{CONFIGMAPS}/flags", "--body", VERSION],
     ],
+    "webdav.toml": [["MOVE", "/dav/a/b.txt", "--header", "Destination: /dav/c.txt"]],
     "every-key.toml": [
         ["POST", REFUND, "--body", '{"ticket": 8, "amount": 10.10}', "--header", "Stripe-Account: acct_1"],
         ["GET", "/basic/reports/1"],
@@ -52,7 +57,7 @@ def _write_gateway_configs(build: Build, deployment: Path, directory: Path, outp
     node, source = deployment / "node-1", build.source
     copies = {
         "container.toml": source / "cluster/container/gateway/gateway.toml",
-        **{name: source / "examples/gateway" / name for name in ("gitea.toml", "kubernetes.toml")},
+        **{name: source / "examples/gateway" / name for name in EXAMPLES},
         **dict.fromkeys(("ca.pem", "kubernetes-ca.pem"), node / "ca.pem"),
         "cert.pem": node / "node.pem",
         "key.pem": node / "node-key.pem",
@@ -60,16 +65,21 @@ def _write_gateway_configs(build: Build, deployment: Path, directory: Path, outp
     every_key = Path(__file__).with_name("every-key.toml").read_text()
     files = {
         **{name: file.read_text() for name, file in copies.items()},
-        **{name: secrets.token_hex(16) for name in ("gitea.token", "kubernetes.token", "secret", "key-id")},
+        **{name: secrets.token_hex(16) for name in SECRETS},
         "web1.key": KeyPair().private,
         "every-key.toml": every_key.replace("HOST_KEY", KeyPair().public),
     }
+    arguments = dict(CHECKS)
+    for preset, upstream in PRESETS.items():
+        for name, options in {f"preset-{preset}.toml": [], f"routes-{preset}.toml": ["--routes"]}.items():
+            files[name] = preset_config(build.binaries, preset, *options)
+            arguments[name] = _preset_checks(upstream)
     for name, text in files.items():
         (directory / name).touch(mode=0o600)
         (directory / name).write_text(text)
 
     checks = []
-    for name, requests in CHECKS.items():
+    for name, requests in arguments.items():
         for args in requests:
             result = build.binaries.cli(
                 "gateway", "check", "--config", directory / name, "--output", "json", *args
@@ -77,6 +87,15 @@ def _write_gateway_configs(build: Build, deployment: Path, directory: Path, outp
             checks.append({"config": name, "args": args, "output": json.loads(result.stdout)})
     write_json(directory / "checks.json", checks)
     pack(output / "gateway-configs.tar.xz", directory.iterdir())
+
+
+def _preset_checks(upstream: str) -> list[list[str]]:
+    return [
+        [write.method, write.path, "--body", write.body]
+        + [f"--header={name}: {value}" for name, value in write.headers.items()]
+        for write in preset_writes("app")
+        if write.path.startswith(f"/{upstream}/")
+    ]
 
 
 def _write_helm_values(build: Build, scratch: Path, output: Path) -> None:

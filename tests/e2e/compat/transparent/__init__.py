@@ -1,0 +1,1 @@
+"""Upstreams, writes and load for the compatibility tests of transparent mode, presets and MCP tools."""

@@ -1,0 +1,34 @@
+"""Writes in the protocol of each preset."""
+
+from ..shop import FORM, Write
+
+# The default upstream name of each preset.
+PRESETS = {
+    "s3": "files",
+    "git": "code",
+    "kubernetes": "k8s",
+    "terraform": "states",
+    "github": "github",
+    "stripe": "stripe",
+}
+SECRET_FILES = ["files.id", *(f"{name}.secret" for name in PRESETS.values())]
+
+
+def preset_writes(name: str) -> list[Write]:
+    """Return writes whose paths contain `name`."""
+    update = f"{'1' * 40} {'0' * 40} refs/heads/topic\n"
+    push = {"Content-Type": "application/x-git-receive-pack-request"}
+    batch = "<Delete><Object><Key>a</Key></Object><Object><Key>b/c</Key></Object></Delete>"
+    maps = f"/k8s/api/v1/namespaces/{name}/configmaps"
+    return [
+        Write(f"/files/{name}/a%20b.txt", "text", {"X-Amz-Meta-Owner": "ada"}, "PUT"),
+        Write(f"/files/{name}?delete", batch, {"Content-Type": "application/xml"}),
+        Write(f"/code/Acme/{name}.git/git-receive-pack", f"{len(update) + 4:04x}{update}0000", push),
+        Write(f"{maps}?fieldManager=agent", '{"metadata": {"name": "flags"}}'),
+        Write(f"{maps}/flags", '{"data": {}}', {"Content-Type": "application/merge-patch+json"}, "PATCH"),
+        Write(f"/states/{name}/network", '{"version": 4, "serial": 1}'),
+        Write(f"/github/repos/Acme/{name}/issues", '{"title": "Disk full"}'),
+        Write(f"/github/repos/Acme/{name}/contents/A.md", '{"branch": "main", "content": ""}', method="PUT"),
+        Write(f"/stripe/v1/customers/cus_{name}", "metadata[tier]=gold", FORM),
+        Write(f"/stripe/v1/charges/ch_{name}/refunds", "amount=500", FORM),
+    ]
