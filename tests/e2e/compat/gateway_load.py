@@ -54,24 +54,29 @@ class GatewayLoad:
             task.result()
 
     def _write_rounds(self, writer: int) -> None:
-        for number in itertools.count():
-            for write in ordinary_writes(f"{writer}-{number}"):
-                if self._stopping.wait(PAUSE_S):
-                    return
-                response = self._send(write, writer)
-                assert response.is_success, f"{write}: {response.text}"
-                self.acknowledged.append((write, summary(response)))
-                assert_replays(self._send(write, writer + 1), summary(response), write)
+        while not self._stopping.is_set():
+            self._round(writer, self._rounds[writer])
             self._rounds[writer] += 1
 
-    def _send(self, write: Write, preferred: int) -> httpx.Response:
+    def _round(self, writer: int, number: int) -> None:
+        for write in ordinary_writes(f"{writer}-{number}"):
+            self._write_and_retry(write, writer)
+
+    def _write_and_retry(self, write: Write, writer: int) -> None:
+        self._stopping.wait(PAUSE_S)
+        response = self._send(write, writer, self._run)
+        assert response.is_success, f"{write}: {response.text}"
+        self.acknowledged.append((write, summary(response)))
+        assert_replays(self._send(write, writer + 1, self._run), summary(response), write)
+
+    def _send(self, write: Write, preferred: int, run: Api) -> httpx.Response:
         """Retry with the same key, as a client behind a load balancer does."""
         turns = itertools.count(preferred)
 
         def attempt() -> httpx.Response | None:
             replica = self._replicas[next(turns) % len(self._replicas)]
             may_conflict = replica.binaries == self._binaries_0_1_1 and write.path.endswith(RESPELLED)
-            response = write.send(replica, self._run)
+            response = write.send(replica, run)
             if may_conflict and error_code(response) == "fingerprint_conflict":
                 return None
             return None if error_code(response) in RETRYABLE else response

@@ -2,26 +2,21 @@
 
 import pytest
 
-from harness import holds_for, reserve_port, wait_until
+from harness import reserve_port
 from harness.gateway import Gateway
 
 from .gateway_load import GatewayLoad
 from .levels import levels, wait_level_raised
 from .releases import since
-from .replication import CONFIG
+from .rolling import assert_nodes_agree, upgrade_node, upgrade_replica
 from .shop import SCOPE, SECRETS, assert_replays, summary
 from .unfinished import Parties
 from .workload import HOUR_MS
 
-# Nodes poll each other's feature levels and state digests once a second.
-SEVERAL_POLLS_S = 3
-
 
 @pytest.fixture
-def cluster(make_cluster, old, release):
-    cluster = make_cluster(binaries=old, config=CONFIG)
-    wait_until(f"{release} has reached its feature level", lambda: levels(cluster) == {release.level})
-    return cluster
+def cluster(old_cluster):
+    return old_cluster
 
 
 @pytest.fixture
@@ -34,18 +29,6 @@ def replicas(cluster, shop, cleanup, tmp_path):
         return gateway.start()
 
     return [start("first"), start("second")]
-
-
-def upgrade_node(cluster, node, binaries):
-    assert node.stop() == 0, node.log
-    node.binaries = binaries
-    cluster.wait_caught_up(node.start().wait_ready())
-
-
-def upgrade_replica(gateway, binaries):
-    assert gateway.process.stop() == 0, gateway.log
-    gateway.binaries = binaries
-    gateway.start()
 
 
 @since("0.1.1")
@@ -97,9 +80,4 @@ def test_every_key_replays_after_an_upgrade_under_load(
     assert shop.effects == {write.effect: 1 for write in writes}
     operations = parties.approver.items("/v1/operations", limit=1000)
     assert [operation["state"] for operation in operations] == ["succeeded"] * len(writes)
-    # `metric` fails if a node has exited, which it does when its state digest differs.
-    holds_for(
-        "all nodes agree",
-        lambda: not any(node.metric("ringfence_audit_differs") for node in cluster.nodes),
-        SEVERAL_POLLS_S,
-    )
+    assert_nodes_agree(cluster)
