@@ -5,7 +5,6 @@ use crate::{
     state::{ApplyContext, State, empty_reply},
     stored::archive_entry::ArchiveLookup,
 };
-use alloc::format;
 use ringfence_protocol::refusal::Violation;
 
 impl State {

@@ -1,5 +1,4 @@
 //! The table of roles and permissions, shared by `apply`, the HTTP routes and the OpenAPI document.
-use alloc::{format, string::String, vec::Vec};
 use ringfence_protocol::{
     Role,
     refusal::{Detail, Violation},

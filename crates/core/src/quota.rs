@@ -16,7 +16,6 @@ use crate::{
         records::{RequestRecord, TenantRecord, TenantUsage},
     },
 };
-use alloc::format;
 use ringfence_protocol::{Tenant, refusal::Limit};
 
 /// A tenant's quota as a multiple of the free capacity.

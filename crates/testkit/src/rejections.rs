@@ -12,6 +12,7 @@ use ringfence_core::{
 use ringfence_protocol::{
     ApprovalId, LeaseId, Mode, OperationId, RunId,
     gateway::{AttemptOutcome, GatewayFreeze, GatewayWrite, ReadCheck, WriteEffect},
+    refusal::{Limit, Refusal, Violation},
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -49,6 +50,38 @@ pub fn log(level: u32) -> Vec<Command> {
     recorder.policies(a);
     recorder.approvals(a);
     recorder.world.log.unwrap()
+}
+
+/// Returns the other rejections that a write can store. Most need a full table or a lagging index.
+pub fn rare() -> Vec<Refusal> {
+    let (operation, lease, run) = (OperationId::from_bits(1), LeaseId::from_bits(2), RunId::from_bits(3));
+    let stale = |change| json!({"Write": {"resource": "a/b", "cause": {"StaleRead": [change, null]}}});
+    let general: Vec<Refusal> = parse(json!([
+        "NotReady", "FingerprintConflict", "RequestRecordsFull", {"NotFound": "Run"}, {"NotFound": "Lease"},
+        {"NotFound": "Operation"}, {"OutOfScope": "a/b"}, {"LeaseEnded": {"lease": lease, "reason": "expired"}},
+    ]));
+    let of_operations: Vec<_> = parse(json!([
+        "KeyRetired", "Full", "LookupOutdated", {"OutcomeUnknown": operation}, {"StaleVersion": "a/b"},
+        {"InProgress": {"operation": operation, "state": "running", "resource": "a/b"}},
+        {"Approval": "Required"}, {"Approval": "Pending"}, {"Approval": "Denied"}, {"Approval": "Expired"},
+        {"Approval": "Consumed"}, {"Approval": {"Overtaken": {"operation": operation, "resource": "a/b"}}},
+        stale(Value::Null), stale(json!({"operation": operation, "run": run, "at": "2024-01-01T00:00:00.000Z"})),
+    ]));
+    let limits: Vec<Limit> = parse(json!([
+        {"LeasesPerRun": 1}, {"Leases": 1}, {"Entries": 1}, "Fences", {"Waiters": 1}, {"WaitersPerScope": [1, "a/b"]},
+        {"LeaseShare": [2, 1]}, {"EntryShare": [2, 1]}, {"WaiterShare": [2, 1]}, {"UndeliveredWrites": 1},
+    ]));
+    let violations = [
+        Refusal::Forbidden(Violation::OtherOwner(operation, "admin:a".parse().unwrap()).into()),
+        Refusal::InvalidTransition(Violation::NotGranted(lease).into()),
+    ];
+    let of_operations = of_operations.into_iter().map(Refusal::Intent);
+    general
+        .into_iter()
+        .chain(of_operations)
+        .chain(limits.into_iter().map(Refusal::from))
+        .chain(violations)
+        .collect()
 }
 
 impl Recorder {

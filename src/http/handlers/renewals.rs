@@ -15,7 +15,7 @@ use crate::{
 };
 use ringfence_core::{Now, Renewed, Reply, RequestKind};
 use ringfence_protocol::{
-    LeaseId, Problem, RunId,
+    LeaseId, RunId,
     api::{
         EndedLease, Heartbeat, Heartbeats, Lease, RenewLease, RenewLeases, RenewalResult, RenewedLease,
         RenewedLeases,

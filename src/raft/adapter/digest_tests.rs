@@ -9,6 +9,11 @@ use crate::{
 };
 use ringfence_audit::hex;
 use ringfence_core::State;
+use ringfence_protocol::{
+    format::level_9_text,
+    refusal::{Cause, Refusal},
+};
+use ringfence_testkit::rejections;
 use sha2::{Digest, Sha256};
 use std::fs;
 
@@ -17,7 +22,7 @@ fn digests(level: u32) -> [String; 2] {
     let directory = tempfile::tempdir().unwrap();
     let journal = Journal::open(directory.path(), JournalConfig::default(), None).unwrap();
     let (mut state, mut states) = (State::new(), Sha256::new());
-    for (log_index, command) in (1..).zip(ringfence_testkit::rejections::log(level)) {
+    for (log_index, command) in (1..).zip(rejections::log(level)) {
         let EntryEffects { command, level, who, came, events, classes, archived, .. } =
             apply_command(&mut state, command.to_bytes().into()).unwrap().caused;
         journal.record(AppliedEntry { log_index, command, level, who, came, events, classes });
@@ -35,4 +40,37 @@ fn digests(level: u32) -> [String; 2] {
 #[test]
 fn rejections_at_level_9_are_stored_as_release_0_1_2_stores_them() {
     assert_eq!(digests(9), ["2b7049da790e12f61408ed6a1b62759e", "646362204828f52f364329fc1e0c160c"]);
+}
+
+#[test]
+fn rejections_at_level_10_keep_their_bytes() {
+    assert_eq!(digests(10), ["7a12f20382cd26295516659751fdc6bb", "33e5996eac2592c895c3eac42dfb621f"]);
+}
+
+#[test]
+fn rejections_that_a_short_log_cannot_cause_keep_their_code_sentence_and_bytes() {
+    let mut digest = Sha256::new();
+    for refusal in rejections::rare() {
+        let stored = (refusal.code().as_str(), refusal.operation(), level_9_text::of_refusal(&refusal));
+        digest.update(postcard::to_allocvec(&(stored, Cause::of(refusal))).unwrap());
+    }
+    assert_eq!(hex(&digest.finalize()[..16]), "4573c12e15018cbe89914febb02b465f");
+}
+
+#[test]
+fn a_cause_does_not_depend_on_the_wording_of_its_rejection() {
+    let [one, other] = ["one", "other"].map(|text| Cause::of(Refusal::Forbidden(text.into())));
+    assert_eq!(one, other);
+    assert_eq!(ringfence_messages::text::of_cause(&one), "forbidden");
+}
+
+#[test]
+fn every_rejection_of_a_write_can_be_worded_from_its_stored_cause() {
+    let mut state = State::new();
+    let applied = rejections::log(10).into_iter().filter_map(|command| state.apply(command).reply.err());
+    for refusal in applied.chain(rejections::rare()) {
+        let stored = postcard::to_allocvec(&Cause::of(refusal.clone())).unwrap();
+        let worded = ringfence_messages::text::of_cause(&postcard::from_bytes(&stored).unwrap());
+        assert_eq!(worded, ringfence_messages::problem(refusal).detail);
+    }
 }

@@ -7,7 +7,7 @@ use crate::{
     outcome::{Refusal, Reply, Success, operation::OperationRefusal},
     state::{ApplyContext, State, transparent_writes::WriteRecord},
 };
-use alloc::{format, string::String};
+use alloc::format;
 use ringfence_protocol::{
     ApprovalId, Fingerprint, LeaseId, Mode, OperationId,
     OperationState::{self, Failed, Queued, Running, Succeeded, Unknown},

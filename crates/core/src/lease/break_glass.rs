@@ -9,10 +9,7 @@ use crate::{
     state::{ApplyContext, State, records::Owner},
     stored::text,
 };
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    format,
-};
+use alloc::collections::{BTreeMap, BTreeSet};
 use ringfence_protocol::{LeaseId, Reason, RunId, api::Authority, problem::EndReason};
 
 impl State {

@@ -16,7 +16,7 @@ use crate::{
         records::{LeaseExtras, LeaseRecord, Owner, RecordedResult, RunRecord, Stall, Timer},
     },
 };
-use alloc::{boxed::Box, format, string::ToString, vec::Vec};
+use alloc::{boxed::Box, format, vec::Vec};
 use ringfence_protocol::{
     Fence, LeaseId, Reason, RunId, Scope, Timestamp,
     api::{Lease, LeaseState, Previous, RunState, WriteSetEntry},

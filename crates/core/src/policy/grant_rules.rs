@@ -1,6 +1,6 @@
 //! Agreement between the cluster and its targets on which writes need approval.
 use crate::{command::validation::invalid, outcome::Refusal, state::State, stored::text};
-use alloc::{format, vec::Vec};
+use alloc::vec::Vec;
 use ringfence_protocol::{
     Action, ResourceId, Scope, Tenant,
     api::{ApprovalRule, Policies, PolicyRule, WriteSetEntry},

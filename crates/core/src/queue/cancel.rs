@@ -11,7 +11,6 @@ use crate::{
         records::{Owner, RecordedResult},
     },
 };
-use alloc::string::ToString;
 use ringfence_protocol::{LeaseId, RunId, api::Cancellation, problem::EndReason};
 
 impl State {

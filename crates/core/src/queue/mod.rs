@@ -19,7 +19,7 @@ use crate::{
         wait_queue::{QueueEntry, Seq},
     },
 };
-use alloc::{boxed::Box, collections::BTreeMap, format, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use blockers::LeaseRequestRef;
 use ringfence_protocol::{
     LeaseId, RunId, Scope, Tenant, Timestamp,

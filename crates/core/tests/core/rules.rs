@@ -4,7 +4,7 @@ use ringfence_core::{
     Actor, GrantQuery, LeaseFilter, Now, Refusal, Request, RequestKind, level, limits, outcome::ObjectKind,
 };
 use ringfence_protocol::{
-    ErrorCode, LeaseId, Mode, Problem, RunId, Timestamp, TokenId,
+    ErrorCode, LeaseId, Mode, RunId, Timestamp, TokenId,
     api::{LeaseState, MAX_WRITE_SET},
     problem::EndReason,
 };

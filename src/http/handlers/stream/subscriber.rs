@@ -114,9 +114,7 @@ impl Subscriber {
         let actor = call.actor();
         let subject = authorize(&call.app, &actor, right).map_err(ApiError::refused)?;
         let no_tenant = || {
-            Refusal::Forbidden(
-                "the operator token has no tenant; use a role token or run credential".to_owned(),
-            )
+            Refusal::Forbidden("the operator token has no tenant; use a role token or run credential".into())
         };
         Ok(Self {
             app: Arc::clone(&call.app),

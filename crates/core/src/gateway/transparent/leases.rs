@@ -10,7 +10,7 @@ use crate::{
 };
 use alloc::{format, vec::Vec};
 use ringfence_protocol::{
-    LeaseId, Mode, OperationId, Reason, ResourceId, RunId, Scope,
+    LeaseId, Mode, OperationId, ResourceId, RunId, Scope,
     api::{Actions, Authority, Operation, WriteSetEntry},
     planted::{self, WriteBug},
     problem::EndReason,

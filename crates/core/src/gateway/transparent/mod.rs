@@ -23,7 +23,7 @@ use crate::{
 };
 use alloc::{boxed::Box, sync::Arc};
 use ringfence_protocol::{
-    Fingerprint, LeaseId, OperationId, OperationState, Problem, Reason, RunId, Tenant,
+    Fingerprint, LeaseId, OperationId, OperationState, Reason, RunId, Tenant,
     api::{CancelReason, Json, Operation, OperationResult, RunState},
     format::level_9_text,
     gateway::{AttemptOutcome, DETAILS, GatewayReport, GatewayStart, GatewayStatus, GatewayWrite, WriteWait},

@@ -13,7 +13,7 @@ use crate::{
         transparent_writes::WriteRecord,
     },
 };
-use alloc::{format, vec::Vec};
+use alloc::vec::Vec;
 use ringfence_protocol::{
     OperationId, OperationState, ResourceId, RunId, Tenant,
     api::{CancelReason, Operation},

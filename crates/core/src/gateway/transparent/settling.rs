@@ -10,12 +10,11 @@ use crate::{
         transparent_writes::{Hold, WriteRecord},
     },
 };
-use alloc::{format, sync::Arc};
+use alloc::sync::Arc;
 use ringfence_protocol::{
     OperationId,
     OperationState::{AwaitingApproval, Canceled, Failed, Queued, Running, Succeeded, Unknown},
-    Reason,
-    api::{CancelReason, Operation},
+    api::Operation,
     planted::{self, WriteBug},
     refusal::Cause,
 };

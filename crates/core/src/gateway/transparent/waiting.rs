@@ -13,7 +13,7 @@ use crate::{
 use alloc::boxed::Box;
 use ringfence_protocol::{
     LeaseId, OperationId, OperationState, RunId,
-    api::{CancelReason, Conflict, Operation},
+    api::{Conflict, Operation},
     gateway::{GatewayWait, WriteWait},
     refusal::{Cause, WriteCause, WriteRefusal},
 };
