@@ -12,10 +12,10 @@ use std::{
 };
 use tokio_postgres::{Client, Config, NoTls};
 
-/// Initializes a database in the directory and serves it until standard input closes, then cleans up.
+/// Serves the database in the directory until standard input closes, then cleans up.
 /// Standard input closes however the parent exits.
 const SUPERVISE: &str = r#"
-    cd "$1" && "$2/initdb" --pgdata=data --auth=trust --username=postgres --no-sync --encoding=UTF8 --locale=C || exit 1
+    cd "$1" || exit 1
     echo 'fsync = off' >>data/postgresql.conf
     "$2/postgres" -D data -k "$1" -c listen_addresses= -c max_connections=60 -c deadlock_timeout=200ms &
     server=$!
@@ -35,6 +35,7 @@ static SERVER: LazyLock<Server> = LazyLock::new(Server::start);
 impl Server {
     fn start() -> Self {
         let directory = tempfile::Builder::new().prefix("ringfence-pg-").tempdir().unwrap().keep();
+        initialize(&directory);
         let mut command = unprivileged(&directory);
         command.args(["sh", "-c", SUPERVISE, "sh"]).arg(&directory).arg(programs());
         let log = fs::File::create(directory.join("log")).unwrap();
@@ -48,6 +49,28 @@ impl Server {
         config.host_path(&self.directory).user("postgres").dbname(database);
         config
     }
+}
+
+fn run(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Creates `data` in the directory. `initdb` is slow, so its result is kept beside the test programs and copied.
+fn initialize(directory: &Path) {
+    let (initdb, data) = (programs().join("initdb"), directory.join("data"));
+    let name =
+        format!("postgres-{}-{}", directory.metadata().unwrap().uid(), initdb.metadata().unwrap().mtime());
+    let template = std::env::current_exe().unwrap().with_file_name(name);
+    if template.exists() {
+        return run(Command::new("cp").arg("-a").args([&template, &data]));
+    }
+    let options = "--pgdata=data --auth=trust --username=postgres --no-sync --encoding=UTF8 --locale=C";
+    run(unprivileged(directory).arg(initdb).args(options.split(' ')).current_dir(directory));
+    let partial = tempfile::tempdir_in(template.parent().unwrap()).unwrap();
+    run(Command::new("cp").arg("-a").arg(&data).arg(partial.path()));
+    // This fails if another test was first.
+    fs::rename(partial.path().join("data"), template).ok();
 }
 
 /// PostgreSQL does not run as root.
@@ -71,7 +94,7 @@ fn programs() -> PathBuf {
     let mut directories: Vec<_> = versions.map(|version| version.unwrap().path().join("bin")).collect();
     directories.extend(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()));
     let found = directories.into_iter().find(|directory| directory.join("initdb").is_file());
-    found.expect("PostgreSQL is not installed: `apt-get install postgresql`, or run scripts/test")
+    found.expect("PostgreSQL is not installed: `apt-get install postgresql`, or run scripts/setup postgres")
 }
 
 /// Creates an empty database and returns its connection settings.

@@ -10,7 +10,7 @@ use std::{
 
 #[test]
 fn journal_export_verifies_offline_decrypts_and_contains_no_secrets() {
-    let local = Local::start();
+    let local = Local::start_three();
     let canary = "c4n4ry-that-nobody-may-write-down";
     let run = local.json(&["run", "create", canary, "--label", &format!("note={canary}")]);
     let run = run["id"].as_str().unwrap();

@@ -115,7 +115,7 @@ fn url_and_token_override_the_directory() {
     let local = Local::start();
     let file = local.cluster_json();
     let (url, token) =
-        (file["nodes"][2]["api"].as_str().unwrap(), file["tokens"]["auditor"].as_str().unwrap());
+        (file["nodes"][0]["api"].as_str().unwrap(), file["tokens"]["auditor"].as_str().unwrap());
     let mut command = local.command(&["run", "create", "x"]);
     let refused = command.env("RINGFENCE_URL", url).env("RINGFENCE_TOKEN", token).output().unwrap();
     assert_eq!(refused.status.code(), Some(4), "{}", stderr(&refused));

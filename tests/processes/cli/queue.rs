@@ -211,7 +211,7 @@ fn waiter_is_granted_and_notified_when_a_killed_holders_lease_expires() {
 
 #[test]
 fn queued_commands_keep_waiting_when_their_node_is_killed() {
-    let local = Local::start();
+    let local = Local::start_three();
     let held = acquire(&local, &run(&local, "holder"), SCOPE);
     let first = exec(&local, None, "echo first >> log");
     waiting(&local, 1);

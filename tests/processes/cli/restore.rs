@@ -23,7 +23,7 @@ fn names(directory: &Path) -> Vec<String> {
 
 #[test]
 fn restore_brings_up_all_local_nodes_and_moves_old_data_aside() {
-    let mut local = Local::start();
+    let mut local = Local::start_three();
     let kept = acquire(&local, "svc/kept");
     let file = local.dir().join("monday.backup");
     let backup = file.to_str().unwrap();
@@ -66,7 +66,7 @@ fn restore_brings_up_all_local_nodes_and_moves_old_data_aside() {
 
 #[test]
 fn backup_requires_a_regular_file_and_restore_keeps_unrelated_files() {
-    let mut local = Local::start();
+    let mut local = Local::start_three();
     for other in ["-", "/dev/null"] {
         let refused = local.command(&["cluster", "backup", other]).output().unwrap();
         assert_eq!(refused.status.code(), Some(2), "{}", stderr(&refused));
@@ -87,7 +87,7 @@ fn backup_requires_a_regular_file_and_restore_keeps_unrelated_files() {
 
 #[test]
 fn restore_populates_a_new_directory_and_invalid_backup_changes_nothing() {
-    let mut local = Local::start();
+    let mut local = Local::start_three();
     acquire(&local, "svc/kept");
     let file = local.dir().join("monday.backup");
     ok(&local, &["cluster", "backup", file.to_str().unwrap()]);

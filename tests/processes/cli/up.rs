@@ -20,7 +20,7 @@ fn mode(local: &Local, name: &str) -> u32 {
 
 #[test]
 fn up_reports_readiness_and_writes_connection_details() {
-    let local = Local::start();
+    let local = Local::start_three();
     let file = local.cluster_json();
     assert_eq!(members(&file), ["cluster", "nodes", "tokens"]);
     assert_eq!(
@@ -44,7 +44,7 @@ fn up_reports_readiness_and_writes_connection_details() {
 
 #[test]
 fn each_role_has_a_working_token() {
-    let local = Local::start();
+    let local = Local::start_three();
     for role in ["operator", "admin", "orchestrator", "target", "approver", "auditor"] {
         local.json(&["cluster", "status", "--role", role]);
     }
@@ -59,7 +59,7 @@ fn each_role_has_a_working_token() {
 
 #[test]
 fn cluster_resumes_from_its_directory_after_all_processes_are_killed() {
-    let mut local = Local::start();
+    let mut local = Local::start_three();
     let run = local.json(&["run", "create", "long"]);
     let run = run["id"].as_str().unwrap();
     let lease =
@@ -79,7 +79,7 @@ fn cluster_resumes_from_its_directory_after_all_processes_are_killed() {
 
 #[test]
 fn second_up_in_a_directory_fails_without_affecting_the_first() {
-    let local = Local::start();
+    let local = Local::start_three();
     let second = ringfence().args(["up", "--dir"]).arg(local.dir()).output().unwrap();
     assert_eq!(second.status.code(), Some(1));
     assert!(stderr(&second).contains("another `ringfence up` is running in"), "{}", stderr(&second));
@@ -88,7 +88,7 @@ fn second_up_in_a_directory_fails_without_affecting_the_first() {
 
 #[test]
 fn settings_of_an_existing_directory_are_not_changed_silently() {
-    let mut local = Local::start();
+    let mut local = Local::start_three();
     local.stop();
     for (option, value, named) in [("--nodes", "5", "3 nodes"), ("--port", "7101", "port")] {
         let done = ringfence().args(["up", option, value, "--dir"]).arg(local.dir()).output().unwrap();
@@ -112,7 +112,7 @@ fn port_in_use_error_names_the_port_and_the_fix() {
 
 #[test]
 fn node_exit_is_reported_with_a_working_restart_command() {
-    let local = Local::start();
+    let local = Local::start_three();
     let file = local.cluster_json();
     let node = &file["nodes"][1];
     kill_process(local.node_pids()[1], Signal::KILL).unwrap();
@@ -130,7 +130,7 @@ fn node_exit_is_reported_with_a_working_restart_command() {
 
 #[test]
 fn stopping_up_stops_the_nodes_and_orphaned_nodes_are_reported() {
-    let mut local = Local::start();
+    let mut local = Local::start_three();
     let nodes = local.node_pids();
     assert_eq!(local.stop(), Some(0));
     assert!(!nodes.into_iter().any(is_alive));
@@ -146,7 +146,7 @@ fn stopping_up_stops_the_nodes_and_orphaned_nodes_are_reported() {
 
 #[test]
 fn serve_option_overrides_the_config_file() {
-    let local = Local::start();
+    let local = Local::start_three();
     let config = local.dir().join("node-1.toml");
     let mut serve = ringfence();
     let done = serve.args(["serve", "--node-id", "0", "--config"]).arg(config).output().unwrap();

@@ -211,6 +211,7 @@ impl Cluster {
     }
 
     /// Starts a stopped node as the next build, which supports one more feature level.
+    #[cfg_attr(not(feature = "planted"), expect(dead_code, reason = "only that build can pretend"))]
     pub(crate) fn spawn_next_build(&mut self, id: u64) {
         self.spawn_with(id, false, Some((planted::LEVELS_AHEAD, "1")));
     }

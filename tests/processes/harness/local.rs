@@ -20,11 +20,21 @@ pub(crate) struct Local {
 }
 
 impl Local {
+    /// Starts one node, which is enough unless the test is about the nodes.
     pub(crate) fn start() -> Self {
+        Self::start_with(&["--nodes", "1"])
+    }
+
+    /// Starts the default cluster of `up`.
+    pub(crate) fn start_three() -> Self {
+        Self::start_with(&[])
+    }
+
+    fn start_with(options: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let dir = directory.path().to_owned();
         let mut local = Self { dir, _directory: Some(directory), up: None, ready: String::new() };
-        local.start_again();
+        local.run_up(options);
         local
     }
 
@@ -37,8 +47,12 @@ impl Local {
 
     /// Runs `up` again in the same directory.
     pub(crate) fn start_again(&mut self) {
+        self.run_up(&[]);
+    }
+
+    fn run_up(&mut self, options: &[&str]) {
         let mut up = ringfence();
-        up.args(["up", "--port", "0", "--dir"]).arg(self.dir());
+        up.args(["up", "--port", "0", "--dir"]).arg(self.dir()).args(options);
         let log = fs::File::create(self.dir().join("up.log")).unwrap();
         let mut child = up.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
         let out = BufReader::new(child.stdout.take().unwrap());
