@@ -25,6 +25,7 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 22
+      - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install
       - run: .github/fetch-vectors "$RUNNER_TEMP/vectors"
       - run: .ci/run

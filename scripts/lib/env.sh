@@ -9,6 +9,11 @@ export npm_config_update_notifier=false
 # Cargo reuses a build only if the packages and features match, so every test command selects the same ones.
 # shellcheck disable=SC2034
 workspace=(--workspace --exclude ringfence-bench --all-features --locked)
+# The build of the README's two commands. It has no injected bugs, and optimizes less. It is not incremental,
+# which shortens the first build; set CARGO_INCREMENTAL=1 if you edit the code.
+# shellcheck disable=SC2034
+basic=(--profile dev --config build.incremental=false --workspace --exclude=ringfence-{bench,chaos,instructions}
+  --features ringfence-guard/sqlx --locked --target-dir target)
 
 # Builds programs as the tests do, so that neither recompiles after the other.
 build_for_tests() { cargo build --profile test "${workspace[@]}" "$@"; }

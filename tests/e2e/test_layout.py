@@ -75,18 +75,23 @@ def test_imports_are_acyclic(crate, module, imported):
         pytest.fail("; ".join(f"{graph[b][a]} imports {a}" for a, b in pairwise(cycle)))
 
 
-def dependency_features(*selection):
-    """Return each third-party package that a Cargo command builds, with its features."""
-    command = ["cargo", "tree", "--locked", "--prefix", "none", "--format", "{p} {f}", *selection]
-    tree = subprocess.run(command, cwd=REPOSITORY, check=True, capture_output=True, text=True).stdout
-    return {line.removesuffix(" (*)") for line in tree.splitlines() if line and "(/" not in line}
+def dependencies(*selection):
+    """Return a line for each package that `cargo build` compiles, with its features."""
+    command = ["cargo", "tree", "--locked", "--edges=normal", "--prefix=none", "--format={p} {f}", *selection]
+    return subprocess.run(command, cwd=REPOSITORY, check=True, capture_output=True, text=True).stdout
 
 
-def test_the_tests_reuse_every_dependency_of_a_plain_build():
-    plain = dependency_features("--edges", "normal,build")
-    tests = dependency_features("--workspace", "--exclude", "ringfence-bench", "--all-features")
-    assert len(plain) > 100
-    assert plain - tests == set(), "enable the features of the tests in crates/test-features/Cargo.toml"
+def test_a_plain_build_has_no_test_clock_and_no_injected_bugs():
+    assert re.findall(r"(?m)^.*(?:test-util|planted).*", dependencies()) == []
+    assert "planted" in dependencies("--all-features")
+
+
+def test_replicated_code_cannot_reach_the_wording_of_a_message():
+    assert "ringfence-messages" in dependencies()
+    assert "ringfence-messages" not in dependencies("--package=ringfence-core")
+    wording = re.compile(r"\b(?:ringfence_messages|Problem|conflict_detail)\b")
+    for directory in ("crates/core/src", "src/audit/record"):
+        assert [file for file in (REPOSITORY / directory).rglob("*.rs") if wording.search(code(file))] == []
 
 
 def test_config_imports_no_other_server_module():

@@ -1,6 +1,6 @@
 //! Third-party test vectors, read from the directory in `RINGFENCE_VECTORS`.
 //!
-//! The tests are ignored by default; `scripts/test` runs them when the variable is set.
+//! The tests are ignored by default; `scripts/test --all` runs them when the variable is set.
 #![cfg(all(feature = "fingerprint", feature = "jws", feature = "headers"))]
 #![expect(clippy::unwrap_used, reason = "a test that can't go on has failed, and says why")]
 use std::{

@@ -1,0 +1,35 @@
+name: Long suites
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  suite:
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: [basic, rust, e2e, simulation, instructions, chaos, features, api, upgrade]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 22
+      - uses: mamba-org/setup-micromamba@v2
+      - run: rustup toolchain install
+      - run: sudo apt-get update && sudo apt-get install --yes valgrind
+        if: matrix.suite == 'instructions'
+      # Some faults and packages need root.
+      - run: sudo --preserve-env env "PATH=$PATH" scripts/test-long ${{ matrix.suite }}
+        env:
+          # Ubuntu's chromium package only installs a snap.
+          RINGFENCE_CHROMIUM: google-chrome
