@@ -30,14 +30,11 @@ def test_records_exports_and_replays_are_the_same_after_compression(make_cluster
     fill_a_segment_of_each_journal(tenant, node)
     key, operation = min(ids.items(), key=lambda item: item[1])
 
-    # Each export and restart appends records.
-    count = int(node.metric("ringfence_audit_records")) - 1
-
-    def observe(name):
+    def observe(name, line_count=None, record_count=None):
         lines = export(cluster, cluster.operator, tmp_path / name, "--all-tenants")
         return (
-            lines.read_text().splitlines()[1:count],
-            records(cluster, lines)[:count],
+            lines.read_text().splitlines()[1:][:line_count],
+            records(cluster, lines)[:record_count],
             tenant.auditor.call("GET", f"/v1/audit?operation={operation}&limit=2")["items"],
             tenant.orchestrator.call("POST", "/v1/operations", FILLER, key),
             tenant.orchestrator.call("GET", "/v1/operations?limit=100")["items"],
@@ -53,4 +50,5 @@ def test_records_exports_and_replays_are_the_same_after_compression(make_cluster
     wait_until("the segments are compressed", lambda: all(map(is_compressed, chain(*full))), 60)
     node.kill()
     node.start()
-    assert observe("after") == before
+    # The journal has grown since the first export.
+    assert observe("after", len(before[0]), len(before[1])) == before

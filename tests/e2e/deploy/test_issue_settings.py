@@ -179,16 +179,19 @@ def test_the_new_node_delivers_webhooks_while_it_leads(make_deployment, cleanup,
     settings = '\n[[webhooks]]\nname = "pager"\nurl_file = "pager.url"\nsecret_file = "pager.secret"\n'
     for node in deployment.nodes:
         configure(node.directory, settings, {"pager.url": pager.url, "pager.secret": pager.secret})
-    profile = deployment.start().create_tenant(tmp_path / "tenant")
+    # On a busy machine, an election could take the leadership from the new node.
+    patient = {"RINGFENCE_RAFT_ELECTION_MS": "1500"}
+    profile = deployment.start(patient).create_tenant(tmp_path / "tenant")
     new = DeployedNode(deployment, 4)
     cleanup.callback(new.kill)
     deployment.issue("--node", new.argument)
     # The directory must work on another host, without the others beside it.
     new.directory = new.directory.rename(tmp_path / "host")
+    new.env |= patient
     new.start()
     wait_until("the new node listens", lambda: new.get("/healthz").is_success)
     deployment.cli("cluster", "add", 4, new.peer_address)
-    deployment.cli("cluster", "leader", 4)
+    wait_until("node 4 leads", lambda: deployment.cli("cluster", "leader", 4, check=False).returncode == 0)
 
     deployment.api(profile, "admin").call("POST", "/v1/gateway/freeze", {"frozen": True, "reason": "drill 7"})
 

@@ -23,6 +23,8 @@ UNSTATED = re.compile(
     "|choose a tenant role|`tenant` is required when|listed twice|name a single action"
     "|cannot be combined|overlaps|(256|512) bytes|one to three of|either `person` or `tokens`"
     "|segment \\d+ is empty"
+    # JSON Schema cannot exclude the timestamps before 1970.
+    '|^(?=.*"field":"[^"]*[._]at").*out of range'
 )
 
 
