@@ -64,21 +64,24 @@ def up(tmp_path, binaries, spawn):
         cluster = spawn(binaries.ringfence, "up", *options, "--port", 0, cwd=tmp_path)
         wait_until("the gateway listens", lambda: "listening" in cluster.stdout or not cluster.running)
         assert cluster.running, cluster.stderr
+        return cluster.stdout.split()[1].split(",")[0]
 
     return start
 
 
 def test_readme(tmp_path, binaries, up, run):
-    setup, example, *_ = blocks("../README.md", "sh")
+    setup, example, guarded, *_ = blocks("../README.md", "sh")
     (tmp_path / "target").mkdir()
     (tmp_path / "target/debug").symlink_to(binaries.ringfence.parent)
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin/sleep").write_text(SLEEP)
     (tmp_path / "bin/sleep").chmod(0o755)
-    up(setup)
+    node = up(setup)
     output, shown = run(example), blocks("../README.md", "text")[0]
     assert re.fullmatch(pattern(re.sub(ID_OR_TIME, "…", shown)), output), output
     assert run("ringfence exec -- curl -s https://notes.test/plan") == "Do not release."
+    guarded = guarded.replace("8080", str(reserve_port())).replace("http://127.0.0.1:7101", node)
+    assert run(guarded) == blocks("../README.md", "text")[1]
 
 
 def test_exec_guide(up, run):
@@ -90,7 +93,6 @@ def test_exec_guide(up, run):
     assert re.fullmatch(pattern("".join(blocks("guides/exec.md", "text"))), output), output
 
 
-@pytest.mark.long
 def test_git_preset_and_coding_agent_guides(tmp_path, up, run, shell):
     page, host = "guides/gateway.md", "https://git.example.com"
     init, start, commands, *_ = blocks(page, "sh")

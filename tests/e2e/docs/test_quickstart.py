@@ -1,4 +1,4 @@
-"""The quickstart's commands print what it shows. Only the ports and `cargo run` are substituted."""
+"""The quickstart's commands print what it shows. Only the ports and `scripts/run` are substituted."""
 
 from harness import wait_until
 
@@ -11,8 +11,8 @@ def test_quickstart(tmp_path, binaries, spawn):
     (tmp_path / "target").mkdir()
     (tmp_path / "target/debug").symlink_to(binaries.ringfence.parent)
 
-    assert up.startswith("cargo run -- ")
-    cluster = spawn(binaries.ringfence, *up.split()[3:], "--port", 0, cwd=tmp_path)
+    assert up.startswith("scripts/run ")
+    cluster = spawn(binaries.ringfence, *up.split()[1:], "--port", 0, cwd=tmp_path)
     wait_until("the cluster starts", lambda: "\n" in cluster.stdout or not cluster.running)
     assert cluster.stdout.startswith("ready"), cluster.stderr
     node = cluster.stdout.split()[1].split(",")[0]
