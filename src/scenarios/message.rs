@@ -56,7 +56,8 @@ impl Message {
         if !is_raw && message.body.starts_with(b"{") {
             message.default_header("Content-Type", "application/json");
         }
-        if !is_raw && !(message.start.starts_with("GET ") && message.body.is_empty()) {
+        let is_plain_read = message.start.starts_with("GET ") && message.body.is_empty();
+        if !is_raw && !is_plain_read {
             message.default_header("Content-Length", &message.body.len().to_string());
         }
         message

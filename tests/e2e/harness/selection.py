@@ -1,7 +1,8 @@
 """A pytest plugin for the `matrix` marker and the `--slice` option."""
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from typing import Any
 
 import pytest
 
@@ -13,6 +14,12 @@ def first_in_ci(first: object, *others: object) -> list[object]:
     """Return parameters of which all but the first are `matrix` cases. A tuple holds several arguments."""
     arguments = (case if isinstance(case, tuple) else (case,) for case in others)
     return [first, *(pytest.param(*each, marks=pytest.mark.matrix) for each in arguments)]
+
+
+def in_ci(values: Collection[Any], *chosen: Any) -> list[Any]:
+    """Return the values of one parameter, with all but the chosen ones marked `matrix`."""
+    assert chosen and all(value in values for value in chosen), f"{chosen} is not a part of {values}"
+    return [value if value in chosen else pytest.param(value, marks=pytest.mark.matrix) for value in values]
 
 
 def choose_slice(commit: str, cases: Iterable[str]) -> set[str]:

@@ -9,8 +9,8 @@ import pytest
 from approvals.tenant import Run
 from harness import wait_until
 from harness.api import HTTP
+from harness.selection import in_ci
 
-from ..matrix import in_ci
 from ..real.support import run_client
 from ..real.test_gitea import create_token, gitea  # noqa: F401
 from .git_servers import GIT, OWNER, Gitea, HttpBackend, basic

@@ -9,7 +9,8 @@ from pathlib import Path
 import jsonschema
 import pytest
 
-from ..matrix import in_ci
+from harness.selection import in_ci
+
 from ..real.support import program
 from . import github_openapi as openapi
 from .github_mock import API, FIRST_COMMIT, HOST, REPO, TOKEN, GitHub, Repository

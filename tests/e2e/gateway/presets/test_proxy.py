@@ -22,10 +22,10 @@ from cryptography import x509
 from harness import wait_until
 from harness.gateway import MockUpstream, Reply
 from harness.ports import reserve_port
+from harness.selection import in_ci
 from harness.wait import holds_for
 
 from ..http_support import SECRET
-from ..matrix import in_ci
 from ..transparent.support import FILES, MIB
 from .exec_support import (
     CA_VARIABLES,

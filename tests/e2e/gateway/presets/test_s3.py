@@ -12,8 +12,8 @@ import pytest
 
 from approvals.tenant import Run
 from harness import reserve_port, wait_until
+from harness.selection import in_ci
 
-from ..matrix import in_ci
 from ..real.support import program, run_client
 from .seaweedfs import ACCESS_KEY_ID, HOST, SECRET_KEY, SeaweedFS, aws_program
 

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from ..matrix import in_ci
+from harness.selection import in_ci
+
 from .github_stripe_support import (
     Start,
     approve,

@@ -16,8 +16,8 @@ import pytest
 from approvals.tenant import Run
 from harness import Process, holds_for, wait_until
 from harness.gateway import MockUpstream, Reply
+from harness.selection import in_ci
 
-from ..matrix import in_ci
 from ..real.support import program, run_client
 
 PASSWORD = "state-store-7Qx9Lm4Vw"

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from harness import wait_until
+from harness.selection import in_ci
 
-from ..matrix import in_ci
 from .hosts import OK, TOOL_ERROR, code, sdk_host, text
 from .mock_server import Step
 from .support import KINDS, returns, tool_table

@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from ..matrix import in_ci
+from harness.selection import in_ci
+
 from .hosts import OK, TOOL_ERROR, code, text
 from .mock_server import Step
 from .support import HOLD, KINDS, STDIO, UNKNOWN, raises, returns

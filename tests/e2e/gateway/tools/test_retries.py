@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from harness import holds_for, wait_until
+from harness.selection import in_ci
 
-from ..matrix import in_ci
 from ..transparent.support import disconnect
 from .hosts import OK, code, text
 from .mock_server import Step

@@ -6,8 +6,8 @@ from itertools import pairwise
 import pytest
 
 from harness import wait_until
+from harness.selection import in_ci
 
-from ..matrix import in_ci
 from .hosts import OK, code, messages, text
 from .mock_server import Step
 from .support import HOLD, KINDS, returns

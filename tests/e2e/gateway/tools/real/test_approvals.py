@@ -5,8 +5,8 @@ import json
 import pytest
 
 from harness import wait_until
+from harness.selection import in_ci
 
-from ...matrix import in_ci
 from ...presets.github_stripe_support import approve, deny, operations
 from .hosts import CLIENTS, TIMEOUT_CODES, TRANSPORTS, CallError, rejection, text
 from .servers import filesystem, with_settings

@@ -5,7 +5,8 @@ import re
 
 import pytest
 
-from ...matrix import in_ci
+from harness.selection import in_ci
+
 from .hosts import CLIENTS, TRANSPORTS, Endpoint, text
 from .servers import everything, filesystem, serve_everything
 

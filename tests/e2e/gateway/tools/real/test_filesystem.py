@@ -7,8 +7,8 @@ import pytest
 
 from approvals.tenant import Run
 from harness import wait_until
+from harness.selection import in_ci
 
-from ...matrix import in_ci
 from ...presets.github_stripe_support import operations
 from .hosts import CLIENTS, TRANSPORTS, Endpoint, rejection, text
 from .servers import filesystem, installed, package, with_settings

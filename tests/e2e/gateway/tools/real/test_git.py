@@ -6,8 +6,8 @@ import signal
 import pytest
 
 from harness import holds_for, wait_until
+from harness.selection import in_ci
 
-from ...matrix import in_ci
 from ...presets.github_stripe_support import operations
 from .hosts import CLIENTS, TIMEOUT_CODES, TRANSPORTS, CallError, Endpoint, rejection
 

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from harness import Api, wait_until
+from harness.selection import in_ci
 
-from ...matrix import in_ci
 from .hosts import CLIENTS, Endpoint, rejection
 from .servers import combined, filesystem
 

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from harness import wait_until
+from harness.selection import in_ci
 
-from ...matrix import in_ci
 from .hosts import TRANSPORTS, Endpoint, rejection, text
 from .servers import command_setting, everything, filesystem, serve_everything
 
