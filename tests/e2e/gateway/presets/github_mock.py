@@ -1,130 +1,26 @@
-"""A stateful GitHub Enterprise Server, whose REST routes are checked against GitHub's OpenAPI document.
+"""A stateful GitHub Enterprise Server, which is held to GitHub's OpenAPI document and GraphQL schema.
 
 IDs and times are deterministic, so two mocks return the same bytes for the same requests.
 """
 
 import base64
-import hashlib
 import re
 import ssl
 import threading
 import traceback
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Any
-from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
-
-import graphql
+from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 from harness.gateway import MockUpstream, Received, Reply
 
+from . import github_graphql
 from . import github_openapi as openapi
+from .github_state import API, FIRST_COMMIT, HOST, TIMES, Rejected, Repository
 
-HOST = "github.example.test"
-API = f"https://{HOST}/api/v3"
 TOKEN = "ghp_canary7Qx2Zp9kLm4Vw8RtB3nY6cD1fG5hJ0"
 REPO = "/repos/{owner}/{repo}"
-TIMES = {"created_at": "2026-01-01T00:00:00Z", "updated_at": "2026-01-01T00:00:00Z"}
-FIRST_COMMIT = "a" * 40
-
-# The part of GitHub's GraphQL schema that the tests use.
-SCHEMA = graphql.build_schema("""
-    type Query { repository(owner: String!, name: String!): Repository, viewer: User! }
-    type Mutation { createIssue(input: CreateIssueInput!): CreateIssuePayload }
-    type User { id: ID!, login: String! }
-    type Ref { name: String! }
-    type Issue { id: ID!, number: Int!, title: String!, url: String! }
-    type Repository {
-        id: ID!, databaseId: Int, name: String!, owner: User!, hasIssuesEnabled: Boolean!
-        viewerPermission: String, defaultBranchRef: Ref, issue(number: Int!): Issue
-    }
-    input CreateIssueInput { repositoryId: ID!, title: String!, body: String }
-    type CreateIssuePayload { issue: Issue }
-""")
-
-
-class Rejected(Exception):
-    def __init__(self, status: int, message: str) -> None:
-        super().__init__(message)
-        self.status = status
-
-
-@dataclass
-class Repository:
-    id: int
-    name: str
-    issues: list[dict[str, Any]] = field(default_factory=list)
-    comments: list[dict[str, Any]] = field(default_factory=list)
-    files: dict[str, bytes] = field(default_factory=dict)
-    refs: dict[str, str] = field(default_factory=lambda: {"heads/main": FIRST_COMMIT})
-    merged: list[int] = field(default_factory=list)
-
-    @property
-    def url(self) -> str:
-        return f"{API}/repos/{self.name}"
-
-    def add_issue(self, title: str, body: str | None = None) -> int:
-        self.issues.append({"title": title, "body": body, "state": "open"})
-        return len(self.issues)
-
-    def issue(self, number: int) -> dict[str, Any]:
-        if not 1 <= number <= len(self.issues):
-            raise Rejected(404, "Not Found")
-        url = f"{self.url}/issues/{number}"
-        return openapi.complete(
-            "issue",
-            **self.issues[number - 1],
-            **TIMES,
-            id=self.id * 1000 + number,
-            node_id=f"I_{self.id}_{number}",
-            number=number,
-            url=url,
-            comments_url=f"{url}/comments",
-            repository_url=self.url,
-            html_url=f"https://{HOST}/{self.name}/issues/{number}",
-        )
-
-    def comment(self, number: int) -> dict[str, Any]:
-        comment = self.comments[number - 1]
-        return openapi.complete(
-            "issue-comment",
-            **TIMES,
-            id=number,
-            body=comment["body"],
-            url=f"{self.url}/issues/comments/{number}",
-            issue_url=f"{self.url}/issues/{comment['issue']}",
-        )
-
-    def file(self, path: str) -> dict[str, Any]:
-        if path not in self.files:
-            raise Rejected(404, "Not Found")
-        content = self.files[path]
-        sha = hashlib.sha1(b"blob %d\0%b" % (len(content), content)).hexdigest()
-        url, blob = f"{self.url}/contents/{quote(path)}?ref=main", f"{self.url}/git/blobs/{sha}"
-        page = f"https://{HOST}/{self.name}/blob/main/{quote(path)}"
-        return openapi.complete(
-            "content-file",
-            name=path.rpartition("/")[2],
-            path=path,
-            size=len(content),
-            sha=sha,
-            encoding="base64",
-            content=base64.b64encode(content).decode(),
-            url=url,
-            git_url=blob,
-            html_url=page,
-            download_url=f"{page}?raw=true",
-            _links={"self": url, "git": blob, "html": page},
-        )
-
-    def ref(self, name: str) -> dict[str, Any]:
-        if name not in self.refs:
-            raise Rejected(404, "Not Found")
-        sha = self.refs[name]
-        target = {"type": "commit", "sha": sha, "url": f"{self.url}/git/commits/{sha}"}
-        return openapi.complete(
-            "git-ref", ref=f"refs/{name}", url=f"{self.url}/git/refs/{name}", object=target
-        )
 
 
 @dataclass(frozen=True)
@@ -146,8 +42,8 @@ class Call:
 
     @property
     def number(self) -> int:
-        """The last parameter of the path."""
-        return int([*self.parameters.values()][-1])
+        """The parameter that follows the repository's name."""
+        return int([*self.parameters.values()][2])
 
 
 Handler = Callable[[Call], Reply]
@@ -228,9 +124,48 @@ def get_issue(call: Call) -> Reply:
 
 @route("PATCH", f"{REPO}/issues/{{issue_number}}")
 def edit_issue(call: Call) -> Reply:
-    call.repository.issue(call.number)
-    call.repository.issues[call.number - 1].update(call.body)
+    call.repository.find(call.number).update(call.body)
     return get_issue(call)
+
+
+@route("GET", f"{REPO}/issues/{{issue_number}}/labels")
+def list_labels(call: Call) -> Reply:
+    return Reply(200, call.repository.labels(call.number))
+
+
+@route("POST", f"{REPO}/issues/{{issue_number}}/labels")
+def add_labels(call: Call) -> Reply:
+    names = call.body if isinstance(call.body, list) else call.body["labels"]
+    call.repository.find(call.number).add_labels(names)
+    return list_labels(call)
+
+
+@route("PUT", f"{REPO}/issues/{{issue_number}}/labels")
+def set_labels(call: Call) -> Reply:
+    call.repository.find(call.number).labels = []
+    return add_labels(call)
+
+
+@route("DELETE", f"{REPO}/issues/{{issue_number}}/labels/{{name}}")
+def remove_label(call: Call) -> Reply:
+    call.repository.find(call.number).remove_labels([call.parameters["name"]])
+    return list_labels(call)
+
+
+@route("GET", f"{REPO}/pulls/{{pull_number}}")
+def get_pull(call: Call) -> Reply:
+    return Reply(200, call.repository.pull(call.number))
+
+
+@route("PATCH", f"{REPO}/pulls/{{pull_number}}")
+def edit_pull(call: Call) -> Reply:
+    call.repository.find(call.number).update(call.body)
+    return get_pull(call)
+
+
+@route("GET", f"{REPO}/readme")
+def get_readme(call: Call) -> Reply:
+    return Reply(200, call.repository.file("README.md"))
 
 
 @route("POST", f"{REPO}/issues/{{issue_number}}/comments")
@@ -382,43 +317,4 @@ class GitHub:
         raise LookupError("the mock has no such route")
 
     def _graphql(self, request: Received) -> Reply:
-        def issue_node(repository: Repository, number: int) -> Any:
-            issue = repository.issue(number)
-            return {**issue, "id": issue["node_id"], "url": issue["html_url"]}
-
-        def repository(_: Any, owner: str, name: str) -> Any:
-            found = self.repositories[f"{owner}/{name}".lower()]
-            owner, name = found.name.split("/")
-            return {
-                "id": f"R_{found.id}",
-                "databaseId": found.id,
-                "name": name,
-                "owner": {"id": "O_1", "login": owner},
-                "hasIssuesEnabled": True,
-                "viewerPermission": "WRITE",
-                "defaultBranchRef": {"name": "main"},
-                "issue": lambda _, number: issue_node(found, number),
-            }
-
-        def create(_: Any, input: Any) -> Any:
-            if input["repositoryId"] == "R_slow":
-                raise TimeoutError("Something went wrong while executing your query")
-            for found in self.repositories.values():
-                if input["repositoryId"] == f"R_{found.id}":
-                    return {"issue": issue_node(found, found.add_issue(input["title"], input.get("body")))}
-            raise LookupError(f"Could not resolve to a node with the global id of '{input['repositoryId']}'")
-
-        body = request.json()
-        result = graphql.graphql_sync(
-            SCHEMA,
-            body["query"],
-            {"repository": repository, "createIssue": create, "viewer": {"id": "U_1", "login": "agent"}},
-            variable_values=body.get("variables"),
-            operation_name=body.get("operationName"),
-        )
-        response: Any = result.formatted
-        # GitHub adds a type to a rejection, but not to an internal error such as a timeout.
-        for error, formatted in zip(result.errors or [], response.get("errors", []), strict=True):
-            if isinstance(error.original_error, LookupError):
-                formatted["type"] = "NOT_FOUND"
-        return Reply(200, response)
+        return Reply(200, github_graphql.execute(self.repositories, request.json()))

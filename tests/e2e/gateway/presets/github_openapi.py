@@ -12,8 +12,12 @@ DOCUMENT = "node_modules/@octokit/openapi/generated/ghes-3.19.json"
 EMPTY = {"string": "", "integer": 0, "number": 0, "boolean": False, "array": []}
 
 
-def allow_null(schema: dict[str, Any]) -> dict[str, Any]:
-    """Convert OpenAPI 3.0's `nullable` to JSON Schema."""
+def to_json_schema(schema: dict[str, Any]) -> dict[str, Any]:
+    """Convert OpenAPI 3.0's `nullable`, and relax `oneOf`, whose alternatives overlap in the document."""
+    if "oneOf" in schema:
+        schema["anyOf"] = schema.pop("oneOf")
+    if schema.get("nullable") is True and "allOf" in schema:
+        schema["anyOf"] = [{"type": "null"}, {"allOf": schema.pop("allOf")}]
     if schema.get("nullable") is True and "type" in schema:
         schema["type"] = [schema["type"], "null"]
     return schema
@@ -21,7 +25,7 @@ def allow_null(schema: dict[str, Any]) -> dict[str, Any]:
 
 @cache
 def document() -> Any:
-    return json.loads(installed("github", DOCUMENT).read_bytes(), object_hook=allow_null)
+    return json.loads(installed("github", DOCUMENT).read_bytes(), object_hook=to_json_schema)
 
 
 def resolve(node: Any) -> Any:

@@ -13,8 +13,9 @@ from harness.selection import in_ci
 
 from ..real.support import program
 from . import github_openapi as openapi
-from .github_mock import API, FIRST_COMMIT, HOST, REPO, TOKEN, GitHub, Repository
+from .github_mock import REPO, TOKEN, GitHub
 from .github_network import Tunnel, issue_certificate
+from .github_state import API, FIRST_COMMIT, HOST, Issue, Repository
 from .github_stripe_support import (
     Start,
     approve,
@@ -78,7 +79,7 @@ class Side:
     home: Path
 
     def titles(self):
-        return [issue["title"] for issue in self.github.widgets.issues]
+        return [issue.title for issue in self.github.widgets.issues]
 
     def wait_for_pause(self, process):
         wait_while_running(process, "the script pauses", lambda: "paused" in process.stdout)
@@ -198,7 +199,7 @@ def test_the_mock_is_held_to_the_openapi_document():
 )
 def test_issues_are_created_edited_and_commented_on(compare, fenced, tenant, command):
     compare(command, *ONLY_WIDGETS)
-    assert [issue["state"] for issue in fenced.github.widgets.issues] == ["closed", "open"]
+    assert [issue.state for issue in fenced.github.widgets.issues] == ["closed", "open"]
     assert fenced.github.widgets.comments == [{"issue": 1, "body": "done"}]
     *creates, edit, comment = operations(tenant)
     assert creates == [(f"{WIDGETS}/issues", "create", "succeeded")] * 2
@@ -365,12 +366,12 @@ def test_gh_issue_create_is_one_operation(compare, fenced, tenant):
     command = gh("gh issue create --repo Acme/Widgets --title 'Disk full' --body 'On node 3'")
     allow = ("--allow", "github/_graphql/query", "--allow", "github/_graphql/createIssue")
     assert compare(command, *allow) == [f"https://{HOST}/Acme/Widgets/issues/1"]
-    assert fenced.github.widgets.issues == [{"title": "Disk full", "body": "On node 3", "state": "open"}]
+    assert fenced.github.widgets.issues == [Issue("Disk full", "On node 3")]
     assert operations(tenant) == [("github/_graphql/createIssue", "mutate", "succeeded")]
 
 
-def create_issue(repository="R_41"):
-    return f'createIssue(input: {{repositoryId: "{repository}", title: "new"}}) {{ issue {{ number }} }}'
+def create_issue(repository="R_41", title="new"):
+    return f'createIssue(input: {{repositoryId: "{repository}", title: "{title}"}}) {{ issue {{ number }} }}'
 
 
 TWO_OPERATIONS = f"query Who {{ viewer {{ login }} }} mutation Add {{ {create_issue()} }}"
@@ -410,7 +411,7 @@ def test_a_mutation_with_errors_is_recorded_as_failed(compare, tenant):
 
 
 def test_a_mutation_with_an_internal_error_is_unknown(compare, tenant):
-    [line] = compare(gh(f"gh api graphql -f query='mutation {{ {create_issue('R_slow')} }}' || true"))
+    [line] = compare(gh(f"gh api graphql -f query='mutation {{ {create_issue(title='time out')} }}' || true"))
     assert "Something went wrong" in json.loads(line)["errors"][0]["message"]
     assert operations(tenant) == [("github/_graphql/createIssue", "mutate", "unknown")]
 
