@@ -14,6 +14,7 @@ LONGEST_FIRST = [
     "console",
     "sdk_python",
     "gateway/presets",
+    "gateway/collisions",
     "gateway/tools",
     "conformance",
     "replication",

@@ -15,6 +15,7 @@ from harness import Process, reserve_port
 from ..real.support import TOOLS, program, wait_ready
 
 ACCESS_KEY_ID = "AKIDCANARY0SEAWEEDFS"
+WRITE_ONLY_KEY_ID = "AKIDCANARY0WRITEONLY"
 SECRET_KEY = "canary/Sw7Qx+Zp9kLm4Vw2RtSeaweedSecretKey"
 REGION = "us-east-1"
 HOST = "s3.example.test"
@@ -25,6 +26,22 @@ def aws_program(name: str) -> Path:
     path = TOOLS / "aws/bin" / name
     assert path.exists(), "the AWS CLI is missing; run `scripts/setup aws`"
     return path
+
+
+def direct_client(url: str, ca_file: Path | None = None) -> Any:
+    """Return a botocore client that does not retry, and has none of the developer's settings."""
+    session = Session()
+    for name in ("config_file", "credentials_file"):
+        session.set_config_variable(name, os.devnull)
+    return session.create_client(
+        "s3",
+        REGION,
+        endpoint_url=url,
+        verify=ca_file and str(ca_file),
+        aws_access_key_id=ACCESS_KEY_ID,
+        aws_secret_access_key=SECRET_KEY,
+        config=Config(proxies={}, retries={"total_max_attempts": 1}, defaults_mode="legacy"),
+    )
 
 
 class SeaweedFS:
@@ -38,9 +55,11 @@ class SeaweedFS:
         extensions = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE"
         openssl = [program("openssl", "openssl"), *certificate.split(), *extensions.split()]
         subprocess.run([*openssl, "-out", self.ca_file, "-keyout", key_file], check=True, capture_output=True)
-        credentials = [{"accessKey": ACCESS_KEY_ID, "secretKey": SECRET_KEY}]
-        identity = {"name": "gateway", "credentials": credentials, "actions": ["Admin"]}
-        identities.write_text(json.dumps({"identities": [identity]}))
+        accounts = [
+            {"name": key, "credentials": [{"accessKey": key, "secretKey": SECRET_KEY}], "actions": [action]}
+            for key, action in ((ACCESS_KEY_ID, "Admin"), (WRITE_ONLY_KEY_ID, "Write"))
+        ]
+        identities.write_text(json.dumps({"identities": accounts}))
         components = ("master", "volume", "filer", "s3")
         ports = {f"{name}.{kind}": reserve_port() for name in components for kind in ("port", "port.grpc")}
         options = {
@@ -68,18 +87,7 @@ class SeaweedFS:
             Path(f"/tmp/seaweedfs-{name}-grpc-{ports[f'{name}.port.grpc']}.sock") for name in components
         ]
         self.url = f"https://127.0.0.1:{ports['s3.port']}"
-        session = Session()
-        for name in ("config_file", "credentials_file"):
-            session.set_config_variable(name, os.devnull)
-        self.client: Any = session.create_client(
-            "s3",
-            REGION,
-            endpoint_url=self.url,
-            verify=str(self.ca_file),
-            aws_access_key_id=ACCESS_KEY_ID,
-            aws_secret_access_key=SECRET_KEY,
-            config=Config(proxies={}, retries={"total_max_attempts": 1}, defaults_mode="legacy"),
-        )
+        self.client = direct_client(self.url, self.ca_file)
 
     def wait_ready(self) -> "SeaweedFS":
         def stores_an_object() -> bool:

@@ -1,0 +1,148 @@
+"""A bucket of a real S3 server, behind a relay that observes and disturbs its requests."""
+
+import ssl
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import httpx
+
+from harness import Process, reserve_port, wait_until
+from harness.api import HTTP
+from harness.gateway import DROP, MockUpstream, Received, Reply
+
+from ..presets.seaweedfs import SeaweedFS, aws_program, direct_client
+from ..real.support import wait_ready
+
+CONDITIONS = ("if-match", "if-none-match")
+Match = Callable[[Received], bool]
+
+
+class Moto:
+    """moto's S3 server. It checks no signatures, so the relay can remove the conditions of writes."""
+
+    def __init__(self, directory: Path) -> None:
+        port = reserve_port()
+        command = [aws_program("moto_server"), "--host", "127.0.0.1", "--port", port]
+        env = {"HOME": str(directory), "AWS_EC2_METADATA_DISABLED": "true"}
+        self.process = Process(command, directory / "moto", env)
+        self.url = f"http://127.0.0.1:{port}"
+        self.client = direct_client(self.url)
+
+    def wait_ready(self) -> "Moto":
+        wait_ready(self.process, lambda: HTTP.get(self.url).is_success)
+        return self
+
+    def close(self) -> None:
+        self.process.kill()
+
+
+def writes(key: str) -> Match:
+    """Match the requests that replace or delete an object. Of a multipart upload, that is the completion."""
+
+    def matches(request: Received) -> bool:
+        url = httpx.URL(request.path)
+        if "delete" in url.params:
+            return f"<Key>{key}</Key>".encode() in request.body
+        methods = ("POST",) if "uploadId" in url.params else ("PUT", "DELETE")
+        is_object = url.path.split("/", 2)[2:] == [key] and "tagging" not in url.params
+        return is_object and request.method in methods
+
+    return matches
+
+
+def wait_for_next_second() -> None:
+    """Separate two events, because S3's times have whole seconds."""
+    time.sleep(1.01 - time.time() % 1)
+
+
+class Store:
+    """Clients and the gateway connect to `relay`. The methods that take a key bypass it."""
+
+    def __init__(self, server: SeaweedFS | Moto, bucket: str) -> None:
+        self.client, self.bucket = server.client, bucket
+        self.client.create_bucket(Bucket=bucket)
+        self._ignores_conditions = isinstance(server, Moto)
+        trust = ssl.create_default_context(cafile=getattr(server, "ca_file", None))
+        self._http = httpx.Client(base_url=server.url, verify=trust, trust_env=False, timeout=60)
+        self._http.headers.clear()
+        self._disturbances: list[tuple[Match, Callable[[Received], Reply]]] = []
+        self._lock = threading.Lock()
+        self.relay = MockUpstream()
+        self.relay.default = self._respond
+
+    def close(self) -> None:
+        self.relay.close()
+        self._http.close()
+        # Only SeaweedFS deletes a bucket that has objects.
+        with suppress(self.client.exceptions.ClientError):
+            self.client.delete_bucket(Bucket=self.bucket)
+
+    def get(self, key: str) -> bytes | None:
+        try:
+            return bytes(self.client.get_object(Bucket=self.bucket, Key=key)["Body"].read())
+        except self.client.exceptions.NoSuchKey:
+            return None
+
+    def put(self, key: str, content: bytes) -> None:
+        self.client.put_object(Bucket=self.bucket, Key=key, Body=content)
+
+    def delete(self, key: str) -> None:
+        self.client.delete_object(Bucket=self.bucket, Key=key)
+
+    def list_keys(self, prefix: str = "") -> list[str]:
+        listing = self.client.list_objects_v2(Bucket=self.bucket, Prefix=prefix)
+        return sorted(each["Key"] for each in listing.get("Contents", []))
+
+    def received(self, matches: Match) -> list[Received]:
+        return list(filter(matches, self.relay.requests))
+
+    def forward(self, request: Received) -> Reply:
+        ignored = CONDITIONS if self._ignores_conditions and request.method not in ("GET", "HEAD") else ()
+        sent = {name: value for name, value in request.headers.items() if name not in ignored}
+        with self._http.stream(request.method, request.path, headers=sent, content=request.body) as response:
+            body = b"".join(response.iter_raw())
+        framing = ("connection", "transfer-encoding")
+        headers = {name.title(): value for name, value in response.headers.items() if name not in framing}
+        return Reply(response.status_code, body, headers)
+
+    def intercept(self, matches: Match, respond: Callable[[Received], Reply]) -> None:
+        """Replace the handling of the next matching request."""
+        self._disturbances.append((matches, respond))
+
+    def lose_response(self, matches: Match, meanwhile: Callable[[], object] = lambda: None) -> None:
+        def respond(request: Received) -> Reply:
+            self.forward(request)
+            meanwhile()
+            return DROP
+
+        self.intercept(matches, respond)
+
+    def pause_after(self, matches: Match, start: Callable[[], Process]) -> Callable[[], Process]:
+        """Start a command, and hold its first matching response. The returned function releases it."""
+        arrived, released = threading.Event(), threading.Event()
+
+        def respond(request: Received) -> Reply:
+            reply = self.forward(request)
+            arrived.set()
+            released.wait(120)
+            return reply
+
+        def release() -> Process:
+            released.set()
+            return process
+
+        self.intercept(matches, respond)
+        process = start()
+        wait_until("the request has arrived", lambda: arrived.is_set() or not process.running, 60)
+        assert arrived.is_set(), process.stderr
+        return release
+
+    def _respond(self, request: Received) -> Reply:
+        with self._lock:
+            found = next((each for each in self._disturbances if each[0](request)), None)
+            if found:
+                self._disturbances.remove(found)
+        return found[1](request) if found else self.forward(request)
