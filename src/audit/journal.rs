@@ -11,7 +11,7 @@ use super::{
     writer::{StartPosition, Writer},
 };
 use crate::{config::JournalRetention, storage::journal::JournalError};
-use ringfence_audit::{AuditKey, Origin};
+use ringfence_audit::{AuditKey, FieldKey, Origin};
 use serde::{Deserialize, Serialize};
 use std::{
     fmt, io,
@@ -165,6 +165,7 @@ impl Shared {
 pub(crate) struct Journal {
     /// Whether no secret key is configured.
     is_open: bool,
+    field_key: Arc<FieldKey>,
     pub(super) shared: Arc<Shared>,
     writer: Arc<Mutex<Option<WriterHandle>>>,
 }
@@ -196,18 +197,28 @@ impl Journal {
         start: Option<StartPosition>,
     ) -> Result<Self, OpenError> {
         let (is_open, shared) = (config.key == AuditKey::OPEN, Arc::new(Shared::default()));
+        let field_key = Arc::new(config.key.field_key());
         let writer = Writer::open(directory, config, start, Arc::clone(&shared))?;
         #[cfg(test)]
         if crate::simulated::is_active() {
             let writer = Arc::new(Mutex::new(Some(WriterHandle::Here(Box::new(writer)))));
-            return Ok(Self { is_open, shared, writer });
+            return Ok(Self { is_open, field_key, shared, writer });
         }
         let (sender, items) = mpsc::channel();
         let thread = thread::Builder::new()
             .name("journal".to_owned())
             .spawn(move || writer.run(&items))
             .map_err(|error| OpenError::Files(JournalError::io("start a thread for", directory, error)))?;
-        Ok(Self { is_open, shared, writer: Arc::new(Mutex::new(Some(WriterHandle::Thread(sender, thread)))) })
+        Ok(Self {
+            is_open,
+            field_key,
+            shared,
+            writer: Arc::new(Mutex::new(Some(WriterHandle::Thread(sender, thread)))),
+        })
+    }
+
+    pub(crate) fn field_key(&self) -> &FieldKey {
+        &self.field_key
     }
 
     /// Returns whether records can be read without a secret key.

@@ -136,6 +136,18 @@ pub(crate) static ROUTES: &[Route] = &[
         InvalidTransition,
         NotFound,
     ]),
+    write("POST", "/v1/runs/{run}/accept", Permission::Operate).errors(&[
+        InvalidResource,
+        InvalidTransition,
+        NotFound,
+        RunEnded,
+    ]),
+    write("POST", "/v1/shared-runs", Permission::CreateRun).errors(&[
+        InvalidResource,
+        InvalidTransition,
+        LimitExceeded,
+        ScopeTooBroad,
+    ]),
     write("POST", "/v1/runs/{run}/heartbeat", Permission::HoldLease).errors(&[NotFound]),
     write("POST", "/v1/leases", Permission::HoldLease).for_sessions().keyed().errors(&[
         ErrorCode::ApprovalPending,
@@ -307,6 +319,8 @@ pub(crate) static ROUTES: &[Route] = &[
     write("POST", "/v1/gateway/write", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/wait", Permission::UseGateway),
     write("POST", "/v1/gateway/deliveries", Permission::UseGateway)
+        .errors(&[InvalidResource, InvalidTransition]),
+    write("POST", "/v1/gateway/observations", Permission::UseGateway)
         .errors(&[InvalidResource, InvalidTransition]),
     write("POST", "/v1/gateway/statement", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/freeze", Permission::Freeze).for_sessions().errors(&[InvalidTransition]),

@@ -51,6 +51,18 @@ impl fmt::Display for KeyName {
 #[error("invalid audit key; generate one with `ringfence audit keygen FILE`")]
 pub struct KeyError;
 
+/// The key with which the cluster stores the digests of an object's fields.
+#[derive(Debug, Clone)]
+pub struct FieldKey(Hmac<Sha256>);
+
+impl FieldKey {
+    /// Turns a plain hash into a digest against which no guess can be tested without the audit key.
+    #[must_use]
+    pub fn digest(&self, hash: u64) -> u64 {
+        read_u64_le(&self.0.clone().chain_update(hash.to_le_bytes()).finalize().into_bytes())
+    }
+}
+
 impl AuditKey {
     /// The well-known key used when none is configured. The journal is still chained and signed, but anyone
     /// with a copy can read it.
@@ -66,6 +78,15 @@ impl AuditKey {
     #[must_use]
     pub fn name(&self) -> KeyName {
         KeyName((*self != Self::OPEN).then(|| self.derive("name")))
+    }
+
+    /// Returns the key for the digests of objects' fields.
+    #[must_use]
+    pub fn field_key(&self) -> FieldKey {
+        FieldKey(
+            <Hmac<Sha256> as KeyInit>::new_from_slice(&self.derive::<32>("field"))
+                .expect("HMAC accepts keys of any length"),
+        )
     }
 
     /// Derives an independent subkey for `purpose` (HKDF, RFC 5869).

@@ -15,7 +15,7 @@ pub mod redaction;
 pub mod verify;
 
 pub use chain::{BrokenChain, Chain, Origin};
-pub use encryption::{AuditKey, KeyError, KeyName, RecordCipher, hex};
+pub use encryption::{AuditKey, FieldKey, KeyError, KeyName, RecordCipher, hex};
 pub use link::{Body, Link};
 pub use merkle::Hash;
 pub use verify::{Fault, Trust, Verified, decrypt, verify};

@@ -43,5 +43,6 @@ pub const CONSOLE: u32 = 8;
 /// entry, merged renewals, generations of lease keys, and compressed journal segments. The level of release 0.1.2.
 pub const FIDELITY: u32 = 9;
 
-/// Typed causes instead of sentences in operations and audit records.
+/// Typed causes instead of sentences in operations and audit records, the check for lost updates that inspects objects,
+/// and shared runs.
 pub const CAUSES: u32 = 10;

@@ -32,7 +32,7 @@ impl State {
         {
             left -= 1;
             match due {
-                Timer::EndRun(run) => {
+                Timer::EndRun(run) | Timer::EndIdleRun(run) => {
                     let leases = self.runs.get(&run).map_or(0, |run| run.leases.len() + run.waiting.len());
                     left = left.saturating_sub(leases);
                     self.terminate_run(run, RunState::Expired, None, apply);
@@ -131,6 +131,7 @@ impl State {
                 Timer::EndTicket(ticket) => self.keep_ticket_alive(ticket, self.log_ms),
                 Timer::EndLease(_)
                 | Timer::Settle(_)
+                | Timer::EndIdleRun(_)
                 | Timer::EndRun(_)
                 | Timer::EndDelay(_)
                 | Timer::ForgetToken(_)

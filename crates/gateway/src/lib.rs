@@ -5,6 +5,7 @@
 //! sends a command's requests there, and the relay of `ringfence mcp`. It is internal and has no stable API.
 //!
 //! `docs/internals/gateway.md` draws the path of a request through these modules.
+mod check;
 mod cluster;
 mod config;
 mod draft;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use std::{
     fs::File,
-    io::{self, Write},
+    io::{self, Read, Write},
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{
@@ -110,6 +110,11 @@ impl Payload {
         }
     }
 
+    /// Returns a blocking reader that starts at an offset.
+    pub(crate) const fn reader(&self, offset: u64) -> impl Read {
+        PayloadReader { payload: self, offset }
+    }
+
     pub(crate) fn into_body(self) -> Body {
         let spooled = match self {
             Self::Memory(bytes) => return bytes.into(),
@@ -125,6 +130,24 @@ impl Payload {
             };
             async move { spawn_blocking(read).await? }
         }))
+    }
+}
+
+struct PayloadReader<'a> {
+    payload: &'a Payload,
+    offset: u64,
+}
+
+impl Read for PayloadReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = match self.payload {
+            Payload::Memory(bytes) => {
+                bytes.get(self.offset.try_into().unwrap_or(usize::MAX)..).unwrap_or_default().read(buffer)?
+            }
+            Payload::Disk(spooled) => spooled.file.file.read_at(buffer, self.offset)?,
+        };
+        self.offset += count as u64;
+        Ok(count)
     }
 }
 

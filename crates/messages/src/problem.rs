@@ -114,7 +114,10 @@ fn add_operation_members(problem: &mut Problem, refusal: OperationRefusal) {
                 }
                 WriteCause::Lease(conflict, _) => problem.conflicts = Some(Vec::from([*conflict])),
                 WriteCause::Write(blocker) => problem.state = Some(blocker.state),
-                WriteCause::StaleRead(..) | WriteCause::Unread | WriteCause::Identical(_) => {}
+                WriteCause::StaleRead(..)
+                | WriteCause::Unseen(_)
+                | WriteCause::Unread
+                | WriteCause::Identical(_) => {}
             }
         }
         OperationRefusal::NotAdmitted(_)

@@ -5,6 +5,7 @@ use alloc::{
 };
 use ringfence_protocol::{
     OperationState, ResourceId,
+    api::{ChangeOrigin, UnseenChange},
     api::{Conflict, LeaseState},
     problem::{WaitsFor, conflict_detail},
     refusal::{
@@ -296,6 +297,35 @@ fn of_approval(refusal: &ApprovalRefusal) -> String {
     }
 }
 
+/// States who changed an object, when and in which fields.
+#[must_use]
+pub fn of_unseen(change: &UnseenChange) -> String {
+    let UnseenChange { resource, origin, written, .. } = change;
+    let at = change.at.map(|at| format!(" at {at}")).unwrap_or_default();
+    let mut text = match change.run.zip(change.operation) {
+        Some((run, operation)) => {
+            let name = change.run_name.as_ref().map(|name| format!(" \"{name}\"")).unwrap_or_default();
+            let verb = if *origin == ChangeOrigin::FailedCall { "may have written" } else { "wrote" };
+            let part = written.as_ref().map(|_| format!(" to {resource}")).unwrap_or_default();
+            let written = written.as_ref().unwrap_or(resource);
+            format!(
+                "{run}{name} {verb} {written}{at} ({operation}), and this run has not seen that change{part}"
+            )
+        }
+        None if *origin == ChangeOrigin::Outside => {
+            format!("{resource} was changed outside ringfence{at}, and this run has not seen that change")
+        }
+        None => format!("{resource} may have changed since this run read it, if it did"),
+    };
+    if !change.fields.is_empty() {
+        text += &format!(" (fields: {})", change.fields.join(", ").replace(char::is_control, " "));
+    }
+    if change.further_objects > 0 {
+        text += &format!(" (also changed: {} more of this request's objects)", change.further_objects);
+    }
+    text
+}
+
 fn of_write(refusal: &WriteRefusal) -> String {
     const REREAD: &str = "read it again and redo the change";
     let resource = &refusal.resource;
@@ -310,6 +340,14 @@ fn of_write(refusal: &WriteRefusal) -> String {
         }
         WriteCause::StaleRead(None, _) => {
             format!("{resource} may have changed since this run read it, if it did; {REREAD}")
+        }
+        WriteCause::Unseen(change) if change.tools.is_empty() => format!("{}; {REREAD}", of_unseen(change)),
+        WriteCause::Unseen(change) => {
+            format!(
+                "{}; call `{}` again and redo the change",
+                of_unseen(change),
+                change.tools.join("` and `")
+            )
         }
         WriteCause::Unread => {
             format!("this run has not read {resource}; read it through the gateway before writing it")

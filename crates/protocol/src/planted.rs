@@ -101,6 +101,8 @@ pub enum WriteBug {
     SettlingIsNoChange,
     /// A run that lost its lease gets an automatic one.
     LeaseAfterLoss,
+    /// The validator that the gateway reads at the upstream is not compared with the basis.
+    IgnoreOutsideChange,
 }
 
 /// Returns whether the bug is injected in this process.

@@ -73,6 +73,8 @@ impl ClientWrite {
             needs_grant: false,
             withdrawal: None,
             deliveries: Vec::new(),
+            check: None,
+            inspection: None,
         };
         Self { run, write }
     }
@@ -138,6 +140,7 @@ impl ClientWrite {
             attempt: Some(self.write.attempt),
             outcome,
             result: OperationResult::default(),
+            effect: None,
         };
         call(world, GatewayRequest::Report(report)).ok()
     }

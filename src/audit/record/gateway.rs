@@ -46,6 +46,13 @@ pub(super) fn record(
             of_claim(run, write.claim, ids.fingerprint, base)
         }
         GatewayRequest::Deliver(_) => post("gateway.deliveries", "/v1/gateway/deliveries"),
+        GatewayRequest::Observe(_) => post("gateway.observations", "/v1/gateway/observations"),
+        GatewayRequest::Accept(run, scope) => AuditRecord {
+            run: Some(run),
+            resource: Some(scope),
+            ..post("run.accept", "/v1/runs/{run}/accept")
+        },
+        GatewayRequest::Join(..) => post("run.join", "/v1/shared-runs"),
         GatewayRequest::Start(run, start) => AuditRecord {
             run: Some(run),
             operation: Some(start.operation),
@@ -93,7 +100,7 @@ pub(super) fn receipt(at: Timestamp, request: &RequestKind) -> Option<AuditRecor
 
 /// Whether a request only confirms deliveries, which have the records of their reads and writes.
 pub(super) fn is_unaudited(request: &RequestKind) -> bool {
-    matches!(request, RequestKind::Gateway(request) if matches!(**request, GatewayRequest::Deliver(_)))
+    matches!(request, RequestKind::Gateway(request) if matches!(**request, GatewayRequest::Deliver(_) | GatewayRequest::Observe(_)))
 }
 
 /// The part that the request's own record does not show of an entry that can both claim and start a write.

@@ -6,10 +6,12 @@ use crate::cli::shared::{
     show::{Output, show},
 };
 use clap::Subcommand;
-use ringfence_client::RunFilter;
+use ringfence_client::{Call, RunFilter};
 use ringfence_protocol::{
     LeaseId, Reason, Role, RunId, Scope,
-    api::{Authority, CreateRun, Heartbeat, RunState},
+    api::{AcceptChanges, Authority, CreateRun, Heartbeat, Run, RunState},
+    claims::RunClaims,
+    jws,
     name::LabelKey,
 };
 use std::process::ExitCode;
@@ -59,6 +61,19 @@ pub(crate) enum RunCommand {
         /// --stall-ms.
         #[arg(long, value_name = "LEASE=NUMBER", value_parser = progress)]
         progress: Vec<(LeaseId, u64)>,
+    },
+    /// Let a run overwrite or delete the objects in a scope without reading their changes.
+    ///
+    /// Use it for a clean-up of many objects that the gateway has rejected. Later changes by other runs still conflict.
+    #[command(after_help = "Example:
+  ringfence exec --join cleanup -- ringfence run accept 'files/reports/tmp/**'")]
+    Accept {
+        /// Resource, or subtree that ends in `/**`.
+        #[arg(value_parser = crate::cli::shared::input::flags::explained::<Scope>)]
+        scope: Scope,
+        /// ID of a run that you created. Not needed with a run credential.
+        #[arg(long)]
+        run: Option<RunId>,
     },
     /// End a run and its leases.
     End {
@@ -130,6 +145,19 @@ pub(crate) async fn run(
         RunCommand::Heartbeat { run, progress } => {
             let body = Heartbeat { progress: progress.into_iter().collect(), grants: false };
             show(how, &client.heartbeat(run, &body).await?)
+        }
+        RunCommand::Accept { scope, run } => {
+            let own =
+                || jws::unverified::<RunClaims>(target.token.as_deref()?.trim()).map(|claims| claims.sub);
+            let run = run.or_else(own).ok_or_else(|| {
+                Failure::Usage("no run specified; set --run, or run this under `ringfence exec`".into())
+            })?;
+            show(
+                how,
+                &client
+                    .ask::<Run>(Call::renewal(format!("/v1/runs/{run}/accept"), &AcceptChanges { scope }))
+                    .await?,
+            )
         }
         RunCommand::End { run, reason, key } => {
             show(how, &client.api().end_run(run, reason, key.get()?).await?)

@@ -11,10 +11,10 @@ use crate::{
     },
     ids,
 };
-use ringfence_core::{Reply, RequestKind};
+use ringfence_core::{GatewayRequest, Reply, RequestKind};
 use ringfence_protocol::{
     RunId,
-    api::{CreateRun, EndRun, Page, Run, RunState},
+    api::{AcceptChanges, CreateRun, EndRun, JoinRun, Page, Run, RunState},
 };
 
 /// Default lifetime of a run: 1 hour.
@@ -106,6 +106,31 @@ pub(crate) async fn revoke(
     Json(body): Json<EndRun>,
 ) -> Result<ApiResponse<Run>, ApiError> {
     finish(&call, RequestKind::EndRun { run, revoke: true, reason: body.reason }).await
+}
+
+/// Let a run overwrite the changes in a scope that it has not seen.
+///
+/// The run or its creator can call this. Later changes by other runs still conflict, and the next write of each object is marked.
+#[utoipa::path(post, path = "/v1/runs/{run}/accept", operation_id = "accept_changes", tag = "runs",
+    params(("run" = RunId, Path, description = "Run ID.")), request_body = AcceptChanges,
+    responses((status = 200, body = Run, description = "The changes are accepted.")))]
+pub(crate) async fn accept(
+    call: Call,
+    path::Id(run): path::Id<RunId>,
+    Json(body): Json<AcceptChanges>,
+) -> Result<ApiResponse<Run>, ApiError> {
+    finish(&call, RequestKind::Gateway(Box::new(GatewayRequest::Accept(run, body.scope)))).await
+}
+
+/// Join the caller's shared run with a name, or create it.
+///
+/// The response contains a run credential in `token`. The run expires 12 hours after the last call, and after 30 days at the latest.
+#[utoipa::path(post, path = "/v1/shared-runs", operation_id = "join_run", tag = "runs", request_body = JoinRun,
+    responses((status = 200, body = Run, description = "The run.")))]
+pub(crate) async fn join(call: Call, Json(body): Json<JoinRun>) -> Result<ApiResponse<Run>, ApiError> {
+    let request = GatewayRequest::Join(RunId::from_bits(ids::ulid_bits()), body);
+    let (run, index, _) = run_of(call.write(RequestKind::Gateway(Box::new(request))).await?)?;
+    Ok(ApiResponse::ok(signing::with_credential(&call, run)?, index))
 }
 
 async fn finish(call: &Call, operation: RequestKind) -> Result<ApiResponse<Run>, ApiError> {

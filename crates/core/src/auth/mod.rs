@@ -2,6 +2,7 @@
 pub(crate) mod allow_list;
 pub(crate) mod audit_access;
 pub(crate) mod identity;
+mod joined_runs;
 pub(crate) mod runs;
 pub(crate) mod sessions;
 pub(crate) mod tokens;

@@ -141,6 +141,8 @@ impl State {
         }
         self.cancel_admission(run, apply);
         self.run_histories.remove(run);
+        self.bases.remove_run(&tenant, run);
+        self.release_run_name(run);
         apply.events.push(Event::RunOver { tenant, run, state });
     }
 

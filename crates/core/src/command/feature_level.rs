@@ -1,7 +1,7 @@
 //! The feature level that each request requires.
 use super::{Request, RequestKind, gateway::GatewayRequest, operation::OperationRequest};
 use crate::{
-    level::{ARCHIVE, AUTHORITY, COMPARE, CONSOLE, FIDELITY, GATEWAY, JOURNAL, OPERATIONS, RECOVERY},
+    level::{ARCHIVE, AUTHORITY, CAUSES, COMPARE, CONSOLE, FIDELITY, GATEWAY, JOURNAL, OPERATIONS, RECOVERY},
     limits,
 };
 use ringfence_protocol::{
@@ -102,6 +102,7 @@ impl GatewayRequest {
             }
             Self::Begin(_, begin, ..) => FIDELITY.max(begin.claim.level()),
             Self::Deliver(_) => FIDELITY,
+            Self::Observe(_) | Self::Accept(..) | Self::Join(..) => CAUSES,
             Self::Freeze(_) => 0,
         })
     }

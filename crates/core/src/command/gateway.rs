@@ -1,12 +1,14 @@
 //! Requests of the gateway, and its administration.
-use super::validation::{check_count, check_range, invalid};
+use super::validation::{check_allow, check_count, check_range, invalid};
 use crate::{limits, outcome::Refusal, permission::Permission};
-use alloc::boxed::Box;
+use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{
-    ApprovalId, Fingerprint, LeaseId, OperationId, RunId,
+    ApprovalId, Fingerprint, LeaseId, OperationId, RunId, Scope,
+    api::JoinRun,
     gateway::{
-        GatewayBegin, GatewayClaim, GatewayDeliveries, GatewayFreeze, GatewayRead, GatewayReport,
-        GatewayStart, GatewayWrite, MAX_DELIVERIES, MAX_WRITE_RESOURCES, OperationKind,
+        AttemptEffect, GatewayBegin, GatewayClaim, GatewayDeliveries, GatewayFreeze, GatewayObservations,
+        GatewayRead, GatewayReport, GatewayStart, GatewayWrite, MAX_COMMITS, MAX_DELIVERIES, MAX_FIELDS,
+        MAX_WRITE_RESOURCES, ObjectState, OperationKind,
     },
     refusal::Violation,
 };
@@ -44,9 +46,37 @@ pub enum GatewayRequest {
     Deliver(GatewayDeliveries),
     /// Claims a write like `Claim`, and starts it if it is new.
     Begin(RunId, Box<GatewayBegin>, Fingerprint, (OperationId, ApprovalId)),
+    /// Records what a response shows a run.
+    Observe(GatewayObservations),
+    /// Resets a run's bases in a scope. The run or its creator sends it.
+    Accept(RunId, Scope),
+    /// Finds a shared run, or creates it with this ID. An orchestrator sends it.
+    Join(RunId, JoinRun),
 }
 
 impl GatewayRequest {
+    /// Returns the states of objects that the request reports.
+    pub fn states_mut(&mut self) -> Vec<&mut ObjectState> {
+        match self {
+            Self::Observe(observations) => observations.items.iter_mut().map(|it| &mut it.state).collect(),
+            Self::Write(_, write, _) => {
+                write.inspection.iter_mut().flat_map(|it| &mut it.objects).map(|it| &mut it.state).collect()
+            }
+            Self::Report(GatewayReport { effect: Some(AttemptEffect::Written(written)), .. }) => {
+                written.states.iter_mut().chain(&mut written.sources).collect()
+            }
+            Self::Claim(..)
+            | Self::Start(..)
+            | Self::Report(_)
+            | Self::Read(..)
+            | Self::Freeze(_)
+            | Self::Deliver(_)
+            | Self::Begin(..)
+            | Self::Accept(..)
+            | Self::Join(..) => Vec::new(),
+        }
+    }
+
     pub(crate) const fn required_permission(&self) -> Permission {
         match self {
             Self::Claim(..)
@@ -55,13 +85,16 @@ impl GatewayRequest {
             | Self::Report(_)
             | Self::Read(..)
             | Self::Write(..)
+            | Self::Observe(_)
             | Self::Deliver(_) => Permission::UseGateway,
+            Self::Accept(..) => Permission::Operate,
+            Self::Join(..) => Permission::CreateRun,
             Self::Freeze(_) => Permission::Freeze,
         }
     }
 
     pub(crate) const fn grows(&self) -> bool {
-        !matches!(self, Self::Report(_) | Self::Freeze(_) | Self::Deliver(_))
+        !matches!(self, Self::Report(_) | Self::Freeze(_) | Self::Deliver(_) | Self::Observe(_))
     }
 
     pub(crate) fn check(&self) -> Result<(), Refusal> {
@@ -76,6 +109,13 @@ impl GatewayRequest {
             Self::Write(_, write, _) => {
                 check_claim(&write.claim, MAX_WRITE_RESOURCES)?;
                 check_deliveries(write.deliveries.len())?;
+                let objects = write.check.as_ref().and_then(|rules| rules.objects.as_ref());
+                check_count("objects", objects.map_or(0, Vec::len), 0..=MAX_WRITE_RESOURCES)?;
+                write
+                    .inspection
+                    .iter()
+                    .flat_map(|it| &it.objects)
+                    .try_for_each(|it| check_state(&it.state))?;
                 write
                     .rules
                     .settle_ms
@@ -86,7 +126,25 @@ impl GatewayRequest {
                 check_deliveries(all.reads.len().max(all.writes.len()).max(all.canceled.len()))
             }
             Self::Read(_, read) => check_count("sources", read.sources.len(), 0..=MAX_WRITE_RESOURCES),
-            Self::Report(_) | Self::Freeze(_) => Ok(()),
+            Self::Observe(observations) => {
+                check_count("items", observations.items.len(), 0..=MAX_DELIVERIES)?;
+                observations.items.iter().try_for_each(|observation| check_state(&observation.state))
+            }
+            Self::Report(GatewayReport { effect: Some(AttemptEffect::Written(written)), .. }) => {
+                written.states.iter().chain(&written.sources).try_for_each(check_state)
+            }
+            Self::Join(_, request) => request.allow.as_deref().map_or(Ok(()), check_allow),
+            Self::Report(_) | Self::Freeze(_) | Self::Accept(..) => Ok(()),
+        }
+    }
+}
+
+fn check_state(state: &ObjectState) -> Result<(), Refusal> {
+    match state {
+        ObjectState::Fields(object) => check_count("fields", object.fields.len(), 0..=MAX_FIELDS),
+        ObjectState::Commits(commits) => check_count("commits", commits.len(), 0..=MAX_COMMITS),
+        ObjectState::Unknown | ObjectState::Missing | ObjectState::Version(_) | ObjectState::AsOf(_) => {
+            Ok(())
         }
     }
 }
@@ -98,5 +156,6 @@ fn check_claim(claim: &GatewayClaim, max_resources: usize) -> Result<(), Refusal
     if claim.action.is_any() {
         return Err(invalid("action", Violation::WildcardAction));
     }
+    check_count("aliases", claim.aliases.len(), 0..=MAX_WRITE_RESOURCES)?;
     check_count("other_resources", claim.other_resources.len() + claim.sources.len(), 0..=max_resources - 1)
 }

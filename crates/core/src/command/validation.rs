@@ -106,7 +106,7 @@ pub(crate) fn check_min_segments(scope: &Scope) -> Result<(), Refusal> {
     if scope.segments() < limits::MIN_SEGMENTS { Err(Refusal::ScopeTooBroad(scope.clone())) } else { Ok(()) }
 }
 
-fn check_allow(scopes: &[Scope]) -> Result<(), Refusal> {
+pub(super) fn check_allow(scopes: &[Scope]) -> Result<(), Refusal> {
     check_count("allow", scopes.len(), 0..=limits::MAX_ALLOW)?;
     scopes.iter().try_for_each(check_min_segments)
 }

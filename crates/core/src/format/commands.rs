@@ -89,5 +89,8 @@ variant_layout! {
         6 => Write(run, write, ids),
         7 => Deliver(deliveries),
         8 => Begin(run, begin, fingerprint, ids),
+        9 => Observe(observations),
+        10 => Accept(run, scope),
+        11 => Join(id, request),
     }
 }

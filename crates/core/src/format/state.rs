@@ -22,7 +22,7 @@ record_layout!(binary LeaseRecord {
 
 record_layout!(binary CallRecord {
     released { needs_approval, needs_subtree, starts, attempts, resend_until_ms, checked, [deadline_ms] }
-    tagged { 1 => write since 9 }
+    tagged { 1 => write since 9, 2 => check since 10 }
 });
 
 macro_rules! tagged_tables {
@@ -59,4 +59,7 @@ tagged_tables! {
     16 => writes,
     17 => changes,
     18 => run_histories,
+    19 => bases,
+    20 => change_logs,
+    21 => joined_runs,
 }

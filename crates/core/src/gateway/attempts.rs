@@ -24,6 +24,7 @@ impl State {
             starts,
             may_resend: self.may_resend(operation, wall),
             operation: Some(operation.clone()),
+            check: self.check_status(operation),
             ..GatewayStatus::default()
         }
     }
@@ -212,6 +213,7 @@ impl State {
         let was_sending = is_latest && self.finish_sending(id);
         let was_unknown = operation.state == Unknown;
         operation.set_detail(None);
+        self.update_check(id, |record| record.effect = report.effect);
         match report.outcome {
             AttemptOutcome::Succeeded => {
                 self.end_operation(operation, Succeeded, Some(report.result), apply);
@@ -232,6 +234,7 @@ impl State {
             }
             AttemptOutcome::Failed | AttemptOutcome::NoEffect | AttemptOutcome::Unknown => {}
         }
+        self.update_check(id, |record| record.effect = None);
         Ok(reply(GatewayStatus {
             version: Some(self.current_tag(tenant, &resource)),
             ..self.status_of(id, apply.wall)

@@ -23,11 +23,12 @@ fn operation_request(claim: GatewayClaim) -> CreateOperation {
         business_key,
         other_resources,
         sources,
+        aliases,
         ..
     } = claim;
     let mut request = CreateOperation::new(resource, action, Some(command));
     (request.expected_version, request.business_key) = (expected_version, business_key);
-    (request.other_resources, request.sources) = (other_resources, sources);
+    (request.other_resources, request.sources, request.aliases) = (other_resources, sources, aliases);
     request
 }
 

@@ -66,6 +66,12 @@ impl State {
                 self.record_deliveries(context.subject.tenant()?, deliveries.writes);
                 Ok(reply(GatewayStatus::default()))
             }
+            GatewayRequest::Observe(observations) => {
+                self.record_observations(context.subject.tenant()?, &observations);
+                Ok(reply(GatewayStatus::default()))
+            }
+            GatewayRequest::Accept(run, scope) => self.accept_changes(context, run, &scope),
+            GatewayRequest::Join(id, request) => self.join_run(context, id, request, apply),
             GatewayRequest::Freeze(freeze) => {
                 let (tenant, events) = (context.subject.tenant()?, apply.events.len());
                 let was_so = self.freeze_reason(tenant) == freeze.frozen.then_some(&freeze.reason);

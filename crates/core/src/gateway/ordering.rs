@@ -208,10 +208,15 @@ impl State {
             return Err(OperationRefusal::OutcomeUnknown(write.id).into());
         }
         let run = subject.run.filter(|_| read.is_tracked);
-        let read_version = run.and_then(|run| self.sample_read(tenant, run, resource));
+        let check = run.filter(|_| self.checks_objects()).map(|run| self.sample_basis(tenant, run, resource));
+        let read_version = match check {
+            Some(_) => Some(self.changes.sample()),
+            None => run.and_then(|run| self.sample_read(tenant, run, resource)),
+        };
         Ok(GatewayStatus {
             version: Some(self.current_tag(tenant, resource)),
             read_version,
+            check,
             ..GatewayStatus::default()
         })
     }

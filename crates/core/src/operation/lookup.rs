@@ -51,6 +51,9 @@ fn references<'a>(
             GatewayRequest::Start(..)
             | GatewayRequest::Read(..)
             | GatewayRequest::Freeze(_)
+            | GatewayRequest::Observe(_)
+            | GatewayRequest::Accept(..)
+            | GatewayRequest::Join(..)
             | GatewayRequest::Deliver(_) => None,
         };
     }

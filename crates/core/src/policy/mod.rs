@@ -85,6 +85,15 @@ fn parts<'a>(whole: Part<'a>, steps: &'a [Step], others: &'a [ResourceId]) -> Ve
     is_done.then_some(whole).into_iter().chain(steps).chain(others).collect()
 }
 
+/// Adds the names that an earlier release gave a gateway write, so that the rules on them keep matching.
+fn with_aliases<'a>(mut parts: Vec<Part<'a>>, aliases: &'a [ResourceId]) -> Vec<Part<'a>> {
+    for resource in aliases {
+        let alias = parts.first().map(|whole| Part { resource, field: whole.field.clone(), ..*whole });
+        parts.extend(alias);
+    }
+    parts
+}
+
 /// Returns a step and its compensation. The same lease, policy and approval must cover both.
 fn parts_of_step(at: usize, step: &Step) -> [Part<'_>; 2] {
     let Step { resource, action, command, expected_version, compensation } = step;
@@ -127,7 +136,7 @@ impl<'a> From<&'a CreateOperation> for PolicyInput<'a> {
             field: "command".to_string(),
         };
         Self {
-            parts: parts(whole, &request.steps, &request.other_resources),
+            parts: with_aliases(parts(whole, &request.steps, &request.other_resources), &request.aliases),
             top_level: (!request.steps.is_empty()).then_some((&request.resource, &request.action)),
             has_business_key: request.business_key.is_some(),
             is_rollback: request.undoes.is_some(),
@@ -138,7 +147,7 @@ impl<'a> From<&'a CreateOperation> for PolicyInput<'a> {
 impl<'a> From<&'a Operation> for PolicyInput<'a> {
     fn from(operation: &'a Operation) -> Self {
         Self {
-            parts: parts_of_operation(operation),
+            parts: with_aliases(parts_of_operation(operation), &operation.aliases),
             top_level: (!operation.steps.is_empty()).then_some((&operation.resource, &operation.action)),
             has_business_key: operation.business_key.is_some(),
             is_rollback: operation.undoes.is_some(),

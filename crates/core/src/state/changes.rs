@@ -1,4 +1,5 @@
-//! The latest effects on each resource, and the runs that caused them.
+//! The latest effects on each resource, and the runs that caused them, below feature level 10. Later changes take their
+//! versions from the same counter, and are in [`ChangeLog`](super::change_log::ChangeLog).
 //!
 //! [`Versions`](super::versions::Versions) also advance for writes that fail, and do not name the writer. A read is
 //! stale only after an effect of *another* run, so each entry keeps the latest changes of two different runs.
@@ -12,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 /// The latest change, and the latest one of any other run, each with its version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Latest([Option<(u64, Change)>; 2]);
+pub(super) struct Latest([Option<(u64, Change)>; 2]);
 
 impl Latest {
-    fn add(&mut self, added: (u64, Change)) {
+    pub(super) fn add(&mut self, added: (u64, Change)) {
         let mut all = [self.0[0], self.0[1], Some(added)];
         all.sort_by_key(|known| core::cmp::Reverse(known.map(|(version, _)| version)));
         let run = all[0].map(|(_, change)| change.run);
@@ -26,7 +27,7 @@ impl Latest {
         self.0[0].map_or(0, |(version, _)| version)
     }
 
-    fn of_other(&self, run: RunId) -> Option<(u64, Change)> {
+    pub(super) fn of_other(&self, run: RunId) -> Option<(u64, Change)> {
         self.0.into_iter().flatten().find(|(_, change)| change.run != run)
     }
 }
@@ -56,6 +57,12 @@ impl Changes {
     /// Returns the version of a read that begins now.
     pub(crate) fn sample(&mut self) -> u64 {
         self.counter = self.counter.max(1);
+        self.counter
+    }
+
+    /// Returns the version of a change that takes effect now.
+    pub(crate) fn advance(&mut self) -> u64 {
+        self.counter = self.sample() + 1;
         self.counter
     }
 

@@ -1,5 +1,5 @@
 //! Attempts and deadlines of the gateway operations that have not finished.
-use super::transparent_writes::WriteRecord;
+use super::transparent_writes::{CheckRecord, WriteRecord};
 use crate::collections::{OrdMap, OrdSet};
 use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{OperationId, name::Version};
@@ -21,6 +21,8 @@ pub(crate) struct CallRecord {
     pub(crate) deadline_ms: Option<u64>,
     /// Set in transparent mode.
     pub(crate) write: Option<Box<WriteRecord>>,
+    /// Set with `write`, from feature level 10.
+    pub(crate) check: Option<Box<CheckRecord>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,11 +1,14 @@
 //! The replicated state and command dispatch.
 pub(crate) mod archive;
 pub(crate) mod archive_cache;
+pub(crate) mod bases;
+pub(crate) mod change_log;
 pub(crate) mod changes;
 pub(crate) mod ended_leases;
 pub(crate) mod finished_keys;
 pub(crate) mod gateway_calls;
 pub(crate) mod holders;
+pub(crate) mod object_state;
 pub(crate) mod operation_tables;
 pub(crate) mod records;
 pub(crate) mod run_history;
@@ -23,8 +26,10 @@ use crate::{
 };
 use alloc::{sync::Arc, vec::Vec};
 use archive_cache::ArchiveCache;
+use bases::Bases;
+use change_log::ChangeLog;
 use changes::Changes;
-use digest::KeyId;
+use digest::{Digest, KeyId};
 use ended_leases::EndedLeases;
 use finished_keys::FinishedKeys;
 use gateway_calls::Calls;
@@ -120,12 +125,21 @@ pub struct State {
     /// Automatic leases, queued writes and holds.
     #[serde(skip)]
     pub(crate) writes: TransparentWrites,
-    /// The changes that can make a tracked read stale.
+    /// The counter of changes, and the changes from below feature level 10.
     #[serde(skip)]
     pub(crate) changes: Changes,
     /// The tracked reads, lost leases and undelivered responses of active runs.
     #[serde(skip)]
     pub(crate) run_histories: RunHistories,
+    /// The states of objects that active runs have seen.
+    #[serde(skip)]
+    pub(crate) bases: Bases,
+    /// The changes that can conflict with a basis.
+    #[serde(skip)]
+    pub(crate) change_logs: OrdMap<Tenant, ChangeLog>,
+    /// Shared runs by tenant, principal and name, each with the log time at which it ends if it stays idle.
+    #[serde(skip)]
+    pub(crate) joined_runs: OrdMap<Digest, (RunId, u64)>,
 
     /// The keys of evicted leases, which follow the tagged tables.
     #[serde(skip)]

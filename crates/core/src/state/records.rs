@@ -240,4 +240,5 @@ pub(crate) enum Timer {
     ForgetKey(KeyId),
     EndTicket(LeaseId),
     Settle(OperationId),
+    EndIdleRun(RunId),
 }

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of reacquired parts of one lost scope. Further parts still count as lost.
 const MAX_REGAINED: usize = 32;
 
-/// A run's knowledge of a resource, as a version of [`Changes`](super::changes::Changes).
+/// A run's knowledge of a resource below feature level 10, as a version of [`Changes`](super::changes::Changes).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Basis {
+pub(crate) enum LegacyBasis {
     Unread,
     Read(u64),
     /// The record has overflowed. If the run read the resource, it did so at this version or later.
@@ -94,10 +94,10 @@ impl RunHistories {
         self.reads -= self.runs.remove(&run).map_or(0, |history| history.reads.len());
     }
 
-    pub(crate) fn basis(&self, run: RunId, resource: &ResourceId) -> Basis {
-        let Some(history) = self.get(run) else { return Basis::Unread };
-        let read = history.reads.get(&Digest::of(resource)).copied().map(Basis::Read);
-        read.or(history.evicted_read.map(Basis::Evicted)).unwrap_or(Basis::Unread)
+    pub(crate) fn basis(&self, run: RunId, resource: &ResourceId) -> LegacyBasis {
+        let Some(history) = self.get(run) else { return LegacyBasis::Unread };
+        let read = history.reads.get(&Digest::of(resource)).copied().map(LegacyBasis::Read);
+        read.or(history.evicted_read.map(LegacyBasis::Evicted)).unwrap_or(LegacyBasis::Unread)
     }
 
     pub(crate) fn record_read(&mut self, run: RunId, resource: &ResourceId, version: u64) {

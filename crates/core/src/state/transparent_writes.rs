@@ -1,10 +1,10 @@
 //! The automatic leases, queue positions and holds of writes in transparent mode.
-use super::{digest::Digest, run_history::Basis, wait_queue::Seq};
+use super::{bases::Basis, digest::Digest, run_history::LegacyBasis, wait_queue::Seq};
 use crate::collections::{OrdMap, OrdSet};
-use alloc::vec::Vec;
+use alloc::{string::String, vec::Vec};
 use ringfence_protocol::{
     Action, LeaseId, OperationId, ResourceId, RunId, Tenant, Timestamp,
-    gateway::{WriteEffect, WriteRules},
+    gateway::{AttemptEffect, CheckRules, WriteEffect, WriteRules},
 };
 use serde::{Deserialize, Serialize};
 
@@ -19,8 +19,23 @@ pub(crate) struct WriteRecord {
     pub(crate) identity: Digest,
     pub(crate) rules: WriteRules,
     /// The run's last read of each written resource when the request arrived. A later read did not inform it.
-    pub(crate) basis: Vec<Basis>,
+    pub(crate) basis: Vec<LegacyBasis>,
     pub(crate) progress: WriteProgress,
+}
+
+/// The input of the check for lost updates, for the request of a [`WriteRecord`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CheckRecord {
+    pub(crate) run: RunId,
+    pub(crate) rules: CheckRules,
+    /// The run's bases when the request arrived, each with the position of its object.
+    pub(crate) bases: Vec<(u16, Basis)>,
+    /// Its bases when it asked for approval.
+    pub(crate) first_bases: Vec<(u16, Basis)>,
+    /// The state to which every copy is bound.
+    pub(crate) pin: Option<String>,
+    /// Set while a report is applied.
+    pub(crate) effect: Option<AttemptEffect>,
 }
 
 /// The part of a [`WriteRecord`] that passes from one request to the next.

@@ -144,6 +144,7 @@ impl Model {
             attempt: Some(start.attempt),
             outcome,
             result: OperationResult::default(),
+            effect: None,
         };
         self.call(GatewayRequest::Report(report));
         assert_eq!(self.call(GatewayRequest::Start(self.run, start)), None);

@@ -3,37 +3,51 @@
 //! In transparent mode, the gateway spools a body and connects to the upstream before its first request to the cluster.
 //! This keeps a caller without a credential from causing either. It authorizes nothing.
 use super::{Cluster, rejection};
-use ringfence_protocol::{ErrorCode, Problem, RunId, gateway::GatewayWait};
+use ringfence_protocol::{ErrorCode, Problem, RunId, Scope, gateway::GatewayWait};
 use sha2::{Digest, Sha256};
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 use tokio::time::Instant;
 
 const MAX_CREDENTIALS: usize = 10_000;
 const RETENTION: Duration = Duration::from_secs(60);
+/// The retention below feature level 10, so that a replica soon notices the end of an upgrade.
+const UPGRADE_RETENTION: Duration = Duration::from_secs(1);
+
+/// The run of an accepted credential.
+#[derive(Clone)]
+pub(crate) struct KnownRun {
+    pub(crate) id: RunId,
+    pub(crate) allow: Option<Arc<[Scope]>>,
+    /// Whether the cluster has feature level 10.
+    pub(crate) checks_objects: bool,
+}
 
 #[derive(Default)]
-pub(crate) struct KnownCredentials(Mutex<BTreeMap<[u8; 32], (Instant, RunId)>>);
+pub(crate) struct KnownCredentials(Mutex<BTreeMap<[u8; 32], (Instant, KnownRun)>>);
 
 impl KnownCredentials {
     /// Returns the run of the credential.
-    pub(crate) async fn check(&self, cluster: &Cluster<'_>) -> Result<RunId, Problem> {
+    pub(crate) async fn check(&self, cluster: &Cluster<'_>) -> Result<KnownRun, Problem> {
         let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let hash: [u8; 32] = Sha256::digest(cluster.credential).into();
-        if let Some((_, run)) = known().get(&hash).filter(|(accepted, _)| accepted.elapsed() < RETENTION) {
-            return Ok(*run);
+        if let Some((_, run)) = known().get(&hash).filter(|(expires, _)| Instant::now() < *expires) {
+            return Ok(run.clone());
         }
         let request = GatewayWait { operation: None, request: 0, identity: None, wait_ms: 0 };
-        let run = cluster.wait(&request).await.map_err(|error| rejection(&error))?.run;
-        let run = run.ok_or_else(|| Problem::new(ErrorCode::Internal, "the cluster returned no run"))?;
+        let status = cluster.wait(&request).await.map_err(|error| rejection(&error))?;
+        let id =
+            status.run.ok_or_else(|| Problem::new(ErrorCode::Internal, "the cluster returned no run"))?;
+        let run = KnownRun { id, allow: status.allow.map(Into::into), checks_objects: status.checks_objects };
+        let retention = if run.checks_objects { RETENTION } else { UPGRADE_RETENTION };
         let mut known = known();
         if known.len() >= MAX_CREDENTIALS {
             known.clear();
         }
-        known.insert(hash, (Instant::now(), run));
+        known.insert(hash, (Instant::now() + retention, run.clone()));
         Ok(run)
     }
 }

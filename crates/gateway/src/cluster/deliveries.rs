@@ -6,7 +6,7 @@ use super::send;
 use ringfence_client::{Call, Client};
 use ringfence_protocol::{
     Fingerprint, OperationId, RunId,
-    gateway::{GatewayDeliveries, MAX_DELIVERIES, WriteDelivery},
+    gateway::{GatewayDeliveries, GatewayObservations, MAX_DELIVERIES, WriteDelivery},
 };
 use std::{
     sync::{
@@ -108,6 +108,13 @@ pub(crate) async fn record(
 ) -> Result<(), ringfence_client::Error> {
     let call = Call::renewal("/v1/gateway/deliveries", deliveries);
     send(client, "deliveries", call).await.map(drop)
+}
+
+pub(crate) async fn observe(
+    client: &Client,
+    observations: &GatewayObservations,
+) -> Result<(), ringfence_client::Error> {
+    send(client, "observations", Call::renewal("/v1/gateway/observations", observations)).await.map(drop)
 }
 
 /// A final response on its way to the client. Dropping it unsent makes the cluster expect a retry.

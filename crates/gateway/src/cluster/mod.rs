@@ -2,7 +2,7 @@
 mod credentials;
 pub(crate) mod deliveries;
 
-pub(crate) use credentials::KnownCredentials;
+pub(crate) use credentials::{KnownCredentials, KnownRun};
 pub(crate) use deliveries::{Deliveries, PendingDelivery};
 
 use ringfence_client::{Call, Client, Error, OperationFilter};
@@ -119,7 +119,16 @@ impl Cluster<'_> {
                 let (attempt, outcome, result) =
                     (Some(begin.attempt), AttemptOutcome::NoEffect, OperationResult::default());
                 // The cluster rejects the report if another attempt started the operation.
-                self.report(GatewayReport { operation: id, resource, attempt, outcome, result }).await.ok();
+                self.report(GatewayReport {
+                    operation: id,
+                    resource,
+                    attempt,
+                    outcome,
+                    result,
+                    effect: None,
+                })
+                .await
+                .ok();
             }
         }
     }

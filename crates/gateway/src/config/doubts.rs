@@ -5,6 +5,8 @@ use crate::syntax::{
     verbs::names_an_effect,
 };
 
+pub(crate) const NO_READ_TOOL: &str =
+    "there is no read tool, so no lost update is detected; set `kind = \"read\"` on the tools that only read";
 const MAX_EXAMPLES: usize = 3;
 
 /// A test for a route, and the warning if it applies.
@@ -109,7 +111,9 @@ pub(super) fn of(upstream: &Upstream) -> Vec<String> {
 pub(super) fn of_tools(upstream: &Upstream) -> Vec<String> {
     let is_unpinned =
         |route: &Route| route.tool.as_ref().is_some_and(|name| upstream.tools[name].digest.is_none());
-    let doubts: [Doubt<'_>; 2] = [
+    let has_reads = upstream.routes.iter().any(|route| route.is_read() && route.checks_stale_reads());
+    let doubts: [Doubt<'_>; 3] = [
+        (&|route| !has_reads && route.checks_stale_reads(), NO_READ_TOOL),
         (
             &is_unpinned,
             "without a `digest`, a restart of the gateway accepts a changed description; copy the digest from `ringfence gateway tools`",

@@ -49,6 +49,8 @@ pub(crate) struct Tool {
     /// The outcome of a result with `isError`.
     #[serde(default)]
     pub(crate) on_error: OnError,
+    /// The read tools on whose results a write builds. Default: all that the run has used on its resources.
+    pub(crate) reads: Option<Vec<String>>,
     // The other keys are those of a route.
     #[serde(default)]
     also: Vec<Also>,
@@ -229,13 +231,32 @@ impl Upstream {
         self.mode = Some(Mode::Transparent);
         self.timeout_ms.get_or_insert(DEFAULT_TIMEOUT_MS);
         for (name, tool) in self.tools.clone() {
-            self.routes.push(tool.route(&name).map_err(|error| error.within(format_args!("tools.{name}")))?);
+            self.routes.push(
+                self.check_reads(&tool)
+                    .and_then(|()| tool.route(&name))
+                    .map_err(|error| error.within(format_args!("tools.{name}")))?,
+            );
         }
         let mut versions = self.routes.iter().filter_map(|route| route.version.as_ref()).chain(&self.version);
         ensure(
             versions.all(|version| version.source != super::VersionSource::Header),
             "a tool call has no headers; remove `version.source`, or use \"body\" for an argument",
         )
+    }
+
+    fn check_reads(&self, tool: &Tool) -> Result<(), ConfigError> {
+        let Some(reads) = &tool.reads else { return Ok(()) };
+        ensure(
+            tool.kind == Kind::Write && tool.stale_check.unwrap_or(!tool.creates),
+            "`reads` narrows the stale check of a write tool; remove it from this tool",
+        )?;
+        ensure(!reads.is_empty(), "`reads` is empty; name a read tool, or set `stale_check = false`")?;
+        reads.iter().try_for_each(|name| {
+            ensure(
+                self.tools.get(name).is_some_and(|read| read.kind == Kind::Read && read.stale_check != Some(false)),
+                &format!("{name:?} in `reads` does not count as a read; list that tool with `kind = \"read\"` and without `stale_check = false`"),
+            )
+        })
     }
 
     pub(crate) fn tool_route(&self, name: &str) -> Option<&Route> {

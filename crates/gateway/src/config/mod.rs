@@ -10,9 +10,10 @@ mod validate;
 mod warnings;
 
 pub(crate) use auth::{Auth, read_secret};
+pub(crate) use doubts::NO_READ_TOOL;
 pub use error::{ConfigError, SecretError};
 pub(crate) use mcp::{Mcp, OnError, is_tool_name};
-pub(crate) use transparent::{Also, Kind, Mode};
+pub(crate) use transparent::{Also, EtagUse, Kind, Mode, UnseenChanges};
 
 use crate::preset::Preset;
 use ringfence_connect::{Proxy, ProxyConfig};
@@ -143,6 +144,8 @@ pub(crate) struct Upstream {
     pub(crate) tools: BTreeMap<String, mcp::Tool>,
     /// Whether the gateway takes leases, tracks reads and recognizes retries for the client.
     pub(crate) mode: Option<Mode>,
+    /// The treatment of a write over an outside change, or over one that the run has only probed. Default: `warn`.
+    pub(crate) unseen_changes: Option<UnseenChanges>,
     /// A built-in set of routes and defaults. Implies transparent mode.
     pub(crate) preset: Option<Preset>,
     /// The actions of the preset that are enabled. Default: all.
@@ -260,6 +263,8 @@ pub(crate) struct Route {
     pub(crate) settle_ms: Option<u64>,
     /// Overrides whether a write is checked against the run's last read, or whether a read counts as that.
     pub(crate) stale_check: Option<bool>,
+    /// Whether the gateway compares the strong `ETag` at the URL of a write, and whether it also pins the write to it.
+    pub(crate) etag: Option<EtagUse>,
     /// Further objects that a request names.
     pub(crate) also: Vec<Also>,
     /// Request headers that are left out instead of rejected. A name may end with `*`.
@@ -270,6 +275,9 @@ pub(crate) struct Route {
     pub(crate) when: Vec<String>,
     /// The permission that a read needs.
     pub(crate) access: ReadAccess,
+    /// Set on the routes that a preset supplies.
+    #[serde(skip)]
+    pub(crate) is_from_preset: bool,
     /// Set on the routes of a preset that `actions` leaves out.
     #[serde(skip)]
     pub(crate) is_disabled: bool,

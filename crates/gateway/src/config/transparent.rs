@@ -29,6 +29,22 @@ pub(crate) enum Kind {
     Write,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum UnseenChanges {
+    Reject,
+    /// The write is sent, and marked in its operation.
+    Warn,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum EtagUse {
+    Compare,
+    /// The upstream also enforces `If-Match` and `If-None-Match`.
+    Pin,
+}
+
 /// A further object that the requests of a route name.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -140,12 +156,31 @@ fn check_selection(upstream: &Upstream, route: &Route) -> Result<(), ConfigError
     })
 }
 
+fn check_etag(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
+    if route.etag.is_none() {
+        return Ok(());
+    }
+    ensure(upstream.preset.is_none(), "a preset decides how its objects are compared; remove `etag`")?;
+    ensure(
+        !route.is_read()
+            && matches!(route.method.as_str(), "PUT" | "PATCH" | "POST" | "DELETE")
+            && !route.creates,
+        "`etag` describes a PUT, PATCH, POST or DELETE of the object at its own URL; remove it from this route",
+    )?;
+    ensure(
+        route.checks_stale_reads(),
+        "`etag` needs the stale check; set `stale_check = true`, or remove `etag`",
+    )
+}
+
 pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigError> {
     let used = [
         ("creates", route.creates),
         ("repeatable", route.repeatable),
         ("settle_ms", route.settle_ms.is_some()),
         ("stale_check", route.stale_check.is_some()),
+        ("etag", route.etag.is_some()),
+        ("unseen_changes", upstream.unseen_changes.is_some()),
         ("also", !route.also.is_empty()),
         ("ignore_headers", !route.ignore_headers.is_empty()),
         ("key_header", route.key_header.is_some()),
@@ -171,6 +206,7 @@ pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigErro
         "`creates` and `repeatable` describe writes; set `kind = \"write\"`",
     )?;
     check_selection(upstream, route)?;
+    check_etag(upstream, route)?;
     ensure(
         route.settle_ms.is_none_or(|ms| (1..=3_600_000).contains(&ms)),
         "`settle_ms` must be from 1 to 3600000",

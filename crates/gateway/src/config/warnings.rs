@@ -49,6 +49,12 @@ impl Config {
                     file.display()
                 ));
             }
+            if upstream.is_faithful() && upstream.unseen_changes.is_none() {
+                warnings.push(format!(
+                    "upstreams.{name}: a write over a change that its run has not seen can pass with a warning; set \
+                     `unseen_changes = \"reject\"`, or \"warn\" to keep that"
+                ));
+            }
             // The doubts are about routes that were written without knowledge of the protocol.
             if upstream.preset.is_some() {
                 continue;

@@ -1,7 +1,7 @@
 //! A first configuration from the tools that an MCP server lists. Its annotations are claims, and only inform guesses.
 use super::guess;
 use crate::{
-    config::is_tool_name,
+    config::{NO_READ_TOOL, is_tool_name},
     syntax::{
         mcp::Definition,
         verbs::{is_effect, is_verb, words},
@@ -70,6 +70,7 @@ impl McpDraftOptions<'_> {
         if let Some(file) = self.token_file {
             text += &format!("auth = {{ type = \"bearer\", secret_file = {} }}\n", Toml::from(file));
         }
+        text += "unseen_changes = \"reject\"\n";
         text + &guess(
             "the server works on a call for at most a minute after the gateway has stopped waiting.",
             "settle_ms = 60000",
@@ -142,7 +143,11 @@ pub(crate) fn draft_tools<'a>(upstream: &str, tools: impl Iterator<Item = &'a De
         let disabled = table.lines().filter(|line| !line.starts_with('#')).map(|line| format!("# {line}\n"));
         format!("\n{description}# Left out, because {reason}.\n{}", disabled.collect::<String>())
     };
-    tools.map(table).collect()
+    let tables: Vec<_> = tools.map(table).collect();
+    let reads = |table: &String| table.contains("\nkind = \"read\"") && !table.contains("\nstale_check");
+    let warning =
+        if tables.iter().any(reads) { String::new() } else { format!("\n# Warning: {NO_READ_TOOL}.\n") };
+    warning + &tables.concat()
 }
 
 #[cfg(test)]

@@ -11,15 +11,18 @@ const FLUSH: &[u8] = b"0000";
 const BAND_BYTES: usize = 995;
 const SUMMARY_REFS: usize = 4;
 
-struct Update {
-    name: String,
-    old: String,
-    new: String,
+#[derive(Debug, Clone)]
+pub(crate) struct Update {
+    pub(crate) name: String,
+    pub(crate) old: String,
+    pub(crate) new: String,
 }
 
-#[derive(Default)]
-struct Push {
-    updates: Vec<Update>,
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Push {
+    pub(crate) updates: Vec<Update>,
+    /// The offset of the pack in the body.
+    pub(crate) pack_start: u64,
     capabilities: Vec<String>,
     options: Vec<String>,
 }
@@ -33,8 +36,7 @@ pub(crate) fn serves(path: &str) -> bool {
 fn section<'a>(input: &mut &'a [u8]) -> Option<Vec<&'a [u8]>> {
     let mut packets = Vec::new();
     loop {
-        let digits = input.get(..4).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit))?;
-        let length = usize::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()?;
+        let length = packet_length(input)?;
         if length == 0 {
             *input = &input[4..];
             return Some(packets);
@@ -44,7 +46,25 @@ fn section<'a>(input: &mut &'a [u8]) -> Option<Vec<&'a [u8]>> {
     }
 }
 
-fn packet(data: &[u8]) -> Vec<u8> {
+/// Takes every whole packet as text, and skips those that separate sections.
+pub(crate) fn lines(input: &mut &[u8]) -> Vec<String> {
+    let mut lines = Vec::new();
+    while let Some(packet) = packet_length(input).and_then(|length| input.split_off(..length.max(4))) {
+        lines.extend((packet.len() > 4).then(|| line(&packet[4..])));
+    }
+    lines
+}
+
+fn packet_length(input: &[u8]) -> Option<usize> {
+    let digits = input.get(..4).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit))?;
+    usize::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
+}
+
+pub(crate) fn is_object_id(text: &str) -> bool {
+    matches!(text.len(), 40 | 64) && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+pub(crate) fn packet(data: &[u8]) -> Vec<u8> {
     [format!("{:04x}", data.len() + 4).as_bytes(), data].concat()
 }
 
@@ -57,16 +77,14 @@ impl Push {
         let invalid = || {
             Problem::invalid_field("body", "the push is malformed or names too many refs; push fewer at once")
         };
-        let mut push = Self::default();
+        let (mut push, length) = (Self::default(), body.len());
         for text in section(&mut body).ok_or_else(invalid)?.into_iter().map(line) {
             let (command, capabilities) = text.split_once('\0').unwrap_or((&text, ""));
             push.capabilities.extend(capabilities.split_whitespace().map(str::to_owned));
-            let is_id =
-                |id: &str| matches!(id.len(), 40 | 64) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
             match command.split(' ').collect::<Vec<_>>()[..] {
-                ["shallow", id] if is_id(id) => {}
+                ["shallow", id] if is_object_id(id) => {}
                 ["push-cert"] => return Err(unsupported("signed pushes", "push without `--signed`")),
-                [old, new, name] if is_id(old) && is_id(new) && name.starts_with("refs/") => {
+                [old, new, name] if is_object_id(old) && is_object_id(new) && name.starts_with("refs/") => {
                     push.updates.push(Update { name: name.into(), old: old.into(), new: new.into() });
                 }
                 _ => return Err(invalid()),
@@ -75,6 +93,7 @@ impl Push {
         if push.has("push-options") {
             push.options = section(&mut body).ok_or_else(invalid)?.into_iter().map(line).collect();
         }
+        push.pack_start = (length - body.len()) as u64;
         Ok(push)
     }
 
@@ -116,6 +135,7 @@ pub(super) fn inspect(request: Request<'_>) -> Result<Facts, Problem> {
     let more = push.updates.len().checked_sub(SUMMARY_REFS).filter(|more| *more > 0);
     let listed: Vec<_> = listed.chain(more.map(|more| format!("and {more} more refs"))).collect();
     facts.summary = Some(format!("{:?}, {}", repository.trim_start_matches('/'), listed.join(", ")));
+    facts.push = Some(push.clone());
     for update in push.updates {
         facts.shown.push((update.name.clone(), update.describe(usize::MAX)));
         facts.add("ref", update.name);

@@ -1,13 +1,25 @@
 //! GitHub: one ID for each object whatever its URL, and the kind of a GraphQL request.
 use super::{Facts, Request, segments};
 use crate::syntax::headers::set;
-use apollo_parser::{Parser, cst};
+use apollo_parser::{Parser, SyntaxTree, cst};
 use http::{HeaderMap, Method};
 use ringfence_protocol::{Problem, gateway::AttemptOutcome};
 use serde_json::Value;
 
-pub(super) const FACTS: &[&str] =
-    &["account", "merge", "mutation", "object", "query", "repository", "shared", "versioned"];
+pub(super) const FACTS: &[&str] = &[
+    "account",
+    "merge",
+    "mutation",
+    "object",
+    "object_create",
+    "object_edit",
+    "object_query",
+    "query",
+    "repository",
+    "shared",
+    "shared_query",
+    "versioned",
+];
 const MAX_GRAPHQL_DEPTH: usize = 64;
 const MAX_GRAPHQL_TOKENS: usize = 100_000;
 
@@ -86,6 +98,10 @@ fn objects(
     Ok(vec![object])
 }
 
+pub(crate) fn parse(document: &str) -> SyntaxTree {
+    Parser::new(document).recursion_limit(MAX_GRAPHQL_DEPTH).token_limit(MAX_GRAPHQL_TOKENS).parse()
+}
+
 /// A document with any mutation is a write, whichever operation the request selects.
 fn graphql(request: Request<'_>, facts: &mut Facts) -> Result<(), Problem> {
     let invalid = |why: &str| Problem::invalid_field("query", format!("the GraphQL request {why}"));
@@ -94,7 +110,7 @@ fn graphql(request: Request<'_>, facts: &mut Facts) -> Result<(), Problem> {
     }
     let body = request.json()?;
     let text = body["query"].as_str().ok_or_else(|| invalid("has no document; send it in `query`"))?;
-    let tree = Parser::new(text).recursion_limit(MAX_GRAPHQL_DEPTH).token_limit(MAX_GRAPHQL_TOKENS).parse();
+    let tree = parse(text);
     if let Some(error) = tree.errors().next() {
         return Err(invalid(&format!("is invalid at byte {}: {}", error.index(), error.message())));
     }

@@ -1,5 +1,6 @@
 //! The Kubernetes API: the object that a request names, whatever its API version and encoding.
 use super::{Facts, Request, segments, unsupported};
+use crate::syntax::encoding::encode;
 use http::{HeaderMap, Method};
 use ringfence_protocol::{ErrorCode, Problem};
 use serde_json::json;
@@ -17,12 +18,16 @@ const SELF_REVIEWS: [&str; 3] = [
 const SECRET_FIELDS: &[&str] = &["/data", "/stringdata", "/metadata/annotations", "/*/value"];
 
 /// The parts of the path of an object or a collection.
-struct Target {
-    namespace: Option<String>,
+#[derive(Debug, Clone)]
+pub(crate) struct Target {
+    pub(crate) namespace: Option<String>,
     /// The plural name, and the API group if there is one.
-    kind: String,
-    name: Option<String>,
-    subresource: Option<String>,
+    pub(crate) kind: String,
+    pub(crate) name: Option<String>,
+    pub(crate) subresource: Option<String>,
+    pub(crate) is_watch: bool,
+    /// The segments up to the plural name.
+    collection: Vec<String>,
 }
 
 impl Target {
@@ -35,6 +40,7 @@ impl Target {
             ["apis", group, _, rest @ ..] => (format!(".{group}"), rest),
             _ => return None,
         };
+        let is_watch = rest.first() == Some(&"watch");
         let (namespace, rest) = match rest.strip_prefix(&["watch"]).unwrap_or(rest) {
             own @ ["namespaces", _, "status" | "finalize"] => (None, own),
             ["namespaces", namespace, rest @ ..] if !rest.is_empty() => (Some(*namespace), rest),
@@ -46,7 +52,17 @@ impl Target {
             kind: part(0)? + &group,
             name: part(1),
             subresource: part(2),
+            is_watch,
+            collection: segments[..=parts.len() - rest.len()].to_vec(),
         })
+    }
+
+    /// Returns the path at which the whole object can be read.
+    pub(crate) fn object_path(&self) -> String {
+        self.collection
+            .iter()
+            .chain(&self.name)
+            .fold(String::new(), |path, segment| path + "/" + &encode(segment))
     }
 
     fn id(&self) -> String {
@@ -101,6 +117,9 @@ pub(super) fn inspect(request: Request<'_>) -> Result<Facts, Problem> {
     if target.kind == "secrets" {
         facts.hidden = SECRET_FIELDS;
     }
+    let command = request.headers.get("kubectl-command").and_then(|command| command.to_str().ok());
+    facts.add("kubectl", command.and_then(|command| command.split(' ').nth(1)).unwrap_or_default());
+    facts.target = Some(target);
     Ok(facts)
 }
 
@@ -142,7 +161,7 @@ fn varint(input: &mut &[u8]) -> Option<u64> {
 }
 
 /// Returns each value of a length-delimited field.
-fn fields(mut message: &[u8], number: u32) -> Option<Vec<&[u8]>> {
+pub(crate) fn fields(mut message: &[u8], number: u32) -> Option<Vec<&[u8]>> {
     let mut found = Vec::new();
     while !message.is_empty() {
         let tag = u32::try_from(varint(&mut message)?).ok()?;

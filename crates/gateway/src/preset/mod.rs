@@ -5,7 +5,7 @@
 pub(crate) mod aws_chunked;
 pub(crate) mod git;
 pub(crate) mod github;
-mod kubernetes;
+pub(crate) mod kubernetes;
 mod s3;
 mod stanza;
 mod stripe;
@@ -68,6 +68,8 @@ pub(crate) struct Facts {
     pub(crate) summary: Option<String>,
     /// The query to send, if a part of the client's is addressed to the gateway.
     pub(crate) query: Option<String>,
+    pub(crate) push: Option<git::Push>,
+    pub(crate) target: Option<kubernetes::Target>,
 }
 
 impl Preset {
@@ -157,14 +159,14 @@ impl FromStr for Preset {
 
 impl Facts {
     /// States a fact, unless its value is empty.
-    fn add(&mut self, name: &'static str, value: impl Into<String>) {
+    pub(crate) fn add(&mut self, name: &'static str, value: impl Into<String>) {
         let value = value.into();
         if !value.trim_matches('/').is_empty() {
             self.values.entry(name).or_default().push(value);
         }
     }
 
-    fn flag(&mut self, name: &'static str, holds: bool) {
+    pub(crate) fn flag(&mut self, name: &'static str, holds: bool) {
         self.add(name, if holds { "true" } else { "" });
     }
 

@@ -63,7 +63,7 @@ impl Preset {
         }
         let key = if name.contains('.') { Value::from(name).to_string() } else { name.to_owned() };
         let mut text = format!(
-            "listen = \"127.0.0.1:7300\"\n\n[upstreams.{key}]  # Resources: {name}/{resources}\npreset = \"{self}\"\nurl = {}\n{}\n",
+            "listen = \"127.0.0.1:7300\"\n\n[upstreams.{key}]  # Resources: {name}/{resources}\npreset = \"{self}\"\nurl = {}\nunseen_changes = \"reject\"\n{}\n",
             Value::from(url),
             self.credentials(name, url)
         );

@@ -6,7 +6,7 @@ use crate::{
     response::{self, ClientFormat},
     spool::{Payload, Spool},
     syntax::{
-        exec::{DETAIL, LOCK_LEASE, LOCK_TTL, ORIGIN, RUN_ONLY},
+        exec::{DETAIL, LOCK_LEASE, LOCK_TTL, ORIGIN, RUN_ONLY, WARNING},
         headers::{set, tokens},
     },
 };
@@ -115,6 +115,13 @@ impl Shared {
         (self.options.notify)(&format!("ringfence: {request} {verb}: {code}: {}", detail.replace('\n', " ")));
     }
 
+    fn report_warning(&self, request: &str, headers: &HeaderMap) {
+        if let Some(warning) = headers.get(WARNING) {
+            let text = percent_decode(warning.as_bytes()).decode_utf8_lossy().replace('\n', " ");
+            (self.options.notify)(&format!("ringfence: warning: {request} was sent although {text}"));
+        }
+    }
+
     /// Returns a problem if the request was not sent, and the gateway has no response that explains it.
     async fn send_when_approved(
         self: &Arc<Self>,
@@ -167,6 +174,7 @@ impl Shared {
                 Some(Rejection { code, detail, .. }) => self.report(&held.name, &code, &detail),
                 None => {}
             }
+            self.report_warning(&held.name, headers);
             if let Some(lease) = headers.remove(LOCK_LEASE).and_then(|id| id.to_str().ok()?.parse().ok()) {
                 self.keep_lock(lease, peer);
             }

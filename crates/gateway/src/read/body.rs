@@ -63,12 +63,14 @@ impl FilteredBody {
     }
 
     /// Collects the beginning, and usually the whole, so that the headers can say whether it has a secret.
+    /// `is_finite` states that a body without a length is not an event stream.
     pub(super) async fn hold_back(
         &mut self,
         max_bytes: usize,
         timeout: Duration,
+        is_finite: bool,
     ) -> (Vec<u8>, Option<BodyError>) {
-        let is_sized = self.body.size_hint().exact().is_some();
+        let is_sized = is_finite || self.body.size_hint().exact().is_some();
         let (total, pause) = if is_sized { (timeout, timeout) } else { (STREAM_HOLD, STREAM_PAUSE) };
         let (deadline, mut held) = (Instant::now() + total, Vec::new());
         while !self.has_ended && held.len() <= max_bytes {

@@ -1,10 +1,12 @@
 //! Reads: authorized and audited by the cluster, then streamed.
 mod body;
 mod routes;
+mod tracking;
 mod transparent;
 
 pub(crate) use routes::{allow_list, list_routes, list_upstreams, may_reach};
-pub(crate) use transparent::{authorize, has_secret};
+pub(crate) use tracking::authorize;
+pub(crate) use transparent::has_secret;
 
 use crate::{
     cluster::rejection,
@@ -66,7 +68,7 @@ pub(crate) async fn read(
     }
     let mut body = FilteredBody::new(body, Filter::Mask(StreamMask::new(mask)));
     let (held, error) =
-        body.hold_back(limits.buffered_bytes(), Duration::from_millis(call.route.timeout_ms())).await;
+        body.hold_back(limits.buffered_bytes(), Duration::from_millis(call.route.timeout_ms()), false).await;
     if body.has_masked() {
         set(&mut headers, MASKED_HEADER, &true);
     }

@@ -1,7 +1,11 @@
 //! Reads in transparent mode: never blocked, never altered, and recorded for the run's later writes.
-use super::body::{BodyError, Filter, FilteredBody};
+use super::{
+    authorize,
+    body::{BodyError, Filter, FilteredBody},
+};
 use crate::{
-    cluster::{deliveries, rejection},
+    check::{Reader, model_of},
+    cluster::rejection,
     config::MEMORY_RESPONSE_BYTES,
     mask::{Inspector, StreamMask},
     response::{Buffered, MASKED_HEADER, content_coding, has_transfer_coding, sanitize, unavailable},
@@ -9,11 +13,8 @@ use crate::{
     upstream::{Context, Http},
 };
 use axum::response::{IntoResponse, Response};
-use http::{Method, StatusCode, response::Parts};
-use ringfence_protocol::{
-    ErrorCode, Problem, ResourceId,
-    gateway::{GatewayDeliveries, GatewayRead, ReadDelivery},
-};
+use http::{StatusCode, response::Parts};
+use ringfence_protocol::{ErrorCode, Problem};
 use std::time::Duration;
 
 pub(crate) fn has_secret(name: &str) -> Problem {
@@ -37,32 +38,14 @@ fn shown_part(head: &Parts) -> Option<bool> {
     }
 }
 
-/// Checks and audits a read. Returns the record that its delivery needs, if the read is tracked.
-///
-/// This samples the version, and must come first: a write during the read must make it stale.
-pub(crate) async fn authorize(
-    context: Context<'_>,
-    resource: ResourceId,
-    sources: Vec<ResourceId>,
-) -> Result<Option<ReadDelivery>, Problem> {
-    let Context { cluster, call, .. } = context;
-    let request = GatewayRead {
-        resource: Some(resource.clone()),
-        route: call.route_name(),
-        despite_unknown: true,
-        is_tracked: call.route.checks_stale_reads() && call.method != Method::HEAD,
-        sources,
-        access: call.route.access,
-    };
-    let status = cluster.call(&request).await.map_err(|error| rejection(&error))?;
-    let tracked = status.run.zip(status.read_version);
-    Ok(tracked.map(|(run, version)| ReadDelivery { run, resource, version, is_partial: false }))
-}
-
 pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, Problem> {
     let Context { cluster, secrets, call, .. } = context;
     let (others, sources) = call.further_resources();
-    let delivery = authorize(context, call.resource()?, [others, sources].concat()).await?;
+    let sample = authorize(context, call.resource()?, [others, sources].concat()).await?;
+    let (model, reader) = (model_of(call), Reader { context, http });
+    let is_observed = sample.as_ref().is_some_and(|sample| sample.needs_observations(call));
+    let mut observations = if is_observed { model.observe_before(reader).await? } else { Vec::new() };
+    let needs_body = is_observed && model.needs_body(call);
     let (head, body) = http.forward(context).await?.into_parts();
     call.check_listing(head.status)?;
     if has_transfer_coding(&head.headers) {
@@ -83,30 +66,26 @@ pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, 
     let is_large = hyper::body::Body::size_hint(&body).lower() > MEMORY_RESPONSE_BYTES as u64;
     let max_bytes = if is_large { MEMORY_RESPONSE_BYTES / 8 } else { MEMORY_RESPONSE_BYTES };
     let mut body = FilteredBody::new(body, filter);
-    let (held, error) = body.hold_back(max_bytes, Duration::from_millis(call.route.timeout_ms())).await;
+    let (held, error) =
+        body.hold_back(max_bytes, Duration::from_millis(call.route.timeout_ms()), needs_body).await;
     if matches!(error, Some(BodyError::Secret)) {
         return Err(has_secret(call.name));
     }
     if body.has_masked() {
         set(&mut headers, MASKED_HEADER, &true);
     }
-    let is_failure = !call.route.status.body.is_empty()
-        && body.has_ended()
-        && Buffered::new(head.status, headers.clone(), Some(held.clone()))
-            .test(&call.route.status.body)
-            .is_some();
+    let whole =
+        (body.has_ended() && (needs_body || !call.route.status.body.is_empty())).then(|| held.clone());
+    let response = Buffered::new(head.status, headers.clone(), whole);
+    let is_failure = body.has_ended() && response.test(&call.route.status.body).is_some();
     let shown = shown_part(&head).filter(|_| error.is_none() && !is_failure);
-    let delivery = delivery.zip(shown).map(|(delivery, is_partial)| ReadDelivery { is_partial, ..delivery });
-    // The record must exist before the client has the end of the response, and can write.
+    if is_observed && shown.is_some() {
+        observations.extend(model.observe(reader, &response).await?);
+    }
+    let record =
+        sample.zip(shown).and_then(|(sample, is_partial)| sample.into_record(call, observations, is_partial));
     let client = cluster.client.clone();
-    let record = async move {
-        let Some(delivery) = delivery else { return Ok(()) };
-        deliveries::record(
-            &client,
-            &GatewayDeliveries { reads: vec![delivery], ..GatewayDeliveries::default() },
-        )
-        .await
-    };
+    let record = async move { if let Some(record) = record { record.send(&client).await } else { Ok(()) } };
     let is_marked = headers.contains_key(MASKED_HEADER);
     let body = if body.has_ended() && error.is_none() {
         record.await.map_err(|error| rejection(&error))?;

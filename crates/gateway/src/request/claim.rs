@@ -78,6 +78,7 @@ impl Call<'_> {
             needs_subtree: self.route.is_free_form(),
             other_resources: self.further_resources().0.to_vec(),
             sources: self.further_resources().1.to_vec(),
+            aliases: self.objects.as_ref().map(|objects| objects.aliases.clone()).unwrap_or_default(),
         })
     }
 

@@ -18,6 +18,7 @@ mod view;
 
 pub(crate) use address::{Address, Via};
 pub use explain::explain;
+pub(crate) use faithful::path::resource_id;
 
 use crate::{
     config::{Approval, Config, Route, Upstream, VersionSource},
@@ -154,6 +155,22 @@ impl<'a> Call<'a> {
             call.check_unmasked()?;
         }
         Ok(call)
+    }
+
+    /// Returns the path to send.
+    pub(crate) fn path(&self) -> &str {
+        self.target.split('?').next().unwrap_or_default()
+    }
+
+    pub(crate) fn query(&self) -> &str {
+        self.target.split_once('?').unwrap_or_default().1
+    }
+
+    /// Returns the first value of a query parameter.
+    pub(crate) fn parameter(&self, name: &str) -> Option<String> {
+        form_urlencoded::parse(self.query().as_bytes())
+            .find(|(own, _)| own == name)
+            .map(|(_, value)| value.into())
     }
 
     /// Whether the upstream would receive this text.

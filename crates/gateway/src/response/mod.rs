@@ -8,7 +8,7 @@ pub(crate) use client_format::ClientFormat;
 use crate::{
     mask::Mask,
     syntax::{
-        exec::DETAIL,
+        exec::{DETAIL, WARNING},
         headers::{is_listed, set, tokens},
     },
 };
@@ -85,11 +85,20 @@ pub(crate) fn advise_on_retry(response: &mut Response) {
     response.extensions_mut().insert(problem);
 }
 
+fn set_text(headers: &mut HeaderMap, name: &'static str, text: &str) {
+    let text: String = text.chars().take(MAX_HEADER_DETAIL_CHARS).collect();
+    set(headers, name, &utf8_percent_encode(&text, ESCAPED_IN_DETAIL));
+}
+
+/// Describes the unseen change that a write has replaced.
+pub(crate) fn warn(headers: &mut HeaderMap, warning: &str) {
+    set_text(headers, WARNING, warning);
+}
+
 /// Describes an error of the gateway to the proxy of `ringfence exec`, in headers.
 pub(crate) fn inform_proxy(response: &mut Response) {
     let Some(problem) = response.extensions().get::<Problem>().cloned() else { return };
-    let detail: String = problem.detail.chars().take(MAX_HEADER_DETAIL_CHARS).collect();
-    set(response.headers_mut(), DETAIL, &utf8_percent_encode(&detail, ESCAPED_IN_DETAIL));
+    set_text(response.headers_mut(), DETAIL, &problem.detail);
     problem.operation.iter().for_each(|id| set(response.headers_mut(), "ringfence-operation", id));
     // The command's own credential is a placeholder, so it must not ask its user for another.
     if problem.status == 401 {

@@ -6,7 +6,8 @@ use super::{
     upload::{discard, forwards_credential, read_body},
 };
 use crate::{
-    cluster::{Cluster, rejection},
+    check::{self, Reader},
+    cluster::{Cluster, KnownRun, rejection},
     config::{MAX_PARSED_BYTES, MEMORY_REQUEST_BYTES},
     preset::{Preset, aws_chunked::Decoder, github, terraform::LOCK_ACTION},
     read,
@@ -167,6 +168,11 @@ impl Exchange<'_> {
         if credential.starts_with("eyJ") && call.contains(&credential) {
             return Err(forwards_credential());
         }
+        let call = if check::github::is_graphql(&call) {
+            Box::pin(self.resolve(call, &cluster)).await?
+        } else {
+            call
+        };
         let base = self.base_url(address)?;
         let mut response = match self.forward(&call, &cluster).await {
             Ok(response) => response,
@@ -203,7 +209,14 @@ impl Exchange<'_> {
         };
         let (shared, active) = (Arc::clone(self.shared), Arc::clone(self.active));
         let (upstream, credential) = (address.name.to_owned(), cluster.credential.to_owned());
-        let caller = mcp::Caller { shared, active, upstream, credential, run };
+        let caller = mcp::Caller {
+            shared,
+            active,
+            upstream,
+            credential,
+            run: run.id,
+            checks_objects: run.checks_objects,
+        };
         caller.serve(&self.head, upload.start().0, &self.abandoned).await
     }
 
@@ -249,17 +262,28 @@ impl Exchange<'_> {
         Ok(public.map_or_else(own, |url| url.trim_end_matches('/').to_owned()) + &address.prefix())
     }
 
+    fn context<'a>(&'a self, call: &'a Call<'a>, cluster: &'a Cluster<'a>) -> Context<'a> {
+        let Active { config, secrets, spool, .. } = &**self.active;
+        Context { cluster, secrets: &secrets[call.name], limits: config.limits, spool, call, progress: None }
+    }
+
+    /// Looks up the objects of a GraphQL request.
+    async fn resolve<'a>(&self, call: Call<'a>, cluster: &Cluster<'_>) -> Result<Call<'a>, Problem> {
+        let KnownRun { allow, checks_objects, .. } = self.shared.credentials.check(cluster).await?;
+        let Some(http) = self.active.backends[call.name].as_http().filter(|_| checks_objects) else {
+            return Ok(call);
+        };
+        check::github::resolve(
+            Reader { context: self.context(&call, cluster), http },
+            &call,
+            allow.as_deref(),
+        )
+        .await
+    }
+
     async fn forward(&self, call: &Call<'_>, cluster: &Cluster<'_>) -> Result<Response, Problem> {
         let Self { shared, active, head, abandoned, proxied, .. } = self;
-        let (secrets, backend) = (&active.secrets[call.name], &active.backends[call.name]);
-        let context = Context {
-            cluster,
-            secrets,
-            limits: active.config.limits,
-            spool: &active.spool,
-            call,
-            progress: None,
-        };
+        let (context, backend) = (self.context(call, cluster), &active.backends[call.name]);
         if let Some(http) = backend.as_http().filter(|_| !call.is_operation()) {
             let anyway = header(&head.headers, "ringfence-read-anyway")?
                 .is_some_and(|value| value.eq_ignore_ascii_case("true"));
@@ -269,13 +293,19 @@ impl Exchange<'_> {
             let write = Write { context, backend, session: None };
             return Box::pin(write.run(&key(&head.headers, call)?, &shared.tasks)).await;
         }
-        shared.credentials.check(cluster).await?;
+        let run = shared.credentials.check(cluster).await?;
         if call.upstream.preset == Some(Preset::Terraform) && call.action().as_str() == LOCK_ACTION {
             return Box::pin(lock::serve(context, proxied.and_then(|proxied| proxied.lock_ttl_ms))).await;
         }
         let key = client_key(&head.headers, call)?;
-        let mut session =
-            Session::new(call, key.as_deref(), abandoned.clone(), Arc::clone(&shared.deliveries))?;
+        let mut session = Session::new(
+            call,
+            key.as_deref(),
+            abandoned.clone(),
+            Arc::clone(&shared.deliveries),
+            run.checks_objects,
+        )
+        .await?;
         session.required_lease = Box::pin(lock::required_lease(context)).await?;
         let write = Write { context, backend, session: Some(&session) };
         let mut response = Box::pin(write.run_transparent(&session)).await?;

@@ -87,7 +87,7 @@ impl Shared {
         let (shared, upstream, code) = (Arc::clone(self), upstream.to_owned(), problem.error);
         self.tasks.spawn(timeout(TIMEOUT, async move {
             let cluster = Cluster { client: &shared.client, credential: &credential };
-            if let Ok(run) = shared.credentials.check(&cluster).await {
+            if let Ok(run) = shared.credentials.check(&cluster).await.map(|run| run.id) {
                 shared.rejections.add(run, &upstream, &request, code, &detail);
             }
         }));

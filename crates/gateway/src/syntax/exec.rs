@@ -13,6 +13,8 @@ pub(crate) const LOCK_LEASE: &str = "ringfence-lease";
 pub(crate) const RUN_ONLY: &str = "ringfence-run-only";
 /// The response header with the percent-encoded text of an error, because the body is in the client's format or absent.
 pub(crate) const DETAIL: &str = "ringfence-detail";
+/// The response header with the percent-encoded description of an unseen change that a write has replaced.
+pub(crate) const WARNING: &str = "ringfence-warning";
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Entrances {

@@ -35,6 +35,8 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct Toolbox<'a> {
     pub(crate) cluster: &'a Cluster<'a>,
     pub(crate) run: RunId,
+    /// Whether the cluster has feature level 10.
+    pub(crate) checks_objects: bool,
     pub(crate) address: Address<'a>,
     pub(crate) backend: &'a Backend,
     pub(crate) secrets: &'a Secrets,

@@ -1,6 +1,6 @@
 //! The call of a read tool: authorized by the cluster, never altered, and recorded for the run's later writes.
 use crate::{
-    cluster::{deliveries, rejection},
+    cluster::rejection,
     read::{authorize, has_secret},
     request::Call,
     response::unavailable,
@@ -16,7 +16,7 @@ use crate::{
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringfence_protocol::{
     Problem,
-    gateway::{GatewayDeliveries, MAX_DELIVERIES, ReadDelivery},
+    gateway::{ObjectState, Observation, ReadKind},
 };
 
 /// MCP has no status for a missing object, so these phrases in an error stand for a 404.
@@ -38,7 +38,6 @@ pub(super) async fn run(context: Context<'_>, server: &Mcp) -> Result<Reply, Pro
     let mut checks = vec![authorize(context, resource, sources.to_vec())];
     checks.extend(others.iter().map(|other| authorize(context, other.clone(), Vec::new())));
     let reads: Vec<_> = stream::iter(checks).buffered(MAX_CONCURRENT_CHECKS).try_collect().await?;
-    let reads: Vec<ReadDelivery> = reads.into_iter().flatten().collect();
     let (reply, mask) = (server.read(context).await?, secrets.mask());
     let (Reply::Result(text) | Reply::Error(text)) = &reply;
     let masked = mask.json(text).ok_or_else(|| has_secret(call.name))?;
@@ -55,10 +54,14 @@ pub(super) async fn run(context: Context<'_>, server: &Mcp) -> Result<Reply, Pro
     if is_error && !shows_absence(call, &result) {
         return Ok(Reply::Result(masked));
     }
-    // The record must exist before the host has the result, and can write.
-    for reads in reads.chunks(MAX_DELIVERIES) {
-        let deliveries = GatewayDeliveries { reads: reads.to_vec(), ..GatewayDeliveries::default() };
-        deliveries::record(cluster.client, &deliveries).await.map_err(|error| rejection(&error))?;
-    }
+    let records = reads.into_iter().flatten().filter_map(|sample| {
+        let read = Observation::new(sample.resource.clone(), ReadKind::Read, ObjectState::Unknown);
+        let read = Observation { tool: call.route.tool.clone(), covers_parts: true, ..read };
+        let observations = sample.needs_observations(call).then_some(read).into_iter().collect();
+        sample.into_record(call, observations, false)
+    });
+    let sends: Vec<_> = records.map(|record| record.send(cluster.client)).collect();
+    let sent = stream::iter(sends).buffered(MAX_CONCURRENT_CHECKS).try_collect::<()>().await;
+    sent.map_err(|error| rejection(&error))?;
     Ok(Reply::Result(masked))
 }

@@ -6,7 +6,7 @@ pub(crate) mod mcp;
 #[cfg(feature = "ssh")]
 mod ssh;
 
-pub(crate) use http::Http;
+pub(crate) use http::{Http, masked};
 
 use crate::{
     cluster::Cluster,

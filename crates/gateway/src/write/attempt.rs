@@ -3,7 +3,7 @@ use super::{Session, Write};
 use crate::{
     cluster::rejection,
     response::Buffered,
-    upstream::{Attempt, Connection, Sent},
+    upstream::{Attempt, Connection, Context, Sent},
 };
 use ringfence_protocol::{
     OperationState, Problem,
@@ -82,7 +82,9 @@ impl Write<'_> {
         let Started { connection, operation, status, attempt, deadline } = *started;
         let is_wanted = Instant::now() < deadline && !self.session.is_some_and(Session::is_abandoned);
         let required_lease = self.session.and_then(|session| session.required_lease);
-        let sent = match (status.operation, status.fence) {
+        let pinned = self.pinned(&status);
+        let context = Context { call: pinned.as_ref().unwrap_or(self.context.call), ..self.context };
+        let mut sent = match (status.operation, status.fence) {
             (
                 Some(Operation {
                     state: OperationState::Running, executor: Some(executor), approval, ..
@@ -91,11 +93,14 @@ impl Write<'_> {
             ) if is_wanted && required_lease.is_none_or(|lease| lease == executor.lease) => {
                 let (operation, grant, is_approved) = (operation.id, status.token, approval.is_some());
                 connection
-                    .send(self.context, &Attempt { operation, executor, fence, grant, is_approved, deadline })
+                    .send(context, &Attempt { operation, executor, fence, grant, is_approved, deadline })
                     .await
             }
             _ => Sent::NOTHING,
         };
+        if pinned.is_some() && self.has_failed_pin(&sent).await {
+            sent = Sent::NOTHING;
+        }
         let status = self.report(&operation, Some(attempt), &sent).await;
         (sent, status)
     }
@@ -128,6 +133,7 @@ impl Write<'_> {
             attempt,
             outcome: sent.outcome,
             result: sent.response.as_ref().map(result).unwrap_or_default(),
+            effect: self.effect(sent).await,
         };
         let cause = match self.context.call.route.tool {
             Some(_) => Some("the MCP server gave no conclusive result".to_owned()),

@@ -1,6 +1,7 @@
 //! Writes: claim, decide, attempt, and recover if the outcome is unknown.
 mod attempt;
 mod begin;
+mod check;
 mod decide;
 pub(crate) mod lock;
 mod recover;
@@ -33,6 +34,8 @@ use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
 const NOT_SENT: &str = "the request was not sent; retry it, with the same key if it has one";
+const KEEPS_CHANGING: &str =
+    "the object kept changing at the upstream during its check, and was not written; retry the request";
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
@@ -71,11 +74,25 @@ impl Write<'_> {
 
     /// Like [`Self::run`]. The cluster claims the write with its first attempt, and queues it while it is blocked.
     pub(crate) async fn run_transparent(&self, session: &Session) -> Result<Response, Problem> {
-        let result = match self.begin(session).await? {
-            Begun::Started(started) => Ok(self.execute(started).await),
-            Begun::Found(status) => self.proceed(&session.claim, *status).await,
+        let check = session.check.as_ref();
+        let explain =
+            |problem| check.iter().fold(problem, |problem, check| check.explain(self.context.call, problem));
+        let result = loop {
+            let result = match self.begin(session).await.map_err(explain)? {
+                Begun::Started(started) => Ok(self.execute(started).await),
+                Begun::Found(status) => self.proceed(&session.claim, *status).await,
+            };
+            match check {
+                Some(check) if check.take_deferral() => {}
+                Some(check) if check.is_exhausted() => break Err(response::unavailable(KEEPS_CHANGING)),
+                Some(_) | None => break result,
+            }
         };
         let mut response = result.unwrap_or_else(|problem| response::problem(&problem));
+        if let Some(warning) = session.warning() {
+            tracing::warn!(upstream = self.context.call.name, warning, "sent a write over an unseen change");
+            response::warn(response.headers_mut(), &warning);
+        }
         if let Some(delivery) = session.delivery() {
             response.extensions_mut().insert(delivery);
         }

@@ -5,7 +5,7 @@ use super::{
     decide::Resends,
     responses::{self, labelled, replay},
 };
-use crate::{response::Buffered, syntax::headers::set, upstream::Sent};
+use crate::{check::Landing, response::Buffered, syntax::headers::set, upstream::Sent};
 use axum::response::Response;
 use ringfence_protocol::{
     ErrorCode, OperationState, Problem,
@@ -30,8 +30,22 @@ impl Write<'_> {
         let mut resends = Resends::new(stored, self.context.limits.wait(false));
         resends.record(last);
         let mut refusal = None;
-        while let Some(pause) = resends.next_pause(status.may_resend) {
-            sleep(pause).await;
+        let (mut proof, mut is_rejected) = (None, false);
+        loop {
+            let pause = resends.next_pause(status.may_resend);
+            if let Some(pause) = pause {
+                sleep(pause).await;
+            }
+            // This also follows the last copy, which may have been rejected because the first had just landed.
+            match self.landing(&status).await {
+                Ok(Landing::Open) => {}
+                Ok(Landing::Landed(response)) => proof = Some(response),
+                Ok(Landing::Superseded) => (status.may_resend, is_rejected) = (false, true),
+                Err(problem) => refusal = Some(problem),
+            }
+            if pause.is_none() || is_rejected || proof.is_some() || refusal.is_some() {
+                break;
+            }
             let (sent, after) = match self.start(operation, status.starts).await {
                 Ok(Begun::Started(started)) => self.send(started).await,
                 Ok(Begun::Found(found)) => {
@@ -46,25 +60,35 @@ impl Write<'_> {
             if sent.outcome == AttemptOutcome::Succeeded && succeeded(&after).is_some() {
                 return self.settled(operation, sent, &after);
             }
-            status = GatewayStatus {
-                may_resend: after.may_resend && sent.outcome != AttemptOutcome::Failed,
-                ..after
-            };
+            is_rejected = sent.outcome == AttemptOutcome::Failed;
+            status = GatewayStatus { may_resend: after.may_resend && !is_rejected, ..after };
+            let first = resends.first.clone();
             resends.record(sent.response);
+            // The rejection of a resend says nothing about the first copy.
+            if matches!(sent.outcome, AttemptOutcome::Failed | AttemptOutcome::NoEffect) {
+                resends.first = first;
+            }
         }
         if let Some(http) = self.backend.as_http()
             && succeeded(&status).is_none()
-            && let Some(proof) = http.lookup(self.context, operation.id).await
+            && proof.is_none()
         {
+            proof = http.lookup(self.context, operation.id).await;
+        }
+        if let Some(proof) = proof {
             let sent = Sent { outcome: AttemptOutcome::Succeeded, response: Some(proof) };
             status = self.report(operation, None, &sent).await;
+            // The stored response lacks its body if the preset hides fields.
+            if succeeded(&status).is_some() && !self.context.call.facts.hidden.is_empty() {
+                return self.settled(operation, sent, &status);
+            }
         }
         if let Some(current) = succeeded(&status) {
             return replay(current);
         }
         let response = match &self.session {
             Some(session) => {
-                let is_new_write = !session.has_key && self.context.call.route.repeatable;
+                let is_new_write = !session.has_key && self.context.call.route.repeatable && !is_rejected;
                 unknown_transparent(operation, resends, status.may_resend || is_new_write, refusal.as_ref())
             }
             None => unknown_explicit(operation, resends, refusal.as_ref()),

@@ -4,8 +4,10 @@
 use super::{
     Write,
     attempt::{Begun, REPORT_MARGIN_MS, Started, random_id},
+    check::Check,
 };
 use crate::{
+    check::model_of,
     cluster::{Deliveries, PendingDelivery, rejection},
     request::Call,
     response::unavailable,
@@ -14,19 +16,23 @@ use ringfence_client::Error;
 use ringfence_protocol::{
     Fingerprint, LeaseId, OperationId, OperationState, Problem, Reason, RunId,
     api::{CancelReason, Operation},
-    gateway::{GatewayClaim, GatewayStatus, GatewayWait, GatewayWrite, WriteWait},
+    gateway::{CheckStatus, GatewayClaim, GatewayStatus, GatewayWait, GatewayWrite, Inspection, WriteWait},
 };
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// The longest single wait at a node. The time limit is checked between waits.
 const POLL: Duration = Duration::from_secs(2);
 /// A request that is older than this is not sent once its client has left, because the client may have retried it.
 const PROMPT: Duration = Duration::from_millis(100);
+/// The interval at which a write renews its queue position during a long inspection.
+const KEEPALIVE: Duration = Duration::from_secs(4);
+/// A write that has no lease yet must inspect again whenever another write comes between.
+const MAX_INSPECTIONS: u32 = 16;
 const DISCONNECTED: &str = "the client disconnected, or the gateway was stopping";
 
 #[derive(Default)]
@@ -36,6 +42,7 @@ struct Progress {
     /// The operation and its key, once the request has one. Later steps cannot become another write.
     operation: Option<(OperationId, String)>,
     finished: Option<OperationId>,
+    warning: Option<String>,
 }
 
 /// The steps of one client request.
@@ -44,6 +51,8 @@ pub(crate) struct Session {
     pub(super) has_key: bool,
     /// The only lease under which the write may be sent, if it names a lock.
     pub(crate) required_lease: Option<LeaseId>,
+    /// `None` below feature level 10.
+    pub(super) check: Option<Check>,
     identity: Fingerprint,
     request: u64,
     arrived: Instant,
@@ -54,11 +63,12 @@ pub(crate) struct Session {
 
 impl Session {
     /// `abandoned` is cancelled when the client disconnects or the gateway stops.
-    pub(crate) fn new(
+    pub(crate) async fn new(
         call: &Call<'_>,
         key: Option<&str>,
         abandoned: CancellationToken,
         deliveries: Arc<Deliveries>,
+        checks_objects: bool,
     ) -> Result<Self, Problem> {
         let claim = call.claim(key.unwrap_or(ringfence_client::fresh_key().as_str()))?;
         Ok(Self {
@@ -68,6 +78,7 @@ impl Session {
             required_lease: None,
             request: random_id(),
             arrived: Instant::now(),
+            check: if checks_objects { Some(Check::new(call).await?) } else { None },
             abandoned,
             deliveries,
             progress: Mutex::default(),
@@ -84,7 +95,14 @@ impl Session {
         if let Some(operation) = &status.operation {
             progress.operation = Some((operation.id, operation.key.clone()));
             progress.finished = operation.state.is_terminal().then_some(operation.id);
+            let may_have_effect =
+                matches!(operation.state, OperationState::Succeeded | OperationState::Unknown);
+            progress.warning = status.warning.clone().filter(|_| may_have_effect);
         }
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        self.progress().warning.clone()
     }
 
     pub(super) fn is_abandoned(&self) -> bool {
@@ -107,22 +125,43 @@ impl Write<'_> {
     /// Starts an attempt, after waiting for whatever blocks it, or finds that the operation cannot be sent now.
     pub(super) async fn begin(&self, session: &Session) -> Result<Begun<'_>, Problem> {
         let mut limit = Instant::now() + self.context.wait_limit();
+        let (mut inspecting, mut inspection, mut inspections) = (None, None, 0);
         loop {
             let connection = match self.backend.connect(self.context).await {
                 Ok(connection) => connection,
                 Err(problem) => return self.withdraw(session, problem).await,
             };
             let (attempt, deadline) = (random_id(), self.attempt_deadline());
-            let status = match self.step(session, attempt, None).await {
+            let status = match self.step(session, attempt, None, inspection.take()).await {
                 Ok(status) => status,
                 Err(error) => {
                     // If the step was committed after all, the resource would otherwise stay blocked.
                     if error.may_have_happened() {
-                        drop(self.step(session, attempt, Some("the cluster did not respond in time")).await);
+                        drop(
+                            self.step(session, attempt, Some("the cluster did not respond in time"), None)
+                                .await,
+                        );
                     }
                     return Err(rejection(&error));
                 }
             };
+            if let Some(CheckStatus::Inspect(request)) = status.check {
+                drop(connection);
+                let mut inspect = inspecting.take().unwrap_or_else(|| Box::pin(self.inspect(request)));
+                match timeout(KEEPALIVE, &mut inspect).await {
+                    Ok(Ok(_)) if inspections == MAX_INSPECTIONS => {
+                        return self.withdraw(session, unavailable(super::KEEPS_CHANGING)).await;
+                    }
+                    Ok(Ok(found)) => (inspection, inspections) = (Some(found), inspections + 1),
+                    Ok(Err(problem)) => return self.withdraw(session, problem).await,
+                    Err(_) if session.is_abandoned() => {
+                        return self.withdraw(session, unavailable(DISCONNECTED)).await;
+                    }
+                    Err(_) => inspecting = Some(inspect),
+                }
+                continue;
+            }
+            inspecting = None;
             let Some(wait) = status.wait else {
                 return Ok(match (status.fence, status.operation.clone()) {
                     (Some(_), Some(operation)) => {
@@ -143,6 +182,7 @@ impl Write<'_> {
         session: &Session,
         attempt: u64,
         withdrawal: Option<&str>,
+        inspection: Option<Inspection>,
     ) -> Result<GatewayStatus, Error> {
         let (call, mut claim) = (self.context.call, session.claim.clone());
         let (step, operation) = {
@@ -152,21 +192,27 @@ impl Write<'_> {
         };
         let (operation, key) = operation.unzip();
         claim.key = key.unwrap_or(claim.key);
+        let (model, check) = (model_of(call), session.check.as_ref());
+        let is_checked =
+            if check.is_some() { model.is_checked(call) } else { model.is_checked_at_level_9(call) };
+        let permits_resend = check.is_none() || model.permits_resend(call, inspection.as_ref());
         let write = GatewayWrite {
             claim,
             has_key: session.has_key,
             identity: session.identity,
             route: call.route_name(),
-            rules: call.write_rules(),
+            rules: call.write_rules(is_checked),
             request: session.request,
             step,
             operation,
             attempt,
             timeout_ms: call.timeout_ms() + REPORT_MARGIN_MS,
-            resend_within_ms: call.resend_within_ms(),
+            resend_within_ms: if permits_resend { call.resend_within_ms() } else { 0 },
             needs_grant: call.upstream.guarded,
             withdrawal: withdrawal.map(Reason::shortened),
             deliveries: session.deliveries.take(),
+            check: check.map(|check| check.rules.clone()),
+            inspection: inspection.or_else(|| check?.stated.clone()),
         };
         let result = self.context.cluster.call(&write).await;
         match &result {
@@ -178,8 +224,10 @@ impl Write<'_> {
 
     /// Leaves the queue. The cluster names the blocker if there is one, and a finished write is still replayed.
     async fn withdraw(&self, session: &Session, cause: Problem) -> Result<Begun<'_>, Problem> {
-        let status =
-            self.step(session, random_id(), Some(&cause.detail)).await.map_err(|error| rejection(&error))?;
+        let status = self
+            .step(session, random_id(), Some(&cause.detail), None)
+            .await
+            .map_err(|error| rejection(&error))?;
         if status.operation.as_ref().is_none_or(was_withdrawn) {
             Err(cause)
         } else {

@@ -28,6 +28,7 @@ mod stream;
 mod token;
 mod verify;
 mod withdrawal;
+mod write_check;
 
 #[cfg(feature = "json")]
 pub use approval::{
@@ -63,12 +64,13 @@ pub use policy::{
     RequiredBound, StatementRule,
 };
 pub use resource::{Holder, Resource, Waiter};
-pub use run::{Authority, CreateRun, EndRun, MAX_LABELS, Run, RunState};
+pub use run::{Authority, CreateRun, EndRun, JoinRun, MAX_LABELS, Run, RunState};
 pub use session::{CreateSession, Person, SESSION_PREFIX, SIGN_IN_CODE_PREFIX, Session};
 pub use stream::{FenceEvent, FenceScope, Happening, LeftQueueBecause, MAX_MESSAGE, WatchEvent};
 pub use token::{CreateToken, Token, TokenRole};
 pub use verify::{Verdict, Verify};
 pub use withdrawal::{Revocation, TargetEvent, Withdrawal};
+pub use write_check::{AcceptChanges, ChangeOrigin, SkippedStep, UnseenChange, WriteCheck};
 
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};

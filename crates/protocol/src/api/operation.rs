@@ -1,5 +1,5 @@
 //! Request and response bodies for operations, each of which tracks one action from intent to outcome.
-use super::Json;
+use super::{Json, WriteCheck};
 use crate::{
     Action, ApprovalId, Fingerprint, LeaseId, OperationId, OperationState, Principal, Reason, ResourceId,
     RunId, Tenant, Timestamp,
@@ -50,6 +50,10 @@ pub struct CreateOperation {
     #[doc(hidden)]
     #[serde(skip)]
     pub sources: Vec<ResourceId>,
+    /// The resources that an earlier release gave a gateway request. Only the cluster uses them, for policy.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub aliases: Vec<ResourceId>,
 }
 
 impl CreateOperation {
@@ -67,6 +71,7 @@ impl CreateOperation {
             undoes: None,
             other_resources: Vec::new(),
             sources: Vec::new(),
+            aliases: Vec::new(),
         }
     }
 
@@ -399,6 +404,10 @@ pub struct Operation {
     /// Resources that a gateway request reads, such as the source of a copy. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<ResourceId>,
+    /// The resources that an earlier release gave a gateway request. Only the cluster uses them, for policy.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub aliases: Vec<ResourceId>,
     /// The time at which a gateway write of unknown outcome stops blocking others. Present only with `settle_ms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settles_at: Option<Timestamp>,
@@ -409,6 +418,9 @@ pub struct Operation {
     #[doc(hidden)]
     #[serde(skip)]
     pub cause: Option<Box<Cause>>,
+    /// The findings of the gateway's check for lost updates. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<Box<WriteCheck>>,
 }
 
 impl Operation {
@@ -456,6 +468,8 @@ impl Operation {
             settles_at: None,
             is_settled: false,
             cause: None,
+            check: None,
+            aliases: request.aliases,
         }
     }
 

@@ -42,6 +42,19 @@ pub struct CreateRun {
     pub lifetime_ms: Option<u64>,
 }
 
+/// Request body of `POST /v1/shared-runs`.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct JoinRun {
+    /// The name under which the principal shares the run.
+    pub name: Reason,
+    /// The `allow` list of a new run. An existing run keeps its own, which must contain these scopes.
+    #[serde(default)]
+    pub allow: Option<Vec<Scope>>,
+}
+
 /// Request body of `POST /v1/runs/{run}/end` and `…/revoke`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -306,7 +306,8 @@ fn of_write(refusal: &WriteRefusal) -> String {
             };
             format!("{run} wrote {written} at {at} ({operation}), after this run read {read}; {REREAD}")
         }
-        WriteCause::StaleRead(None, _) => {
+        // Level 9 has no `Unseen`.
+        WriteCause::StaleRead(None, _) | WriteCause::Unseen(_) => {
             format!("{resource} may have changed since this run read it, if it did; {REREAD}")
         }
         WriteCause::Unread => {

@@ -1,10 +1,16 @@
 //! Messages between the gateway and the cluster.
 //!
 //! The Rust types are internal. The requests are stored in the Raft log, with the layouts in `format::layouts`.
+mod check;
 mod replica;
 mod transparent;
 mod view;
 
+pub use check::{
+    AttemptEffect, CheckRules, CheckStatus, Extent, GatewayObservations, InspectedObject, Inspection,
+    InspectionDepth, InspectionRequest, MAX_COMMITS, MAX_FIELDS, ObjectField, ObjectFields, ObjectState,
+    Observation, ReadKind, WriteKind, WrittenObjects,
+};
 pub use replica::{
     GatewayRejection, GatewayReplica, GatewayReplicas, GatewayUpstream, MAX_REJECTIONS,
     MAX_REPORTED_UPSTREAMS,
@@ -117,6 +123,9 @@ pub struct GatewayClaim {
     /// Resources that the request reads, such as the source of a copy. Only transparent mode has any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<ResourceId>,
+    /// The resources that an earlier release gave the request. Their policy rules also apply.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<ResourceId>,
 }
 
 /// Starts one attempt to send a write.
@@ -217,6 +226,9 @@ pub struct GatewayReport {
     pub outcome: AttemptOutcome,
     /// The response to replay.
     pub result: OperationResult,
+    /// The effect on the objects of a checked write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub effect: Option<AttemptEffect>,
 }
 
 /// Authorizes and audits a read.
@@ -281,6 +293,15 @@ pub struct GatewayStatus {
     /// The run of the credential, in transparent mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<RunId>,
+    /// The state of the check for lost updates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<CheckStatus>,
+    /// Whether the cluster takes the `check` of a write. Only a wait states it.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub checks_objects: bool,
+    /// The description of an unseen change that the write replaces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The emergency freeze of a tenant.

@@ -1,5 +1,5 @@
 //! Messages of transparent mode, in which the cluster takes leases, tracks reads and recognizes retries for a client.
-use super::GatewayClaim;
+use super::{CheckRules, GatewayClaim, Inspection};
 use crate::{
     Action, Fingerprint, LeaseId, OperationId, OperationState, Reason, ResourceId, RunId, Timestamp,
     api::Resource,
@@ -40,6 +40,12 @@ pub struct GatewayWrite {
     pub withdrawal: Option<Reason>,
     /// Deliveries of earlier responses, which need no log entry of their own this way.
     pub deliveries: Vec<WriteDelivery>,
+    /// The facts for the check for lost updates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<CheckRules>,
+    /// The findings that the previous step asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inspection: Option<Inspection>,
 }
 
 /// The properties of a route that decide how its writes are ordered and checked.

@@ -2,7 +2,8 @@
 use super::{OperationRefusal, Refusal};
 use crate::{
     Action, ErrorCode, LeaseId, OperationId, OperationState, Reason, ResourceId, RunId, Timestamp,
-    api::Conflict, problem::EndReason,
+    api::{Conflict, UnseenChange},
+    problem::EndReason,
 };
 use alloc::boxed::Box;
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,8 @@ pub enum WriteCause {
     Write(BlockingWrite),
     /// An identical request of the run is in progress.
     Identical(OperationId),
+    /// The write would replace a change that the run has not seen. From feature level 10, this replaces `StaleRead`.
+    Unseen(Box<UnseenChange>),
 }
 
 /// The write that made a read stale.
@@ -67,7 +70,7 @@ pub struct BlockingWrite {
 impl WriteRefusal {
     pub(super) const fn code(&self) -> ErrorCode {
         match &self.cause {
-            WriteCause::StaleRead(..) => ErrorCode::StaleVersion,
+            WriteCause::StaleRead(..) | WriteCause::Unseen(_) => ErrorCode::StaleVersion,
             WriteCause::Unread => ErrorCode::PreconditionRequired,
             WriteCause::LeaseLost(..) => ErrorCode::LeaseEnded,
             WriteCause::Lease(..) => ErrorCode::WriteSetConflict,
@@ -87,6 +90,7 @@ impl WriteRefusal {
                 Some(*operation)
             }
             WriteCause::StaleRead(..)
+            | WriteCause::Unseen(_)
             | WriteCause::Unread
             | WriteCause::LeaseLost(..)
             | WriteCause::Lease(..) => self.operation,

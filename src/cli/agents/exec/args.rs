@@ -2,7 +2,7 @@
 use super::once::Once;
 use crate::cli::{
     agents::terms::Terms,
-    shared::{connection::ConnectionArgs, failure::Failure, input::scope::entry},
+    shared::{connection::ConnectionArgs, failure::Failure, input::scope::entry, output},
     start::up::{DEFAULT_DIR, gateway::URL_FILE},
 };
 use clap::Args;
@@ -19,6 +19,9 @@ pub(crate) struct Job {
     /// The name and the `allow` list of the run, if one is created. An empty list allows everything.
     pub(super) name: Reason,
     pub(super) allow: Vec<Scope>,
+    /// Whether the run is shared by its name, and whether `--allow` was given.
+    pub(super) joins: bool,
+    pub(super) is_limited: bool,
     pub(super) run: Option<RunId>,
     /// Whether the command gets the run's credential even if the caller already had it.
     pub(super) passes_credential: bool,
@@ -43,6 +46,7 @@ pub(crate) struct Job {
 #[command(after_help = "Examples:
   ringfence exec --allow 'files/reports/**' -- aws s3 sync out s3://reports
   ringfence exec --allow 'code/acme/app/refs/heads/agent/**' -- git push origin agent/fix
+  ringfence exec --join fix-checkout -- kubectl apply -f web.yaml
   ringfence exec --scope release/prod=deploy --once deploy-a1b2c3 --file deploy.sh -- ./deploy.sh")]
 pub(crate) struct ExecArgs {
     /// Scope that the run may read and write; may be repeated. Those of --scope are included. Default: without
@@ -58,6 +62,10 @@ pub(crate) struct ExecArgs {
     /// Name of the run. Default: the name of the program.
     #[arg(long)]
     name: Option<Reason>,
+    /// Share one run with your other commands that use this name, so that a write is checked against their reads. The
+    /// first command sets --allow. The run ends after 12 hours without a command.
+    #[arg(long, value_name = "NAME", env = "RINGFENCE_JOIN")]
+    join: Option<Reason>,
     /// URL of the gateway. Default: the content of gateway.url in the cluster directory or profile.
     #[arg(long, value_name = "URL", env = "RINGFENCE_GATEWAY_URL")]
     gateway: Option<String>,
@@ -123,7 +131,19 @@ impl From<LeaseExecArgs> for Job {
     fn from(LeaseExecArgs { scopes, terms, run, command }: LeaseExecArgs) -> Self {
         let (name, allow) =
             (Reason::shortened("lease exec"), scopes.iter().map(|it| it.scope.clone()).collect());
-        Self { name, allow, run, passes_credential: false, scopes, terms, gateway: None, once: None, command }
+        Self {
+            name,
+            allow,
+            joins: false,
+            is_limited: true,
+            run,
+            passes_credential: false,
+            scopes,
+            terms,
+            gateway: None,
+            once: None,
+            command,
+        }
     }
 }
 
@@ -158,10 +178,19 @@ pub(in crate::cli::agents) fn gateway_url(
 impl ExecArgs {
     /// Checks that the options fit together.
     pub(crate) fn into_job(self, target: &ConnectionArgs) -> Result<Job, Failure> {
-        let Self { mut allow, scopes, terms, name, gateway, once, files, command } = self;
+        let Self { mut allow, scopes, terms, name, join, gateway, once, files, command } = self;
         let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
         if target.has_run_credential() && !(allow.is_empty() && name.is_none()) {
             return usage("--allow and --name describe a new run; remove them, or use an orchestrator token");
+        }
+        let (join, is_limited) = (join.filter(|name| !name.as_str().trim().is_empty()), !allow.is_empty());
+        if join.is_some() && name.is_some() && join != name {
+            return usage("--join or RINGFENCE_JOIN names the run; remove --name");
+        }
+        if let Some(name) = join.as_ref().filter(|_| target.has_run_credential()) {
+            output::note(&format!(
+                "note: the command stays in the run of RINGFENCE_TOKEN; joining `{name}` needs an orchestrator token"
+            ));
         }
         let once = match (once, scopes.first()) {
             (None, _) => None,
@@ -189,7 +218,20 @@ impl ExecArgs {
         let scopes: Vec<_> = scopes.into_iter().map(|(entry, _)| entry).collect();
         allow.extend(scopes.iter().map(|entry| entry.scope.clone()));
         let program = Path::new(&command[0]).file_name().unwrap_or("exec".as_ref()).to_string_lossy();
-        let name = name.unwrap_or_else(|| Reason::shortened(&program));
-        Ok(Job { name, allow, run: None, passes_credential: true, scopes, terms, gateway, once, command })
+        let joins = join.is_some();
+        let name = join.or(name).unwrap_or_else(|| Reason::shortened(&program));
+        Ok(Job {
+            name,
+            allow,
+            joins,
+            is_limited,
+            run: None,
+            passes_credential: true,
+            scopes,
+            terms,
+            gateway,
+            once,
+            command,
+        })
     }
 }

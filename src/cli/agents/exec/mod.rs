@@ -71,6 +71,8 @@ pub(crate) async fn run(job: Job, target: &ConnectionArgs) -> Result<ExitCode, F
     let caller = target.client(Role::Orchestrator)?;
     let run = if job.run.is_some() || target.has_run_credential() {
         None
+    } else if job.joins {
+        Some(own_run::join(&caller, job.name.clone(), &job.allow, job.is_limited).await?)
     } else {
         Some(own_run::create(&caller, job.name.clone(), &job.allow).await?)
     };
@@ -79,11 +81,14 @@ pub(crate) async fn run(job: Job, target: &ConnectionArgs) -> Result<ExitCode, F
     let holder = holder.map_err(|error| Failure::local("failed to create the API client", error))?;
     let holder = holder.as_ref().unwrap_or(&caller);
     let credential = created.or(target.token.as_deref().map(flags::token).filter(|_| job.passes_credential));
-    let code =
-        Box::pin(Session { job: &job, target, caller: &caller, holder, credential }.run(signals)).await;
+    let session = Session { job: &job, target, caller: &caller, holder, credential };
+    let code = tokio::select! {
+        code = Box::pin(session.run(signals)) => code,
+        never = own_run::keep_joined(&caller, run.as_ref().filter(|_| job.joins)) => match never {},
+    };
     if !is_still_running(&code) {
         holder.settled().await;
-        if let Some(run) = &run {
+        if let Some(run) = run.as_ref().filter(|_| !job.joins) {
             own_run::end(&caller, run).await;
         }
     }
@@ -211,7 +216,7 @@ impl Session<'_> {
             attempt = Some((operation.id, lease.id()));
         }
         let ended = supervision::run(job, lease, &workspace, &variables, signals).await;
-        if let Some(proxy) = proxy.filter(|_| !self.target.has_run_credential()) {
+        if let Some(proxy) = proxy.filter(|_| !self.target.has_run_credential() && !job.joins) {
             proxy.withdraw().await;
         }
         let Some(attempt) = attempt else { return ended?.into_exit_code() };
@@ -229,6 +234,7 @@ impl Session<'_> {
             ("RINGFENCE_URL", Some(self.target.urls()?.join(",").into())),
             ("RINGFENCE_CA_FILE", ca_file.map(Into::into)),
             ("RINGFENCE_DIR", None),
+            ("RINGFENCE_JOIN", None),
         ])
     }
 }

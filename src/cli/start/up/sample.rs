@@ -23,6 +23,7 @@ const CONFIG: &str = r#"listen = "127.0.0.1:0"
 
 [upstreams.notes]
 mode = "transparent"
+unseen_changes = "reject"
 url = "http://ADDRESS"
 hosts = ["notes.test"]
 auth = { type = "bearer", secret_file = "sample.secret" }

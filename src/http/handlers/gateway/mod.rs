@@ -21,7 +21,7 @@ use ringfence_protocol::{
     ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, Reason, RunId,
     gateway::{
         DETAILS, ForRun, GatewayBegin, GatewayClaim, GatewayFreeze, GatewayRead, GatewayReport, GatewayStart,
-        GatewayStatement, GatewayStatus, MARKER,
+        GatewayStatement, GatewayStatus, MARKER, ObjectState,
     },
     idempotency::IdempotencyKey,
 };
@@ -237,7 +237,14 @@ async fn run_of(call: &Call, credential: &str) -> Result<RunId, ApiError> {
     Ok(run)
 }
 
-async fn write(call: &Call, request: GatewayRequest) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+async fn write(call: &Call, mut request: GatewayRequest) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    // A field can be a short password, which a plain hash in the log or in a backup would reveal.
+    for state in request.states_mut() {
+        if let ObjectState::Fields(object) = state {
+            let key = call.app.consensus.journal().field_key();
+            object.fields.iter_mut().for_each(|field| field.digest = key.digest(field.digest));
+        }
+    }
     let written = call.write(RequestKind::Gateway(Box::new(request))).await.map_err(ApiError::of_run)?;
     let mut status = if let Reply::Intent(reply) = &written.reply
         && let OperationReply::Archived(location) = **reply
@@ -250,6 +257,8 @@ async fn write(call: &Call, request: GatewayRequest) -> Result<ApiResponse<Gatew
     };
     if let Some(operation) = &mut status.operation {
         operation.set_detail(ringfence_messages::detail(operation));
+        let unseen = operation.check.as_ref().and_then(|check| check.unseen_change.as_ref());
+        status.warning = unseen.map(ringfence_messages::text::of_unseen);
     }
     Ok(ApiResponse::ok(status, written.index))
 }

@@ -14,7 +14,9 @@ use crate::{
 use ringfence_core::{Actor, GatewayRequest, Refusal, WriteIds, limits};
 use ringfence_protocol::{
     ApprovalId, LeaseId, OperationId, RunId,
-    gateway::{ForRun, GatewayDeliveries, GatewayStatus, GatewayWait, GatewayWrite, WriteWait},
+    gateway::{
+        ForRun, GatewayDeliveries, GatewayObservations, GatewayStatus, GatewayWait, GatewayWrite, WriteWait,
+    },
     refusal::Violation,
 };
 use std::time::Duration;
@@ -56,16 +58,23 @@ pub(crate) async fn wait(
 ) -> Result<ApiResponse<GatewayStatus>, ApiError> {
     let (run, request) = (run_of(&call, &body.credential).await?, body.request);
     let read = call.read(Consistency::Linearizable, |state, gateway, now| {
-        if state.subject(&Actor::Run(run))?.tenant != gateway.tenant {
+        let subject = state.subject(&Actor::Run(run))?;
+        if subject.tenant != gateway.tenant {
             return Err(Refusal::Forbidden(Violation::OtherTenant.into()));
         }
-        Ok(state.write_wait(run, &request, now.log_ms))
+        Ok(GatewayStatus {
+            wait: state.write_wait(run, &request, now.log_ms),
+            run: Some(run),
+            allow: state.allow_list(&subject).filter(|_| request.operation.is_none()).map(<[_]>::to_vec),
+            checks_objects: state.checks_objects(),
+            ..GatewayStatus::default()
+        })
     });
-    let (mut wait, index) = read.await.map_err(ApiError::of_run)?;
-    if let Some(blocked) = wait {
-        wait = until_ready(&call, run, &request, blocked).await?;
+    let (mut status, index) = read.await.map_err(ApiError::of_run)?;
+    if let Some(blocked) = status.wait {
+        status.wait = until_ready(&call, run, &request, blocked).await?;
     }
-    Ok(ApiResponse::ok(GatewayStatus { wait, run: Some(run), ..GatewayStatus::default() }, index))
+    Ok(ApiResponse::ok(status, index))
 }
 
 async fn until_ready(
@@ -104,4 +113,15 @@ pub(crate) async fn deliveries(
     Json(body): Json<GatewayDeliveries>,
 ) -> Result<ApiResponse<GatewayStatus>, ApiError> {
     propose(&call, GatewayRequest::Deliver(body)).await
+}
+
+/// Record the states of objects that a response shows a run.
+#[utoipa::path(post, path = "/v1/gateway/observations", operation_id = "gateway_observations", tag = "gateway",
+    request_body = GatewayObservations,
+    responses((status = 200, body = GatewayStatus, description = "The observations were recorded.")))]
+pub(crate) async fn observations(
+    call: Call,
+    Json(body): Json<GatewayObservations>,
+) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    propose(&call, GatewayRequest::Observe(body)).await
 }

@@ -30,6 +30,7 @@ const COUNTS: &[(&str, &str, RangeInclusive<usize>)] = &[
     ("AuditReceipt", "changed_fields", 0..=api::MAX_CHANGED_FIELDS),
     ("CreateOperation", "steps", 0..=api::MAX_STEPS),
     ("CreateRun", "allow", 0..=limits::MAX_ALLOW),
+    ("JoinRun", "allow", 0..=limits::MAX_ALLOW),
     ("Job", "write_set", 0..=api::MAX_WRITE_SET),
     ("Plan", "jobs", 0..=api::MAX_JOBS),
     ("Policies", "rules", 0..=api::MAX_RULES),

@@ -65,6 +65,7 @@ impl State {
         operation: &Operation,
         apply: &mut ApplyContext,
     ) -> Result<LeaseId, Refusal> {
+        self.check_alias_policy(step, operation)?;
         let (covering, uncovered) = self.coverage(step.run, operation)?;
         if let Some(lease) = covering.filter(|_| uncovered.is_empty()) {
             self.release_automatic_lease(operation.id, apply);
@@ -103,6 +104,15 @@ impl State {
             self.grant(run, request, None, apply);
         }
         Ok(id)
+    }
+
+    /// An alias needs no lease, but a rule that forbids one must still stop the write.
+    fn check_alias_policy(&self, step: &Step<'_>, operation: &Operation) -> Result<(), Refusal> {
+        operation.aliases.iter().try_for_each(|alias| {
+            let actions = Actions::new(Vec::from([operation.action.clone()])).unwrap_or(Actions::ANY);
+            let entry = WriteSetEntry { scope: alias.scope(), mode: Mode::Optimistic, actions };
+            self.check_lease_policy(&operation.tenant, &request_for(step.new_lease, &[entry], POLICY_TERMS))
+        })
     }
 
     fn automatic_write_set(

@@ -2,8 +2,9 @@
 //!
 //! One command claims a write, takes a lease for it, checks the run's reads and starts an attempt. A blocked write
 //! keeps a queue position, and the gateway sends the command again once [`State::write_wait`] finds no blocker.
+mod check;
 mod leases;
-mod reads;
+mod legacy_reads;
 mod report;
 mod retries;
 mod settling;
@@ -11,22 +12,26 @@ mod waiting;
 
 use super::{keys::has_same_details, reply};
 use crate::{
-    auth::RequestContext,
+    auth::{RequestContext, owner_of},
     command::gateway::WriteIds,
     level,
     outcome::{Refusal, Reply, Success, operation::OperationRefusal},
     state::{
         ApplyContext, State,
-        digest::Digest,
+        digest::{Digest, KeyId},
         transparent_writes::{WriteProgress, WriteRecord},
     },
 };
 use alloc::{boxed::Box, sync::Arc};
+use core::ops::ControlFlow;
 use ringfence_protocol::{
     Fingerprint, LeaseId, OperationId, OperationState, Reason, RunId, Tenant,
     api::{CancelReason, Json, Operation, OperationResult, RunState},
     format::level_9_text,
-    gateway::{AttemptOutcome, DETAILS, GatewayReport, GatewayStart, GatewayStatus, GatewayWrite, WriteWait},
+    gateway::{
+        AttemptOutcome, CheckStatus, DETAILS, GatewayClaim, GatewayReport, GatewayStart, GatewayStatus,
+        GatewayWrite, InspectionRequest, WriteWait,
+    },
     refusal::{Cause, WriteCause, WriteRefusal},
 };
 
@@ -62,7 +67,7 @@ impl NotSent<'_> {
     fn cancel_reason(&self) -> CancelReason {
         if let Self::Rejected(Refusal::Intent(refusal)) = self
             && let OperationRefusal::Write(write) = &**refusal
-            && let WriteCause::StaleRead(..) = write.cause
+            && let WriteCause::StaleRead(..) | WriteCause::Unseen(_) = write.cause
         {
             return CancelReason::StaleRead;
         }
@@ -71,6 +76,12 @@ impl NotSent<'_> {
 }
 
 impl State {
+    /// Whether the check for lost updates inspects objects. Below feature level 10, it knows only a run's last read.
+    #[must_use]
+    pub const fn checks_objects(&self) -> bool {
+        self.level >= level::CAUSES
+    }
+
     pub(crate) fn write_record(&self, id: OperationId) -> Option<&WriteRecord> {
         self.calls.get(id)?.write.as_deref()
     }
@@ -128,7 +139,13 @@ impl State {
         }
         let mut claim = write.claim.clone();
         claim.key = self.key_of_write(run, write).into();
-        self.check_new_write(step, &claim)?;
+        if let Some(request) = self.check_new_write(step, &claim)? {
+            let check = Some(CheckStatus::Inspect(request));
+            return Ok(Success {
+                replayed: true,
+                ..reply(GatewayStatus { check, ..GatewayStatus::default() })
+            });
+        }
         let own = RequestContext::new(context.subject.clone(), context.wall, None);
         let done =
             self.claim_call(own, claim, ids.fingerprint, (ids.operation, ids.approval), false, apply)?;
@@ -153,6 +170,23 @@ impl State {
         Ok(advanced)
     }
 
+    /// Rejects a new write before its claim, if it would exceed a limit or ask an approver about a stale change.
+    fn check_new_write(
+        &mut self,
+        step: &Step<'_>,
+        claim: &GatewayClaim,
+    ) -> Result<Option<InspectionRequest>, Refusal> {
+        let (tenant, owner) = (step.context.subject.tenant()?, owner_of(&step.context.subject));
+        if claim.business_key.is_some() || self.is_operation_key(&owner, KeyId::new(&owner, &claim.key)) {
+            return Ok(None);
+        }
+        self.check_retry_capacity(step)?;
+        if !self.checks_objects() {
+            return self.check_new_reads(step, claim).map(|()| None);
+        }
+        if self.needs_approval(tenant, claim) { self.check_before_approval(step, claim) } else { Ok(None) }
+    }
+
     /// Takes a claimed write as far as it can go in one log entry. The gateway sends only if the reply has a fence.
     ///
     /// Three things are told apart. The *operation* is the write. A *request* is one client call at one replica, and a
@@ -162,7 +196,7 @@ impl State {
     /// | Operation | Result |
     /// | --- | --- |
     /// | Awaiting approval | Stays so, unless its reads are stale |
-    /// | Queued | Starts, gets a queue position, or is rejected |
+    /// | Queued | Starts, gets a queue position, needs an inspection, or is rejected |
     /// | Running, or waiting for another request | This request follows that one |
     /// | Unknown | As if queued when a resend is safe and the gateway asks for it; otherwise reported as it is |
     ///
@@ -195,6 +229,7 @@ impl State {
                 attempt: Some(write.attempt),
                 outcome: AttemptOutcome::NoEffect,
                 result: OperationResult::default(),
+                effect: None,
             };
             return self.report_attempt(step.context, report, apply);
         }
@@ -214,10 +249,16 @@ impl State {
         }
         self.update_write(id, |record| record.next_step = write.step);
         // The gateway decides on a resend from the stored response, which it has not seen before the first step.
+        // A gateway of 0.1.2 would send a copy without the pin.
+        let keeps_pin = write.check.is_some() || !self.has_pinned_copy(&operation);
         let may_start = operation.state == OperationState::Queued
-            || (write.operation.is_some() && self.may_resend(&operation, apply.wall));
+            || (write.operation.is_some() && keeps_pin && self.may_resend(&operation, apply.wall));
         if operation.state != OperationState::Unknown || may_start {
-            self.check_reads(step.run, &operation)?;
+            if self.checks_objects() {
+                self.check_write(step, &operation, false).map(drop)?;
+            } else {
+                self.check_reads(step.run, &operation)?;
+            }
         }
         if may_start {
             return self.start_or_queue(step, &operation, apply);
@@ -244,6 +285,9 @@ impl State {
         };
         self.expect_retry(operation, &record);
         self.calls.update(id, |call| call.write = Some(Box::new(record)));
+        if self.checks_objects() {
+            self.capture_bases(step, operation);
+        }
     }
 
     fn start_or_queue(
@@ -269,6 +313,17 @@ impl State {
             return Ok(reply(GatewayStatus { wait, ..self.status_of(id, apply.wall) }));
         }
         self.check_children(step.run, operation)?;
+        let check =
+            match self.checks_objects().then(|| self.check_write(step, operation, true)).transpose()? {
+                Some(ControlFlow::Break(request)) => {
+                    // The queue position keeps every other gateway write from coming between the inspection and the start.
+                    self.issue_ticket(id, step.new_lease);
+                    let check = Some(CheckStatus::Inspect(request));
+                    return Ok(reply(GatewayStatus { check, ..self.status_of(id, apply.wall) }));
+                }
+                Some(ControlFlow::Continue(check)) => check,
+                None => None,
+            };
         let start = GatewayStart {
             operation: id,
             attempt: write.attempt,
@@ -281,6 +336,9 @@ impl State {
             needs_grant: write.needs_grant,
         };
         self.begin_attempt(step.context, operation.clone(), &start, Some(lease), apply)?;
+        if operation.has_not_begun() {
+            self.record_check(step, id, check);
+        }
         let until_ms = self.log_ms.saturating_add(write.timeout_ms);
         self.update_write(id, |record| {
             (record.next_step, record.progress.sending_until_ms) =

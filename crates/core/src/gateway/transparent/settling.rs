@@ -15,6 +15,7 @@ use ringfence_protocol::{
     OperationId,
     OperationState::{AwaitingApproval, Canceled, Failed, Queued, Running, Succeeded, Unknown},
     api::Operation,
+    gateway::AttemptEffect,
     planted::{self, WriteBug},
     refusal::Cause,
 };
@@ -38,8 +39,10 @@ impl State {
         let record = call.and_then(|call| call.write.as_deref());
         // Settling has already counted the write as a change.
         let is_counted = operation.resolved_by.is_some() && before.is_some_and(|before| before.is_settled);
-        if operation.state == Succeeded && !is_counted {
-            self.record_change(&operation, record.is_some_and(WriteRecord::creates), apply);
+        let effect = call.and_then(|call| call.check.as_ref()?.effect.as_ref());
+        let is_possible = operation.state == Failed && effect == Some(&AttemptEffect::Possible);
+        if (operation.state == Succeeded && !is_counted) || is_possible {
+            self.record_change(&operation, call, apply);
         }
         let Some((call, record)) = call.zip(record) else { return };
         match operation.state {
@@ -47,11 +50,23 @@ impl State {
             Unknown => self.hold_unknown(id, apply),
             Queued if before.is_some_and(|before| !before.has_not_begun()) => {
                 self.remove_hold(id);
-                self.abandon_write(id, NotSent::Cause(Cause::NoEffect), apply);
+                if effect == Some(&AttemptEffect::Deferred) {
+                    self.leave_write_queue(id, apply);
+                } else {
+                    self.abandon_write(id, NotSent::Cause(Cause::NoEffect), apply);
+                }
             }
             Succeeded | Failed | Canceled => self.end_write(&operation, record, call.attempts.len(), apply),
             AwaitingApproval | Queued | _ => self.leave_write_queue(id, apply),
         }
+    }
+
+    fn record_change(&mut self, operation: &Operation, call: Option<&CallRecord>, apply: &ApplyContext) {
+        if self.checks_objects() {
+            return self.record_effect(operation, call, apply);
+        }
+        let creates = call.and_then(|call| call.write.as_deref()).is_some_and(WriteRecord::creates);
+        self.record_legacy_change(operation, creates, apply);
     }
 
     fn end_write(
@@ -158,9 +173,8 @@ impl State {
         };
         let mut operation = operation.as_ref().clone();
         operation.is_settled = true;
-        let creates = self.write_record(id).is_some_and(WriteRecord::creates);
         if !planted::has_write_bug(WriteBug::SettlingIsNoChange) {
-            self.record_change(&operation, creates, apply);
+            self.record_change(&operation, self.calls.get(id).cloned().as_ref(), apply);
         }
         self.advance_versions(&operation);
         let version = self.versions.counter();

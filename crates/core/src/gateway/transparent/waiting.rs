@@ -48,7 +48,10 @@ impl State {
                 || self.automatic_lease(write.operation).is_some())
             .then_some(write.is_bounded),
             WriteCause::Identical(_) => Some(true),
-            WriteCause::StaleRead(..) | WriteCause::Unread | WriteCause::LeaseLost(..) => None,
+            WriteCause::StaleRead(..)
+            | WriteCause::Unseen(_)
+            | WriteCause::Unread
+            | WriteCause::LeaseLost(..) => None,
         }
     }
 

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     config::{Route, VersionSource},
-    preset::{Preset, Request},
+    preset::{Facts, Preset, Request},
     syntax::{
         encoding::{hex, sha256},
         headers::single,
@@ -104,6 +104,21 @@ impl<'a> Call<'a> {
         Ok(call)
     }
 
+    /// Returns the call on the route that applies with further facts.
+    pub(crate) fn rerouted(self, facts: Facts) -> Result<Self, Problem> {
+        let applies = |route: &Route| path::applies(route, self.query(), Some(&facts));
+        let path::Matched { route, params, .. } =
+            path::find(&self.upstream.routes, &self.method, self.path(), applies)?;
+        if route.is_disabled || std::ptr::eq(route, self.route) {
+            return Ok(self);
+        }
+        let (aliases, path) =
+            ([&[self.resource()?], self.further_resources().0].concat(), self.path().to_owned());
+        let mut call = Self { route, facts, params, ..self };
+        call.objects = Some(objects::Objects { aliases, ..call.find_objects("", &path)? });
+        Ok(call)
+    }
+
     /// Notes the version that the upstream will check, which can make a resend safe or replace a required read.
     fn note_version(&mut self) -> Result<(), Problem> {
         let Some(rule) = &self.route.version else { return Ok(()) };
@@ -136,7 +151,7 @@ impl<'a> Call<'a> {
             && !is_creation
     }
 
-    pub(crate) fn write_rules(&self) -> WriteRules {
+    pub(crate) fn write_rules(&self, is_checked: bool) -> WriteRules {
         let route = self.route;
         let effect = if route.creates {
             WriteEffect::Create
@@ -145,7 +160,7 @@ impl<'a> Call<'a> {
         } else {
             WriteEffect::Modify
         };
-        let read_check = match (route.checks_stale_reads(), self.needs_read()) {
+        let read_check = match (is_checked, self.needs_read()) {
             (_, true) => ReadCheck::Required,
             (true, false) => ReadCheck::IfRead,
             (false, false) => ReadCheck::Off,

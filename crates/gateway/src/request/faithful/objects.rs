@@ -23,6 +23,8 @@ pub(crate) struct Objects {
     pub(crate) others: Vec<ResourceId>,
     /// Further objects that are only read.
     pub(crate) sources: Vec<ResourceId>,
+    /// The resources of the route that matched before a lookup found the objects.
+    pub(crate) aliases: Vec<ResourceId>,
 }
 
 /// Returns the pointers that a pointer with `*` segments stands for, or `None` if the body lacks such a list.
@@ -138,6 +140,13 @@ impl Call<'_> {
         named.chain(self.further_values(&also.resource)).collect()
     }
 
+    /// Returns the resource that the route has for one value of a fact.
+    pub(crate) fn resource_with(&self, fact: &str, value: &str) -> Result<ResourceId, Problem> {
+        resource_id(&expand(&self.route.resource, |name| {
+            if name == fact { Ok(value.to_owned()) } else { self.value(name) }
+        })?)
+    }
+
     /// Returns a resource for each value but the first of the facts in a template.
     fn further_values(&self, template: &str) -> impl Iterator<Item = Result<ResourceId, Problem>> {
         placeholders(template).into_iter().flat_map(move |fact| {
@@ -183,6 +192,6 @@ impl Call<'_> {
                 format!("the request names more than {MAX_WRITE_RESOURCES} objects; send smaller batches");
             return Err(Problem::new(ErrorCode::BodyTooLarge, detail));
         }
-        Ok(Objects { resource, others: written, sources: read })
+        Ok(Objects { resource, others: written, sources: read, aliases: Vec::new() })
     }
 }

@@ -129,7 +129,7 @@ pub(in crate::request) fn find<'a>(
 /// Converts any name to a resource ID. Empty segments are left out, because most servers ignore them.
 ///
 /// The end of a name that is too long or too deep is replaced by its hash, so the ID stays below its first parents.
-pub(in crate::request) fn resource_id(name: &str) -> Result<ResourceId, Problem> {
+pub(crate) fn resource_id(name: &str) -> Result<ResourceId, Problem> {
     let invalid = |detail: String| Problem::new(ErrorCode::InvalidResource, detail);
     let mut segments = Vec::new();
     for segment in name.split('/').filter(|segment| !segment.is_empty()) {

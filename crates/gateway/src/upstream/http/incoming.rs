@@ -62,7 +62,7 @@ pub(super) async fn receive(
 }
 
 /// Removes the secrets from a response, before it is stored or returned.
-pub(super) fn masked(call: &Call<'_>, mask: &Arc<Mask>, mut response: Buffered) -> Buffered {
+pub(crate) fn masked(call: &Call<'_>, mask: &Arc<Mask>, mut response: Buffered) -> Buffered {
     response.headers = sanitize(&response.headers, mask, call.route.is_faithful);
     if call.route.version_source() == VersionSource::Gateway && !call.route.is_faithful {
         response.headers.remove("etag");

@@ -1,8 +1,5 @@
 //! The read that proves that a write of unknown outcome took effect.
-use super::{
-    Http,
-    incoming::{masked, receive},
-};
+use super::{Http, incoming::masked};
 use crate::{
     request::json,
     response::Buffered,
@@ -13,8 +10,6 @@ use crate::{
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
 use ringfence_protocol::{OperationId, json::is_strict_json};
-use std::time::Duration;
-use tokio::time::Instant;
 
 impl Http {
     /// Returns the lookup's response if it proves that this operation succeeded. A write that the lookup does not find
@@ -27,11 +22,9 @@ impl Http {
             .ok()
             .filter(|target| !target.contains("/.."))?;
         let response = self
-            .fetch(context, Method::GET, &target, HeaderMap::new(), Payload::Memory(Bytes::new()))
+            .fetch_whole(context, Method::GET, &target, HeaderMap::new(), Payload::Memory(Bytes::new()))
             .await
             .ok()?;
-        let deadline = Instant::now() + Duration::from_millis(call.route.timeout_ms());
-        let response = receive(context, response, deadline).await;
         let expected = lookup
             .expect
             .iter()

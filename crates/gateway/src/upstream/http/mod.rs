@@ -9,6 +9,7 @@ mod prepared;
 mod reserved;
 
 pub(super) use idle::Purpose;
+pub(crate) use incoming::masked;
 pub(super) use outcome::classify;
 pub(super) use prepared::Prepared;
 pub(super) use reserved::Reserved;
@@ -22,6 +23,7 @@ use super::{
 use crate::{
     config::{ConfigError, Upstream},
     mask::Secrets,
+    response::Buffered,
     spool::Payload,
 };
 use axum::body::Body;
@@ -33,11 +35,18 @@ use hyper_util::{
 };
 use pool::Pool;
 use ringfence_protocol::Problem;
-use std::time::Duration;
+use std::{
+    collections::BTreeSet,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::time::Instant;
 
 pub(crate) struct Http {
     pool: Pool,
     scheme: Option<Box<dyn Scheme>>,
+    /// The kinds of request on which the upstream does not support the gateway's conditions.
+    refused_pins: Mutex<BTreeSet<String>>,
 }
 
 impl Http {
@@ -51,6 +60,7 @@ impl Http {
         Ok(Self {
             scheme: upstream.auth.as_ref().and_then(|auth| auth::scheme(auth, &token_client)),
             pool: Pool::new(connector, url),
+            refused_pins: Mutex::default(),
         })
     }
 
@@ -75,7 +85,25 @@ impl Http {
             .await
     }
 
-    async fn fetch(
+    /// Sends a request of the gateway's own that has no effect, and returns its response without masking it.
+    pub(crate) async fn fetch_whole(
+        &self,
+        context: Context<'_>,
+        method: Method,
+        target: &str,
+        headers: HeaderMap,
+        body: Payload,
+    ) -> Result<Buffered, Problem> {
+        let response = self.fetch(context, method, target, headers, body).await?;
+        let deadline = Instant::now() + Duration::from_millis(context.call.route.timeout_ms());
+        Ok(incoming::receive(context, response, deadline).await)
+    }
+
+    pub(crate) fn refused_pins(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.refused_pins.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) async fn fetch(
         &self,
         context: Context<'_>,
         method: Method,

@@ -13,7 +13,7 @@ mod session;
 pub(crate) use body::Messages;
 pub(crate) use error::McpError;
 pub(crate) use inbox::Progress;
-pub(crate) use outcome::{is_complete, stored_reply};
+pub(crate) use outcome::{is_complete, is_result, stored_reply};
 pub use pins::ToolState;
 
 use super::{Attempt, Context, Http, Sent, UpstreamError, http::Reserved, unreachable};

@@ -76,6 +76,11 @@ pub(super) fn of_error(error: &SendError, cause: String) -> Sent {
     }
 }
 
+/// Whether a response that [`of_reply`] made is the result of a tool, which has therefore run.
+pub(crate) fn is_result(headers: &HeaderMap) -> bool {
+    headers.get(MEMBER_HEADER).is_some_and(|member| member == "result")
+}
+
 /// Returns the server's response from the headers and the body that [`of_reply`] made.
 pub(crate) fn stored_reply(headers: &HeaderMap, body: &str) -> Option<Reply> {
     let is_result = headers.get(MEMBER_HEADER)? == "result";

@@ -34,7 +34,7 @@ record_layout!(with_json Token {
 record_layout!(with_json CreateOperation {
     released { resource, action, command, expected_version, business_key, lease, steps, [undoes] }
     tagged {}
-    omitted { other_resources, sources }
+    omitted { other_resources, sources, aliases }
 });
 
 #[cfg(feature = "json")]
@@ -52,6 +52,8 @@ record_layout!(with_json Operation {
         5 => settles_at since 9,
         6 => is_settled since 9,
         7 => cause since 10,
+        8 => check since 10,
+        9 => aliases since 10,
     }
     after_read { with_typed_reason }
 });
@@ -79,6 +81,7 @@ record_layout!(with_json GatewayClaim {
     tagged {
         1 => other_resources since 9,
         2 => sources since 9,
+        3 => aliases since 10,
     }
 });
 
@@ -94,7 +97,7 @@ record_layout!(with_json GatewayStart {
 #[cfg(feature = "json")]
 record_layout!(with_json GatewayReport {
     released { operation, resource, [attempt], outcome, result }
-    tagged {}
+    tagged { 1 => effect since 10 }
 });
 
 #[cfg(feature = "json")]
@@ -113,8 +116,9 @@ record_layout!(with_json GatewayStatus {
     tagged {
         1 => wait since 9,
         2 => read_version since 9,
+        3 => check since 10,
     }
-    omitted { run }
+    omitted { run, checks_objects, warning }
 });
 
 #[cfg(feature = "json")]
@@ -123,7 +127,10 @@ record_layout!(with_json GatewayWrite {
         claim, has_key, identity, route, rules, request, step, operation, attempt, timeout_ms, resend_within_ms,
         needs_grant, [withdrawal], deliveries
     }
-    tagged {}
+    tagged {
+        1 => check since 10,
+        2 => inspection since 10,
+    }
 });
 
 #[cfg(feature = "json")]

@@ -1,17 +1,18 @@
-//! Detection of writes that are based on a stale read.
+//! Detection of stale writes below feature level 10, which old logs must replay identically. See `check` for today's.
 use super::Step;
 use crate::{
-    auth::owner_of,
     gateway::ordering::is_at_or_above,
     outcome::Refusal,
-    state::{ApplyContext, State, digest::KeyId, run_history::Basis},
+    state::{ApplyContext, State, run_history::LegacyBasis},
 };
 use alloc::vec::Vec;
 use core::iter::once;
 use ringfence_protocol::{
     ResourceId, RunId, Tenant,
     api::Operation,
-    gateway::{GatewayClaim, ReadCheck, ReadDelivery},
+    gateway::{
+        GatewayClaim, GatewayObservations, ObjectState, Observation, ReadCheck, ReadDelivery, ReadKind,
+    },
     planted::{self, WriteBug},
     refusal::{Change, WriteCause, WriteRefusal},
 };
@@ -26,15 +27,18 @@ impl State {
     pub(crate) fn sample_read(&mut self, tenant: &Tenant, run: RunId, resource: &ResourceId) -> Option<u64> {
         let version = self.changes.sample();
         let basis = self.run_histories.basis(run, resource);
-        let is_current =
-            matches!(basis, Basis::Read(last) if self.changes.check(tenant, resource, run, last).is_ok());
+        let is_current = matches!(basis, LegacyBasis::Read(last) if self.changes.check(tenant, resource, run, last).is_ok());
         (!is_current || !self.undone_writes(tenant, run, resource).is_empty()).then_some(version)
     }
 
     pub(crate) fn record_reads(&mut self, tenant: &Tenant, reads: Vec<ReadDelivery>) {
         for ReadDelivery { run, resource, version, is_partial } in reads {
-            if self.is_active_in(tenant, run)
-                && (!is_partial || self.run_histories.basis(run, &resource) == Basis::Unread)
+            if self.checks_objects() {
+                let kind = if is_partial { ReadKind::Range } else { ReadKind::Read };
+                let items = Vec::from([Observation::new(resource, kind, ObjectState::Unknown)]);
+                self.record_observations(tenant, &GatewayObservations { run, version, items });
+            } else if self.is_active_in(tenant, run)
+                && (!is_partial || self.run_histories.basis(run, &resource) == LegacyBasis::Unread)
             {
                 self.run_histories.record_read(run, &resource, version);
                 for (identity, operation) in self.undone_writes(tenant, run, &resource) {
@@ -45,7 +49,12 @@ impl State {
     }
 
     /// Records that an operation has taken effect, or may have.
-    pub(super) fn record_change(&mut self, operation: &Operation, creates: bool, apply: &ApplyContext) {
+    pub(super) fn record_legacy_change(
+        &mut self,
+        operation: &Operation,
+        creates: bool,
+        apply: &ApplyContext,
+    ) {
         let Some(executor) = operation.executor.filter(|_| self.changes.is_active()) else { return };
         let change = Change { operation: operation.id, run: executor.run, at: apply.wall };
         for resource in operation.resources() {
@@ -57,13 +66,13 @@ impl State {
         &self,
         (tenant, run): (&Tenant, RunId),
         resource: &ResourceId,
-        basis: Basis,
+        basis: LegacyBasis,
         rule: ReadCheck,
     ) -> Result<(), WriteCause> {
         match (basis, rule) {
-            (_, ReadCheck::Off) | (Basis::Unread, ReadCheck::IfRead) => Ok(()),
-            (Basis::Unread | Basis::Evicted(_), ReadCheck::Required) => Err(WriteCause::Unread),
-            (Basis::Read(version), _) => {
+            (_, ReadCheck::Off) | (LegacyBasis::Unread, ReadCheck::IfRead) => Ok(()),
+            (LegacyBasis::Unread | LegacyBasis::Evicted(_), ReadCheck::Required) => Err(WriteCause::Unread),
+            (LegacyBasis::Read(version), _) => {
                 self.changes.check(tenant, resource, run, version).map_err(|change| {
                     let operation = change.and_then(|change| self.tables.operation(change.operation));
                     let written =
@@ -71,7 +80,7 @@ impl State {
                     WriteCause::StaleRead(change, written.cloned())
                 })
             }
-            (Basis::Evicted(version), ReadCheck::IfRead) => self
+            (LegacyBasis::Evicted(version), ReadCheck::IfRead) => self
                 .changes
                 .check(tenant, resource, run, version)
                 .map_err(|_| WriteCause::StaleRead(None, None)),
@@ -92,13 +101,9 @@ impl State {
         Ok(())
     }
 
-    /// Rejects a new write before its claim, if it would exceed a limit or ask an approver about a stale change.
-    pub(super) fn check_new_write(&self, step: &Step<'_>, claim: &GatewayClaim) -> Result<(), Refusal> {
-        let (tenant, owner) = (step.context.subject.tenant()?, owner_of(&step.context.subject));
-        if claim.business_key.is_some() || self.is_operation_key(&owner, KeyId::new(&owner, &claim.key)) {
-            return Ok(());
-        }
-        self.check_retry_capacity(step)?;
+    /// Rejects a new write that would ask an approver about a stale change.
+    pub(super) fn check_new_reads(&self, step: &Step<'_>, claim: &GatewayClaim) -> Result<(), Refusal> {
+        let tenant = step.context.subject.tenant()?;
         for resource in once(&claim.resource).chain(&claim.other_resources) {
             let basis = self.run_histories.basis(step.run, resource);
             if let Err(cause) =

@@ -1,0 +1,62 @@
+//! Runs that the commands of one principal share by name, and that end once they are idle.
+use super::{RequestContext, done, runs::RunRequest};
+use crate::{
+    limits,
+    outcome::{Refusal, Success},
+    state::{ApplyContext, State, digest::Digest, records::Timer},
+};
+use alloc::{collections::BTreeMap, format};
+use ringfence_protocol::{
+    RunId, Scope,
+    api::{Authority, JoinRun},
+};
+
+impl State {
+    /// Returns the principal's shared run with this name, and restarts its idle time. A new run gets `id`.
+    pub(crate) fn join_run(
+        &mut self,
+        context: &RequestContext,
+        id: RunId,
+        request: JoinRun,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let JoinRun { name, allow } = request;
+        let principal = context.subject.principal.as_ref().ok_or(Refusal::Unauthenticated)?;
+        let key = Digest::of(&(context.subject.tenant()?, principal, &name));
+        let run = if let Some(&(run, idle_at_ms)) = self.joined_runs.get(&key) {
+            let own = self.runs.get(&run).and_then(|record| record.allow.as_ref());
+            let is_wider = |scope: &&Scope| own.is_some_and(|own| own.iter().all(|it| !it.contains(scope)));
+            if let Some(scope) = allow.iter().flatten().find(is_wider) {
+                let detail = format!(
+                    "{scope} is outside the `allow` list of {run}, which joining cannot widen; use another name, or end that run"
+                );
+                return Err(Refusal::Forbidden(detail.into()));
+            }
+            self.deadlines.remove(&(idle_at_ms, Timer::EndIdleRun(run)));
+            run
+        } else {
+            let (labels, lifetime_ms) = (BTreeMap::new(), *limits::LIFETIME_MS.end());
+            let request = RunRequest { id, name, labels, allow, authority: Authority::Write, lifetime_ms };
+            self.create_run(
+                &RequestContext::new(context.subject.clone(), context.wall, None),
+                request,
+                apply,
+            )?;
+            id
+        };
+        let idle_at_ms = self.log_ms.saturating_add(limits::JOINED_RUN_IDLE_MS);
+        self.joined_runs.insert(key, (run, idle_at_ms));
+        self.deadlines.insert((idle_at_ms, Timer::EndIdleRun(run)));
+        Ok(self.run_reply(run).map(done).expect("a shared run is active"))
+    }
+
+    /// Frees the name of a run that has ended.
+    pub(super) fn release_run_name(&mut self, run: RunId) {
+        let Some(record) = self.runs.get(&run).filter(|_| !self.joined_runs.is_empty()) else { return };
+        let key = Digest::of(&(&record.tenant, &record.created_by, &record.name));
+        if let Some(&(_, idle_at_ms)) = self.joined_runs.get(&key).filter(|(own, _)| *own == run) {
+            self.joined_runs.remove(&key);
+            self.deadlines.remove(&(idle_at_ms, Timer::EndIdleRun(run)));
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Decides whether a write of one object would replace a change that its run has not seen.
+use super::{Owner, lookup::first_listing};
+use crate::state::{
+    State,
+    bases::Basis,
+    change_log::ChangeRecord,
+    object_state::{FieldKey, StoredState},
+};
+use alloc::{collections::BTreeSet, vec::Vec};
+use ringfence_protocol::{
+    ResourceId, RunId,
+    api::ChangeOrigin,
+    gateway::{CheckRules, Extent, InspectedObject, WriteKind},
+    planted::{self, WriteBug},
+    refusal::Change,
+};
+
+/// A change that a write would replace.
+pub(super) struct Conflict {
+    pub(super) origin: ChangeOrigin,
+    pub(super) change: Option<Change>,
+    /// Whether another run made it after this one read the object. The upstream's `unseen_changes` decides the others.
+    pub(super) is_after_read: bool,
+    pub(super) fields: Vec<FieldKey>,
+}
+
+impl Conflict {
+    const OUTSIDE: Self =
+        Self { origin: ChangeOrigin::Outside, change: None, is_after_read: false, fields: Vec::new() };
+
+    fn of_run(record: &ChangeRecord, read_version: Option<u64>) -> Self {
+        Self {
+            origin: if record.is_certain { ChangeOrigin::Run } else { ChangeOrigin::FailedCall },
+            change: Some(record.change),
+            is_after_read: record.is_certain && read_version.is_some_and(|read| record.version > read),
+            fields: Vec::new(),
+        }
+    }
+}
+
+/// Returns the first conflict that is always rejected, or else the first.
+fn strictest(conflicts: impl IntoIterator<Item = Conflict>) -> Option<Conflict> {
+    conflicts.into_iter().min_by_key(|conflict| !conflict.is_after_read)
+}
+
+/// A basis, and what has happened to its object since.
+struct Comparison<'a> {
+    run: RunId,
+    basis: &'a Basis,
+    /// Newest first.
+    changes: Vec<ChangeRecord>,
+    current: StoredState,
+    /// Whether the runs merely overwrite each other, because none of them has read or listed the object.
+    is_blind: bool,
+}
+
+impl Comparison<'_> {
+    /// Compares each field that the write would alter.
+    fn of_fields(&self, altered: Option<Vec<FieldKey>>) -> Option<Conflict> {
+        let Self { run, basis, changes, current, is_blind } = self;
+        let is_comparable = basis.state.has_comparable_fields(current);
+        let present = basis.state.fields().iter().chain(current.fields()).map(|(key, _)| *key);
+        let recorded = changes.iter().filter_map(|record| record.altered.as_deref()).flatten().copied();
+        let candidates: BTreeSet<_> =
+            altered.map_or_else(|| present.chain(recorded).collect(), BTreeSet::from_iter);
+        let conflicts = candidates.into_iter().filter_map(|field| {
+            // An own write with unknown fields may not have replaced this one.
+            let last =
+                changes.iter().find(|it| it.alters(field) && (it.change.run != *run || it.altered.is_some()));
+            let differs = is_comparable && basis.state.field(field) != current.field(field);
+            let conflict = match last.filter(|record| record.change.run != *run) {
+                Some(record) => (!is_blind
+                    && (differs || !is_comparable || record.version <= basis.state_version))
+                    .then(|| Conflict::of_run(record, basis.read_version)),
+                None => differs.then_some(Conflict::OUTSIDE),
+            };
+            Some((field, conflict?))
+        });
+        let (fields, conflicts): (Vec<_>, Vec<_>) = conflicts.unzip();
+        strictest(conflicts).map(|conflict| Conflict { fields, ..conflict })
+    }
+
+    /// Finds a change of another run. An equal validator proves nothing, because it can survive a change.
+    fn of_runs(&self) -> Option<Conflict> {
+        let others = self.changes.iter().filter(|record| record.change.run != self.run && !self.is_blind);
+        strictest(others.map(|record| Conflict::of_run(record, self.basis.read_version)))
+    }
+
+    /// Whether the validator differs from the last that is known. `recorded` returns that of the last recorded change.
+    fn has_outside_change(
+        &self,
+        modified_s: Option<u64>,
+        recorded: impl Fn() -> Option<StoredState>,
+    ) -> bool {
+        let later = self.changes.first().filter(|record| record.version > self.basis.state_version);
+        match later.map_or(&self.basis.state, |record| &record.state) {
+            _ if self.current.validator().is_none()
+                || planted::has_write_bug(WriteBug::IgnoreOutsideChange) =>
+            {
+                false
+            }
+            StoredState::AsOf(listed_s) => {
+                modified_s > Some(*listed_s) && recorded().as_ref() != Some(&self.current)
+            }
+            expected @ (StoredState::Missing | StoredState::Version(_)) => *expected != self.current,
+            StoredState::Unknown | StoredState::Fields(..) | StoredState::Commits(_) => false,
+        }
+    }
+}
+
+impl State {
+    /// `found` is the gateway's inspection. Without one, every change of another run is a conflict.
+    pub(super) fn find_conflict(
+        &self,
+        owner: Owner<'_>,
+        resource: &ResourceId,
+        basis: &Basis,
+        rules: &CheckRules,
+        found: Option<&InspectedObject>,
+    ) -> Option<Conflict> {
+        let (run, current) =
+            (owner.1, found.map(|found| StoredState::from(&found.state)).unwrap_or_default());
+        let (is_missing, deletes) = (current == StoredState::Missing, rules.kind == WriteKind::Delete);
+        let saw_missing = basis.state == StoredState::Missing && basis.state_version <= basis.version;
+        let altered = found.and_then(|found| found.altered.as_deref()).map(FieldKey::of_all);
+        if (is_missing && (deletes || saw_missing || basis.is_guess))
+            || altered.as_ref().is_some_and(Vec::is_empty)
+        {
+            return None;
+        }
+        let changes = self.changes_since(owner, resource, rules.extent, basis.version);
+        let is_blind = basis.is_blind() && !deletes && changes.iter().all(|record| !record.is_informed);
+        let has_fields = basis.state.has_comparable_fields(&current);
+        let comparison = Comparison { run, basis, changes, current, is_blind };
+        let recorded = if has_fields || matches!(comparison.current, StoredState::Fields(..)) {
+            comparison.of_fields(altered)
+        } else {
+            let modified_s = found.and_then(|found| found.modified_s);
+            let is_outside =
+                || comparison.has_outside_change(modified_s, || self.recorded_state(owner, resource));
+            comparison.of_runs().or_else(|| is_outside().then_some(Conflict::OUTSIDE))
+        };
+        // Equal fields prove that nothing is lost, whatever the records have dropped.
+        let is_proven = has_fields && basis.state_version <= basis.version && recorded.is_none();
+        let unrecorded = self.unrecorded_conflict(owner, resource, basis);
+        let unrecorded =
+            unrecorded.filter(|it| it.change.is_some() || !(is_missing || is_blind || is_proven));
+        strictest(recorded.into_iter().chain(unrecorded))
+    }
+
+    /// Returns the state in which the last recorded change left an object.
+    pub(super) fn recorded_state(&self, owner: Owner<'_>, resource: &ResourceId) -> Option<StoredState> {
+        self.changes_since(owner, resource, Extent::Object, 0).into_iter().next().map(|record| record.state)
+    }
+
+    /// Finds a change from below feature level 10, or the possibility of one that was evicted or lost.
+    fn unrecorded_conflict(
+        &self,
+        (tenant, run): Owner<'_>,
+        resource: &ResourceId,
+        basis: &Basis,
+    ) -> Option<Conflict> {
+        let has_gap = self.change_logs.get(tenant).is_some_and(|log| log.has_gap(run, basis.version));
+        let change =
+            self.changes.check(tenant, resource, run, basis.version).err().or(has_gap.then_some(None))?;
+        let origin = if change.is_some() { ChangeOrigin::Run } else { ChangeOrigin::Unknown };
+        Some(Conflict { origin, change, is_after_read: basis.read_version.is_some(), fields: Vec::new() })
+    }
+
+    /// Checks a push of one ref. It conflicts if it drops a commit that the run has not fetched, and that another run
+    /// has pushed since this one began, or an outside writer since this one first listed the ref.
+    pub(super) fn find_push_conflict(
+        &self,
+        owner: Owner<'_>,
+        (repository, resource): (&ResourceId, &ResourceId),
+        found: &InspectedObject,
+    ) -> Option<Conflict> {
+        let (run, old, bases) = (owner.1, StoredState::from(&found.state), self.bases.of(owner.1));
+        let fetched = bases.and_then(|bases| bases.of_object(repository.as_str()).next());
+        let is_fetched = |state| fetched.is_some_and(|basis| basis.state.has_commit(state));
+        if old == StoredState::Missing
+            || found.altered.as_ref().is_some_and(Vec::is_empty)
+            || is_fetched(&old)
+        {
+            return None;
+        }
+        let accepted = bases.and_then(|bases| bases.acceptance(resource)).map_or(0, |basis| basis.version);
+        let (changes, began) =
+            (self.changes_since(owner, resource, Extent::Object, accepted), self.runs.get(&run)?.created_at);
+        match changes.first() {
+            Some(last) if last.change.run != run && last.change.at > began && !is_fetched(&last.state) => {
+                Some(Conflict::of_run(last, fetched.and_then(|basis| basis.read_version)))
+            }
+            // The run's own push was recorded without its commit, or that has been evicted.
+            Some(last) if last.change.run == run && [&old, &StoredState::Unknown].contains(&&last.state) => {
+                None
+            }
+            Some(_) | None => {
+                let listed = &first_listing(bases?, resource)?.state;
+                (matches!(listed, StoredState::Commits(_)) && !listed.has_commit(&old))
+                    .then_some(Conflict::OUTSIDE)
+            }
+        }
+    }
+}

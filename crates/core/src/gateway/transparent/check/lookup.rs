@@ -1,0 +1,114 @@
+//! Finds the basis of a run for an object: its own record, or else one that covers it.
+use super::Owner;
+use crate::state::{
+    State,
+    bases::{Basis, RunBases},
+    change_log::ChangeRecord,
+    object_state::StoredState,
+    run_history::LegacyBasis,
+    versions::ancestors,
+};
+use alloc::vec::Vec;
+use ringfence_protocol::{
+    ResourceId, RunId,
+    gateway::{CheckRules, Extent},
+};
+
+/// Converts a read from below feature level 10. It has no state, so only changes of other runs conflict with it.
+pub(super) fn of_legacy(basis: LegacyBasis) -> Option<Basis> {
+    let (LegacyBasis::Read(version) | LegacyBasis::Evicted(version)) = basis else { return None };
+    Some(Basis {
+        read_version: Some(version),
+        is_informed: true,
+        is_guess: matches!(basis, LegacyBasis::Evicted(_)),
+        ..Basis::at(version, StoredState::Unknown, 0)
+    })
+}
+
+/// Returns the latest read of an object of which this one may be a part. It could also be a listing, so it is a probe.
+fn of_parent(bases: &RunBases, resource: &ResourceId) -> Option<Basis> {
+    let reads = ancestors(resource).flat_map(|path| bases.of_object(path)).filter(|basis| basis.covers_parts);
+    let read = reads.max_by_key(|basis| basis.serial)?;
+    Some(Basis { is_informed: true, ..Basis::at(read.version, StoredState::Unknown, read.serial) })
+}
+
+/// Returns the first listing that covers an object, unless `run accept` has covered it since.
+pub(super) fn first_listing<'a>(bases: &'a RunBases, resource: &ResourceId) -> Option<&'a Basis> {
+    let accepted = bases.acceptance(resource).map_or(0, |basis| basis.serial);
+    bases.listings(resource).into_iter().filter(|it| it.serial > accepted).min_by_key(|it| it.serial)
+}
+
+impl State {
+    /// Returns the bases against which a write is checked. Only MCP tools can have more than one.
+    pub(super) fn bases_of(&self, run: RunId, resource: &ResourceId, rules: &CheckRules) -> Vec<Basis> {
+        let Some(bases) = self.bases.of(run) else {
+            return of_legacy(self.run_histories.basis(run, resource)).into_iter().collect();
+        };
+        let counts = |basis: &&Basis| {
+            basis
+                .tool
+                .as_deref()
+                .zip(rules.tools.as_ref())
+                .is_none_or(|(tool, all)| all.iter().any(|it| it == tool))
+        };
+        let mut own: Vec<_> = bases.of_object(resource.as_str()).filter(counts).cloned().collect();
+        let parent =
+            || of_parent(bases, resource).filter(|_| rules.extent == Extent::Nested && rules.tools.is_none());
+        let Some(newest) = own.iter().map(|basis| basis.serial).max() else {
+            return self.covering_basis(run, bases, resource).or_else(parent).into_iter().collect();
+        };
+        own.retain(|basis| basis.tool.is_some() || basis.serial == newest);
+        for basis in &mut own {
+            basis.read_version.take_if(|_| basis.serial != newest);
+            basis.is_informed =
+                basis.is_informed || !bases.listings(resource).is_empty() || parent().is_some();
+            // A part may have no route that reads it alone.
+            if basis.is_rejected && basis.tool.is_none() && basis.read_version.is_none() {
+                basis.version = basis.version.max(parent().map_or(0, |parent| parent.version));
+            }
+        }
+        own
+    }
+
+    /// Returns the basis for an object of which the run has no record of its own.
+    pub(super) fn covering_basis(
+        &self,
+        run: RunId,
+        bases: &RunBases,
+        resource: &ResourceId,
+    ) -> Option<Basis> {
+        let listing = first_listing(bases, resource).cloned();
+        let mut guess = bases.evicted.clone();
+        if let Some((guess, record)) = guess.as_mut().filter(|it| it.is_informed).zip(self.runs.get(&run)) {
+            // Whatever the run has read, it did so after it began.
+            guess.state = StoredState::AsOf(record.created_at.unix_ms() / 1000);
+        }
+        if let Some(accepted) = bases.acceptance(resource) {
+            let basis = listing.unwrap_or_else(|| accepted.clone());
+            let read_version = guess.filter(|it| it.serial > accepted.serial).and_then(|it| it.read_version);
+            return Some(Basis {
+                follows_conflict: true,
+                is_guess: read_version.is_some(),
+                read_version,
+                ..basis
+            });
+        }
+        let read = guess.take_if(|guess| guess.read_version.is_some());
+        let read = read.map(|read| Basis {
+            version: listing.iter().fold(read.version, |at, it| at.min(it.version)),
+            ..read
+        });
+        of_legacy(self.run_histories.basis(run, resource)).or(read).or(listing).or(guess)
+    }
+
+    /// Returns the recorded changes of an object after a version, newest first.
+    pub(super) fn changes_since(
+        &self,
+        owner: Owner<'_>,
+        resource: &ResourceId,
+        extent: Extent,
+        version: u64,
+    ) -> Vec<ChangeRecord> {
+        self.change_logs.get(owner.0).map_or_else(Vec::new, |log| log.since(resource, extent, version))
+    }
+}

@@ -1,0 +1,136 @@
+//! Objects whose state is an `ETag`: the part that S3 and hand-written routes share.
+use super::{FirstCopy, Found, Landing, Reader, digest, reader::is_missing};
+use crate::{
+    request::Call,
+    response::Buffered,
+    syntax::{encoding::hex, headers::set},
+};
+use bytes::Bytes;
+use http::{HeaderMap, Method, StatusCode};
+use ringfence_protocol::{
+    Problem,
+    gateway::{InspectedObject, ObjectState, ReadKind},
+};
+use sha2::{Digest, Sha256};
+use std::{ops::ControlFlow, time::UNIX_EPOCH};
+
+const MAX_TAG_BYTES: usize = 256;
+
+pub(super) fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// Returns the Unix time in a header.
+pub(super) fn seconds(headers: &HeaderMap, name: &str) -> Option<u64> {
+    Some(httpdate::parse_http_date(header(headers, name)).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs())
+}
+
+/// Returns the strong `ETag` of a response, or an empty text if it shows that the object is missing.
+pub(super) fn tag_of(response: &Buffered) -> Option<&str> {
+    let tag = header(&response.headers, "etag");
+    let is_strong = (1..=MAX_TAG_BYTES).contains(&tag.len()) && !tag.starts_with("W/");
+    let has_object = response.status.is_success() || response.status == StatusCode::NOT_MODIFIED;
+    if is_missing(response.status) { Some("") } else { (is_strong && has_object).then_some(tag) }
+}
+
+/// Stores differ in whether they quote a tag, even between their own responses.
+pub(super) fn state_of(tag: Option<&str>) -> ObjectState {
+    match tag {
+        None => ObjectState::Unknown,
+        Some("") => ObjectState::Missing,
+        Some(tag) => ObjectState::Version(digest(tag.trim_matches('"'))),
+    }
+}
+
+/// Returns how much of an object a response delivers.
+pub(super) fn read_kind(call: &Call<'_>, response: &Buffered) -> ReadKind {
+    if call.method == Method::HEAD {
+        // rclone retries a rejected upload by itself, and starts each try with a HEAD.
+        let is_automatic = header(&call.headers, "user-agent").starts_with("rclone/");
+        return if is_missing(response.status) && !is_automatic {
+            ReadKind::Recheck
+        } else {
+            ReadKind::Probe
+        };
+    }
+    match header(&response.headers, "content-range") {
+        _ if response.status != StatusCode::PARTIAL_CONTENT => ReadKind::Read,
+        range if range.starts_with("bytes 0-0/") && range != "bytes 0-0/1" => ReadKind::Probe,
+        range if range.starts_with("bytes 0-") => ReadKind::Read,
+        _ => ReadKind::Range,
+    }
+}
+
+pub(super) fn found(position: u16, head: &Buffered) -> Found {
+    let (state, modified_s) = (state_of(tag_of(head)), seconds(&head.headers, "last-modified"));
+    let object = InspectedObject { position, state, modified_s, altered: None };
+    Found { object, pin: tag_of(head).map(str::to_owned), fields: None }
+}
+
+/// Returns the one state that the client's own condition accepts.
+pub(super) fn chosen<'a>(call: &'a Call<'_>) -> Option<&'a str> {
+    let tag = header(&call.headers, "if-match");
+    let is_exact = !matches!(tag, "" | "*") && !tag.contains(',') && !tag.starts_with("W/");
+    if header(&call.headers, "if-none-match") == "*" { Some("") } else { is_exact.then_some(tag) }
+}
+
+/// A second condition would replace or override one of the client's.
+pub(super) fn pinned<'a>(call: &Call<'a>, pin: &str) -> Option<Call<'a>> {
+    if call.headers.keys().any(|name| name.as_str().starts_with("if-"))
+        || (pin.is_empty() && call.method == Method::DELETE)
+    {
+        return None;
+    }
+    let (mut call, (name, value)) =
+        (call.clone(), if pin.is_empty() { ("if-none-match", "*") } else { ("if-match", pin) });
+    set(&mut call.headers, name, value);
+    Some(call)
+}
+
+/// Decides what the object's headers alone can. Continues if it has changed since the write was sent, and exists.
+pub(super) fn compare(call: &Call<'_>, first: &FirstCopy, head: &Buffered) -> ControlFlow<Landing> {
+    let (before, current) = (state_of(first.pin.as_deref().or_else(|| chosen(call))), state_of(tag_of(head)));
+    // The object was not read before a client's conditional write, which may have failed against equal content.
+    let is_new = || {
+        let age_s = seconds(&head.headers, "date")?.saturating_sub(seconds(&head.headers, "last-modified")?);
+        let differs = first.previous.as_ref().is_none_or(|it| *it != current && *it != ObjectState::Unknown);
+        Some(differs && age_s <= first.age?.as_secs() + 1)
+    };
+    ControlFlow::Break(match (call.method == Method::DELETE, &current) {
+        _ if current == before || current == ObjectState::Unknown => Landing::Open,
+        (true, ObjectState::Missing) => {
+            Landing::Landed(Buffered::new(StatusCode::NO_CONTENT, HeaderMap::new(), Some(Vec::new())))
+        }
+        (false, ObjectState::Version(_)) if first.pin.is_some() || is_new() == Some(true) => {
+            return ControlFlow::Continue(());
+        }
+        _ => Landing::Superseded,
+    })
+}
+
+/// Returns the response that a write which left these headers would have had.
+pub(super) fn landed(head: &Buffered, body: String) -> Landing {
+    let is_kept = |name: &str| {
+        matches!(name, "date" | "etag" | "x-amz-version-id") || name.starts_with("x-amz-server-side-")
+    };
+    let kept = head.headers.iter().filter(|(name, _)| is_kept(name.as_str()));
+    let headers = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
+    Landing::Landed(Buffered::new(StatusCode::OK, headers, Some(body.into())))
+}
+
+/// Compares the object with the body of a PUT. An `ETag` need not be a hash of the content.
+pub(super) async fn landing_of_put(
+    reader: Reader<'_>,
+    target: &str,
+    headers: HeaderMap,
+) -> Result<Landing, Problem> {
+    let (body, mut hash, mut length) = (&reader.call().body, Sha256::new(), 0);
+    let consume = |chunk: &[u8]| {
+        hash.update(chunk);
+        length += chunk.len() as u64;
+        if length > body.length() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    let response = reader.stream((Method::GET, target), headers, Bytes::new(), consume).await?;
+    let is_equal = response.status == StatusCode::OK && hex(&hash.finalize()) == body.sha256();
+    Ok(if is_equal { landed(&response, String::new()) } else { Landing::Superseded })
+}

@@ -1,0 +1,199 @@
+//! Git: a ref's state is its commit. A push names the old one, which the server enforces.
+mod fetch;
+mod pack;
+
+use super::{Found, Model, Reader, digest, words};
+use crate::{
+    preset::git::{Update, lines, packet},
+    request::Call,
+    response::{Buffered, unavailable},
+    syntax::headers::set,
+};
+use async_trait::async_trait;
+use gix_hash::{Kind, ObjectId};
+use http::{HeaderMap, Method};
+use pack::{Ancestry, Pack};
+use ringfence_protocol::{
+    Problem, ResourceId,
+    gateway::{
+        CheckRules, Extent, InspectedObject, Inspection, InspectionDepth, InspectionRequest, ObjectState,
+        Observation, WrittenObjects,
+    },
+};
+use std::{io, ops::ControlFlow};
+use tokio::{sync::Semaphore, task::spawn_blocking};
+
+const MAX_HAVES: usize = 256;
+const MAX_NEGOTIATION_BYTES: usize = 64 << 10;
+const EMPTY_PACK: &[u8] = b"PACK\0\0\0\x02\0\0\0\0";
+/// Bounds the memory of the walks in progress.
+static WALKS: Semaphore = Semaphore::const_new(4);
+
+pub(super) struct Git;
+
+fn updates<'a>(call: &'a Call<'_>) -> &'a [Update] {
+    call.facts.push.as_ref().map_or(&[], |push| &push.updates)
+}
+
+/// Returns `None` for the zeros that stand for no object.
+fn object_id(hex: &str) -> Option<ObjectId> {
+    ObjectId::from_hex(hex.as_bytes()).ok().filter(|id| !id.is_null())
+}
+
+fn state_of(hex: &str) -> ObjectState {
+    object_id(hex).map_or(ObjectState::Missing, |id| ObjectState::Version(digest(&id.to_string())))
+}
+
+fn old_states(call: &Call<'_>) -> Vec<InspectedObject> {
+    let of = |(position, it): (u16, &Update)| InspectedObject {
+        position,
+        state: state_of(&it.old),
+        ..InspectedObject::default()
+    };
+    (0..).zip(updates(call)).map(of).collect()
+}
+
+/// Returns the default value for a push that only deletes, and so has no pack.
+async fn read_pack<T: Default + Send + 'static>(
+    call: &Call<'_>,
+    read: impl FnOnce(&Pack) -> io::Result<T> + Send + 'static,
+) -> Result<T, Problem> {
+    let Some((push, new)) =
+        call.facts.push.as_ref().zip(updates(call).iter().find_map(|it| object_id(&it.new)))
+    else {
+        return Ok(T::default());
+    };
+    let pack = Pack { body: call.body.payload(), start: push.pack_start, hash: new.kind() };
+    spawn_blocking(move || read(&pack)).await.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+        if error.raw_os_error().is_some() {
+            return unavailable(format!("failed to read the push from the spool ({error}); retry it"));
+        }
+        let detail = format!("the pack of this push is malformed ({error}), and nothing was sent; run `git fsck`, and push again");
+        Problem::invalid_field("body", detail)
+    })
+}
+
+/// Asks the server for the history of `old` that the commits in `boundary` lack. Returns whether there is none.
+async fn is_contained(reader: Reader<'_>, old: ObjectId, boundary: &[ObjectId]) -> Result<bool, Problem> {
+    let format = if old.kind() == Kind::Sha256 { " object-format=sha256" } else { "" };
+    let mut request =
+        [packet(format!("want {old} no-progress{format}\n").as_bytes()), b"0000".into()].concat();
+    request.extend(boundary.iter().take(MAX_HAVES).flat_map(|id| packet(format!("have {id}\n").as_bytes())));
+    request.extend(packet(b"done\n"));
+    let (mut headers, mut received, mut is_empty) = (HeaderMap::new(), Vec::new(), false);
+    set(&mut headers, "content-type", "application/x-git-upload-pack-request");
+    set(&mut headers, "accept", "application/x-git-upload-pack-result");
+    // The header of the pack has the number of its objects, so the rest is not needed.
+    let consume = |chunk: &[u8]| {
+        received.extend(chunk);
+        let mut rest = received.as_slice();
+        lines(&mut rest);
+        is_empty = rest.starts_with(EMPTY_PACK);
+        let has_header = rest.starts_with(b"PACK") && rest.len() >= EMPTY_PACK.len();
+        if has_header || received.len() > MAX_NEGOTIATION_BYTES {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    };
+    let target = format!("{}/git-upload-pack", reader.call().path().rsplit_once('/').unwrap_or_default().0);
+    let response = reader.stream((Method::POST, &target), headers, request.into(), consume).await?;
+    Ok(response.status.is_success() && is_empty)
+}
+
+#[async_trait]
+impl Model for Git {
+    fn is_checked(&self, call: &Call<'_>) -> bool {
+        // The routes that 0.1.2 wrote out hide the listing of refs, without which a rejection could not be cleared.
+        let is_off = |route: &crate::config::Route| {
+            route.path.ends_with("/info/refs") && route.stale_check == Some(false)
+        };
+        let by_default = if call.facts.push.is_some() {
+            !call.upstream.routes.iter().any(is_off)
+        } else {
+            call.route.checks_stale_reads()
+        };
+        call.route.stale_check.unwrap_or(by_default)
+    }
+
+    fn is_checked_at_level_9(&self, call: &Call<'_>) -> bool {
+        call.route.checks_stale_reads() && !call.route.is_from_preset
+    }
+
+    fn needs_body(&self, call: &Call<'_>) -> bool {
+        call.facts.has("repository") && fetch::lists_refs(call, &fetch::request_lines(call))
+    }
+
+    async fn observe(&self, reader: Reader<'_>, response: &Buffered) -> Result<Vec<Observation>, Problem> {
+        let call = reader.call();
+        if !call.facts.has("repository") {
+            return super::routes::observe(reader, response).await;
+        }
+        let is_smart = response.status.is_success()
+            && (call.method == Method::POST || call.parameter("service").is_some());
+        Ok(if is_smart { fetch::observe(call, &call.resource()?, response) } else { Vec::new() })
+    }
+
+    fn rules(&self, call: &Call<'_>) -> Result<CheckRules, Problem> {
+        if call.facts.push.is_none() {
+            return Ok(super::routes::rules(call));
+        }
+        let refs = updates(call).iter().map(|update| call.resource_with("ref", &update.name));
+        Ok(CheckRules {
+            objects: Some(refs.collect::<Result<_, _>>()?),
+            extent: Extent::Object,
+            max_depth: InspectionDepth::Effect,
+            repository: Some(call.resource_with("ref", "")?),
+            ..CheckRules::default()
+        })
+    }
+
+    async fn prepare(&self, call: &Call<'_>) -> Result<Option<Inspection>, Problem> {
+        read_pack(call, Pack::verify).await?;
+        Ok(Some(Inspection {
+            depth: InspectionDepth::State,
+            objects: old_states(call),
+            ..Inspection::default()
+        }))
+    }
+
+    async fn inspect(&self, reader: Reader<'_>, request: &InspectionRequest) -> Result<Vec<Found>, Problem> {
+        let (call, mut objects) = (reader.call(), old_states(reader.call()));
+        let moved = request.objects.iter().map(|position| usize::from(*position)).filter_map(|position| {
+            let update = updates(call).get(position)?;
+            Some((position, (object_id(&update.old)?, object_id(&update.new)?)))
+        });
+        let (positions, moves): (Vec<_>, Vec<_>) = moved.unzip();
+        if !moves.is_empty() {
+            let (permit, wanted) = (WALKS.acquire().await, moves.clone());
+            let ends = read_pack(call, move |pack| pack.walk(&wanted).inspect(|_| drop(permit))).await?;
+            for ((position, (old, _)), end) in positions.into_iter().zip(moves).zip(ends) {
+                let drops_nothing = match end {
+                    Ancestry::Reached => true,
+                    Ancestry::Boundary(commits) => {
+                        !commits.is_empty() && is_contained(reader, old, &commits).await?
+                    }
+                };
+                objects[position].altered = drops_nothing.then(Vec::new);
+            }
+        }
+        Ok(objects.into_iter().map(|object| Found { object, ..Found::default() }).collect())
+    }
+
+    async fn written(
+        &self,
+        reader: Reader<'_>,
+        _before: Option<&Found>,
+        _response: &Buffered,
+    ) -> WrittenObjects {
+        let states = updates(reader.call()).iter().map(|update| state_of(&update.new)).collect();
+        WrittenObjects { states, ..WrittenObjects::default() }
+    }
+
+    fn read_command(&self, call: &Call<'_>, resource: &ResourceId) -> Option<Vec<String>> {
+        let update = updates(call)
+            .iter()
+            .find(|it| call.resource_with("ref", &it.name).is_ok_and(|own| own == *resource))?;
+        Some(words(["git", "fetch", "origin", &update.name]))
+    }
+}

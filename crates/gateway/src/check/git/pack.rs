@@ -1,0 +1,173 @@
+//! The commits in a pushed pack, read in one pass and in bounded memory. These functions block.
+use crate::spool::Payload;
+use gix_hash::{Kind, ObjectId};
+use gix_object::CommitRefIter;
+use gix_pack::data::{self, decode::entry::ResolvedBase, entry::Header};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, BufRead, BufReader, Read},
+};
+
+/// The limits of a walk. Past them, the remaining commits are unknown, and a push counts as forced.
+const MAX_COMMIT_BYTES: usize = 1 << 20;
+const MAX_KEPT_BYTES: usize = 32 << 20;
+const MAX_INFLATED_BYTES: u64 = 4 << 30;
+/// The memory that a commit takes besides its content.
+const COMMIT_OVERHEAD_BYTES: usize = 200;
+const BUFFER_BYTES: usize = 256 << 10;
+
+fn malformed(cause: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, cause.to_string())
+}
+
+/// The pack at the end of a request's body.
+pub(super) struct Pack {
+    pub(super) body: Payload,
+    pub(super) start: u64,
+    pub(super) hash: Kind,
+}
+
+/// The place at which a walk from a new commit ends.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Ancestry {
+    /// It reaches the old commit, so the push is a fast-forward.
+    Reached,
+    /// It leaves the pack at these commits.
+    Boundary(Vec<ObjectId>),
+}
+
+#[derive(Default)]
+struct Commits {
+    content: BTreeMap<ObjectId, Vec<u8>>,
+    by_offset: BTreeMap<u64, ObjectId>,
+    bytes: usize,
+}
+
+impl Commits {
+    fn ancestry(&self, (old, new): (ObjectId, ObjectId)) -> Ancestry {
+        let (mut open, mut seen, mut boundary) = (vec![new], BTreeSet::from([new]), Vec::new());
+        while let Some(id) = open.pop() {
+            match self.content.get(&id) {
+                _ if id == old => return Ancestry::Reached,
+                Some(commit) => open.extend(
+                    CommitRefIter::from_bytes(commit, id.kind()).parent_ids().filter(|it| seen.insert(*it)),
+                ),
+                None => boundary.push(id),
+            }
+        }
+        Ancestry::Boundary(boundary)
+    }
+
+    /// Returns the commit of which an entry is a delta.
+    fn base(&self, entry: &data::Entry) -> Option<&[u8]> {
+        let id = match &entry.header {
+            Header::OfsDelta { base_distance } => {
+                self.by_offset.get(&entry.checked_base_pack_offset(*base_distance)?)?
+            }
+            Header::RefDelta { base_id } => base_id,
+            Header::Commit | Header::Tree | Header::Blob | Header::Tag => return None,
+        };
+        self.content.get(id).map(Vec::as_slice)
+    }
+}
+
+impl Pack {
+    /// Returns the bytes before the checksum, and their number.
+    fn content(&self) -> io::Result<(io::Take<impl BufRead>, u64)> {
+        let length = self.body.length().checked_sub(self.start + self.hash.len_in_bytes() as u64);
+        let length = length
+            .filter(|length| *length >= data::header::SIZE as u64)
+            .ok_or_else(|| malformed("it is missing or truncated"))?;
+        Ok((BufReader::with_capacity(BUFFER_BYTES, self.body.reader(self.start)).take(length), length))
+    }
+
+    fn object_count(input: &mut impl Read) -> io::Result<u32> {
+        let mut header = [0; data::header::SIZE];
+        input.read_exact(&mut header)?;
+        Ok(data::header::decode(&header).map_err(|_| malformed("its header is invalid"))?.1)
+    }
+
+    /// Checks the header and the checksum.
+    pub(super) fn verify(&self) -> io::Result<()> {
+        Self::object_count(&mut self.content()?.0)?;
+        let ((mut input, length), mut hasher, mut checksum) =
+            (self.content()?, gix_hash::hasher(self.hash), Vec::new());
+        while let chunk @ [_, ..] = input.fill_buf()? {
+            let size = chunk.len();
+            hasher.update(chunk);
+            input.consume(size);
+        }
+        self.body.reader(self.start + length).read_to_end(&mut checksum)?;
+        let is_intact = hasher.try_finalize().map_err(malformed)?.as_bytes() == checksum;
+        if is_intact { Ok(()) } else { Err(malformed("its checksum is wrong")) }
+    }
+
+    /// gitoxide applies a delta only within a pack, so this makes one of the single entry that ends at `end`.
+    fn apply_delta(&self, base: &[u8], entry: &data::Entry, end: u64) -> Option<Vec<u8>> {
+        let mut bytes = data::header::encode(data::Version::V2, 1).to_vec();
+        Header::RefDelta { base_id: self.hash.null() }.write_to(entry.decompressed_size, &mut bytes).ok()?;
+        let length = (end - entry.data_offset).min(2 * MAX_COMMIT_BYTES as u64);
+        self.body.reader(self.start + entry.data_offset).take(length).read_to_end(&mut bytes).ok()?;
+        bytes.extend(self.hash.null().as_bytes());
+        let pack = data::File::from_data(bytes, "".into(), self.hash)
+            .ok()?
+            .with_alloc_limit_bytes(Some(4 * MAX_COMMIT_BYTES));
+        let resolve = |_: &gix_hash::oid, out: &mut Vec<u8>| {
+            base.clone_into(out);
+            Ok(Some(ResolvedBase::OutOfPack { kind: gix_object::Kind::Commit, end: out.len() }))
+        };
+        let (entry, mut commit) = (pack.entry(data::header::SIZE as u64).ok()?, Vec::new());
+        pack.decode_entry(
+            entry,
+            &mut commit,
+            &mut gix_zlib::Inflate::default(),
+            &resolve,
+            &mut gix_pack::cache::Never,
+        )
+        .ok()?;
+        Some(commit)
+    }
+
+    /// Walks from the new commit of each update towards its old one.
+    pub(super) fn walk(&self, updates: &[(ObjectId, ObjectId)]) -> io::Result<Vec<Ancestry>> {
+        let ((mut input, length), mut commits) = (self.content()?, Commits::default());
+        let (mut inflated, mut has_files) = (0_u64, false);
+        for _ in 0..Self::object_count(&mut input)? {
+            let offset = length - input.limit();
+            let entry = data::Entry::from_read(&mut input, offset, self.hash.len_in_bytes())?;
+            inflated = inflated.saturating_add(entry.decompressed_size);
+            // Git puts the commits first, so the rest of a fast-forward need not be read.
+            let is_first_file = matches!(entry.header, Header::Tree | Header::Blob)
+                && !std::mem::replace(&mut has_files, true);
+            if inflated > MAX_INFLATED_BYTES
+                || commits.bytes > MAX_KEPT_BYTES
+                || (is_first_file
+                    && updates.iter().all(|update| commits.ancestry(*update) == Ancestry::Reached))
+            {
+                break;
+            }
+            let is_kept =
+                entry.header == Header::Commit && entry.decompressed_size <= MAX_COMMIT_BYTES as u64;
+            let mut object = flate2::bufread::ZlibDecoder::new(&mut input).take(entry.decompressed_size + 1);
+            let mut content = Vec::new();
+            let size = if is_kept {
+                io::copy(&mut object, &mut content)
+            } else {
+                io::copy(&mut object, &mut io::sink())
+            };
+            if size? != entry.decompressed_size {
+                return Err(malformed("an object does not have its stated size"));
+            }
+            let of_delta = || self.apply_delta(commits.base(&entry)?, &entry, length - input.limit());
+            if let Some(mut commit) = is_kept.then_some(content).or_else(of_delta) {
+                let id = gix_object::compute_hash(self.hash, gix_object::Kind::Commit, &commit)
+                    .map_err(malformed)?;
+                commit.shrink_to_fit();
+                commits.bytes += commit.len() + COMMIT_OVERHEAD_BYTES;
+                commits.by_offset.insert(offset, id);
+                commits.content.insert(id, commit);
+            }
+        }
+        Ok(updates.iter().map(|update| commits.ancestry(*update)).collect())
+    }
+}

@@ -1,0 +1,114 @@
+//! The fields of a Kubernetes object that its users set. Nothing here does I/O.
+use crate::{
+    check::fields::{Fields, unix_seconds},
+    syntax::headers::is_listed,
+};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// The fields that the API server and controllers maintain on any object.
+const MAINTAINED: &str = "apiVersion kind status metadata.creationTimestamp metadata.deletionGracePeriodSeconds \
+    metadata.deletionTimestamp metadata.finalizers metadata.generation metadata.managedFields metadata.resourceVersion \
+    metadata.selfLink";
+/// The annotations of the control plane and of network plugins, and the copy of the manifest that every apply rewrites.
+const ANNOTATIONS: &str = "autoscaling.alpha.kubernetes.io/* batch.kubernetes.io/* cni.projectcalico.org/* \
+    control-plane.alpha.kubernetes.io/* deployment.kubernetes.io/* deprecated.daemonset.template.generation \
+    endpoints.kubernetes.io/* k8s.ovn.org/* k8s.v1.cni.cncf.io/network-status \
+    kubectl.kubernetes.io/last-applied-configuration node.alpha.kubernetes.io/* pv.kubernetes.io/* \
+    volume.beta.kubernetes.io/storage-provisioner volume.kubernetes.io/* volumes.kubernetes.io/*";
+/// The fields with which the control plane binds an object after its creation.
+const BINDINGS: [(&str, &str); 3] = [
+    ("Pod", "spec.nodeName"),
+    ("PersistentVolumeClaim", "spec.volumeName"),
+    ("PersistentVolume", "spec.claimRef"),
+];
+
+/// Returns the names of a list's items, if each has its own.
+fn item_names(items: &[Value]) -> Option<Vec<&str>> {
+    let names: Vec<_> = items.iter().map(|item| item["name"].as_str()).collect::<Option<_>>()?;
+    (BTreeSet::from_iter(&names).len() == names.len()).then_some(names)
+}
+
+fn flatten(kind: &str, path: String, value: &Value, fields: &mut Fields) {
+    if is_listed(MAINTAINED, &path) || BINDINGS.contains(&(kind, &path)) {
+        return;
+    }
+    match value {
+        Value::Object(members) => {
+            for (name, member) in members {
+                let child = match path.as_str() {
+                    "metadata.annotations" if is_listed(ANNOTATIONS, name) => continue,
+                    _ if name.contains(['.', '[']) => format!("{path}[{name}]"),
+                    "" => name.clone(),
+                    _ => format!("{path}.{name}"),
+                };
+                flatten(kind, child, member, fields);
+            }
+        }
+        Value::Array(items) if let Some(names) = item_names(items) => {
+            names
+                .iter()
+                .zip(items)
+                .for_each(|(name, item)| flatten(kind, format!("{path}[{name}]"), item, fields));
+        }
+        Value::Null => {}
+        Value::Array(_) | Value::Bool(_) | Value::Number(_) | Value::String(_) => fields.insert(path, value),
+    }
+}
+
+/// Returns the fields of a document, if it is a whole object.
+pub(super) fn fields_of(object: &Value) -> Option<Fields> {
+    let (schema, kind) = (object["apiVersion"].as_str()?, object["kind"].as_str()?);
+    let is_view = schema.starts_with("meta.k8s.io/") || (schema, kind) == ("autoscaling/v1", "Scale");
+    object["metadata"]["name"].as_str().filter(|_| !is_view)?;
+    let mut fields = Fields { schema: schema.to_owned(), ..Fields::default() };
+    flatten(kind, String::new(), object, &mut fields);
+    Some(fields)
+}
+
+/// Returns the time of the last change outside `status`.
+pub(super) fn modified_s(object: &Value) -> Option<u64> {
+    let managers = object["metadata"]["managedFields"].as_array()?.iter();
+    managers
+        .filter(|manager| manager["subresource"] != "status")
+        .filter_map(|manager| unix_seconds(&manager["time"]))
+        .max()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn pod(metadata: Value, spec: &Value) -> Fields {
+        let mut object = json!({"apiVersion": "v1", "kind": "Pod", "spec": spec});
+        object["metadata"] = metadata;
+        object["metadata"]["name"] = "web".into();
+        fields_of(&object).unwrap()
+    }
+
+    #[test]
+    fn the_control_plane_changes_no_field() {
+        let annotations = json!({"deployment.kubernetes.io/revision": "2"});
+        let later =
+            pod(json!({"resourceVersion": "9", "annotations": annotations}), &json!({"nodeName": "a"}));
+        assert_eq!(later, pod(json!({}), &json!({})));
+        let annotated = pod(json!({"annotations": {"example.com/owner": "b"}}), &json!({}));
+        assert_eq!(annotated.difference(&later), ["metadata.annotations[example.com/owner]"]);
+    }
+
+    #[test]
+    fn list_items_match_by_name_or_else_the_list_is_one_field() {
+        let before = json!({"containers": [{"name": "a", "image": "1"}, {"name": "b", "args": ["x", "y"]}]});
+        let after = json!({"containers": [{"name": "b", "args": ["y", "x"]}, {"name": "a", "image": "1"}]});
+        assert_eq!(pod(json!({}), &before).difference(&pod(json!({}), &after)), ["spec.containers[b].args"]);
+    }
+
+    #[test]
+    fn an_object_past_the_budget_is_compared_as_a_whole() {
+        let large =
+            |last: u32| pod(json!({}), &(0..2000).map(|key| (key.to_string(), key.min(last))).collect());
+        assert!(large(1999).difference(&large(1999)).is_empty());
+        assert_eq!(large(1999).difference(&large(1998)), ["(the whole object)"]);
+    }
+}

@@ -1,0 +1,148 @@
+//! The gateway's part of the check for lost updates: the facts about objects from which the cluster decides.
+//!
+//! Each preset has a [`Model`] that states what a response shows, reads an object before its write, and binds the write
+//! to that state. The default methods describe an API of which only the routes are known.
+mod etag;
+mod fields;
+mod git;
+pub(crate) mod github;
+mod kubernetes;
+mod reader;
+mod routes;
+mod s3;
+
+pub(crate) use reader::Reader;
+
+use crate::{preset::Preset, request::Call, response::Buffered};
+use async_trait::async_trait;
+use fields::Fields;
+use ringfence_protocol::{
+    Problem, ResourceId,
+    gateway::{
+        CheckRules, InspectedObject, Inspection, InspectionRequest, ObjectState, Observation, WrittenObjects,
+    },
+};
+use sha2::{Digest, Sha256};
+use std::time::Duration;
+
+/// An object as the gateway found it before a write.
+#[derive(Clone, Default)]
+pub(crate) struct Found {
+    pub(crate) object: InspectedObject,
+    /// The validator to which the write can be bound. It is empty if the object is missing.
+    pub(crate) pin: Option<String>,
+    fields: Option<Fields>,
+}
+
+/// The facts about a write whose response was lost.
+pub(crate) struct FirstCopy {
+    pub(crate) pin: Option<String>,
+    /// The state in which the last gateway write before it left the object.
+    pub(crate) previous: Option<ObjectState>,
+    /// The time since it was sent, if this request sent it.
+    pub(crate) age: Option<Duration>,
+}
+
+/// The state of an object after a lost response.
+pub(crate) enum Landing {
+    /// The object has the write's result, and did not before. This stands in for the response.
+    Landed(Buffered),
+    /// Nothing speaks against another copy.
+    Open,
+    /// The object is in some other state, which another copy could overwrite.
+    Superseded,
+}
+
+/// The knowledge of one protocol. An error from any method means that a read failed for a passing reason.
+#[async_trait]
+pub(crate) trait Model: Sync {
+    /// Whether a write is checked.
+    fn is_checked(&self, call: &Call<'_>) -> bool {
+        call.route.checks_stale_reads()
+    }
+
+    /// Whether a read counts, or a write is checked, below feature level 10.
+    fn is_checked_at_level_9(&self, call: &Call<'_>) -> bool {
+        call.route.checks_stale_reads()
+    }
+
+    /// Whether [`Self::observe`] needs the body of the response.
+    fn needs_body(&self, _call: &Call<'_>) -> bool {
+        false
+    }
+
+    /// Returns what a successful read will show, if its response cannot state that. It runs before the read, so that
+    /// it includes no change that the client does not get.
+    async fn observe_before(&self, _reader: Reader<'_>) -> Result<Vec<Observation>, Problem> {
+        Ok(Vec::new())
+    }
+
+    /// Returns what the response to a read shows its run.
+    async fn observe(&self, reader: Reader<'_>, response: &Buffered) -> Result<Vec<Observation>, Problem> {
+        routes::observe(reader, response).await
+    }
+
+    fn rules(&self, call: &Call<'_>) -> Result<CheckRules, Problem> {
+        Ok(routes::rules(call))
+    }
+
+    /// Validates a checked write, and returns what the request itself states about its objects.
+    async fn prepare(&self, _call: &Call<'_>) -> Result<Option<Inspection>, Problem> {
+        Ok(None)
+    }
+
+    /// Reads the objects of a write. One that cannot be read has an unknown state.
+    async fn inspect(&self, reader: Reader<'_>, _request: &InspectionRequest) -> Result<Vec<Found>, Problem> {
+        routes::inspect(reader).await
+    }
+
+    /// Returns the request with a condition on the state that was found, if the upstream takes one.
+    fn pinned<'a>(&self, call: &Call<'a>, pin: &str) -> Option<Call<'a>> {
+        routes::pinned(call, pin)
+    }
+
+    /// Whether a second copy is harmless, as far as the route permits one. `inspection` is that of the first.
+    fn permits_resend(&self, _call: &Call<'_>, _inspection: Option<&Inspection>) -> bool {
+        true
+    }
+
+    /// Returns the result of a write that succeeded. `before` is its first object, if that was inspected.
+    async fn written(
+        &self,
+        reader: Reader<'_>,
+        _before: Option<&Found>,
+        response: &Buffered,
+    ) -> WrittenObjects {
+        routes::written(reader.call(), response)
+    }
+
+    /// Reads the object of a write whose response was lost.
+    async fn landing(&self, reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {
+        routes::landing(reader, first).await
+    }
+
+    /// Returns the words of a command that reads one object of a write again.
+    fn read_command(&self, call: &Call<'_>, resource: &ResourceId) -> Option<Vec<String>> {
+        routes::read_command(call, resource)
+    }
+}
+
+pub(crate) fn model_of(call: &Call<'_>) -> &'static dyn Model {
+    match call.upstream.preset {
+        Some(Preset::S3) => &s3::S3,
+        Some(Preset::Git) => &git::Git,
+        Some(Preset::Kubernetes) => &kubernetes::Kubernetes,
+        Some(Preset::Github) => &github::Github,
+        Some(Preset::Stripe | Preset::Terraform) | None => &routes::Routes,
+    }
+}
+
+/// Returns a hash that JSON represents exactly.
+fn digest(text: &str) -> u64 {
+    let hash = Sha256::digest(text);
+    u64::from_be_bytes(std::array::from_fn(|index| hash[index])) >> (u64::BITS - f64::MANTISSA_DIGITS)
+}
+
+fn words<const N: usize>(words: [&str; N]) -> Vec<String> {
+    words.map(str::to_owned).into()
+}

@@ -1,0 +1,105 @@
+//! The gateway's own reads at an upstream, made with its credential. Their content never reaches a client.
+use crate::{
+    request::Call,
+    response::{Buffered, unavailable},
+    spool::Payload,
+    syntax::headers::set,
+    upstream::{Context, Http},
+};
+use bytes::Bytes;
+use http::{HeaderMap, Method, StatusCode};
+use http_body_util::BodyExt;
+use ringfence_protocol::Problem;
+use serde_json::Value;
+use std::{ops::ControlFlow, time::Duration};
+use tokio::time::timeout;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Reader<'a> {
+    pub(crate) context: Context<'a>,
+    pub(crate) http: &'a Http,
+}
+
+/// Whether the same request may succeed in a moment. GitHub reports its rate limit as 403.
+fn is_passing(status: StatusCode, headers: &HeaderMap) -> bool {
+    let is_limited = headers.contains_key("retry-after")
+        || headers.get("x-ratelimit-remaining").is_some_and(|it| it == "0");
+    matches!(status.as_u16(), 408 | 425 | 429 | 500 | 502..)
+        || (status == StatusCode::FORBIDDEN && is_limited)
+}
+
+pub(super) fn json_of(response: &Buffered) -> Value {
+    response.decompressed().and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_default()
+}
+
+pub(super) const fn is_missing(status: StatusCode) -> bool {
+    matches!(status, StatusCode::NOT_FOUND | StatusCode::GONE)
+}
+
+pub(super) fn accept_json() -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    set(&mut headers, "accept", "application/json");
+    headers
+}
+
+impl<'a> Reader<'a> {
+    pub(super) const fn call(self) -> &'a Call<'a> {
+        self.context.call
+    }
+
+    fn failure(self, cause: &dyn std::fmt::Display) -> Problem {
+        let name = self.call().name;
+        unavailable(format!(
+            "failed to read the object from the upstream `{name}` ({cause}), so nothing was sent; retry the request"
+        ))
+    }
+
+    /// Fails if the response is incomplete, or is an error that may pass.
+    pub(super) fn conclusive(self, response: Buffered) -> Result<Buffered, Problem> {
+        if is_passing(response.status, &response.headers) {
+            return Err(self.failure(&response.status));
+        }
+        if response.is_complete { Ok(response) } else { Err(self.failure(&"the response is incomplete")) }
+    }
+
+    /// Sends a request that has no effect, and returns any response.
+    pub(super) async fn send(
+        self,
+        method: Method,
+        target: &str,
+        headers: HeaderMap,
+        body: Payload,
+    ) -> Result<Buffered, Problem> {
+        self.http.fetch_whole(self.context, method, target, headers, body).await
+    }
+
+    pub(super) async fn read(
+        self,
+        method: Method,
+        target: &str,
+        headers: HeaderMap,
+    ) -> Result<Buffered, Problem> {
+        self.conclusive(self.send(method, target, headers, Payload::Memory(Bytes::new())).await?)
+    }
+
+    /// Passes a body to `consume` until it ends or that breaks, and returns the response without it.
+    pub(super) async fn stream(
+        self,
+        (method, target): (Method, &str),
+        headers: HeaderMap,
+        body: Bytes,
+        mut consume: impl FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<Buffered, Problem> {
+        let response = self.http.fetch(self.context, method, target, headers, Payload::Memory(body)).await?;
+        let (head, mut body) = response.into_parts();
+        let read = async {
+            while let Some(frame) = body.frame().await
+                && consume(&frame.ok()?.into_data().unwrap_or_default()).is_continue()
+            {}
+            Some(())
+        };
+        let is_complete =
+            matches!(timeout(Duration::from_millis(self.call().timeout_ms()), read).await, Ok(Some(())));
+        self.conclusive(Buffered { is_complete, ..Buffered::new(head.status, head.headers, None) })
+    }
+}

@@ -1,0 +1,143 @@
+//! APIs of which only the routes are known: hand-written ones, Stripe, Terraform and the tools of an MCP server.
+use super::{FirstCopy, Found, Landing, Model, Reader, etag, reader::is_missing, words};
+use crate::{
+    config::{EtagUse, VersionSource},
+    preset::Preset,
+    request::Call,
+    response::{Buffered, is_encoded},
+};
+use bytes::Bytes;
+use http::{HeaderMap, Method, StatusCode};
+use ringfence_protocol::{
+    Problem, ResourceId,
+    gateway::{
+        CheckRules, Extent, InspectionDepth, ObjectState, Observation, ReadKind, WriteKind, WrittenObjects,
+    },
+};
+use std::ops::ControlFlow;
+
+pub(super) struct Routes;
+
+impl Model for Routes {}
+
+/// Returns the client's headers that can select the object or its representation.
+fn selecting_headers(call: &Call<'_>) -> HeaderMap {
+    let selects = |name: &str| name == "accept" || call.route.reads_header(name);
+    let kept = call.headers.iter().filter(|(name, _)| selects(name.as_str()));
+    kept.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+async fn head(reader: Reader<'_>) -> Result<Buffered, Problem> {
+    let (target, headers) = (reader.call().target.as_str(), selecting_headers(reader.call()));
+    let response = reader.read(Method::HEAD, target, headers.clone()).await?;
+    if !matches!(response.status, StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED) {
+        return Ok(response);
+    }
+    reader.stream((Method::GET, target), headers, Bytes::new(), |_| ControlFlow::Break(())).await
+}
+
+pub(super) async fn observe(reader: Reader<'_>, response: &Buffered) -> Result<Vec<Observation>, Problem> {
+    let (call, resource) = (reader.call(), reader.call().resource()?);
+    let unknown = |kind| Observation::new(resource.clone(), kind, ObjectState::Unknown);
+    if call.method == "PROPFIND" && !call.route.checks_stale_reads() {
+        let depth = etag::header(&call.headers, "depth");
+        let listing =
+            (depth != "0").then(|| ReadKind::Listing { prefix: String::new(), is_shallow: depth == "1" });
+        // A collection has no content but its listing.
+        let own = if listing.is_some() || is_missing(response.status) {
+            ReadKind::Recheck
+        } else {
+            ReadKind::Probe
+        };
+        return Ok([own].into_iter().chain(listing).map(unknown).collect());
+    }
+    if !call.route.checks_stale_reads() && call.method != Method::HEAD {
+        return Ok(Vec::new());
+    }
+    let is_compared =
+        call.upstream.routes.iter().any(|it| it.etag.is_some() && it.resource == call.route.resource);
+    let state = match is_compared && matches!(call.method, Method::GET | Method::HEAD) {
+        false => ObjectState::Unknown,
+        // A compressed representation has another tag than the one that a write is compared with.
+        true if is_encoded(&response.headers) || response.status == StatusCode::NOT_MODIFIED => {
+            etag::state_of(etag::tag_of(&head(reader).await?))
+        }
+        true => etag::state_of(etag::tag_of(response)),
+    };
+    let covers_parts = call.route.access.is_whole();
+    Ok(vec![Observation {
+        covers_parts,
+        ..Observation::new(resource, etag::read_kind(call, response), state)
+    }])
+}
+
+fn is_conditional(call: &Call<'_>) -> bool {
+    let takes_conditions =
+        call.route.etag == Some(EtagUse::Pin) || call.route.version_source() == VersionSource::Header;
+    // The condition says nothing about the destination of a move.
+    call.further_resources().0.is_empty()
+        && call.method != "COPY"
+        && ((takes_conditions && etag::chosen(call).is_some()) || call.version.is_some())
+}
+
+pub(super) fn rules(call: &Call<'_>) -> CheckRules {
+    let kind = match call.method.as_str() {
+        _ if is_conditional(call) => WriteKind::Conditional,
+        "DELETE" => WriteKind::Delete,
+        _ => WriteKind::Overwrite,
+    };
+    let is_alone = matches!(call.method.as_str(), "MKCOL" | "PROPPATCH" | "LOCK" | "UNLOCK")
+        || call.upstream.preset == Some(Preset::Terraform);
+    CheckRules {
+        kind,
+        extent: if is_alone { Extent::Object } else { Extent::Nested },
+        max_depth: if call.route.etag.is_some() { InspectionDepth::State } else { InspectionDepth::None },
+        tools: call.route.tool.as_ref().and_then(|name| call.upstream.tools[name].reads.clone()),
+        ..CheckRules::default()
+    }
+}
+
+pub(super) async fn inspect(reader: Reader<'_>) -> Result<Vec<Found>, Problem> {
+    Ok(vec![etag::found(0, &head(reader).await?)])
+}
+
+pub(super) fn pinned<'a>(call: &Call<'a>, pin: &str) -> Option<Call<'a>> {
+    etag::pinned(call, pin).filter(|_| call.route.etag == Some(EtagUse::Pin))
+}
+
+pub(super) fn written(call: &Call<'_>, response: &Buffered) -> WrittenObjects {
+    let tag = if call.method == Method::DELETE { Some("") } else { etag::tag_of(response) };
+    let is_final = call.route.etag.is_some()
+        && response.status != StatusCode::ACCEPTED
+        && !is_encoded(&response.headers);
+    WrittenObjects { states: vec![etag::state_of(tag.filter(|_| is_final))], ..WrittenObjects::default() }
+}
+
+pub(super) async fn landing(reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {
+    let call = reader.call();
+    if call.route.etag.is_none() || (first.pin.is_none() && etag::chosen(call).is_none()) {
+        return Ok(Landing::Open);
+    }
+    let landing = match etag::compare(call, first, &head(reader).await?) {
+        ControlFlow::Break(landing) => landing,
+        ControlFlow::Continue(()) if call.method == Method::PUT => {
+            etag::landing_of_put(reader, &call.target, selecting_headers(call)).await?
+        }
+        ControlFlow::Continue(()) => Landing::Superseded,
+    };
+    // The upstream replays its own response if the first copy has landed, and otherwise checks the condition.
+    let is_harmless = call.route.idempotency.is_some() && call.route.etag == Some(EtagUse::Pin);
+    Ok(if is_harmless { Landing::Open } else { landing })
+}
+
+pub(super) fn read_command(call: &Call<'_>, resource: &ResourceId) -> Option<Vec<String>> {
+    let reads = |route: &crate::config::Route| {
+        route.method == "GET"
+            && route.checks_stale_reads()
+            && (&route.path, &route.resource) == (&call.route.path, &call.route.resource)
+    };
+    let is_own = call.method != "COPY" && call.resource().is_ok_and(|own| own == *resource);
+    let url = call.upstream.client_url().filter(|_| is_own && call.upstream.routes.iter().any(reads))?;
+    let target = if call.route.resource.contains("{query:") { &call.target } else { call.path() };
+    Some(words(["curl", &format!("{url}{target}")]))
+}

@@ -1,0 +1,220 @@
+//! The steps of the check for lost updates during one write: inspect its objects, pin it, and report its result.
+use super::Write;
+use crate::{
+    check::{FirstCopy, Found, Landing, Model, Reader, model_of},
+    config::UnseenChanges,
+    request::Call,
+    response::Buffered,
+    upstream::Sent,
+};
+use ringfence_protocol::{
+    ErrorCode, Problem,
+    api::SkippedStep,
+    gateway::{
+        AttemptEffect, AttemptOutcome, CheckRules, CheckStatus, GatewayStatus, Inspection, InspectionDepth,
+        InspectionRequest, ObjectState,
+    },
+};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::time::Instant;
+
+/// The number of times that a request tries again after the gateway's own condition has failed.
+const MAX_DEFERRALS: u32 = 3;
+
+#[derive(Default)]
+struct Progress {
+    /// The first object before the first copy.
+    before: Option<Found>,
+    sent_at: Option<Instant>,
+    /// Whether a copy may have changed the object, so that a later inspection says nothing about its earlier state.
+    is_in_doubt: bool,
+    deferrals: u32,
+    is_deferred: bool,
+    is_pin_refused: bool,
+}
+
+/// The check of one request, from feature level 10.
+pub(super) struct Check {
+    model: &'static dyn Model,
+    pub(super) rules: CheckRules,
+    /// The states that the request itself names.
+    pub(super) stated: Option<Inspection>,
+    progress: Mutex<Progress>,
+}
+
+impl Check {
+    pub(super) async fn new(call: &Call<'_>) -> Result<Self, Problem> {
+        let model = model_of(call);
+        let rejects_unseen = call.upstream.unseen_changes == Some(UnseenChanges::Reject);
+        let mut rules = CheckRules { rejects_unseen, ..model.rules(call)? };
+        let claimed = [&[call.resource()?], call.further_resources().0].concat();
+        rules.objects.take_if(|objects| *objects == claimed && !call.route.creates);
+        let stated = if model.is_checked(call) { model.prepare(call).await? } else { None };
+        Ok(Self { model, rules, stated, progress: Mutex::default() })
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the last attempt had no effect, and the write is to be inspected and sent again.
+    pub(super) fn take_deferral(&self) -> bool {
+        let mut progress = self.progress();
+        std::mem::take(&mut progress.is_deferred) && !progress.is_in_doubt
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        let progress = self.progress();
+        progress.deferrals > MAX_DEFERRALS && !progress.is_in_doubt
+    }
+
+    /// Adds the way out to the rejection of a stale write.
+    pub(super) fn explain(&self, call: &Call<'_>, mut problem: Problem) -> Problem {
+        let is_stale = problem.error == ErrorCode::StaleVersion && call.route.tool.is_none();
+        let Some(resource) = problem.resource.as_ref().filter(|_| is_stale).and_then(|it| it.parse().ok())
+        else {
+            return problem;
+        };
+        let words =
+            self.model.read_command(call, &resource).filter(|it| !it.concat().contains(char::is_control));
+        problem.detail +=
+            &match words.and_then(|words| shlex::try_join(words.iter().map(String::as_str)).ok()) {
+                Some(command) => format!(". To read it, run `{command}`"),
+                None => format!(". To overwrite it unread, run `ringfence run accept {resource}`"),
+            };
+        problem
+    }
+}
+
+/// Names the kind of a request, because a store can support conditions on some and not on others.
+fn pin_kind(call: &Call<'_>, pin: &str) -> String {
+    format!("{} {} {}", call.route_name(), call.headers.contains_key("x-amz-copy-source"), pin.is_empty())
+}
+
+fn mentions(response: &Buffered, text: &str) -> bool {
+    response.decompressed().is_some_and(|body| memchr::memmem::find(&body, text.as_bytes()).is_some())
+}
+
+impl<'a> Write<'a> {
+    fn checked(&self) -> Option<(&'a Check, Reader<'a>)> {
+        Some((self.session?.check.as_ref()?, Reader { context: self.context, http: self.backend.as_http()? }))
+    }
+
+    fn is_pin_refused(&self, pin: &str) -> bool {
+        self.checked().is_some_and(|(check, reader)| {
+            check.progress().is_pin_refused
+                || reader.http.refused_pins().contains(&pin_kind(self.context.call, pin))
+        })
+    }
+
+    /// Finds out what the cluster has asked for. Cancel safe.
+    pub(super) async fn inspect(&self, request: InspectionRequest) -> Result<Inspection, Problem> {
+        let mut inspection =
+            Inspection { version: Some(request.version), depth: request.depth, ..Inspection::default() };
+        let Some((check, reader)) = self.checked() else { return Ok(inspection) };
+        let found = check.model.inspect(reader, &request).await?;
+        let first = found.first().filter(|found| found.object.position == 0).cloned();
+        inspection.pin = first.as_ref().and_then(|found| found.pin.clone());
+        inspection.objects = found.into_iter().map(|found| found.object).collect();
+        if inspection.objects.iter().any(|object| object.state == ObjectState::Unknown) {
+            inspection.skipped.push(SkippedStep::Read);
+        }
+        if inspection.pin.as_ref().is_some_and(|pin| self.is_pin_refused(pin)) {
+            inspection.skipped.push(SkippedStep::Pin);
+        }
+        let mut progress = check.progress();
+        if !progress.is_in_doubt {
+            progress.before = first;
+        }
+        drop(progress);
+        Ok(inspection)
+    }
+
+    /// Returns the request that an attempt must send in place of the client's.
+    pub(super) fn pinned(&self, status: &GatewayStatus) -> Option<Call<'a>> {
+        let (check, _) = self.checked()?;
+        let mut progress = check.progress();
+        if !progress.is_in_doubt {
+            progress.sent_at = Some(Instant::now());
+        }
+        drop(progress);
+        let Some(CheckStatus::Started { pin: Some(pin), .. }) = &status.check else { return None };
+        check.model.pinned(self.context.call, pin).filter(|_| !self.is_pin_refused(pin))
+    }
+
+    /// Returns whether the gateway's own condition made the first copy fail. The client must not see that response.
+    pub(super) async fn has_failed_pin(&self, sent: &Sent) -> bool {
+        let Some(((check, reader), response)) = self.checked().zip(sent.response.as_ref()) else {
+            return false;
+        };
+        if sent.outcome != AttemptOutcome::Failed || check.progress().is_in_doubt {
+            return false;
+        }
+        let status = response.status.as_u16();
+        let is_refused = status == 501 || (status == 400 && mentions(response, "NotImplemented"));
+        let has_own_condition =
+            self.context.call.headers.keys().any(|name| name == "if" || name.as_str().contains("-if-"));
+        let has_failed = match status {
+            _ if is_refused || mentions(response, "ConditionalRequestConflict") => true,
+            412 if !has_own_condition => true,
+            // These can have other causes, such as a missing source.
+            404 | 409 | 412 => {
+                let request =
+                    InspectionRequest { version: 0, depth: InspectionDepth::State, objects: vec![0] };
+                let current =
+                    check.model.inspect(reader, &request).await.ok().and_then(|mut all| all.pop()?.pin);
+                check.progress().before.as_ref().is_some_and(|before| before.pin != current)
+            }
+            _ => false,
+        };
+        let mut progress = check.progress();
+        progress.is_pin_refused |= is_refused;
+        progress.deferrals += u32::from(has_failed);
+        progress.is_deferred = has_failed && progress.deferrals <= MAX_DEFERRALS;
+        has_failed
+    }
+
+    /// Returns the effect of an attempt on its objects.
+    pub(super) async fn effect(&self, sent: &Sent) -> Option<AttemptEffect> {
+        let check = self.session?.check.as_ref()?;
+        match sent.outcome {
+            AttemptOutcome::Succeeded => {
+                let ((_, reader), before) = (self.checked()?, check.progress().before.clone());
+                // Only this success shows that the condition was the cause of the earlier error.
+                let refused = before
+                    .as_ref()
+                    .and_then(|it| it.pin.as_ref())
+                    .filter(|_| check.progress().is_pin_refused);
+                reader.http.refused_pins().extend(refused.map(|pin| pin_kind(self.context.call, pin)));
+                Some(AttemptEffect::Written(
+                    check.model.written(reader, before.as_ref(), sent.response.as_ref()?).await,
+                ))
+            }
+            AttemptOutcome::Failed => {
+                let has_run = self.context.call.route.tool.is_some()
+                    && crate::upstream::mcp::is_result(&sent.response.as_ref()?.headers);
+                has_run.then_some(AttemptEffect::Possible)
+            }
+            AttemptOutcome::NoEffect => check.progress().is_deferred.then_some(AttemptEffect::Deferred),
+            AttemptOutcome::Unknown => None,
+        }
+    }
+
+    /// Reads the object of a write whose outcome is unknown.
+    pub(super) async fn landing(&self, status: &GatewayStatus) -> Result<Landing, Problem> {
+        let Some((check, reader)) = self.checked() else { return Ok(Landing::Open) };
+        check.progress().is_in_doubt = true;
+        let Some(CheckStatus::Started { pin, previous }) = status.check.clone() else {
+            return Ok(Landing::Open);
+        };
+        let age = check.progress().sent_at.map(|sent_at| sent_at.elapsed());
+        Ok(match check.model.landing(reader, &FirstCopy { pin, previous, age }).await? {
+            Landing::Landed(response) => Landing::Landed(crate::upstream::masked(
+                self.context.call,
+                &self.context.secrets.mask(),
+                response,
+            )),
+            other @ (Landing::Open | Landing::Superseded) => other,
+        })
+    }
+}

@@ -1,0 +1,275 @@
+//! Messages of the check for lost updates, from feature level 10. The gateway states facts, and the cluster decides.
+//!
+//! Every digest here has 53 bits, so that JSON represents it exactly.
+use crate::{ResourceId, RunId, api::SkippedStep};
+use alloc::{string::String, vec::Vec};
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of fields of one object. A larger object is compared as a whole.
+pub const MAX_FIELDS: usize = 1000;
+/// Maximum number of commits in one [`ObjectState`], and in a run's record of one repository.
+pub const MAX_COMMITS: usize = 4096;
+
+/// The state of an object at an upstream, as far as a response shows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ObjectState {
+    /// The response has nothing to compare.
+    #[default]
+    Unknown,
+    /// The object does not exist.
+    Missing,
+    /// The digest of a validator, such as an `ETag` or the commit of a ref.
+    Version(u64),
+    /// The content of a structured object.
+    Fields(ObjectFields),
+    /// The digests of commits that were fetched or advertised.
+    Commits(Vec<u64>),
+    /// The state at this Unix time in seconds, on the upstream's clock.
+    AsOf(u64),
+}
+
+/// The content of a structured object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ObjectFields {
+    /// The digest of the API version. Fields of different versions are not comparable.
+    pub schema: u64,
+    /// At most 1,000 fields.
+    pub fields: Vec<ObjectField>,
+}
+
+/// One value of a structured object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ObjectField {
+    /// The path, such as `labels[bug]`. The part before the first bracket is its group.
+    pub name: String,
+    /// The digest of the value. A node replaces it with a keyed one before it enters the log.
+    pub digest: u64,
+}
+
+/// The effect of a response on a run's basis.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ReadKind {
+    /// Delivers the content, and sets or advances the basis.
+    Read,
+    /// Delivers a later part of the content. It is like `Recheck`, but the object counts as read from then on.
+    Range,
+    /// A probe that counts as a read after a rejection.
+    Recheck,
+    /// Sets the basis only if there is none.
+    Probe,
+    /// A probe of the resources below the named one.
+    Listing {
+        /// The start of their IDs, after the named resource and a slash.
+        prefix: String,
+        /// Whether it leaves out the resources that have a slash after the prefix.
+        is_shallow: bool,
+    },
+    /// Leaves the basis as it is, and only ends a replay.
+    Unchecked,
+}
+
+/// A response that shows a run an object, and whose end is about to be sent to the client.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Observation {
+    /// The object.
+    pub resource: ResourceId,
+    /// The effect on the basis.
+    pub kind: ReadKind,
+    /// The state that the response shows.
+    pub state: ObjectState,
+    /// The MCP tool, each of which has its own basis.
+    pub tool: Option<String>,
+    /// The groups of fields that the client received, or none if it received all.
+    pub groups: Vec<String>,
+    /// Whether a read is also a probe of the resources below this one.
+    pub covers_parts: bool,
+}
+
+impl Observation {
+    /// Creates an observation of one whole object.
+    #[must_use]
+    pub const fn new(resource: ResourceId, kind: ReadKind, state: ObjectState) -> Self {
+        Self { resource, kind, state, tool: None, groups: Vec::new(), covers_parts: false }
+    }
+}
+
+/// Records what one response shows a run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct GatewayObservations {
+    /// The run.
+    pub run: RunId,
+    /// The `read_version` that was sampled before the request.
+    pub version: u64,
+    /// At most 256 objects.
+    pub items: Vec<Observation>,
+}
+
+/// The relation between an object and the resources below it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Extent {
+    /// They may be its parts, so a change of either is a change of the other.
+    #[default]
+    Nested,
+    /// They are other objects, which the write leaves alone.
+    Object,
+    /// They are other objects, which the write also changes.
+    Container,
+}
+
+/// The way in which a write treats the object's current state.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum WriteKind {
+    /// Replaces it, or some of its fields.
+    #[default]
+    Overwrite,
+    /// Removes the object.
+    Delete,
+    /// Depends on a condition that the client chose and the upstream enforces.
+    Conditional,
+}
+
+/// The amount that a gateway finds out at the upstream. Each level includes those before it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum InspectionDepth {
+    /// Nothing.
+    #[default]
+    None,
+    /// The object's current state.
+    State,
+    /// The parts of that state which the write would alter.
+    Effect,
+}
+
+/// The facts about a write that its check needs. The default describes a request of a 0.1.2 gateway.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct CheckRules {
+    /// The objects that change, if they are not the resources of the claim.
+    pub objects: Option<Vec<ResourceId>>,
+    /// Their relation to the resources below them.
+    pub extent: Extent,
+    /// The kind of write.
+    pub kind: WriteKind,
+    /// The most that the gateway can find out.
+    pub max_depth: InspectionDepth,
+    /// Whether the objects are inspected even without a basis.
+    pub always_inspects: bool,
+    /// Whether the upstream has `unseen_changes = "reject"`.
+    pub rejects_unseen: bool,
+    /// The MCP tools whose bases count. Default: all.
+    pub tools: Option<Vec<String>>,
+    /// The repository, if the objects are git refs.
+    pub repository: Option<ResourceId>,
+}
+
+/// The cluster's request to look at the upstream before the next step.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct InspectionRequest {
+    /// The version to send with the result.
+    pub version: u64,
+    /// The amount to find out.
+    pub depth: InspectionDepth,
+    /// The positions of the objects among those of the write.
+    pub objects: Vec<u16>,
+}
+
+/// The findings of a gateway at the upstream.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Inspection {
+    /// The version of the cluster's request, or `null` if the write itself names the state that it replaces.
+    pub version: Option<u64>,
+    /// The amount that the gateway tried to find out.
+    pub depth: InspectionDepth,
+    /// The objects, in ascending order of position.
+    pub objects: Vec<InspectedObject>,
+    /// The validator before the write, or an empty text if the object is missing. Every copy is bound to it.
+    pub pin: Option<String>,
+    /// The steps that the upstream did not allow.
+    pub skipped: Vec<SkippedStep>,
+}
+
+/// One object of an [`Inspection`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct InspectedObject {
+    /// Its position among the objects of the write.
+    pub position: u16,
+    /// Its current state.
+    pub state: ObjectState,
+    /// The Unix time of its last change in seconds, on the upstream's clock.
+    pub modified_s: Option<u64>,
+    /// The fields that the write would alter, or `null` for any. It is empty for a push that drops no commit.
+    pub altered: Option<Vec<String>>,
+}
+
+/// The part of a status that concerns the check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum CheckStatus {
+    /// A read is authorized, and its result must be reported as observations.
+    Sampled {
+        /// The state whose observation would add nothing, because the run's basis is current.
+        known: Option<ObjectState>,
+        /// Whether a read would end the replay of an earlier write.
+        ends_replay: bool,
+    },
+    /// The write cannot start without an inspection.
+    Inspect(InspectionRequest),
+    /// The write has started, now or earlier.
+    Started {
+        /// The `pin` of its first copy.
+        pin: Option<String>,
+        /// The state that the latest recorded change left the first object in.
+        previous: Option<ObjectState>,
+    },
+}
+
+/// The effect of an attempt on its objects.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum AttemptEffect {
+    /// The write succeeded.
+    Written(WrittenObjects),
+    /// The write failed, but may have changed the objects first.
+    Possible,
+    /// The gateway's own condition failed, and the same request will try again.
+    Deferred,
+}
+
+/// The result of a successful write.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct WrittenObjects {
+    /// The new state of each object. Those that are left out are unknown.
+    pub states: Vec<ObjectState>,
+    /// The fields that the write altered, or `null` for any.
+    pub altered: Option<Vec<String>>,
+    /// The state of the sources, if the write is a copy.
+    pub sources: Option<ObjectState>,
+}
