@@ -55,6 +55,8 @@ class Operation(TypedDict, total=False):
         settles_at: The time at which a gateway write of unknown outcome stops blocking other writes.
         is_settled: Whether the outcome is still unknown, but the operation blocks no other write. Absent
             if false.
+        check: The findings of the gateway's check for lost updates: `unseen_change`, `conflict` and
+            `skipped`. Absent if there are none.
     """
 
     id: str
@@ -78,6 +80,7 @@ class Operation(TypedDict, total=False):
     sources: list[str]
     settles_at: str
     is_settled: bool
+    check: Json
 
 
 class Approval(TypedDict, total=False):
