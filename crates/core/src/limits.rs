@@ -135,15 +135,15 @@ pub const WRITE_PICKUP_MS: u64 = 12_000;
 pub const CONFIRM_DELIVERY_MS: u64 = 5000;
 /// Range of a gateway route's `settle_ms`, in milliseconds: 1 millisecond to 1 hour.
 pub const SETTLE_MS: core::ops::RangeInclusive<u64> = 1..=3_600_000;
-/// Maximum number of resources whose last read is tracked for one run. After an eviction, a write to a resource without
-/// a tracked read is rejected if another run has changed it since.
+/// Below feature level 10, the maximum number of resources whose last read is tracked for one run. After an eviction, a
+/// write to a resource without a tracked read is rejected if another run has changed it since.
 pub const MAX_TRACKED_READS_PER_RUN: usize = 10_000;
-/// Number of tracked reads of all runs, above which the record of a run stops growing.
+/// Below feature level 10, the number of tracked reads of all runs, above which the record of a run stops growing.
 pub const MAX_TRACKED_READS: usize = 1_000_000;
-/// Number of reads that are tracked for a run even if all runs together have reached their limit.
+/// Below feature level 10, the number of reads that are tracked for a run even if all runs together have reached their limit.
 pub const MIN_TRACKED_READS_PER_RUN: usize = 100;
-/// Maximum number of resources and their parents whose latest changes are tracked. Evicting one makes the reads from
-/// before its change stale.
+/// Below feature level 10, the maximum number of resources and their parents whose latest changes are tracked. Evicting
+/// one makes the reads from before its change stale.
 pub const MAX_TRACKED_CHANGES: usize = 100_000;
 /// Size of the record of what one run has seen, in bytes, from feature level 10. An object takes 384 bytes, its ID, and 16
 /// bytes for each field. After an overflow, a write of an existing object is rejected if it may have changed.

@@ -5,8 +5,10 @@ use ringfence_protocol::{
     ApprovalId, LeaseId, OperationId, Problem, RunId, TokenId,
     api::{Operation, OperationResult, TokenRole},
     gateway::{
-        AttemptOutcome, CanceledRequest, GatewayDeliveries, GatewayReport, GatewayStatus, GatewayWait,
-        GatewayWrite, ReadCheck, ReadDelivery, WriteDelivery, WriteEffect, WriteRules, WriteWait,
+        AttemptEffect, AttemptOutcome, CanceledRequest, CheckRules, Extent, GatewayDeliveries,
+        GatewayObservations, GatewayReport, GatewayStatus, GatewayWait, GatewayWrite, InspectedObject,
+        Inspection, InspectionDepth, ObjectState, Observation, ReadCheck, ReadDelivery, ReadKind,
+        WriteDelivery, WriteEffect, WriteRules, WriteWait,
     },
 };
 use serde_json::json;
@@ -17,8 +19,12 @@ pub const SETTLE_MS: u64 = 5000;
 
 /// Creates a cluster with a gateway, and two runs of the tenant `t`.
 pub fn world() -> (World, [RunId; 2]) {
+    world_at(level::CAUSES)
+}
+
+pub fn world_at(level: u32) -> (World, [RunId; 2]) {
     let mut world = World::new();
-    world.apply(Request::RaiseLevel(level::FIDELITY)).reply.unwrap();
+    world.apply(Request::RaiseLevel(level)).reply.unwrap();
     create_token(&mut world);
     let planner = world.token("t", "orchestrator", "planner");
     let runs = [(); 2].map(|()| world.create_run(planner, 3_600_000));
@@ -87,6 +93,27 @@ impl ClientWrite {
         self
     }
 
+    /// Makes it the write of an object with a validator, on an upstream that rejects unseen changes.
+    #[must_use]
+    pub fn inspected(mut self) -> Self {
+        let (extent, max_depth) = (Extent::Object, InspectionDepth::State);
+        self.write.check =
+            Some(CheckRules { extent, max_depth, rejects_unseen: true, ..CheckRules::default() });
+        self
+    }
+
+    /// Adds the object's validator to the next step. `None` stands for a missing object.
+    pub fn found(&mut self, version: u64, validator: Option<u64>) {
+        let state = validator.map_or(ObjectState::Missing, ObjectState::Version);
+        self.write.inspection = Some(Inspection {
+            version: Some(version),
+            depth: InspectionDepth::State,
+            objects: vec![InspectedObject { state, ..InspectedObject::default() }],
+            pin: Some(validator.map(|validator| validator.to_string()).unwrap_or_default()),
+            skipped: Vec::new(),
+        });
+    }
+
     /// Returns the command of the next step. Its IDs depend on nothing but the request and the step.
     pub fn next_step(&mut self) -> GatewayRequest {
         self.write.attempt = self.write.request * 100 + u64::from(self.write.step);
@@ -99,6 +126,7 @@ impl ClientWrite {
         };
         let command = GatewayRequest::Write(self.run, Box::new(self.write.clone()), ids);
         self.write.step += 1;
+        self.write.inspection = None;
         command
     }
 
@@ -134,13 +162,22 @@ impl ClientWrite {
     }
 
     pub fn report(&self, world: &mut World, outcome: AttemptOutcome) -> Option<GatewayStatus> {
+        self.report_with(world, outcome, None)
+    }
+
+    pub fn report_with(
+        &self,
+        world: &mut World,
+        outcome: AttemptOutcome,
+        effect: Option<AttemptEffect>,
+    ) -> Option<GatewayStatus> {
         let report = GatewayReport {
             operation: self.write.operation?,
             resource: self.write.claim.resource.clone(),
             attempt: Some(self.write.attempt),
             outcome,
             result: OperationResult::default(),
-            effect: None,
+            effect,
         };
         call(world, GatewayRequest::Report(report)).ok()
     }
@@ -177,12 +214,22 @@ pub fn call(world: &mut World, request: GatewayRequest) -> Result<GatewayStatus,
     Ok(*status)
 }
 
-/// Makes a read that reaches its client.
-pub fn read(world: &mut World, run: RunId, resource: &str) {
+fn sample(world: &mut World, run: RunId, resource: &str) -> Option<u64> {
     let read =
         json!({"resource": resource, "route": "GET /api", "despite_unknown": true, "is_tracked": true});
-    let status = call(world, GatewayRequest::Read(run, serde_json::from_value(read).unwrap())).unwrap();
-    if let Some(version) = status.read_version {
+    call(world, GatewayRequest::Read(run, serde_json::from_value(read).unwrap())).unwrap().read_version
+}
+
+/// Makes a read that shows its client a state.
+pub fn observe(world: &mut World, run: RunId, resource: &str, state: ObjectState) {
+    let version = sample(world, run, resource).unwrap();
+    let items = vec![Observation::new(resource.parse().unwrap(), ReadKind::Read, state)];
+    call(world, GatewayRequest::Observe(GatewayObservations { run, version, items })).unwrap();
+}
+
+/// Makes a read that reaches its client, as a gateway of 0.1.2 does.
+pub fn read(world: &mut World, run: RunId, resource: &str) {
+    if let Some(version) = sample(world, run, resource) {
         let delivery = ReadDelivery { run, resource: resource.parse().unwrap(), version, is_partial: false };
         call(
             world,

@@ -12,7 +12,7 @@ use ringfence_protocol::{
     Action, LeaseId, OperationId, OperationState, Reason, ResourceId, Role, RunId,
     api::{
         CompleteOperation, CreateOperation, DoubtOperation, Ending, Json, Operation, OperationResult,
-        ResolveOperation,
+        ResolveOperation, SkippedStep, WriteCheck,
     },
     idempotency::IdempotencyKey,
     name::{BusinessKey, Version},
@@ -272,6 +272,23 @@ fn blocking(operation: &Operation) -> Option<String> {
     (operation.state == OperationState::Unknown).then_some(text)
 }
 
+/// Describes the findings of the gateway's check for lost updates.
+fn findings(check: &WriteCheck) -> String {
+    let unseen = check
+        .unseen_change
+        .iter()
+        .map(|it| format!("sent although {}", ringfence_messages::text::of_unseen(it)));
+    let notes = [
+        (check.conflict, "follows a conflict"),
+        (check.skipped.contains(&SkippedStep::Read), "the object could not be read"),
+        (check.skipped.contains(&SkippedStep::Pin), "the upstream takes no condition"),
+    ];
+    unseen
+        .chain(notes.iter().filter(|(holds, _)| *holds).map(|(_, text)| (*text).to_owned()))
+        .collect::<Vec<_>>()
+        .join("; ")
+}
+
 impl Rows for Operation {
     fn header() -> &'static [&'static str] {
         &["OPERATION", "STATE", "ACTION", "RESOURCE", "KEY", "RUN", "REFERENCE"]
@@ -305,6 +322,10 @@ impl Rows for Operation {
         self.other_resources.iter().for_each(|resource| line("also writes", Some(resource.to_string())));
         self.sources.iter().for_each(|resource| line("also reads", Some(resource.to_string())));
         line("blocks", view.and_then(|_| blocking(self)));
+        line(
+            "check",
+            self.check.as_deref().map(|check| crate::cli::shared::output::escape(&findings(check))),
+        );
         line("fingerprint", Some(self.fingerprint.to_string()));
         line("approval", self.approval.map(|approval| approval.to_string()));
         line(

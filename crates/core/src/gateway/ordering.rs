@@ -210,7 +210,7 @@ impl State {
         let run = subject.run.filter(|_| read.is_tracked);
         let check = run.filter(|_| self.checks_objects()).map(|run| self.sample_basis(tenant, run, resource));
         let read_version = match check {
-            Some(_) => Some(self.changes.sample()),
+            Some(_) => Some(self.sample_version(tenant)),
             None => run.and_then(|run| self.sample_read(tenant, run, resource)),
         };
         Ok(GatewayStatus {

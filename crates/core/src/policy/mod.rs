@@ -85,7 +85,7 @@ fn parts<'a>(whole: Part<'a>, steps: &'a [Step], others: &'a [ResourceId]) -> Ve
     is_done.then_some(whole).into_iter().chain(steps).chain(others).collect()
 }
 
-/// Adds the names that an earlier release gave a gateway write, so that the rules on them keep matching.
+/// Adds the other names of a gateway write, so that the rules on either match.
 fn with_aliases<'a>(mut parts: Vec<Part<'a>>, aliases: &'a [ResourceId]) -> Vec<Part<'a>> {
     for resource in aliases {
         let alias = parts.first().map(|whole| Part { resource, field: whole.field.clone(), ..*whole });

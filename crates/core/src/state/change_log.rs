@@ -42,7 +42,7 @@ pub(crate) struct ChangeRecord {
     pub(crate) is_certain: bool,
     /// Whether its run had read or listed the object.
     pub(crate) is_informed: bool,
-    /// The resulting validator.
+    /// The resulting validator, or the new values of the altered fields.
     pub(crate) state: StoredState,
     /// `None` stands for any field.
     pub(crate) altered: Option<Arc<[FieldKey]>>,
@@ -80,7 +80,9 @@ fn prune(records: Vec<ChangeRecord>) -> Vec<ChangeRecord> {
 }
 
 fn bytes_of(records: &[ChangeRecord]) -> usize {
-    let of = |record: &ChangeRecord| RECORD_BYTES + record.altered.as_ref().map_or(0, |all| 8 * all.len());
+    let of = |record: &ChangeRecord| {
+        RECORD_BYTES + record.state.bytes() + record.altered.as_ref().map_or(0, |all| 8 * all.len())
+    };
     ENTRY_BYTES + records.iter().map(of).sum::<usize>()
 }
 
@@ -96,8 +98,9 @@ pub(crate) struct ChangeLog {
 impl ChangeLog {
     pub(crate) fn record(&mut self, resource: &ResourceId, mut record: ChangeRecord) {
         record.altered.take_if(|altered| altered.len() > MAX_ALTERED);
-        if record.state.validator().is_none() {
-            record.state = StoredState::Unknown;
+        if let StoredState::Fields(schema, fields) = &record.state {
+            let altered = fields.iter().filter(|(field, _)| record.alters(*field));
+            record.state = StoredState::Fields(*schema, altered.copied().collect());
         }
         for path in ancestors(resource) {
             self.add(
@@ -127,7 +130,9 @@ impl ChangeLog {
         let mut records = self.take(key);
         self.by_age.insert((record.version, key));
         if records.len() >= MAX_RECORDS {
-            records.iter_mut().for_each(|older| older.altered = None);
+            for older in &mut records {
+                (older.altered, older.state) = (None, StoredState::Unknown);
+            }
         }
         records.insert(0, record);
         let records = prune(records);

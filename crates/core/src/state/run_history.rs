@@ -94,6 +94,10 @@ impl RunHistories {
         self.reads -= self.runs.remove(&run).map_or(0, |history| history.reads.len());
     }
 
+    pub(crate) const fn has_reads(&self) -> bool {
+        self.reads > 0
+    }
+
     pub(crate) fn basis(&self, run: RunId, resource: &ResourceId) -> LegacyBasis {
         let Some(history) = self.get(run) else { return LegacyBasis::Unread };
         let read = history.reads.get(&Digest::of(resource)).copied().map(LegacyBasis::Read);

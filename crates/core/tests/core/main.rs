@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on has failed")]
 
 mod audit;
+mod bases;
 mod clones;
 mod crowds;
 mod finished_keys;

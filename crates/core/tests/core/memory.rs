@@ -1,7 +1,8 @@
-//! Memory used by a live lease on each node, measured at the allocator.
+//! Memory used by live leases and tracked reads on each node, measured at the allocator.
 use crate::world::{World, acquire_operation, entry, key};
-use ringfence_core::Actor;
-use ringfence_protocol::{LeaseId, Mode};
+use ringfence_core::{Actor, limits};
+use ringfence_protocol::{LeaseId, Mode, gateway::ObjectState};
+use ringfence_testkit::gateway;
 
 const LEASES: u64 = 10_000;
 
@@ -28,4 +29,21 @@ fn live_lease_with_its_key_uses_less_than_512_bytes() {
     println!("a live lease takes {without} bytes, {with} with an `Idempotency-Key`");
     assert!(without < 400, "{without}");
     assert!(with < 512, "{with}");
+}
+
+#[test]
+fn tracked_reads_stay_within_their_budget_at_ten_times_their_limit() {
+    let ((mut world, [run, _]), budget) = (gateway::world(), limits::MAX_BASIS_BYTES_PER_RUN as u64);
+    let taken = allocation_counter::measure(|| {
+        for number in 0..10 * budget / 400 {
+            gateway::observe(
+                &mut world,
+                run,
+                &format!("files/reports/{number:08}"),
+                ObjectState::Version(number),
+            );
+        }
+    });
+    println!("the reads of one run take at most {} bytes", taken.bytes_max);
+    assert!((budget / 4..budget).contains(&taken.bytes_max), "{}", taken.bytes_max);
 }

@@ -5,18 +5,18 @@ use ringfence_protocol::{
     gateway::{AttemptOutcome, WriteEffect},
 };
 use ringfence_testkit::{
-    gateway::{ClientWrite, GATEWAY, SETTLE_MS, read, world},
+    gateway::{ClientWrite, GATEWAY, SETTLE_MS, read, world, world_at},
     world::{World, acquire_operation, entry},
 };
 use std::collections::BTreeMap;
 
-fn request(world: &mut World, run: RunId, resource: &str) -> ClientWrite {
+pub(crate) fn request(world: &mut World, run: RunId, resource: &str) -> ClientWrite {
     let number = u64::try_from(world.id()).unwrap();
     ClientWrite::new(run, number, resource, number)
 }
 
 /// Makes a write that nothing blocks.
-fn write(world: &mut World, run: RunId, resource: &str) -> Result<(), ErrorCode> {
+pub(crate) fn write(world: &mut World, run: RunId, resource: &str) -> Result<(), ErrorCode> {
     let mut write = request(world, run, resource);
     write.step(world).map_err(|problem| problem.error)?.fence.unwrap();
     write.report(world, AttemptOutcome::Succeeded).unwrap();
@@ -92,8 +92,8 @@ fn a_lost_lease_counts_until_the_run_acquires_that_resource() {
 }
 
 #[test]
-fn after_an_overflow_only_a_changed_resource_is_in_doubt() {
-    let (mut world, [reader, other]) = world();
+fn after_an_overflow_at_level_9_only_a_changed_resource_is_in_doubt() {
+    let (mut world, [reader, other]) = world_at(level::FIDELITY);
     read(&mut world, reader, "docs/first");
     write(&mut world, other, "docs/first").unwrap();
     for number in 0..limits::MAX_TRACKED_READS_PER_RUN {

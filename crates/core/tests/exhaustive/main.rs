@@ -23,6 +23,7 @@ const BLIND: Scenario = Scenario {
     has_keys: false,
     needs_approval: false,
     has_holder: false,
+    outside_writes: None,
     timeout_ms: 4000,
     requests: 2,
     faults: 1,
@@ -34,6 +35,7 @@ const CREATE: Scenario = Scenario { effect: Create, ..BLIND };
 const HOLDER: Scenario = Scenario { has_holder: true, timeout_ms: 14_000, ticks: 2, ..BLIND };
 const APPROVED: Scenario = Scenario { needs_approval: true, ..READ_FIRST };
 const KEYED: Scenario = Scenario { has_keys: true, reads: true, ..REPEATABLE };
+const OUTSIDE: Scenario = Scenario { outside_writes: Some(1), reads: true, ..REPEATABLE };
 
 /// Visits every state, shortest paths first. Returns what happened anywhere, or a violation and the path to it.
 #[expect(clippy::print_stdout, reason = "the size of the search is part of its result")]
@@ -66,7 +68,15 @@ fn check(scenarios: &[Scenario]) {
 #[test]
 fn no_interleaving_with_one_fault_breaks_a_guarantee() {
     // A write needs two ticks to settle after a crash.
-    check(&[Scenario { ticks: 2, ..READ_FIRST }, REPEATABLE, CREATE, HOLDER, APPROVED, KEYED]);
+    check(&[
+        Scenario { ticks: 2, ..READ_FIRST },
+        REPEATABLE,
+        CREATE,
+        HOLDER,
+        APPROVED,
+        KEYED,
+        Scenario { ticks: 0, ..OUTSIDE },
+    ]);
 }
 
 #[test]
@@ -74,7 +84,8 @@ fn no_interleaving_within_the_large_bound_breaks_a_guarantee() {
     let bounds = |it: Scenario| {
         [Scenario { requests: 3, ticks: it.ticks + 1, ..it }, Scenario { faults: 2, ticks: 1, ..it }]
     };
-    check([READ_FIRST, REPEATABLE, CREATE, HOLDER, APPROVED, KEYED].map(bounds).as_flattened());
+    let large = [READ_FIRST, REPEATABLE, CREATE, HOLDER, APPROVED, KEYED].map(bounds);
+    check(&[&[OUTSIDE, Scenario { needs_approval: true, ..OUTSIDE }], large.as_flattened()].concat());
 }
 
 #[test]
@@ -87,6 +98,7 @@ fn each_injected_bug_is_found() {
         (WriteBug::SettleWhileSending, HOLDER, Violation::OutOfOrder),
         (WriteBug::StaleCheckOnArrivalOnly, READ_FIRST, Violation::StaleOverwrite),
         (WriteBug::SettlingIsNoChange, READ_FIRST, Violation::StaleOverwrite),
+        (WriteBug::IgnoreOutsideChange, OUTSIDE, Violation::StaleOverwrite),
         (WriteBug::LeaseAfterLoss, HOLDER, Violation::WriteAfterLostLease),
     ] {
         plant_write_bug(Some(bug));

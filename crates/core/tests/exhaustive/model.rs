@@ -5,7 +5,10 @@ use crate::upstream::{Upstream, Violation, WriteCopy};
 use ringfence_core::{Actor, GatewayRequest, OperationRequest, Request, RequestKind};
 use ringfence_protocol::{
     ApprovalId, ErrorCode, Fingerprint, OperationId, OperationState, RunId,
-    gateway::{AttemptOutcome, GatewayStatus, WriteEffect, WriteWait},
+    gateway::{
+        AttemptEffect, AttemptOutcome, CheckStatus, GatewayStatus, ObjectState, WriteEffect, WriteWait,
+        WrittenObjects,
+    },
 };
 use ringfence_testkit::{
     gateway::{self, ClientWrite, SETTLE_MS},
@@ -28,6 +31,8 @@ pub(crate) struct Scenario {
     pub(crate) needs_approval: bool,
     /// Whether the first client has a lease of its own, which it never renews.
     pub(crate) has_holder: bool,
+    /// If set, writes are inspected and pinned, and a person makes this many at the upstream.
+    pub(crate) outside_writes: Option<u8>,
     /// The time limit of an attempt. A tick is 6 s, and a copy settles in 5 s.
     pub(crate) timeout_ms: u64,
     /// The first request and the retries of each client.
@@ -43,6 +48,7 @@ pub(crate) enum Action {
     /// The next step of a request at its replica.
     Advance(usize),
     Land(usize),
+    WriteOutside,
     Approve,
     Tick,
     /// The upstream's response to a request is lost, or is a 5xx.
@@ -66,10 +72,12 @@ pub(crate) enum Event {
     Approved,
     StartedAfterSettling,
     BothLanded,
+    PinFailed,
 }
 
 impl Event {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
+        Self::PinFailed,
         Self::Queued,
         Self::Followed,
         Self::Resent,
@@ -86,6 +94,8 @@ impl Event {
 enum Phase {
     Ready,
     Waiting(WriteWait),
+    /// With the version of the cluster's request.
+    Inspecting(u64),
     /// With the deadline of the attempt.
     Started(WriteCopy, u64),
     Sent(WriteCopy),
@@ -153,7 +163,13 @@ impl Model {
         (self.world.state.to_bytes(), faults, ticks, &self.clients, &self.upstream, self.starts)
             .hash(&mut hasher);
         for Pending { is_connected, phase, write: ClientWrite { write, .. }, .. } in &self.requests {
-            (is_connected, format!("{phase:?}"), write.request, write.step, write.operation)
+            (
+                is_connected,
+                format!("{phase:?} {:?}", write.inspection),
+                write.request,
+                write.step,
+                write.operation,
+            )
                 .hash(&mut hasher);
         }
         (self.delayed.as_ref().map(|step| format!("{step:?}")), self.undecided, &self.approved)
@@ -178,8 +194,10 @@ impl Model {
                 Phase::Waiting(wait) => {
                     !request.is_connected || request.write.wait(&self.world, wait).is_none()
                 }
-                Phase::Sent(copy) => self.upstream.landed.contains(&copy),
-                Phase::Ready | Phase::Started(..) | Phase::Responding => true,
+                Phase::Sent(copy) => {
+                    self.upstream.landed.contains(&copy) || self.upstream.refused.contains(&copy)
+                }
+                Phase::Ready | Phase::Inspecting(_) | Phase::Started(..) | Phase::Responding => true,
             };
             actions.extend(can_advance.then_some(Action::Advance(index)));
             faults.extend(matches!(request.phase, Phase::Sent(_)).then_some(Action::LoseResponse(index)));
@@ -188,6 +206,7 @@ impl Model {
             faults.push(Action::Crash(request.replica));
         }
         actions.extend((0..self.upstream.in_flight.len()).map(Action::Land));
+        actions.extend((self.scenario.outside_writes > Some(0)).then_some(Action::WriteOutside));
         actions.extend(self.undecided.map(|_| Action::Approve));
         actions.extend(self.delayed.as_ref().map(|_| Action::DeliverDelayedStep));
         actions.extend((self.scenario.ticks > 0).then_some(Action::Tick));
@@ -203,7 +222,16 @@ impl Model {
         self.scenario.faults -= u8::from(is_fault);
         match action {
             Action::Read(client) => {
-                gateway::read(&mut self.world, self.clients[client].run, RESOURCE);
+                let state = self
+                    .scenario
+                    .outside_writes
+                    .map(|_| ObjectState::Version(self.upstream.landed.len() as u64));
+                gateway::observe(
+                    &mut self.world,
+                    self.clients[client].run,
+                    RESOURCE,
+                    state.unwrap_or_default(),
+                );
                 self.clients[client].read = Some(self.upstream.landed.len());
             }
             Action::Submit(client) => self.submit(client),
@@ -227,9 +255,13 @@ impl Model {
                 let has_landed = |client| self.upstream.landed.iter().any(|copy| copy.client == client);
                 return Ok((has_landed(0) && has_landed(1)).then_some(Event::BothLanded));
             }
+            Action::WriteOutside => {
+                self.scenario.outside_writes = self.scenario.outside_writes.map(|left| left - 1);
+                self.upstream.write_outside();
+            }
             Action::Approve => return Ok(self.approve()),
             Action::Tick => self.tick(),
-            Action::LoseResponse(request) => self.report(request, AttemptOutcome::Unknown),
+            Action::LoseResponse(request) => self.report(request, AttemptOutcome::Unknown, None),
             Action::Disconnect(request) => self.requests[request].is_connected = false,
             Action::Crash(replica) => self.requests.retain(|request| request.replica != replica),
         }
@@ -241,6 +273,9 @@ impl Model {
         let (content, replica) = (client as u64 + 1, (client as u64 + *requests) % 2);
         let mut write = ClientWrite::new(*run, content * 10 + *requests, RESOURCE, content)
             .with_effect(self.scenario.effect);
+        if self.scenario.outside_writes.is_some() {
+            write = write.inspected();
+        }
         *requests += 1;
         write.write.timeout_ms = self.scenario.timeout_ms;
         write.write.claim.needs_approval = self.scenario.needs_approval && client == 0;
@@ -264,7 +299,9 @@ impl Model {
         self.world.log_ms += TICK_MS;
         let waiting = self.requests.iter().filter_map(|request| match request.phase {
             Phase::Waiting(wait) => wait.ticket,
-            Phase::Ready | Phase::Started(..) | Phase::Sent(_) | Phase::Responding => None,
+            Phase::Ready | Phase::Inspecting(_) | Phase::Started(..) | Phase::Sent(_) | Phase::Responding => {
+                None
+            }
         });
         self.world.apply(Request::Attend(waiting.collect()));
         self.upstream.in_flight.retain(|(_, until_ms)| *until_ms > self.world.log_ms);
@@ -278,8 +315,20 @@ impl Model {
                 self.upstream.in_flight.push((copy, now_ms + SETTLE_MS));
                 request.phase = Phase::Sent(copy);
             }
-            Phase::Started(..) => self.report(index, AttemptOutcome::NoEffect),
-            Phase::Sent(_) => self.report(index, AttemptOutcome::Succeeded),
+            Phase::Started(..) => self.report(index, AttemptOutcome::NoEffect, None),
+            Phase::Inspecting(version) => {
+                request.write.found(version, Some(self.upstream.landed.len() as u64));
+                request.phase = Phase::Ready;
+            }
+            Phase::Sent(copy) if self.upstream.refused.contains(&copy) => {
+                self.report(index, AttemptOutcome::NoEffect, Some(AttemptEffect::Deferred));
+                return Ok(Some(Event::PinFailed));
+            }
+            Phase::Sent(copy) => {
+                let states = copy.pin.map(|pin| ObjectState::Version(pin as u64 + 1)).into_iter().collect();
+                let effect = AttemptEffect::Written(WrittenObjects { states, ..WrittenObjects::default() });
+                self.report(index, AttemptOutcome::Succeeded, Some(effect));
+            }
             Phase::Responding => {
                 request.write.confirm(&mut self.world, request.is_connected);
                 self.clients[request.client].is_done |= request.is_connected;
@@ -308,6 +357,14 @@ impl Model {
                     .map(|(_, event)| event));
             }
         };
+        let pin = match &status.check {
+            Some(CheckStatus::Inspect(wanted)) => {
+                request.phase = Phase::Inspecting(wanted.version);
+                return Ok(None);
+            }
+            Some(CheckStatus::Started { pin, .. }) => pin.as_ref().map(|pin| pin.parse().unwrap()),
+            Some(CheckStatus::Sampled { .. }) | None => None,
+        };
         if let Some(wait) = status.wait {
             request.phase = Phase::Waiting(wait);
             return Ok(Some(if wait.ticket.is_some() { Event::Queued } else { Event::Followed }));
@@ -324,7 +381,7 @@ impl Model {
         if request.write.write.claim.needs_approval && !self.approved.contains(&operation) {
             return Err(Violation::Unapproved);
         }
-        let copy = WriteCopy { client, operation, start: self.starts, read: self.clients[client].read };
+        let copy = WriteCopy { client, operation, start: self.starts, read: self.clients[client].read, pin };
         request.phase = Phase::Started(copy, self.world.log_ms + self.scenario.timeout_ms);
         self.starts += 1;
         let has_settled = was_unknown && self.scenario.effect == WriteEffect::Modify;
@@ -333,10 +390,17 @@ impl Model {
             .or(has_settled.then_some(Event::StartedAfterSettling)))
     }
 
-    fn report(&mut self, index: usize, outcome: AttemptOutcome) {
+    fn report(&mut self, index: usize, outcome: AttemptOutcome, effect: Option<AttemptEffect>) {
         self.has_unknown |= outcome == AttemptOutcome::Unknown;
-        let status = self.requests[index].write.report(&mut self.world, outcome);
-        self.conclude(index, status);
+        let is_deferred = effect == Some(AttemptEffect::Deferred);
+        let status = self.requests[index].write.report_with(&mut self.world, outcome, effect);
+        if is_deferred
+            && status.as_ref().and_then(|it| it.operation.as_ref()).is_some_and(|it| it.has_not_begun())
+        {
+            self.requests[index].phase = Phase::Ready;
+        } else {
+            self.conclude(index, status);
+        }
     }
 
     /// Continues a request that has no attempt in progress. Unless it gets a final response, its client retries.

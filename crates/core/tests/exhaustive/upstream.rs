@@ -19,6 +19,8 @@ pub(crate) struct WriteCopy {
     pub(crate) start: usize,
     /// The number of copies that had landed when the client read.
     pub(crate) read: Option<usize>,
+    /// The number that must have landed for this one to take effect.
+    pub(crate) pin: Option<usize>,
 }
 
 #[derive(Debug, Clone, Default, Hash)]
@@ -26,11 +28,27 @@ pub(crate) struct Upstream {
     /// The copies on their way, each with the time after which `settle_ms` says that it cannot land.
     pub(crate) in_flight: Vec<(WriteCopy, u64)>,
     pub(crate) landed: Vec<WriteCopy>,
+    /// The copies whose condition failed.
+    pub(crate) refused: Vec<WriteCopy>,
 }
 
 impl Upstream {
+    pub(crate) fn write_outside(&mut self) {
+        self.landed.push(WriteCopy {
+            client: usize::MAX,
+            operation: OperationId::from_bits(0),
+            start: 0,
+            read: None,
+            pin: None,
+        });
+    }
+
     pub(crate) fn land(&mut self, index: usize, effect: WriteEffect) -> Result<(), Violation> {
         let (copy, _) = self.in_flight.remove(index);
+        if copy.pin.is_some_and(|pin| pin != self.landed.len()) {
+            self.refused.push(copy);
+            return Ok(());
+        }
         let mut others = self.landed.iter().filter(|other| other.client != copy.client);
         if effect != WriteEffect::Create && others.any(|other| other.start > copy.start) {
             return Err(Violation::OutOfOrder);

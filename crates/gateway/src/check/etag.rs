@@ -42,16 +42,17 @@ pub(super) fn state_of(tag: Option<&str>) -> ObjectState {
     }
 }
 
+/// Returns the kind of a request for metadata. `shows_all` is whether there is no further content to read.
+pub(super) fn probe_kind(call: &Call<'_>, shows_all: bool) -> ReadKind {
+    // rclone retries a rejected command by itself, and starts each try with such a request.
+    let is_automatic = header(&call.headers, "user-agent").starts_with("rclone/");
+    if shows_all && !is_automatic { ReadKind::Recheck } else { ReadKind::Probe }
+}
+
 /// Returns how much of an object a response delivers.
 pub(super) fn read_kind(call: &Call<'_>, response: &Buffered) -> ReadKind {
     if call.method == Method::HEAD {
-        // rclone retries a rejected upload by itself, and starts each try with a HEAD.
-        let is_automatic = header(&call.headers, "user-agent").starts_with("rclone/");
-        return if is_missing(response.status) && !is_automatic {
-            ReadKind::Recheck
-        } else {
-            ReadKind::Probe
-        };
+        return probe_kind(call, is_missing(response.status));
     }
     match header(&response.headers, "content-range") {
         _ if response.status != StatusCode::PARTIAL_CONTENT => ReadKind::Read,

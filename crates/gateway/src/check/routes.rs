@@ -44,11 +44,8 @@ pub(super) async fn observe(reader: Reader<'_>, response: &Buffered) -> Result<V
         let listing =
             (depth != "0").then(|| ReadKind::Listing { prefix: String::new(), is_shallow: depth == "1" });
         // A collection has no content but its listing.
-        let own = if listing.is_some() || is_missing(response.status) {
-            ReadKind::Recheck
-        } else {
-            ReadKind::Probe
-        };
+        let is_collection = listing.is_some() && call.path().ends_with('/');
+        let own = etag::probe_kind(call, is_collection || is_missing(response.status));
         return Ok([own].into_iter().chain(listing).map(unknown).collect());
     }
     if !call.route.checks_stale_reads() && call.method != Method::HEAD {

@@ -23,6 +23,8 @@ use ringfence_protocol::{
 use std::{collections::BTreeSet, ops::ControlFlow, time::UNIX_EPOCH};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
+/// The part of a long name that its resource ID keeps in front of a hash.
+const MAX_PREFIX_BYTES: usize = 94;
 const MAX_CONCURRENT_READS: usize = 32;
 /// The query parameters that select no setting of a bucket or an object.
 const ORDINARY: &str = "continuation-token delete delimiter encoding-type fetch-owner id key-marker list-type marker \
@@ -114,7 +116,7 @@ fn observe_bucket(call: &Call<'_>, response: &Buffered) -> Option<Observation> {
     let prefix = call.parameter("prefix").unwrap_or_default();
     let start = prefix.rsplit('/').next().and_then(|start| ResourceId::from_name(start).ok());
     let kind = ReadKind::Listing {
-        prefix: start.map(|start| start.to_string()).unwrap_or_default(),
+        prefix: start.map(|start| format!("{:.MAX_PREFIX_BYTES$}", start.as_str())).unwrap_or_default(),
         is_shallow: call.parameter("delimiter").is_some_and(|delimiter| delimiter == "/"),
     };
     Some(Observation::new(call.resource().ok()?, kind, as_of(response)))
@@ -258,7 +260,14 @@ impl Model for S3 {
             // Some stores list no parts for an upload that has ended.
             let is_empty = parts.status.is_success()
                 && parts.body.is_some_and(|it| memchr::memmem::find(&it, b"<Part>").is_none());
-            ("CompleteMultipartUploadResult", parts.status == StatusCode::NOT_FOUND || is_empty)
+            // An upload also ends if it is aborted. The tag of a completed one ends with the number of its parts.
+            let count = memchr::memmem::find_iter(&call.body.bytes, b"<Part>").count();
+            let has_parts =
+                header(&current.headers, "etag").trim_matches('"').ends_with(&format!("-{count}"));
+            (
+                "CompleteMultipartUploadResult",
+                has_parts && (parts.status == StatusCode::NOT_FOUND || is_empty),
+            )
         } else if call.headers.contains_key(COPY_SOURCE) {
             let source = header(&call.headers, COPY_SOURCE).replace("%2F", "/").replace("%2f", "/");
             let source = head(reader, &format!("/{}", source.trim_start_matches('/'))).await?;

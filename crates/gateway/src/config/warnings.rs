@@ -1,10 +1,10 @@
 //! Settings that are valid, but probably not what the operator wants.
 use super::{
-    Auth, Config, GUESS, VersionSource,
+    Auth, Config, GUESS, Route, Upstream, VersionSource,
     auth::{Basic, Oauth2},
     doubts, read_secret,
 };
-use crate::mask::MIN_SECRET_BYTES;
+use crate::{mask::MIN_SECRET_BYTES, preset::Preset};
 use std::collections::BTreeSet;
 
 const MIN_RANDOM_BYTES: usize = 12;
@@ -19,6 +19,25 @@ fn is_guessable(secret: &str, auth: Option<&Auth>) -> bool {
         || (is_word && secret.len() < MIN_UNIFORM_BYTES)
         || BTreeSet::from_iter(secret.bytes()).len() < MIN_DISTINCT_BYTES
         || matches!(auth, Some(Auth::Basic(Basic { username: name, .. }) | Auth::Oauth2(Oauth2 { client_id: name, .. })) if name == secret)
+}
+
+/// Finds the settings from 0.1.2 under which a lost update passes.
+fn unprotected(upstream: &Upstream) -> Option<&'static str> {
+    if upstream.is_faithful() && upstream.unseen_changes.is_none() {
+        return Some(
+            "a write over a change that its run has not seen can pass with a warning; set `unseen_changes = \"reject\"`, \
+             or \"warn\" to keep that",
+        );
+    }
+    let is_hidden = |route: &Route| {
+        route.is_read()
+            && route.stale_check == Some(false)
+            && ["{repository}", "{object}", "{folder}"].iter().any(|end| route.resource.ends_with(end))
+    };
+    (matches!(upstream.preset, Some(Preset::Git | Preset::Kubernetes | Preset::S3)) && upstream.routes.iter().any(is_hidden)).then_some(
+        "routes with `stale_check = false` hide reads that the preset tracks, so lost updates can pass; remove that key, \
+         or print the routes again with `ringfence gateway init`",
+    )
 }
 
 impl Config {
@@ -49,12 +68,7 @@ impl Config {
                     file.display()
                 ));
             }
-            if upstream.is_faithful() && upstream.unseen_changes.is_none() {
-                warnings.push(format!(
-                    "upstreams.{name}: a write over a change that its run has not seen can pass with a warning; set \
-                     `unseen_changes = \"reject\"`, or \"warn\" to keep that"
-                ));
-            }
+            warnings.extend(unprotected(upstream).map(|gap| format!("upstreams.{name}: {gap}")));
             // The doubts are about routes that were written without knowledge of the protocol.
             if upstream.preset.is_some() {
                 continue;

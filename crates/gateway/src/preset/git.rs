@@ -144,15 +144,19 @@ pub(super) fn inspect(request: Request<'_>) -> Result<Facts, Problem> {
     Ok(facts)
 }
 
+/// Returns the lines of the report in the response to a push.
+pub(crate) fn report(mut body: &[u8]) -> Option<Vec<String>> {
+    let packets = section(&mut body)?;
+    if packets.first()?.starts_with(b"unpack ") {
+        return Some(packets.into_iter().map(line).collect::<Vec<_>>());
+    }
+    let data: Vec<_> = packets.iter().filter_map(|packet| packet.strip_prefix(b"\x01")).collect();
+    Some(section(&mut data.concat().as_slice())?.into_iter().map(line).collect())
+}
+
 /// Reads the report of a push, which has the status 200 even if the server rejected every ref.
-pub(super) fn outcome(mut body: &[u8]) -> AttemptOutcome {
-    let lines = section(&mut body).and_then(|packets| {
-        if packets.first()?.starts_with(b"unpack ") {
-            return Some(packets.into_iter().map(line).collect::<Vec<_>>());
-        }
-        let data: Vec<_> = packets.iter().filter_map(|packet| packet.strip_prefix(b"\x01")).collect();
-        Some(section(&mut data.concat().as_slice())?.into_iter().map(line).collect())
-    });
+pub(super) fn outcome(body: &[u8]) -> AttemptOutcome {
+    let lines = report(body);
     let has = |status| lines.iter().flatten().any(|line| line.starts_with(status));
     match (has("ok "), has("ng ")) {
         (true, _) => AttemptOutcome::Succeeded,

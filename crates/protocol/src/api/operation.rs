@@ -50,7 +50,7 @@ pub struct CreateOperation {
     #[doc(hidden)]
     #[serde(skip)]
     pub sources: Vec<ResourceId>,
-    /// The resources that an earlier release gave a gateway request. Only the cluster uses them, for policy.
+    /// Other names of the objects of a gateway request. Only the cluster uses them, for policy.
     #[doc(hidden)]
     #[serde(skip)]
     pub aliases: Vec<ResourceId>,
@@ -404,7 +404,7 @@ pub struct Operation {
     /// Resources that a gateway request reads, such as the source of a copy. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<ResourceId>,
-    /// The resources that an earlier release gave a gateway request. Only the cluster uses them, for policy.
+    /// Other names of the objects of a gateway request. Only the cluster uses them, for policy.
     #[doc(hidden)]
     #[serde(skip)]
     pub aliases: Vec<ResourceId>,

@@ -93,13 +93,15 @@ pub struct Observation {
     pub groups: Vec<String>,
     /// Whether a read is also a probe of the resources below this one.
     pub covers_parts: bool,
+    /// Whether a probe shows the user some content, as a listing does.
+    pub is_shown: bool,
 }
 
 impl Observation {
     /// Creates an observation of one whole object.
     #[must_use]
     pub const fn new(resource: ResourceId, kind: ReadKind, state: ObjectState) -> Self {
-        Self { resource, kind, state, tool: None, groups: Vec::new(), covers_parts: false }
+        Self { resource, kind, state, tool: None, groups: Vec::new(), covers_parts: false, is_shown: false }
     }
 }
 

@@ -123,7 +123,7 @@ pub struct GatewayClaim {
     /// Resources that the request reads, such as the source of a copy. Only transparent mode has any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<ResourceId>,
-    /// The resources that an earlier release gave the request. Their policy rules also apply.
+    /// Other names of the written objects, such as those of an earlier release. Their policy rules also apply.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<ResourceId>,
 }

@@ -150,6 +150,15 @@ mod tests {
     }
 
     #[test]
+    fn only_a_variant_with_data_is_an_object() {
+        use crate::gateway::ObjectState;
+        assert_eq!(from_slice(br#"{"version":1}"#).ok(), Some(ObjectState::Version(1)));
+        for body in [r#"{"missing":null}"#, r#"{"missing":1}"#, r#"{"version":1,"as_of":1}"#] {
+            assert_eq!(refusal::<ObjectState>(body).0, ErrorCode::InvalidField, "{body}");
+        }
+    }
+
+    #[test]
     fn duplicate_keys_are_rejected_at_any_depth() {
         assert_eq!(
             refusal::<CreateRun>(r#"{"name":"n","labels":{"a":"1","a":"2"}}"#),

@@ -258,13 +258,28 @@ impl<'de> Deserializer<'de> for Node {
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _name: &'static str,
-        _variants: &'static [&'static str],
+        variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Rejection> {
-        if let Self::Text(text) = self {
-            visitor.visit_enum(text.into_deserializer())
-        } else {
-            Err(de::Error::invalid_type(self.unexpected(), &"a string"))
+        // Only a variant with data is an object, so `{"exclusive": null}` is not a second spelling of a mode.
+        let has_data = |(name, value): &(String, Self)| {
+            variants.contains(&name.as_str()) && !matches!(value, Self::Null)
+        };
+        match self {
+            Self::Text(text) => visitor.visit_enum(text.into_deserializer()),
+            Self::Object(members) if members.len() == 1 && has_data(&members[0]) => {
+                visitor.visit_enum(de::value::MapAccessDeserializer::new(Members {
+                    members: members.into_iter(),
+                    value: None,
+                }))
+            }
+            Self::Null
+            | Self::Bool(_)
+            | Self::Unsigned(_)
+            | Self::Signed(_)
+            | Self::Float(_)
+            | Self::Array(_)
+            | Self::Object(_) => Err(de::Error::invalid_type(self.unexpected(), &"a string")),
         }
     }
 

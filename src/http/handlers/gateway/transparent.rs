@@ -22,13 +22,16 @@ use ringfence_protocol::{
 use std::time::Duration;
 use tokio::time::timeout;
 
+/// The states of objects must not make a batch too large that fits the ordinary limit without them.
+const MAX_CHECKED_BYTES: usize = 1 << 20;
+
 /// Claim a write on behalf of a run, take its lease and start an attempt, or queue it.
 #[utoipa::path(post, path = "/v1/gateway/write", operation_id = "gateway_write", tag = "gateway",
     request_body = ForRun<GatewayWrite>,
     responses((status = 200, body = GatewayStatus, description = "The current state.")))]
 pub(crate) async fn write(
     call: Call,
-    Json(body): Json<ForRun<GatewayWrite>>,
+    Json(body): Json<ForRun<GatewayWrite>, MAX_CHECKED_BYTES>,
 ) -> Result<ApiResponse<GatewayStatus>, ApiError> {
     let (run, mut write) = (run_of(&call, &body.credential).await?, Box::new(body.request));
     let ids = WriteIds {
@@ -121,7 +124,7 @@ pub(crate) async fn deliveries(
     responses((status = 200, body = GatewayStatus, description = "The observations were recorded.")))]
 pub(crate) async fn observations(
     call: Call,
-    Json(body): Json<GatewayObservations>,
+    Json(body): Json<GatewayObservations, MAX_CHECKED_BYTES>,
 ) -> Result<ApiResponse<GatewayStatus>, ApiError> {
     propose(&call, GatewayRequest::Observe(body)).await
 }

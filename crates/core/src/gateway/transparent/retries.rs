@@ -101,7 +101,7 @@ impl State {
         }
     }
 
-    /// Returns a run's undelivered overwrites of a resource that another write has followed.
+    /// Returns a run's undelivered overwrites of a resource that another write has followed, or that settled with a pin.
     ///
     /// Once the run has read the result, an identical request means to make the change again.
     pub(super) fn undone_writes(
@@ -113,8 +113,14 @@ impl State {
         let entries = self.run_histories.get(run).into_iter().flat_map(|history| &history.undelivered);
         let undone = entries.filter(|(_, earlier)| {
             earlier.overwrites.as_ref() == Some(resource)
-                && !self.is_gateway_call(earlier.operation)
-                && !self.versions.is_current(tenant, resource, earlier.ended_version)
+                && if self.is_gateway_call(earlier.operation) {
+                    // Its pin may never match again, so it could not be resent.
+                    self.tables
+                        .operation(earlier.operation)
+                        .is_some_and(|it| it.is_settled && self.has_pinned_copy(it))
+                } else {
+                    !self.versions.is_current(tenant, resource, earlier.ended_version)
+                }
         });
         undone.map(|(identity, earlier)| (*identity, earlier.operation)).collect()
     }

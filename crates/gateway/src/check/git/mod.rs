@@ -4,7 +4,7 @@ mod pack;
 
 use super::{Found, Model, Reader, digest, words};
 use crate::{
-    preset::git::{Update, lines, packet},
+    preset::git::{Update, lines, packet, report},
     request::Call,
     response::{Buffered, unavailable},
     syntax::headers::set,
@@ -184,9 +184,14 @@ impl Model for Git {
         &self,
         reader: Reader<'_>,
         _before: Option<&Found>,
-        _response: &Buffered,
+        response: &Buffered,
     ) -> WrittenObjects {
-        let states = updates(reader.call()).iter().map(|update| state_of(&update.new)).collect();
+        let report = response.decompressed().and_then(|body| report(&body)).unwrap_or_default();
+        let is_refused = |name: &str| report.iter().any(|line| line.split(' ').take(2).eq(["ng", name]));
+        let states = updates(reader.call())
+            .iter()
+            .map(|it| state_of(if is_refused(&it.name) { &it.old } else { &it.new }))
+            .collect();
         WrittenObjects { states, ..WrittenObjects::default() }
     }
 

@@ -72,7 +72,10 @@ pub(crate) async fn resolve<'a>(
             .is_ok_and(|it| allow.is_none_or(|allow| allow.iter().any(|scope| scope.covers(&it))))
     };
     if !(is_inside && facts.get("record").iter().all(reaches) && facts.get("object").iter().all(covers)) {
-        return Ok(call);
+        // The rules on the objects that are known still apply.
+        let aliases =
+            facts.get("object").iter().map(|object| resource_of(&call, object)).collect::<Result<_, _>>()?;
+        return Ok(call.with_aliases(aliases));
     }
     call.rerouted(facts)
 }
@@ -169,6 +172,7 @@ impl Model for Github {
             let groups = groups.split(' ').map(str::to_owned).collect();
             observations.push(Observation {
                 groups,
+                is_shown: true,
                 ..Observation::new(resource_of(call, &issue)?, kind, found.object.state)
             });
         }
@@ -257,7 +261,11 @@ impl Model for Github {
         let object = objects.find(|object| resource_of(call, object).is_ok_and(|own| own == *resource))?;
         let path = match object.contains("/issues/") {
             true => format!("repos/{}", object.trim_end_matches('/')),
-            false => call.path().trim_start_matches("/api/v3").trim_start_matches('/').to_owned(),
+            false => call.path().trim_start_matches("/api/v3").trim_start_matches('/').replacen(
+                "/git/refs/",
+                "/git/ref/",
+                1,
+            ),
         };
         Some(words(["gh", "api", &path]))
     }

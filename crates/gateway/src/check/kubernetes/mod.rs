@@ -148,7 +148,7 @@ impl Model for Kubernetes {
                 (if verb(call).is_none() { ReadKind::Recheck } else { ReadKind::Probe }, ObjectState::Unknown)
             }
         };
-        Ok(vec![Observation::new(call.resource()?, kind, state)])
+        Ok(vec![Observation { is_shown, ..Observation::new(call.resource()?, kind, state) }])
     }
 
     fn rules(&self, call: &Call<'_>) -> Result<CheckRules, Problem> {
@@ -206,9 +206,14 @@ impl Model for Kubernetes {
         response: &Buffered,
     ) -> WrittenObjects {
         let (call, before) = (reader.call(), before.and_then(|found| found.fields.as_ref()));
-        // A deleted object may still be terminating, or a controller may make another with its name.
-        if call.method == Method::DELETE || !self.is_checked(call) {
+        if !self.is_checked(call) {
             return WrittenObjects::default();
+        }
+        if call.method == Method::DELETE {
+            // The server returns the object instead if it may still be terminating.
+            let states =
+                (json_of(response)["kind"] == "Status").then_some(ObjectState::Missing).into_iter().collect();
+            return WrittenObjects { states, ..WrittenObjects::default() };
         }
         let mut after = fields_of(&json_of(response));
         if after.is_none() && before.is_some() {

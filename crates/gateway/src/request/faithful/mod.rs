@@ -21,7 +21,7 @@ use crate::{
 };
 use http::{HeaderName, HeaderValue, Method, request::Parts};
 use ringfence_protocol::{
-    ErrorCode, Problem,
+    ErrorCode, Problem, ResourceId,
     gateway::{ReadCheck, WriteEffect, WriteRules},
 };
 use serde_json::{Map, Value};
@@ -115,8 +115,12 @@ impl<'a> Call<'a> {
         let (aliases, path) =
             ([&[self.resource()?], self.further_resources().0].concat(), self.path().to_owned());
         let mut call = Self { route, facts, params, ..self };
-        call.objects = Some(objects::Objects { aliases, ..call.find_objects("", &path)? });
-        Ok(call)
+        call.objects = Some(call.find_objects("", &path)?);
+        Ok(call.with_aliases(aliases))
+    }
+
+    pub(crate) fn with_aliases(self, aliases: Vec<ResourceId>) -> Self {
+        Self { objects: self.objects.map(|objects| objects::Objects { aliases, ..objects }), ..self }
     }
 
     /// Notes the version that the upstream will check, which can make a resend safe or replace a required read.

@@ -23,7 +23,7 @@ pub(crate) struct Objects {
     pub(crate) others: Vec<ResourceId>,
     /// Further objects that are only read.
     pub(crate) sources: Vec<ResourceId>,
-    /// The resources of the route that matched before a lookup found the objects.
+    /// Other names of the written objects, whose policy rules also apply.
     pub(crate) aliases: Vec<ResourceId>,
 }
 

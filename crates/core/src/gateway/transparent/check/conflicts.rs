@@ -68,11 +68,19 @@ impl Comparison<'_> {
             let last =
                 changes.iter().find(|it| it.alters(field) && (it.change.run != *run || it.altered.is_some()));
             let differs = is_comparable && basis.state.field(field) != current.field(field);
-            let conflict = match last.filter(|record| record.change.run != *run) {
-                Some(record) => (!is_blind
-                    && (differs || !is_comparable || record.version <= basis.state_version))
-                    .then(|| Conflict::of_run(record, basis.read_version)),
-                None => differs.then_some(Conflict::OUTSIDE),
+            // Whether the field still has the value that the last gateway write gave it.
+            let is_as_left = last
+                .filter(|it| it.state.has_comparable_fields(current))
+                .map(|it| it.state.field(field) == current.field(field));
+            let conflict = match last {
+                Some(record) if record.change.run != *run && !is_blind => {
+                    (differs || !is_comparable || record.version <= basis.state_version)
+                        .then(|| Conflict::of_run(record, basis.read_version))
+                }
+                Some(record) if record.change.run != *run => {
+                    (differs && is_as_left == Some(false)).then_some(Conflict::OUTSIDE)
+                }
+                Some(_) | None => (differs && is_as_left != Some(true)).then_some(Conflict::OUTSIDE),
             };
             Some((field, conflict?))
         });

@@ -32,6 +32,12 @@ fn after_write(mut basis: Basis, record: &ChangeRecord, replaces_all: bool) -> B
     Basis { is_written: true, follows_conflict: basis.is_rejected, ..basis }
 }
 
+/// Keeps the earlier state after a write of unknown outcome, because any other could be an outside change.
+fn after_unknown(basis: Basis, version: u64) -> Basis {
+    let state_version = if basis.state.fields().is_empty() { version } else { basis.state_version };
+    Basis { is_written: true, state_version, ..basis }
+}
+
 impl State {
     /// Records that an operation has taken effect, or may have. `call` is set for a write in transparent mode.
     pub(in crate::gateway::transparent) fn record_effect(
@@ -40,7 +46,12 @@ impl State {
         call: Option<&CallRecord>,
         apply: &ApplyContext,
     ) {
-        let Some(run) = operation.executor.map(|executor| executor.run) else { return };
+        let is_tracked = call.is_some()
+            || self.change_logs.contains_key(&operation.tenant)
+            || self.run_histories.has_reads();
+        let Some(run) = operation.executor.map(|executor| executor.run).filter(|_| is_tracked) else {
+            return;
+        };
         let (write, check) =
             (call.and_then(|it| it.write.as_deref()), call.and_then(|it| it.check.as_deref()));
         let (owner, defaults) =
@@ -78,7 +89,12 @@ impl State {
                 }
                 for basis in bases {
                     let replaces_all = has_passed && (!is_structured || basis.state == StoredState::Missing);
-                    self.bases.put_object(owner, resource, after_write(basis, &record, replaces_all));
+                    let basis = if operation.is_settled && effect.is_none() {
+                        after_unknown(basis, version)
+                    } else {
+                        after_write(basis, &record, replaces_all)
+                    };
+                    self.bases.put_object(owner, resource, basis);
                 }
                 if rules.extent == Extent::Container {
                     self.clear_states_below(owner, resource);
@@ -115,11 +131,7 @@ impl State {
         let basis =
             own.unwrap_or_else(|| Basis::at(version, StoredState::Unknown, self.bases.next_serial(owner.1)));
         let state = basis.state.with_commits(&commits);
-        self.bases.put_object(
-            owner,
-            repository,
-            Basis { state, is_rejected: false, follows_conflict: false, ..basis },
-        );
+        self.bases.put_object(owner, repository, Basis { state, follows_conflict: false, ..basis });
     }
 
     /// Keeps the objects that a run has deleted with their container from looking like outside changes.

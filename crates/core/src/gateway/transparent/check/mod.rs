@@ -188,7 +188,7 @@ impl State {
             Verdict::Reject(change) => return Err(rejection(None, change)),
             Verdict::Pass(check) => check.unseen_change.is_none(),
         };
-        let version = self.changes.sample();
+        let version = self.sample_version(write.owner.0);
         for (position, resource) in (0..).zip(&write.objects).filter(|_| rules.repository.is_none()) {
             let state = write.inspected(position).map(|found| found.state.clone()).unwrap_or_default();
             match write.bases.iter().find(|(own, _)| *own == position) {

@@ -57,6 +57,12 @@ fn after_probe(mut old: Basis, new: Basis, kind: &ReadKind) -> Basis {
 }
 
 impl State {
+    /// Returns the version of a read that begins now. From then on, the tenant's direct operations are recorded too.
+    pub(crate) fn sample_version(&mut self, tenant: &Tenant) -> u64 {
+        self.change_logs.get_or_default(tenant);
+        self.changes.sample()
+    }
+
     /// Tells the gateway which result of a read it need not report.
     pub(crate) fn sample_basis(&self, tenant: &Tenant, run: RunId, resource: &ResourceId) -> CheckStatus {
         let ends_replay = !self.undone_writes(tenant, run, resource).is_empty();
@@ -88,9 +94,9 @@ impl State {
     }
 
     pub(super) fn observe(&mut self, owner: Owner<'_>, version: u64, observation: &Observation) {
-        let Observation { resource, kind, state, tool, groups, covers_parts } = observation;
+        let Observation { resource, kind, state, tool, groups, covers_parts, is_shown } = observation;
         let (run, tool) = (owner.1, tool.as_deref().map(Into::into));
-        let new =
+        let mut new =
             Basis { tool: tool.clone(), ..Basis::at(version, state.into(), self.bases.next_serial(run)) };
         let Some(bases) = self.bases.of(run).filter(|_| *kind != ReadKind::Unchecked) else { return };
         if let ReadKind::Listing { prefix, is_shallow } = kind {
@@ -105,10 +111,19 @@ impl State {
         let first = || Basis { state: StoredState::Unknown, ..new.clone() };
         let mut old = Basis { tool, ..found.clone().unwrap_or_else(first) };
         let is_recheck = old.is_rejected && matches!(kind, ReadKind::Range | ReadKind::Recheck);
+        // An advertisement lists every ref, of which the run has fetched at most those that were rejected.
+        if is_recheck && !new.state.commits().is_empty() {
+            let rejected = bases.iter().filter(|(_, it)| it.is_rejected && new.state.has_commit(&it.state));
+            let commit = |basis: &Basis| {
+                if let StoredState::Version(commit) = basis.state { Some(commit) } else { None }
+            };
+            new.state = StoredState::Commits(rejected.filter_map(|(_, basis)| commit(basis)).collect());
+        }
         let basis = if *kind == ReadKind::Read || is_recheck {
             old.follows_conflict |= bases.of_object(resource.as_str()).any(|it| it.follows_conflict);
             after_read(old, Basis { covers_parts: *covers_parts, ..new }, &FieldKey::of_all(groups))
         } else {
+            old.is_informed |= is_shown;
             after_probe(old, new, kind)
         };
         if found.as_ref() != Some(&basis) {
@@ -135,7 +150,8 @@ impl State {
         for key in records.filter(is_covered).cloned().collect::<Vec<_>>() {
             self.bases.remove(owner, &key);
         }
-        let basis = Basis::at(self.changes.sample(), StoredState::Unknown, self.bases.next_serial(run));
+        let basis =
+            Basis::at(self.sample_version(owner.0), StoredState::Unknown, self.bases.next_serial(run));
         self.bases.put(
             owner,
             BasisKey::Accepted(scope.as_str().into()),

@@ -78,7 +78,7 @@ impl State {
         let depth =
             if findings.is_empty() { rules.max_depth.min(InspectionDepth::State) } else { rules.max_depth };
         if !wanted.is_empty() && depth > write.inspection.map_or(InspectionDepth::None, |it| it.depth) {
-            let (version, objects) = (self.changes.sample(), wanted.into_iter().collect());
+            let (version, objects) = (self.sample_version(write.owner.0), wanted.into_iter().collect());
             return Verdict::Inspect(InspectionRequest { version, depth, objects });
         }
         findings.sort_by_key(|finding| !finding.conflict.is_after_read);
@@ -142,6 +142,13 @@ impl State {
     fn mark_rejected(&mut self, write: &Candidate<'_>, finding: &Finding<'_>) {
         let (run, rules) = (write.owner.1, write.rules);
         let resource = rules.repository.as_ref().unwrap_or_else(|| write.object(finding.position));
+        if let Some(found) = write.inspected(finding.position).filter(|_| rules.repository.is_some()) {
+            let commit = Basis {
+                is_rejected: true,
+                ..Basis::at(self.changes.sample(), (&found.state).into(), self.bases.next_serial(run))
+            };
+            self.bases.put_object(write.owner, write.object(finding.position), commit);
+        }
         let live =
             self.bases_of(run, resource, rules).into_iter().find(|it| it.tool.as_deref() == finding.tool);
         if let Some(basis) = live.or_else(|| rules.repository.as_ref().map(|_| Basis::default())) {
