@@ -152,12 +152,13 @@ pub(crate) async fn run(
             let run = run.or_else(own).ok_or_else(|| {
                 Failure::Usage("no run specified; set --run, or run this under `ringfence exec`".into())
             })?;
-            show(
-                how,
-                &client
-                    .ask::<Run>(Call::renewal(format!("/v1/runs/{run}/accept"), &AcceptChanges { scope }))
-                    .await?,
-            )
+            let objects = if scope.is_subtree() { "the objects in" } else { "only the object" };
+            let note = format!("note: the run may now overwrite {objects} {scope}");
+            let accepted = client
+                .ask::<Run>(Call::renewal(format!("/v1/runs/{run}/accept"), &AcceptChanges { scope }))
+                .await?;
+            crate::cli::shared::output::note(&note);
+            show(how, &accepted)
         }
         RunCommand::End { run, reason, key } => {
             show(how, &client.api().end_run(run, reason, key.get()?).await?)

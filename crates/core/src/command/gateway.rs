@@ -63,7 +63,7 @@ impl GatewayRequest {
                 write.inspection.iter_mut().flat_map(|it| &mut it.objects).map(|it| &mut it.state).collect()
             }
             Self::Report(GatewayReport { effect: Some(AttemptEffect::Written(written)), .. }) => {
-                written.states.iter_mut().chain(&mut written.sources).collect()
+                written.states.iter_mut().chain(written.probes.iter_mut().map(|it| &mut it.state)).collect()
             }
             Self::Claim(..)
             | Self::Start(..)
@@ -130,9 +130,11 @@ impl GatewayRequest {
                 check_count("items", observations.items.len(), 0..=MAX_DELIVERIES)?;
                 observations.items.iter().try_for_each(|observation| check_state(&observation.state))
             }
-            Self::Report(GatewayReport { effect: Some(AttemptEffect::Written(written)), .. }) => {
-                written.states.iter().chain(&written.sources).try_for_each(check_state)
-            }
+            Self::Report(GatewayReport { effect: Some(AttemptEffect::Written(written)), .. }) => written
+                .states
+                .iter()
+                .chain(written.probes.iter().map(|it| &it.state))
+                .try_for_each(check_state),
             Self::Join(_, request) => request.allow.as_deref().map_or(Ok(()), check_allow),
             Self::Report(_) | Self::Freeze(_) | Self::Accept(..) => Ok(()),
         }

@@ -15,6 +15,8 @@ use sha2::{Digest, Sha256};
 use std::{ops::ControlFlow, time::UNIX_EPOCH};
 
 const MAX_TAG_BYTES: usize = 256;
+/// The tag that S3 gives an empty object, which some clients do not download.
+const EMPTY_TAG: &str = "\"d41d8cd98f00b204e9800998ecf8427e\"";
 
 pub(super) fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
@@ -52,7 +54,7 @@ pub(super) fn probe_kind(call: &Call<'_>, shows_all: bool) -> ReadKind {
 /// Returns how much of an object a response delivers.
 pub(super) fn read_kind(call: &Call<'_>, response: &Buffered) -> ReadKind {
     if call.method == Method::HEAD {
-        return probe_kind(call, is_missing(response.status));
+        return probe_kind(call, matches!(tag_of(response), Some("" | EMPTY_TAG)));
     }
     match header(&response.headers, "content-range") {
         _ if response.status != StatusCode::PARTIAL_CONTENT => ReadKind::Read,

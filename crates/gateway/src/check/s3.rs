@@ -1,6 +1,6 @@
 //! S3: an object's state is its `ETag`, and a listing stands for the state of its keys at the time of its `Date`.
 use super::{
-    FirstCopy, Found, Landing, Model, Reader,
+    FirstCopy, Found, Landing, Model, Reader, digest,
     etag::{self, header, state_of, tag_of},
     words,
 };
@@ -22,6 +22,7 @@ use ringfence_protocol::{
 };
 use std::{collections::BTreeSet, ops::ControlFlow, time::UNIX_EPOCH};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use unicode_normalization::is_nfc;
 
 /// The part of a long name that its resource ID keeps in front of a hash.
 const MAX_PREFIX_BYTES: usize = 94;
@@ -68,14 +69,23 @@ fn has_content(key: &str) -> bool {
     !(name.is_empty() || (folder.rsplit('/').next() == Some("_delta_log") && is_checkpoint))
 }
 
+/// Returns the resource under which a key is checked. Its Unicode spellings share a lease, but are different objects.
+fn resource_of(call: &Call<'_>, placeholder: &str, key: &str) -> Result<ResourceId, Problem> {
+    match placeholder {
+        _ if !is_nfc(key) => call.resource_with(placeholder, &format!("{key}.{:x}", digest(key))),
+        "key" => call.resource(),
+        _ => call.resource_with(placeholder, key),
+    }
+}
+
 fn objects(call: &Call<'_>) -> Result<Vec<Object>, Problem> {
     let ((bucket, key), mut objects, mut seen) = (address(call), Vec::new(), BTreeSet::new());
     if let Some(key) = key {
-        objects.push(Object { resource: call.resource()?, key, path: call.path().to_owned() });
+        objects.push(Object { resource: resource_of(call, "key", &key)?, key, path: call.path().to_owned() });
     }
     for key in call.facts.get("deleted_key") {
         let path = format!("/{bucket}/{}", key.split('/').map(encode).collect::<Vec<_>>().join("/"));
-        objects.push(Object { resource: call.resource_with("deleted_key", key)?, key: key.clone(), path });
+        objects.push(Object { resource: resource_of(call, "deleted_key", key)?, key: key.clone(), path });
     }
     objects.retain(|object| has_content(&object.key) && seen.insert(object.resource.clone()));
     Ok(objects)
@@ -101,6 +111,11 @@ async fn head(reader: Reader<'_>, path: &str) -> Result<Buffered, Problem> {
 
 fn as_of(response: &Buffered) -> ObjectState {
     etag::seconds(&response.headers, "date").map_or(ObjectState::Unknown, ObjectState::AsOf)
+}
+
+fn probe_sources(call: &Call<'_>, response: &Buffered) -> Vec<Observation> {
+    let sources = call.further_resources().1.iter().filter(|_| response.status.is_success());
+    sources.map(|source| Observation::new(source.clone(), ReadKind::Probe, as_of(response))).collect()
 }
 
 fn observe_bucket(call: &Call<'_>, response: &Buffered) -> Option<Observation> {
@@ -163,10 +178,7 @@ impl Model for S3 {
             return Ok(observe_bucket(call, response).into_iter().collect());
         };
         if !call.method.is_safe() {
-            let sources = call.further_resources().1.iter().filter(|_| response.status.is_success());
-            return Ok(sources
-                .map(|it| Observation::new(it.clone(), ReadKind::Probe, as_of(response)))
-                .collect());
+            return Ok(probe_sources(call, response));
         }
         let (kind, state) = match call.parameter("versionId") {
             _ if !has_content(&key) || call.facts.has("upload") => return Ok(Vec::new()),
@@ -182,7 +194,7 @@ impl Model for S3 {
                 )
             }
         };
-        Ok(vec![Observation::new(call.resource()?, kind, state)])
+        Ok(vec![Observation::new(resource_of(call, "key", &key)?, kind, state)])
     }
 
     fn rules(&self, call: &Call<'_>) -> Result<CheckRules, Problem> {
@@ -242,7 +254,7 @@ impl Model for S3 {
             false => state_of(tag_in(&body).as_deref().or_else(|| tag_of(response))),
         };
         let states = vec![state; objects(call).map_or(0, |objects| objects.len())];
-        WrittenObjects { states, altered: None, sources: Some(as_of(response)) }
+        WrittenObjects { states, altered: None, probes: probe_sources(call, response) }
     }
 
     async fn landing(&self, reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {

@@ -65,7 +65,7 @@ impl Target {
             .fold(String::new(), |path, segment| path + "/" + &encode(segment))
     }
 
-    fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         match (&self.namespace, self.kind.as_str(), self.name.as_deref()) {
             (None, "namespaces", Some(name)) => name.to_owned(),
             (namespace, kind, name) => {

@@ -82,6 +82,9 @@ impl Check {
                 Some(command) => format!(". To read it, run `{command}`"),
                 None => format!(". To overwrite it unread, run `ringfence run accept {resource}`"),
             };
+        if call.facts.has("deleted_key") {
+            problem.detail += ". To delete many objects unread, use `ringfence run accept SCOPE`";
+        }
         problem
     }
 }

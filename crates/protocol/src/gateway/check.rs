@@ -272,6 +272,6 @@ pub struct WrittenObjects {
     pub states: Vec<ObjectState>,
     /// The fields that the write altered, or `null` for any.
     pub altered: Option<Vec<String>>,
-    /// The state of the sources, if the write is a copy.
-    pub sources: Option<ObjectState>,
+    /// Probes of other objects: the source of a copy, or an object that got its name from the upstream.
+    pub probes: Vec<Observation>,
 }

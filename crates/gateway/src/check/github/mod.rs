@@ -138,9 +138,9 @@ async fn read(reader: Reader<'_>, issue: &str) -> Result<Found, Problem> {
     })
 }
 
-fn listing(call: &Call<'_>, repository: &str) -> Result<Observation, Problem> {
+fn listing(call: &Call<'_>, collection: &str) -> Result<Observation, Problem> {
     let kind = ReadKind::Listing { prefix: String::new(), is_shallow: true };
-    Ok(Observation::new(resource_of(call, &format!("{repository}/issues"))?, kind, ObjectState::Unknown))
+    Ok(Observation::new(resource_of(call, collection)?, kind, ObjectState::Unknown))
 }
 
 #[async_trait]
@@ -152,37 +152,25 @@ impl Model for Github {
     }
 
     fn needs_body(&self, call: &Call<'_>) -> bool {
-        rest_issue(call).is_some_and(|(_, part)| part.is_empty())
+        call.facts.has("branch_groups") || rest_issue(call).is_some_and(|(_, part)| part.is_empty())
     }
 
     /// A query is only a probe, because `gh issue edit` sends the same one as `gh issue view`.
     async fn observe_before(&self, reader: Reader<'_>) -> Result<Vec<Observation>, Problem> {
-        let (call, mut observations) = (reader.call(), Vec::new());
+        let call = reader.call();
         let queried = call.facts.get("issue").iter().zip(call.facts.get("groups"));
         let mut issues: Vec<_> =
             queried.map(|(issue, groups)| (issue.clone(), groups.as_str(), ReadKind::Recheck)).collect();
         let labels = rest_issue(call).filter(|(_, part)| *part == "labels" && call.method == Method::GET);
         issues.extend(labels.map(|(issue, part)| (issue, part, ReadKind::Read)));
-        for (issue, groups, kind) in issues {
-            let found = if observations.len() < MAX_READ_ISSUES {
-                read(reader, &issue).await?
-            } else {
-                Found::default()
-            };
-            let groups = groups.split(' ').map(str::to_owned).collect();
-            observations.push(Observation {
-                groups,
-                is_shown: true,
-                ..Observation::new(resource_of(call, &issue)?, kind, found.object.state)
-            });
-        }
-        Ok(observations)
+        observe_issues(reader, issues).await
     }
 
     async fn observe(&self, reader: Reader<'_>, response: &Buffered) -> Result<Vec<Observation>, Problem> {
         let call = reader.call();
         if is_graphql(call) {
-            return call.facts.get("listed").iter().map(|repository| listing(call, repository)).collect();
+            let listings = call.facts.get("listed").iter().map(|collection| listing(call, collection));
+            return observe_branch(reader, response).await?.into_iter().map(Ok).chain(listings).collect();
         }
         let mut observations = routes::observe(reader, response).await?;
         let issue = rest_issue(call).filter(|(_, part)| part.is_empty() && response.status.as_u16() < 400);
@@ -195,7 +183,10 @@ impl Model for Github {
         if let ([repository], [object]) = (call.facts.get("repository"), call.facts.get("object"))
             && matches!(object.strip_prefix(repository), Some("/issues" | "/pulls"))
         {
-            observations.push(listing(call, repository)?);
+            observations.push(listing(call, &format!("{repository}/issues"))?);
+        }
+        if let Some((issue, "comments")) = rest_issue(call) {
+            observations.push(listing(call, &queries::comments_of(&issue))?);
         }
         Ok(observations)
     }
@@ -241,7 +232,12 @@ impl Model for Github {
         before: Option<&Found>,
         response: &Buffered,
     ) -> WrittenObjects {
-        let [(issue, edits)] = &edits(reader.call())[..] else { return WrittenObjects::default() };
+        let [(issue, edits)] = &edits(reader.call())[..] else {
+            return WrittenObjects {
+                probes: probe_created(reader, response).await.into_iter().collect(),
+                ..WrittenObjects::default()
+            };
+        };
         let (before, mut after) =
             (before.and_then(|found| found.fields.as_ref()), issue::fields_of(&json_of(response)));
         if after.is_none() && before.is_some() {
@@ -252,7 +248,7 @@ impl Model for Github {
             Some((before, after)) => Some(before.difference(after).into_iter().filter(is_own).collect()),
             None => edits.iter().map(issue::named_fields).collect::<Option<Vec<_>>>().map(|all| all.concat()),
         };
-        WrittenObjects { states: after.iter().map(Fields::state).collect(), altered, sources: None }
+        WrittenObjects { states: after.iter().map(Fields::state).collect(), altered, probes: Vec::new() }
     }
 
     fn read_command(&self, call: &Call<'_>, resource: &ResourceId) -> Option<Vec<String>> {
@@ -269,4 +265,59 @@ impl Model for Github {
         };
         Some(words(["gh", "api", &path]))
     }
+}
+
+/// Reads the state of issues, of which a client gets some groups of fields.
+async fn observe_issues(
+    reader: Reader<'_>,
+    issues: Vec<(String, &str, ReadKind)>,
+) -> Result<Vec<Observation>, Problem> {
+    let (call, mut observations) = (reader.call(), Vec::new());
+    for (issue, groups, kind) in issues {
+        let found =
+            if observations.len() < MAX_READ_ISSUES { read(reader, &issue).await? } else { Found::default() };
+        let groups = groups.split(' ').map(str::to_owned).collect();
+        observations.push(Observation {
+            groups,
+            is_shown: true,
+            ..Observation::new(resource_of(call, &issue)?, kind, found.object.state)
+        });
+    }
+    Ok(observations)
+}
+
+/// Observes the pull requests of a branch, whose numbers only the response has.
+async fn observe_branch(reader: Reader<'_>, response: &Buffered) -> Result<Vec<Observation>, Problem> {
+    let (facts, document) = (&reader.call().facts, json_of(response));
+    let ([repository], [groups]) = (facts.get("record"), facts.get("branch_groups")) else {
+        return Ok(Vec::new());
+    };
+    let nodes = document["data"]["repository"]["pullRequests"]["nodes"].as_array().into_iter().flatten();
+    let issues = nodes.filter_map(|node| {
+        Some((
+            format!("{repository}/issues/{}", node["number"].as_u64()?),
+            groups.as_str(),
+            ReadKind::Recheck,
+        ))
+    });
+    observe_issues(reader, issues.collect()).await
+}
+
+/// Gives a run a basis for the issue or pull request that it has created.
+async fn probe_created(reader: Reader<'_>, response: &Buffered) -> Option<Observation> {
+    let [object] = reader.call().facts.get("object") else { return None };
+    let (repository, _) = object
+        .rsplit_once('/')
+        .filter(|(_, last)| matches!(*last, "issues" | "pulls") && reader.call().route.creates)?;
+    let document = json_of(response);
+    let pointers = ["/data/createIssue/issue", "/data/createPullRequest/pullRequest", ""];
+    let created = pointers.into_iter().find_map(|pointer| document.pointer(pointer))?;
+    let number =
+        created["number"].as_u64().or_else(|| created["url"].as_str()?.rsplit('/').next()?.parse().ok())?;
+    let issue = format!("{repository}/issues/{number}");
+    let state = match issue::fields_of(&document) {
+        Some(fields) => fields.state(),
+        None => read(reader, &issue).await.unwrap_or_default().object.state,
+    };
+    Some(Observation::new(resource_of(reader.call(), &issue).ok()?, ReadKind::Probe, state))
 }

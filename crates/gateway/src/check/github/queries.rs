@@ -52,14 +52,25 @@ fn searched_repository(arguments: &Value) -> Option<String> {
     repository_name(after.split(' ').next()?).filter(|_| is_limited)
 }
 
-/// Notes which of the compared fields of an issue are selected.
+/// Returns the compared fields that are selected, separated by spaces.
+fn groups_in(fields: &[Field]) -> String {
+    GROUPS.into_iter().filter(|group| fields.iter().any(|it| it.name == *group)).collect::<Vec<_>>().join(" ")
+}
+
 fn add_issue(facts: &mut Facts, issue: &str, fields: &[Field]) {
-    let groups: Vec<_> =
-        GROUPS.into_iter().filter(|group| fields.iter().any(|it| it.name == *group)).collect();
+    let groups = groups_in(fields);
     if !groups.is_empty() {
         facts.add("issue", issue);
-        facts.add("groups", groups.join(" "));
+        facts.add("groups", groups);
     }
+    if fields.iter().any(|field| field.name == "comments") {
+        facts.add("listed", comments_of(issue));
+    }
+}
+
+/// Returns the collection in which REST has the comments of an issue, with those of all others.
+pub(super) fn comments_of(issue: &str) -> String {
+    format!("{}/comments", issue.rsplit_once('/').unwrap_or_default().0)
 }
 
 /// Returns whether the selections stay within the repository.
@@ -73,7 +84,15 @@ fn add_repository(facts: &mut Facts, repository: &str, fields: &[Field]) -> bool
                 format!("issues/{number}")
             }
             (name @ ("issues" | "pullRequests"), _) => {
-                facts.add("listed", repository);
+                facts.add("listed", format!("{repository}/issues"));
+                // This is how `gh` finds the pull request of a branch.
+                if let Some(nodes) = field
+                    .children
+                    .iter()
+                    .find(|it| it.name == "nodes" && field.arguments["headRefName"].is_string())
+                {
+                    facts.add("branch_groups", groups_in(&nodes.children));
+                }
                 if name == "issues" { name } else { "pulls" }.to_owned()
             }
             (name @ ("labels" | "milestones" | "releases"), _) => name.to_owned(),
@@ -114,7 +133,7 @@ pub(super) fn describe(facts: &mut Facts, roots: &[Field], nodes: &Nodes) -> boo
         "search" => {
             let repository = searched_repository(arguments)?;
             facts.add("object", format!("{repository}/issues"));
-            facts.add("listed", repository);
+            facts.add("listed", format!("{repository}/issues"));
             Some(stays_inside(children))
         }
         _ => None,

@@ -1,6 +1,7 @@
 //! Kubernetes: an object's state is its fields, and a dry run shows which of them a write alters.
 mod object;
 mod preconditions;
+mod reads;
 
 use super::{
     FirstCopy, Found, Landing, Model, Reader,
@@ -16,7 +17,7 @@ use ringfence_protocol::{
     Problem, ResourceId,
     gateway::{
         CheckRules, Extent, InspectedObject, Inspection, InspectionDepth, InspectionRequest, ObjectState,
-        Observation, ReadKind, WriteKind, WrittenObjects,
+        Observation, WriteKind, WrittenObjects,
     },
 };
 use serde_json::json;
@@ -42,13 +43,6 @@ fn subresource<'a>(call: &'a Call<'_>) -> Option<&'a str> {
 /// Returns the subcommand of `kubectl` that made a request.
 fn verb<'a>(call: &'a Call<'_>) -> Option<&'a str> {
     call.facts.get("kubectl").first().map(String::as_str)
-}
-
-fn is_watch(call: &Call<'_>) -> bool {
-    call.facts.target.as_ref().is_some_and(|target| target.is_watch)
-        || call
-            .parameter("watch")
-            .is_some_and(|watch| !matches!(watch.to_lowercase().as_str(), "0" | "false"))
 }
 
 /// Whether the client chose the state that its write replaces. `kubectl` fetches a version by itself, and so does the
@@ -119,36 +113,15 @@ impl Model for Kubernetes {
     }
 
     fn needs_body(&self, call: &Call<'_>) -> bool {
-        call.method == Method::GET
-            && object_of(call).is_some()
-            && !is_watch(call)
-            && matches!(subresource(call), None | Some("scale" | "status"))
+        reads::needs_body(call)
+    }
+
+    async fn observe_before(&self, reader: Reader<'_>) -> Result<Vec<Observation>, Problem> {
+        reads::observe_scale(reader).await
     }
 
     async fn observe(&self, reader: Reader<'_>, response: &Buffered) -> Result<Vec<Observation>, Problem> {
-        let call = reader.call();
-        let is_list = call.facts.target.as_ref().is_some_and(|target| target.name.is_none())
-            && call.method == Method::GET
-            && !is_watch(call)
-            && call.parameter("fieldSelector").is_none_or(|selector| !selector.contains("metadata.name="));
-        // Nearly every other verb reads the object by itself before it writes.
-        let is_shown = matches!(verb(call), None | Some("get" | "edit" | "describe"));
-        let whole = if is_shown { ReadKind::Read } else { ReadKind::Probe };
-        let (kind, state) = match fields_of(&json_of(response)) {
-            _ if is_list => {
-                (ReadKind::Listing { prefix: String::new(), is_shallow: true }, ObjectState::Unknown)
-            }
-            // `kubectl delete` reads only to wait for the end.
-            _ if !self.needs_body(call) || verb(call) == Some("delete") => return Ok(Vec::new()),
-            Some(fields) => (whole, fields.state()),
-            None if subresource(call).is_some() => (ReadKind::Probe, ObjectState::Unknown),
-            None if is_missing(response.status) => (whole, ObjectState::Missing),
-            // A client that uses protobuf has no other way to read again.
-            None => {
-                (if verb(call).is_none() { ReadKind::Recheck } else { ReadKind::Probe }, ObjectState::Unknown)
-            }
-        };
-        Ok(vec![Observation { is_shown, ..Observation::new(call.resource()?, kind, state) }])
+        reads::observe(reader.call(), response)
     }
 
     fn rules(&self, call: &Call<'_>) -> Result<CheckRules, Problem> {
@@ -216,13 +189,14 @@ impl Model for Kubernetes {
             return WrittenObjects { states, ..WrittenObjects::default() };
         }
         let mut after = fields_of(&json_of(response));
-        if after.is_none() && before.is_some() {
+        // The response can be a `Scale`, or protobuf as for `kubectl create deployment`.
+        if after.is_none() && (before.is_some() || verb(call) == Some("create")) {
             after = read(reader).await.ok().and_then(|found| found.fields);
         }
         let scaled = || (subresource(call) == Some("scale")).then(|| vec![REPLICAS.to_owned()]);
         let altered =
             before.zip(after.as_ref()).map(|(before, after)| before.difference(after)).or_else(scaled);
-        WrittenObjects { states: after.iter().map(Fields::state).collect(), altered, sources: None }
+        WrittenObjects { states: after.iter().map(Fields::state).collect(), altered, probes: Vec::new() }
     }
 
     async fn landing(&self, reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {

@@ -38,6 +38,8 @@ fn flatten(kind: &str, path: String, value: &Value, fields: &mut Fields) {
             for (name, member) in members {
                 let child = match path.as_str() {
                     "metadata.annotations" if is_listed(ANNOTATIONS, name) => continue,
+                    // A second restart loses nothing.
+                    _ if name == "kubectl.kubernetes.io/restartedAt" => continue,
                     _ if name.contains(['.', '[']) => format!("{path}[{name}]"),
                     "" => name.clone(),
                     _ => format!("{path}.{name}"),

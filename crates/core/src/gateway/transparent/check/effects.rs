@@ -12,8 +12,7 @@ use ringfence_protocol::{
     OperationState, ResourceId,
     api::Operation,
     gateway::{
-        AttemptEffect, CheckRules, Extent, InspectionDepth, ObjectState, Observation, ReadCheck, ReadKind,
-        WriteKind, WrittenObjects,
+        AttemptEffect, CheckRules, Extent, InspectionDepth, ObjectState, ReadCheck, WriteKind, WrittenObjects,
     },
     refusal::Change,
 };
@@ -106,13 +105,7 @@ impl State {
         }
         if has_bases {
             rules.repository.iter().for_each(|it| self.record_pushed(owner, it, &written.states, version));
-            for (source, state) in operation.sources.iter().zip(written.sources.iter().cycle()) {
-                self.observe(
-                    owner,
-                    version,
-                    &Observation::new(source.clone(), ReadKind::Probe, state.clone()),
-                );
-            }
+            written.probes.iter().for_each(|probe| self.observe(owner, version, probe));
         }
     }
 

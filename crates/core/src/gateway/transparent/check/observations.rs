@@ -17,7 +17,7 @@ use ringfence_protocol::{
 };
 
 /// Returns the basis after a response that delivers content. `new` is what the response alone would set.
-fn after_read(old: Basis, new: Basis, groups: &[FieldKey]) -> Basis {
+fn after_read(old: Basis, new: &Basis, groups: &[FieldKey]) -> Basis {
     let read_version = old.read_version.or(Some(new.version));
     let read = Basis {
         is_informed: true,
@@ -121,7 +121,7 @@ impl State {
         }
         let basis = if *kind == ReadKind::Read || is_recheck {
             old.follows_conflict |= bases.of_object(resource.as_str()).any(|it| it.follows_conflict);
-            after_read(old, Basis { covers_parts: *covers_parts, ..new }, &FieldKey::of_all(groups))
+            after_read(old, &Basis { covers_parts: *covers_parts, ..new }, &FieldKey::of_all(groups))
         } else {
             old.is_informed |= is_shown;
             after_probe(old, new, kind)
