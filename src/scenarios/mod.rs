@@ -4,6 +4,7 @@
 //! upstream. The module is in this crate because only its unit tests can run a node without threads.
 mod arguments;
 mod cluster;
+mod interleavings;
 mod message;
 mod requests;
 mod script;

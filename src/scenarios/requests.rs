@@ -18,7 +18,7 @@ pub(super) struct PendingRequest {
     pub(super) response: AbortOnDropHandle<Option<Message>>,
 }
 
-async fn exchange(address: String, mut request: Message) -> Option<Message> {
+pub(super) async fn exchange(address: String, mut request: Message) -> Option<Message> {
     let mut connection = Connection::new(TcpStream::connect(&address).await.ok()?);
     connection.get_ref().set_nodelay(true).unwrap();
     request.default_header("Host", &address);
