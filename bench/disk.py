@@ -59,7 +59,7 @@ def measure(mode: str, writes: int) -> dict[str, float]:
     with ExitStack() as cleanup:
         directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="ringfence-bench-")))
         site = Site.start(
-            directory, Binaries.from_environment(), Upstreams.start(directory, cleanup), cleanup, 1
+            directory, Binaries.from_environment(), Upstreams.start(directory, cleanup).config(), cleanup, 1
         )
         load = Load(mode, site.gateway.url, writer(mode), site.runs, 1)
         write(load, WARM_UP_WRITES)

@@ -214,18 +214,16 @@ def report_loads(loads: Iterable[Load]) -> None:
         row(load.name, len(load.runs), *figures, f"{load.client_cpu:.0%}")
 
 
+def goal(name: str, ratio: Callable[..., float], loads: list[Load], limit: float, is_maximum: bool) -> None:
+    """Print a row of the table of goals. Each ratio is computed within a round."""
+    ratios = list(map(ratio, *(load.rounds for load in loads)))
+    median = statistics.median(ratios)
+    is_met = median <= limit if is_maximum else median >= limit
+    figure = f"{median:.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+    row(name, figure, f"At {'most' if is_maximum else 'least'} {limit}", "Yes" if is_met else "No")
+
+
 def report_goals(direct: dict[str, Load], own: dict[str, Load]) -> None:
-    """Each ratio is computed within a round."""
-
-    def goal(
-        name: str, ratio: Callable[..., float], loads: list[Load], limit: float, is_maximum: bool
-    ) -> None:
-        ratios = list(map(ratio, *(load.rounds for load in loads)))
-        median = statistics.median(ratios)
-        is_met = median <= limit if is_maximum else median >= limit
-        figure = f"{median:.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-        row(name, figure, f"At {'most' if is_maximum else 'least'} {limit}", "Yes" if is_met else "No")
-
     def added(write: Round, base: Round, cycle: Round) -> float:
         return (write.p50_s - base.p50_s) / cycle.p50_s
 
@@ -251,7 +249,8 @@ def benchmark(builds: list[Binaries], seconds: float, rounds: int, read_mib: int
             file.truncate(read_mib * MIB)
         upstreams = Upstreams.start(directory, cleanup)
         sites = [
-            Site.start(directory / str(at), build, upstreams, cleanup) for at, build in enumerate(builds)
+            Site.start(directory / str(at), build, upstreams.config(), cleanup)
+            for at, build in enumerate(builds)
         ]
         # The read comes first, so that the peak RSS does not include the writes.
         rss_mib, read_rate = stream(sites[0].gateway, sites[0].runs[0], read_mib * MIB)

@@ -33,6 +33,15 @@ routes = [
 """
 
 
+def start_relay(url: str, directory: Path, cleanup: ExitStack) -> str:
+    """Return a URL at which a loopback HTTPS server is ROUND_TRIP_MS away."""
+    port = urlsplit(url).port
+    arguments = [sys.executable, "-m", "bench.distant", port, ROUND_TRIP_MS]
+    relay = Process(arguments, directory / f"relay-{port}", cwd=REPOSITORY)
+    cleanup.callback(relay.kill)
+    return f"https://127.0.0.1:{wait_until('the relay listens', lambda: relay.stdout.strip())}"
+
+
 @dataclass(frozen=True)
 class Upstreams:
     near: str
@@ -59,11 +68,8 @@ class Upstreams:
             location / {{ proxy_pass http://pool; proxy_http_version 1.1; proxy_set_header Connection ""; }}
             }} upstream pool {{ server {urlsplit(near).netloc}; keepalive {CLIENTS}; {KEEP_ALIVE}"""
         tls = f'ssl_protocols TLSv1.3; ssl_certificate "{certificate}"; ssl_certificate_key "{key}";'
-        port = urlsplit(cleanup.enter_context(nginx(tls + routes, tls=True))).port
-        arguments = [sys.executable, "-m", "bench.distant", port, ROUND_TRIP_MS]
-        relay = Process(arguments, directory / "relay", cwd=REPOSITORY)
-        cleanup.callback(relay.kill)
-        distant = f"https://127.0.0.1:{wait_until('the relay listens', lambda: relay.stdout.strip())}"
+        url = cleanup.enter_context(nginx(tls + routes, tls=True))
+        distant = start_relay(url, directory, cleanup)
         return cls(near, cleanup.enter_context(nginx(forward)), distant, certificate)
 
     def tls(self) -> ssl.SSLContext:
@@ -90,11 +96,11 @@ class Site:
 
     @classmethod
     def start(
-        cls, directory: Path, binaries: Binaries, upstreams: Upstreams, cleanup: ExitStack, nodes: int = 3
+        cls, directory: Path, binaries: Binaries, config: str, cleanup: ExitStack, nodes: int = 3
     ) -> "Site":
         cluster = cleanup.enter_context(closing(Cluster(directory / "cluster", binaries, nodes))).start()
         leader = cluster.leader()
-        gateway = Gateway(directory / "gateway", cluster, upstreams.config(), {"secret": "s3cr3t" * 6})
+        gateway = Gateway(directory / "gateway", cluster, config, {"secret": "s3cr3t" * 6})
         # Like the lease cycles, the gateway uses the leader, so neither pays for forwarding.
         gateway.env["RINGFENCE_URL"] = leader.url
         cleanup.callback(gateway.kill)
