@@ -26,6 +26,9 @@ FAULT_EVENTS = (
 )
 REQUIRED_EVENTS = (*(f"{each} succeeded" for each in RESOURCES), "counter stale", "queued", *FAULT_EVENTS)
 
+# The agent of a write that did not pass through the gateway.
+OUTSIDER = -1
+
 Outcome = Literal["succeeded", "rejected", "unknown"]
 
 
@@ -64,7 +67,7 @@ def violations(
             yield "misrecorded", (operation, state)
     # Creates run in parallel, so they have no order.
     for resource in (JOURNAL, COUNTER):
-        pairs = pairwise(effects[resource])
+        pairs = pairwise(effect for effect in effects[resource] if effect.agent != OUTSIDER)
         yield from (("reordered", (first, second)) for first, second in pairs if second.fence < first.fence)
     yield from _lost_updates(effects[COUNTER], outcomes)
 
@@ -72,7 +75,7 @@ def violations(
 def _lost_updates(effects: Sequence[Effect], outcomes: Mapping[str, Outcome]) -> Iterator[tuple[str, object]]:
     for first, second in pairwise(effects):
         # A run is not checked against itself, so it can replace a write that it has given up as unknown.
-        is_given_up = first.agent == second.agent and outcomes[first.write] == "unknown"
+        is_given_up = first.agent == second.agent and outcomes.get(first.write) == "unknown"
         if second.value != first.value + 1 and not (is_given_up and second.value == first.value):
             yield "lost update", (first, second)
 

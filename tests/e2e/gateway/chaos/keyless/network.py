@@ -14,7 +14,12 @@ from .checker import COUNTER, RESOURCES, TICKETS
 from .store import SETTLE_MS, TIMEOUT_MS, Store, resource_of
 
 STEPS: dict[str, tuple[str, ...]] = dict.fromkeys(("write", "send", "report"), RESOURCES)
-STEPS |= {"resend": (COUNTER,), "read": (COUNTER,), "deliveries": (TICKETS, COUNTER)}
+STEPS |= {
+    "resend": (COUNTER,),
+    "read": (COUNTER,),
+    "observations": (COUNTER,),
+    "deliveries": (TICKETS, COUNTER),
+}
 POINTS = [
     (f"{when} {step}", resource)
     for step, resources in STEPS.items()
@@ -40,6 +45,8 @@ class KeylessNetwork(Network):
         return self._write_of(self.held) if self.held else None
 
     def _classify(self, request: Received) -> tuple[str, str]:
+        if request.method == "HEAD":
+            return "check", resource_of(request)
         if operation := request.headers.get("ringfence-operation"):
             step = "resend" if operation in self._sent else "send"
             self._sent.add(operation)
@@ -54,8 +61,8 @@ class KeylessNetwork(Network):
                 if attempt := request.json().get("attempt"):
                     self._ends[attempt] = min(self._ends[attempt], time.monotonic())
                 return "report", request.json()["resource"].removeprefix("api/")
-            case "read":
-                return "read", COUNTER
+            case "read" | "observations" as step:
+                return step, COUNTER
             case "deliveries":
                 writes = request.json()["writes"]
                 return "deliveries", self._resources[writes[0]["operation"]] if writes else COUNTER
@@ -85,7 +92,7 @@ class KeylessNetwork(Network):
 
     def _deliver(self, url: str, request: Received, attempt: int | None) -> httpx.Response | None:
         """Apply a write only while it has not settled, as an upstream with a correct `settle_ms` does."""
-        if attempt is None:
+        if attempt is None or request.method == "HEAD":
             return super()._deliver(url, request, attempt)
         late_s = time.monotonic() - self._ends[attempt]
         if late_s > SETTLE_MS / 1000 - SETTLE_MARGIN_S:
@@ -93,4 +100,4 @@ class KeylessNetwork(Network):
             return None
         self.events[f"{resource_of(request)} applied late"] += late_s > 0
         reply = self._store.respond(request)
-        return httpx.Response(reply.status or 0, json=reply.body)
+        return httpx.Response(reply.status or 0, json=reply.body, headers=reply.headers)

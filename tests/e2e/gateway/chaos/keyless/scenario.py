@@ -32,13 +32,14 @@ class Scenario(Faults):
         stale_check: bool = True,
         settle_ms: int = SETTLE_MS,
         is_soak: bool = False,
+        etag: str = "",
     ) -> None:
         self.tenant, self.store = tenant, Store()
         self.network = KeylessNetwork(cleanup, self.store)
         upstream.default = self.store.respond
 
         def start_replica(index: int) -> Gateway:
-            config = gateway_config(self.network.proxy(index, upstream.url).url, stale_check, settle_ms)
+            config = gateway_config(self.network.proxy(index, upstream.url).url, stale_check, settle_ms, etag)
             nodes = ",".join(self.network.proxy(index, url).url for url in tenant.cluster.urls)
             return make_gateway(config, env={"RINGFENCE_URL": nodes})
 
@@ -49,7 +50,7 @@ class Scenario(Faults):
     @property
     def events(self) -> Counter[str]:
         # Other threads add keys, and only a copy is atomic.
-        return self.workload.events.copy() + self.network.events.copy()
+        return self.workload.events.copy() + self.network.events.copy() + self.store.events.copy()
 
     def disconnect(self, point: str, resource: str) -> None:
         """Make the client leave and retry while its first request is still in progress."""
@@ -62,6 +63,14 @@ class Scenario(Faults):
                     "the retry reaches the cluster",
                     lambda: self.network.steps[write] > steps or write in self.workload.outcomes,
                 )
+
+    def write_from_outside(self, point: str, resource: str) -> None:
+        with self.held(point, resource):
+            self.store.write_from_outside()
+
+    def write_from_outside_and_drop(self, point: str, resource: str) -> None:
+        with self.held(point, resource, drops=True):
+            self.store.write_from_outside()
 
     def stall_response(self, applied: str, resource: str) -> None:
         self._leave_unfinished(applied, resource, stalls=True)

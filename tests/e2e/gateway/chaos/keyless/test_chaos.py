@@ -12,6 +12,9 @@ from .checker import COUNTER, JOURNAL, RESOURCES, TICKETS, unexercised
 from .network import POINTS
 from .workload import SOAK_AGENTS
 
+OUTSIDE_CHANCE = 0.1
+OUTSIDE_EVENTS = {"outside change reported", "condition failed", "counter succeeded", "counter unknown"}
+
 
 @pytest.fixture
 def cluster(make_cluster):
@@ -66,3 +69,37 @@ def test_writes_take_effect_once_in_order_and_lose_no_update(make_scenario):
     print(f"{len(schedule)} faults, {len(scenario.store.history)} effects, counter {scenario.store.counter}")
     print(dict(scenario.events))
     assert unexercised(scenario.events) == []
+
+
+def test_a_pinned_route_loses_no_update_of_an_outside_writer(make_scenario):
+    scenario = make_scenario(etag="pin")
+    scenario.store.outside_chance = OUTSIDE_CHANCE
+    scenario.provoke(
+        {
+            "outside change reported": (scenario.write_from_outside, "before check", COUNTER),
+            "condition failed": (scenario.write_from_outside, "before send", COUNTER),
+            "counter unknown": (scenario.write_from_outside_and_drop, "after send", COUNTER),
+        }
+    )
+    scenario.kill("after check", COUNTER)
+    assert scenario.finish() == {}
+    assert scenario.events.keys() >= OUTSIDE_EVENTS
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2400)
+def test_no_fault_makes_a_pinned_route_lose_an_update_of_an_outside_writer(make_scenario):
+    scenario = make_scenario(etag="pin")
+    scenario.store.outside_chance = OUTSIDE_CHANCE
+    faults = [scenario.kill, scenario.pause, scenario.drop, scenario.change_leader, scenario.disconnect]
+    faults += [scenario.write_from_outside, scenario.write_from_outside_and_drop]
+    points = ["before check", "after check", *(point for point, resource in POINTS if resource == COUNTER)]
+    schedule = list(itertools.product(faults, points))
+    schedule += itertools.product([scenario.stall_response, scenario.cut_response], APPLIED)
+    random.shuffle(schedule)
+    for fault, point in schedule:
+        print(fault.__name__, point)
+        fault(point, COUNTER)
+    assert scenario.finish() == {}
+    print(f"{len(schedule)} faults, counter {scenario.store.counter}, {dict(scenario.events)}")
+    assert scenario.events.keys() >= OUTSIDE_EVENTS

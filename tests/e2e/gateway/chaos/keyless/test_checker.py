@@ -1,6 +1,10 @@
 """The checker notices when an assumption is broken."""
 
-from .checker import COUNTER, FAULT_EVENTS, JOURNAL, TICKETS, unexercised
+import pytest
+
+from harness.selection import first_in_ci
+
+from .checker import COUNTER, FAULT_EVENTS, JOURNAL, OUTSIDER, TICKETS, unexercised
 
 
 def test_run_without_faults_is_rejected(make_scenario):
@@ -19,6 +23,16 @@ def test_route_without_the_stale_check_is_detected(make_scenario):
     with scenario.held("before write", COUNTER):
         scenario.await_write(COUNTER)
     assert "lost update" in scenario.finish()
+
+
+@pytest.mark.parametrize("etag", first_in_ci("compare", ""), ids=["no pin", "no check"])
+def test_route_that_overwrites_an_outside_writer_is_detected(make_scenario, etag):
+    scenario = make_scenario(etag=etag)
+    # The held write is harmless if it times out.
+    for _ in range(3):
+        scenario.write_from_outside("before send", COUNTER)
+    overwritten, _ = scenario.finish()["lost update"]
+    assert overwritten.agent == OUTSIDER
 
 
 def test_proxy_that_resends_a_create_is_detected(make_scenario):

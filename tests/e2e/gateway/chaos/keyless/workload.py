@@ -106,6 +106,7 @@ class Workload:
                 error = response.headers.get("ringfence-error")
                 assert response.is_server_error or error in EXPECTED_ERRORS, response.text
                 if response.status_code == httpx.codes.PRECONDITION_FAILED:
+                    self.events["outside change reported"] += "outside ringfence" in response.text
                     # An earlier request may have taken effect before another run's write made this one stale.
                     return "rejected" if is_first else "unknown"
                 errors += 1
