@@ -249,6 +249,16 @@ def merge(call: Call) -> Reply:
     return Reply(200, {"sha": FIRST_COMMIT, "merged": True, "message": "Pull Request successfully merged"})
 
 
+def is_node_lookup(request: Received) -> bool:
+    """Return whether the gateway is asking which objects some node IDs name."""
+    return request.headers.get("user-agent") == "ringfence-gateway" and b"nodes(ids:" in request.body
+
+
+def is_discovery(request: Received) -> bool:
+    """Return whether gh is asking about the server's version or schema."""
+    return request.path == "/api/v3/meta" or b"__type(" in request.body
+
+
 class GitHub:
     """The server. `violations` lists each unknown route, and each message that the document forbids."""
 

@@ -13,7 +13,7 @@ from harness.selection import in_ci
 
 from ..real.support import program
 from . import github_openapi as openapi
-from .github_mock import REPO, TOKEN, GitHub
+from .github_mock import REPO, TOKEN, GitHub, is_discovery, is_node_lookup
 from .github_network import Tunnel, issue_certificate
 from .github_state import API, FIRST_COMMIT, HOST, Issue, Repository
 from .github_stripe_support import (
@@ -152,7 +152,8 @@ def compare(direct, fenced):
 
     def requests(side):
         # Reads differ after a rewritten pagination link, and gh sends some queries concurrently.
-        return sorted((each.method, each.path, each.body) for each in side.github.server.writes)
+        sent = (each for each in side.github.server.writes if not is_node_lookup(each))
+        return sorted((each.method, each.path, each.body) for each in sent)
 
     def run(command, *options):
         expected = direct.start(command)
@@ -413,7 +414,7 @@ def test_a_mutation_with_errors_is_recorded_as_failed(compare, tenant):
 def test_a_mutation_with_an_internal_error_is_unknown(compare, tenant):
     [line] = compare(gh(f"gh api graphql -f query='mutation {{ {create_issue(title='time out')} }}' || true"))
     assert "Something went wrong" in json.loads(line)["errors"][0]["message"]
-    assert operations(tenant) == [("github/_graphql/createIssue", "mutate", "unknown")]
+    assert operations(tenant) == [(f"{WIDGETS}/issues", "mutate", "unknown")]
 
 
 def test_a_document_with_a_mutation_is_a_write_even_if_it_selects_a_query(fenced):
@@ -441,7 +442,7 @@ def test_pygithub_sends_graphql(compare, tenant):
         "{'viewer': {'login': 'agent'}}",
         "{'createIssue': {'issue': {'number': 1}}}",
     ]
-    assert operations(tenant) == [("github/_graphql/createIssue", "mutate", "succeeded")]
+    assert operations(tenant) == [(f"{WIDGETS}/issues", "mutate", "succeeded")]
 
 
 def give_up_and_retry(command):
@@ -530,7 +531,7 @@ def test_a_request_outside_the_allow_list_fails_with_the_reason(fenced, command)
     last_line = client_errors(process).splitlines()[-1]
     assert "403" in last_line and "outside_allowance" in last_line, process.stderr
     assert "was rejected: outside_allowance" in process.stderr
-    assert [request.path for request in fenced.github.server.requests if request.path != "/api/v3/meta"] == []
+    assert [request for request in fenced.github.server.requests if not is_discovery(request)] == []
 
 
 @clients(

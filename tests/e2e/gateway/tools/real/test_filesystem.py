@@ -122,6 +122,9 @@ def test_only_reading_the_same_file_clears_a_stale_read(pair, notes):
         assert rejection(overwrite(reader, plan)) == "stale_version", (tool, arguments)
     assert plan.read_text() == "theirs\n"
     reader.succeed("read_multiple_files", paths=[str(other), str(plan)])
+    # Each read tool keeps its own basis.
+    assert "call `read_text_file` again" in text(overwrite(reader, plan))
+    reader.succeed("read_text_file", path=str(plan))
     reader.succeed("write_file", path=str(plan), content="mine\n")
 
 

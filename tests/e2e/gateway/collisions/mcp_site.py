@@ -1,0 +1,86 @@
+"""mcp-server-sqlite and the filesystem server, which the tests of a module share."""
+
+import sqlite3
+from contextlib import ExitStack, closing
+from functools import cached_property
+from pathlib import Path
+from subprocess import CompletedProcess
+from typing import Any
+from uuid import uuid4
+
+from approvals.tenant import Run, Tenant
+from harness import Cluster
+from harness.gateway import Gateway
+
+from ..presets.github_stripe_support import installed
+from ..real.support import on_free_port
+from ..tools.real.hosts import Endpoint, Host, PythonHost, text
+from ..tools.real.servers import combined, filesystem, with_settings
+
+SQLITE_READS = ("read_query", "list_tables", "describe_table")
+ACCOUNTS = """
+    DROP TABLE IF EXISTS accounts;
+    CREATE TABLE accounts (id INTEGER, balance INTEGER);
+    INSERT INTO accounts VALUES (1, 100), (2, 0);
+"""
+
+
+def call(host: Host, tool: str, arguments: Any) -> CompletedProcess[str]:
+    """Return a tool's result in the form of a command's."""
+    result = host.call(tool, arguments)
+    return CompletedProcess([tool], int(result.get("isError", False)), text(result), "")
+
+
+class Site:
+    """The upstreams `db` and `notes` as drafted, except that the read tools of `db` are marked."""
+
+    def __init__(self, directory: Path, cluster: Cluster, cleanup: ExitStack) -> None:
+        self.tenant, self.notes = Tenant(cluster), directory / "notes"
+        self._directory, self._database, self._cleanup = directory, directory / "bank.db", cleanup
+        self._direct: dict[str, Host] = {}
+        self.notes.mkdir()
+        sqlite = str(installed("mcp", "../mcp-sqlite/bin/mcp-server-sqlite"))
+        self._commands = {"db": [sqlite, "--db-path", str(self._database)], "notes": filesystem(self.notes)}
+        self.drafts = {
+            name: cluster.binaries.cli("gateway", "init", "--mcp", "--name", name, "--", *command)
+            for name, command in self._commands.items()
+        }
+        self.config = on_free_port(combined(*(draft.stdout for draft in self.drafts.values())))
+        for tool in SQLITE_READS:
+            self.config = with_settings(self.config, f"db.tools.{tool}", 'kind = "read"')
+
+    @cached_property
+    def gateway(self) -> Gateway:
+        gateway = Gateway(self._directory / "gateway", self.tenant.cluster, self.config, {}, self.tenant.name)
+        self._cleanup.callback(gateway.kill)
+        return gateway.start()
+
+    def reset(self) -> None:
+        with closing(sqlite3.connect(self._database)) as connection:
+            connection.executescript(ACCOUNTS)
+        for file in self.notes.iterdir():
+            file.unlink()
+        for name in ("plan.txt", "other.txt"):
+            (self.notes / name).write_text("first\nsecond\n")
+
+    def state(self) -> dict[str, Any]:
+        """Return the content of each file, and the `balance` of the first account."""
+        with closing(sqlite3.connect(self._database)) as connection:
+            [(balance,)] = connection.execute("SELECT balance FROM accounts WHERE id = 1")
+        return {"balance": balance, **{file.name: file.read_text() for file in self.notes.iterdir()}}
+
+    def direct(self, upstream: str) -> Host:
+        """Return a host with its own server process."""
+        if upstream not in self._direct:
+            self._direct[upstream] = self._connect(Endpoint(command=self._commands[upstream]), self._cleanup)
+        return self._direct[upstream]
+
+    def fenced(self, upstream: str, name: str, cleanup: ExitStack) -> Host:
+        """Return the host of a new run."""
+        token = Run(self.tenant, name=name).api.token
+        return self._connect(Endpoint(f"{self.gateway.url}/{upstream}/mcp", token), cleanup)
+
+    def _connect(self, endpoint: Endpoint, cleanup: ExitStack) -> Host:
+        host = cleanup.enter_context(closing(PythonHost(self._directory / f"host-{uuid4()}", "legacy")))
+        host.connect(endpoint)
+        return host
