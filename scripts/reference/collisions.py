@@ -15,7 +15,7 @@ INTRODUCTION = """\
 
 These tables show what happens when an agent runs an everyday command after another writer has changed the
 same object. Each row is a test that runs the real client and then inspects the upstream. A command
-without a row has not been tested. The [gateway's concepts](../concepts/gateway.md) explain the check.
+without a row has not been tested. [Lost updates](../concepts/lost-updates.md) explains the check.
 
 | Column | Agent | Other writer |
 | --- | --- | --- |

@@ -283,14 +283,18 @@ ROWS = [
         write=edits_and(f"rclone copyto {KEY} s3:BUCKET/{KEY}"),
         **RIVAL_DELETES,
     ),
-    row(
-        "`rclone sync` into a folder that is up to date",
-        "Changes a file and adds another",
-        "Edits a third, and runs `rclone sync`",
-        prepare=lists("rclone sync s3:BUCKET/site site"),
-        **rival_writes(KEY, ADDED),
-        write=edits_and("rclone sync site s3:BUCKET/site", OTHER),
-        landed=has(OURS, OTHER),
+    # rclone deletes nothing after a failed upload, so one row would test only the upload.
+    *(
+        row(
+            "`rclone sync` into a folder that is up to date",
+            meanwhile,
+            "Edits another, and runs `rclone sync`",
+            prepare=lists("rclone sync s3:BUCKET/site site"),
+            **rival_writes(key),
+            write=edits_and("rclone sync site s3:BUCKET/site", OTHER),
+            landed=has(OURS, OTHER),
+        )
+        for meanwhile, key in (("Changes a file", KEY), ("Adds a file", ADDED))
     ),
     row(
         "Starts `rclone moveto`, which copies",

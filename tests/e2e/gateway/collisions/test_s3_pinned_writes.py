@@ -97,3 +97,16 @@ def test_a_store_that_refuses_the_condition_gets_the_write_without_it(s3, store,
     assert [each["check"]["skipped"] for each in operations(tenant) if each["state"] == "succeeded"] == [
         ["pin"]
     ]
+
+
+@pytest.mark.matrix
+def test_a_lost_refusal_does_not_grant_a_lock_file_with_equal_content(s3):
+    agent = s3.under_exec()
+    release = s3.store.pause_after(
+        lambda request: request.method == "HEAD",
+        lambda: agent.start(program(f's3.head_bucket(Bucket="BUCKET"); {WRITES["if-none-match"]}')),
+    )
+    s3.rival_run().put("a", b"ours")
+    s3.store.lose_response(writes("a"))
+    assert release().wait() != 0
+    assert len(s3.store.received(writes("a"))) >= 2

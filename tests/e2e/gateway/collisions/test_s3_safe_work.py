@@ -10,7 +10,7 @@ from harness.selection import first_in_ci
 
 from ..presets.exec_support import operations
 from ..presets.seaweedfs import WRITE_ONLY_KEY_ID
-from .runner import finish, succeeded
+from .runner import finish, named_command, succeeded
 from .s3_clients import boto3, delta_append, polars, python, tofu_module
 from .s3_store import wait_for_next_second, writes
 
@@ -192,3 +192,18 @@ def test_many_reads_and_many_changes_elsewhere_do_not_block_a_new_key(s3):
     succeeded(finish(rival.start(change), 400))
     agent.run("echo new | aws s3 cp - s3://BUCKET/new")
     assert s3.store.get("new") == b"new\n"
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    "key", ["a b+c%20", "it's $HOME & <caf\u00e9>?*", "n" * 250], ids=["encoded", "quoted", "long"]
+)
+def test_the_named_command_reads_an_awkward_key(s3, key):
+    agent = s3.under_exec()
+    agent.run(boto3(f's3.list_objects_v2(Bucket="BUCKET", Prefix={key[:-1]!r})'))
+    wait_for_next_second()
+    s3.store.put(key, b"theirs")
+    delete = boto3(f's3.delete_objects(Bucket="BUCKET", Delete=dict(Objects=[dict(Key={key!r})]))')
+    assert agent.run(named_command(agent.attempt(delete).stderr, "aws")) == "theirs"
+    agent.run(delete)
+    assert s3.store.list_keys() == []
