@@ -87,7 +87,7 @@ impl Cluster<'_> {
                     report.result.body = None;
                 }
                 Err(error) if error.code() == Some(ErrorCode::BodyTooLarge) && report.effect.is_some() => {
-                    report.effect = None
+                    report.effect = None;
                 }
                 Err(error)
                     if error.problem().is_none_or(|problem| problem.retryable)

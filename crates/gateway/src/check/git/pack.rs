@@ -16,8 +16,8 @@ const MAX_INFLATED_BYTES: u64 = 4 << 30;
 const COMMIT_OVERHEAD_BYTES: usize = 200;
 const BUFFER_BYTES: usize = 256 << 10;
 
-fn malformed(cause: impl ToString) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, cause.to_string())
+fn malformed(cause: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{cause}"))
 }
 
 /// The pack at the end of a request's body.

@@ -75,7 +75,7 @@ impl Expander<'_> {
                     });
                 }
                 cst::Selection::InlineFragment(fragment) => {
-                    fields.extend(self.fields(fragment.selection_set(), depth)?)
+                    fields.extend(self.fields(fragment.selection_set(), depth)?);
                 }
                 cst::Selection::FragmentSpread(spread) => {
                     let name = spread.fragment_name()?.name()?.text();

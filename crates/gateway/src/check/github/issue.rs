@@ -26,7 +26,7 @@ fn fields_in(group: &str, value: &Value) -> Fields {
         Value::Object(_) => fields.insert(group.to_owned(), &value["number"]),
         _ if value.is_null() || value == "" => {}
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-            fields.insert(group.to_owned(), value)
+            fields.insert(group.to_owned(), value);
         }
     }
     fields

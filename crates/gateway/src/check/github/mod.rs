@@ -240,7 +240,7 @@ impl Model for Github {
         };
         let (before, mut after) =
             (before.and_then(|found| found.fields.as_ref()), issue::fields_of(&json_of(response)));
-        if after.is_none() && before.is_some() {
+        if after.is_none() && self.is_checked(reader.call()) {
             after = read(reader, issue).await.ok().and_then(|found| found.fields);
         }
         let is_own = |field: &String| edits.iter().any(|edit| issue::touches(edit, field));
@@ -308,6 +308,7 @@ async fn probe_created(reader: Reader<'_>, response: &Buffered) -> Option<Observ
     let [object] = reader.call().facts.get("object") else { return None };
     let (repository, _) = object
         .rsplit_once('/')
+        .filter(|_| reader.call().route.stale_check != Some(false))
         .filter(|(_, last)| matches!(*last, "issues" | "pulls") && reader.call().route.creates)?;
     let document = json_of(response);
     let pointers = ["/data/createIssue/issue", "/data/createPullRequest/pullRequest", ""];

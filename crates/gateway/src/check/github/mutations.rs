@@ -127,5 +127,6 @@ pub(super) fn describe(facts: &mut Facts, roots: &[Field], nodes: &Nodes) -> boo
                 && LINKS.iter().all(|link| input[link].is_null() || input[link] == json!([])),
         )
     };
-    roots.iter().fold(true, |is_inside, root| of_root(root) == Some(true) && is_inside)
+    // The fields after an unknown one must still state their facts.
+    roots.iter().filter(|root| of_root(root) == Some(true)).count() == roots.len()
 }
