@@ -155,7 +155,7 @@ def test_a_push_of_a_gibibyte_needs_under_100_mib(request, cleanup):
     pull_without_gateway(repository)
     work = repository.agent.home / "work"
     for directory in (work, repository.path):
-        cleanup.callback(shutil.rmtree, directory)
+        cleanup.callback(shutil.rmtree, directory, ignore_errors=True)
     with (work / "large").open("wb") as file:
         file.writelines(random.randbytes(MIB) for _ in range(GIB // MIB))
     repository.inspect("config", "receive.unpackLimit", "1")

@@ -27,6 +27,10 @@ def has(path, value):
     return lambda namespace: namespace.field(path) == value
 
 
+def is_terminating(namespace):
+    return namespace.api.get(namespace.core).json()["status"]["phase"] == "Terminating"
+
+
 def begins(first, script):
     def prepare(namespace):
         namespace.deploy()
@@ -100,6 +104,7 @@ INSTALL, UPGRADE = f"{HELM} install demo ./chart", f"{HELM} upgrade demo ./chart
 IS_EDITED, IS_GONE = has("spec.minReadySeconds", 5), has_tag(None)
 
 READS = begins("`kubectl get -o yaml`", f"{GET} >read.yaml")
+APPLIES = begins("`kubectl apply`", f"{KUBECTL} apply -f v2.yaml")
 FINDS_NOTHING = {"first": "Finds no object", "prepare": agent_runs(f"{GET} --ignore-not-found")}
 INSTALLS = {"first": "`helm install`", "prepare": agent_runs(INSTALL)}
 
@@ -152,7 +157,15 @@ ROWS = [
         **CHANGES_IMAGE,
         **THEN_APPLY,
     ),
-    Row(**begins("`kubectl apply`", f"{KUBECTL} apply -f v2.yaml"), **CHANGES_IMAGE, **THEN_APPLY),
+    Row(**APPLIES, **rival("`kubectl set image`", HOTFIX, has_tag("hotfix")), **THEN_APPLY),
+    Row(
+        **APPLIES,
+        **rival("`kubectl apply`", f"{KUBECTL} apply -f hotfix.yaml", has_tag("hotfix")),
+        **THEN_APPLY,
+        run=NOT_PROTECTED,
+        note="Runs may overwrite each other if none of them has read or listed the object, as with a "
+        "heartbeat. Run `kubectl get -o yaml` first.",
+    ),
     Row(
         **begins("`kubectl get` as a table", f"{KUBECTL} get deployment web"),
         **CHANGES_IMAGE,
@@ -284,6 +297,13 @@ ROWS = [
         **CHANGES_IMAGE,
         **then("`kubectl delete --all`", f"{KUBECTL} delete deployments --all", IS_GONE),
         **ONLY_RUNS,
+    ),
+    Row(
+        **READS,
+        **rival("Changes the image", HOTFIX, lambda namespace: not is_terminating(namespace)),
+        **then("`kubectl delete namespace`", "kubectl delete namespace $NS --wait=false", is_terminating),
+        **UNPROTECTED,
+        note="The gateway checks the namespace itself, and not the objects in it.",
     ),
     approved("`kubectl apply`", f"{KUBECTL} apply -f v2.yaml", "patch", has_tag("v2"), in_ci=[Case.RUN]),
     approved("`kubectl delete`", DELETE, "delete", IS_GONE),

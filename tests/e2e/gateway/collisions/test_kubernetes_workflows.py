@@ -41,14 +41,15 @@ def pods(namespace):
 def test_100_applies_among_status_updates_all_pass(web, options):
     def update_then_forward(request):
         count = len(web.relay.requests)
-        # kubectl's own move to server-side apply is conditional, and would fail directly too.
-        if request.path.startswith(web.path) and b"resourceVersion" not in request.body:
+        if request.path.startswith(web.path):
             web.patch(
                 f"{web.path}/status",
                 {"metadata": {"annotations": {REVISION: str(count)}}, "status": {"replicas": count}},
             )
         return web.forward(request)
 
+    # kubectl's move to server-side apply is conditional, so status updates would fail it directly too.
+    web.agent.run(f"{KUBECTL} apply {options} -f v1.yaml")
     web.relay.default = update_then_forward
     # kubectl applies each document separately, as 100 commands would.
     (web.agent.home / "all.json").write_text("\n".join(json.dumps(deployment(f"r{n}")) for n in range(100)))
