@@ -4,8 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from ..presets.git_servers import GIT, OWNER, HttpBackend, basic
-from ..presets.test_git import ENV, HOST
+from ..presets.git_servers import ENV, GIT, HOST, OWNER, HttpBackend, basic
 from ..real.support import run_client
 from .actors import Actors
 from .rows import Case

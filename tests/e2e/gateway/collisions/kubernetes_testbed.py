@@ -10,8 +10,7 @@ import pytest
 
 from harness.gateway import MockUpstream, Received, Reply
 
-from ..presets.test_kubernetes import ENV
-from ..real.apiserver import TOKEN, run_apiserver
+from ..real.apiserver import ENV, TOKEN, run_apiserver
 from ..real.support import program
 from .actors import Actors
 from .rows import Case

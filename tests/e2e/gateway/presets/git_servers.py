@@ -11,6 +11,21 @@ from pathlib import Path
 import httpx
 
 GIT = shutil.which("git") or "git"
+HOST = "git.example.test"
+# With fixed names and dates, both sides make the same commits.
+ENV = {
+    "GIT_CONFIG_NOSYSTEM": "1",
+    "GIT_TERMINAL_PROMPT": "0",
+    **{
+        f"GIT_{role}_{name}": value
+        for role in ("AUTHOR", "COMMITTER")
+        for name, value in {
+            "NAME": "agent",
+            "EMAIL": "agent@example.test",
+            "DATE": "1700000000 +0000",
+        }.items()
+    },
+}
 OWNER = "acme"
 
 

@@ -13,23 +13,8 @@ from harness.selection import in_ci
 
 from ..real.support import run_client
 from ..real.test_gitea import create_token, gitea  # noqa: F401
-from .git_servers import GIT, OWNER, Gitea, HttpBackend, basic
+from .git_servers import ENV, GIT, HOST, OWNER, Gitea, HttpBackend, basic
 
-HOST = "git.example.test"
-# With fixed names and dates, both sides make the same commits.
-ENV = {
-    "GIT_CONFIG_NOSYSTEM": "1",
-    "GIT_TERMINAL_PROMPT": "0",
-    **{
-        f"GIT_{role}_{name}": value
-        for role in ("AUTHOR", "COMMITTER")
-        for name, value in {
-            "NAME": "agent",
-            "EMAIL": "agent@example.test",
-            "DATE": "1700000000 +0000",
-        }.items()
-    },
-}
 only_http_backend = pytest.mark.parametrize("server", ["http_backend"], indirect=True)
 
 

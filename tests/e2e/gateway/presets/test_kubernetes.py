@@ -10,15 +10,13 @@ from dataclasses import dataclass
 
 import pytest
 
-from harness import holds_for, reserve_port, wait_until
+from harness import holds_for, wait_until
 from harness.gateway import MockUpstream, Reply
 
-from ..real.apiserver import TOKEN, run_apiserver
+from ..real.apiserver import ENV, TOKEN, run_apiserver
 from ..real.support import TOOLS, holder, program, run_client
 from ..test_http_process import certificate
 
-# The clients use this address, at which nothing listens, instead of localhost:8080 if they have no context.
-ENV = {"KUBERNETES_MASTER": f"http://127.0.0.1:{reserve_port()}"}
 PASSWORD = "hunter2-Zq81-database-password"
 ENCODED = base64.b64encode(PASSWORD.encode()).decode()
 MERGE_PATCH = {"stringData": {"password": PASSWORD}}

@@ -13,6 +13,8 @@ from harness import Process, reserve_port
 
 from .support import program, wait_ready
 
+# The clients use this address, at which nothing listens, instead of localhost:8080 if they have no context.
+ENV = {"KUBERNETES_MASTER": f"http://127.0.0.1:{reserve_port()}"}
 TOKEN = "kubernetes-upstream-token"
 
 
