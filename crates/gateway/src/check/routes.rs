@@ -128,6 +128,10 @@ pub(super) async fn landing(reader: Reader<'_>, first: &FirstCopy) -> Result<Lan
 }
 
 pub(super) fn read_command(call: &Call<'_>, resource: &ResourceId) -> Option<Vec<String>> {
+    if call.upstream.preset == Some(Preset::Terraform) {
+        let is_terraform = etag::header(&call.headers, "user-agent").contains("Terraform");
+        return Some(words([if is_terraform { "terraform" } else { "tofu" }, "state", "pull"]));
+    }
     let reads = |route: &crate::config::Route| {
         route.method == "GET"
             && route.checks_stale_reads()

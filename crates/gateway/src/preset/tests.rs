@@ -42,7 +42,8 @@ fn packets(lines: &[&str]) -> String {
 #[test]
 fn every_preset_loads() {
     for preset in Preset::ALL {
-        assert!(config(preset, "").warnings().is_empty());
+        assert!(config(preset, "unseen_changes = \"reject\"").warnings().is_empty());
+        assert!(config(preset, "").warnings()[0].contains("unseen_changes"));
     }
 }
 

@@ -110,6 +110,13 @@ impl<'a> Write<'a> {
         })
     }
 
+    /// Whether the request is harmless to send again as a new write, which lacks the pin of this one.
+    pub(super) fn is_repeatable(&self) -> bool {
+        let (call, unpinned) = (self.context.call, Inspection::default());
+        call.route.repeatable
+            && self.checked().is_none_or(|(check, _)| check.model.permits_resend(call, Some(&unpinned)))
+    }
+
     /// Finds out what the cluster has asked for. Cancel safe.
     pub(super) async fn inspect(&self, request: InspectionRequest) -> Result<Inspection, Problem> {
         let mut inspection =

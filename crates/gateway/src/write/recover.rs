@@ -88,7 +88,7 @@ impl Write<'_> {
         }
         let response = match &self.session {
             Some(session) => {
-                let is_new_write = !session.has_key && self.context.call.route.repeatable && !is_rejected;
+                let is_new_write = !session.has_key && self.is_repeatable() && !is_rejected;
                 unknown_transparent(operation, resends, status.may_resend || is_new_write, refusal.as_ref())
             }
             None => unknown_explicit(operation, resends, refusal.as_ref()),
