@@ -9,6 +9,7 @@ mod check;
 mod cluster;
 mod config;
 mod draft;
+mod explain;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod mask;
@@ -29,10 +30,10 @@ mod write;
 
 pub use config::{Config, ConfigError, SecretError};
 pub use draft::{DraftOptions, draft, mcp::McpDraftOptions};
+pub use explain::explain;
 pub use preset::Preset;
 pub use proxy::{Gateway, GatewayError, Proxy, ProxyOptions};
 pub use relay::{RelayOptions, relay};
-pub use request::explain;
 pub use server::{
     Server, StartError, check,
     survey::{SurveyError, ToolReport, draft_mcp, survey},

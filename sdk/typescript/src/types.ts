@@ -150,7 +150,7 @@ export interface Operation extends OperationRequest, Extensible {
   /** Whether the outcome is still unknown, but the operation blocks no other write. */
   is_settled?: boolean;
   /** The findings of the gateway's check for lost updates. Absent if there are none. */
-  check?: { unseen_change?: Record<string, unknown> | null; conflict: boolean; skipped: string[] };
+  check?: Record<string, unknown>;
   step_keys: { key: string; compensation_key: string }[];
 }
 

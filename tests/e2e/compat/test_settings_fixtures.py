@@ -54,6 +54,9 @@ def test_a_gateway_configuration_handles_requests_as_before(binaries, release, t
         output = json.loads(binaries.cli("gateway", "check", *options).stdout)
         # The target is now sent as the client spelled it. The command has the form that keys depend on.
         check["output"].pop("sent_to", None)
+        # A preset may check more than it did, but not less.
+        if check["config"].startswith("preset-") and check["output"].get("stale_check") is False:
+            del check["output"]["stale_check"]
         assert_preserved(check["output"], output, f"{check['config']} {check['args']}")
 
 

@@ -110,7 +110,7 @@ def test_a_stale_write_is_explained_with_its_request_and_time(open_console, star
     reader, writer = new_agent("reader"), new_agent("writer")
     assert [result(each) for each in (reader.read(NOTE), put(writer))] == [200, 200]
     assert result(put(reader)) == (412, "stale_version")
-    write, cause = listed(reader, "rejected"), f"{writer.run.id} wrote {RESOURCE} at"
+    write, cause = listed(reader, "rejected"), f'{writer.run.id} "writer" wrote {RESOURCE} at'
 
     page = open_console(PAGE, "auditor")
     expect(entry(page, "Rejected")).to_contain_text(re.compile(f"PUT {NOTE}.*Cause: {cause}.*reader"))

@@ -27,6 +27,8 @@ const END_REASONS = {
  */
 const REQUESTS = {
   "run.create": ["Run creation", "Run created"],
+  "run.join": ["Run join", "Run joined"],
+  "run.accept": ["Acceptance of changes", "Changes accepted"],
   "run.end": ["End of run", "Run ended"],
   "run.revoke": ["Run revocation", "Run revoked"],
   "run.heartbeat": ["Heartbeat", "Leases renewed by heartbeat"],

@@ -3,7 +3,6 @@ mod address;
 pub(crate) mod body;
 pub(crate) mod claim;
 pub(crate) mod digest;
-mod explain;
 mod faithful;
 pub(crate) mod headers;
 pub(crate) mod json;
@@ -17,7 +16,6 @@ mod tool;
 mod view;
 
 pub(crate) use address::{Address, Via};
-pub use explain::explain;
 pub(crate) use faithful::path::resource_id;
 
 use crate::{

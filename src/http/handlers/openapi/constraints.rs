@@ -16,6 +16,7 @@ const RANGES: &[(&str, &str, RangeInclusive<u64>)] = &[
     ("AuditReceipt", "status", 0..=u16::MAX as u64),
     ("CreateRun", "lifetime_ms", limits::LIFETIME_MS),
     ("ForRun_GatewayWrite", "request/properties/timeout_ms", limits::GATEWAY_ATTEMPT_MS),
+    ("InspectedObject", "position", 0..=u16::MAX as u64),
     ("WriteRules", "settle_ms", limits::SETTLE_MS),
     ("ForRun_GatewayStart", "request/properties/timeout_ms", limits::GATEWAY_ATTEMPT_MS),
     ("Policies", "retention_days/additionalProperties", limits::CLASS_DAYS),
@@ -87,8 +88,27 @@ pub(super) fn apply(document: &mut Value) {
     }
     set("DefaultsRead", "additionalProperties", json!(false));
     flatten_watch_event(schemas);
+    for name in ["AttemptEffect", "CheckStatus", "ObjectState", "ReadKind"] {
+        close_variants(schemas, name);
+    }
     simplify_optional_json(schemas);
     members(&mut document["paths"]).flat_map(members).for_each(constrain_operation);
+}
+
+/// A variant with data is an object with exactly one member. Client generators need a named schema for its fields.
+fn close_variants(schemas: &mut Value, name: &str) {
+    let mut schema = schemas[name].take();
+    for variant in schema["oneOf"].as_array_mut().into_iter().flatten().filter(|it| it["type"] == "object") {
+        variant["additionalProperties"] = json!(false);
+        for (member, data) in variant["properties"].as_object_mut().into_iter().flatten() {
+            if data["type"] == "object" {
+                let name = format!("{name}_{member}");
+                schemas[&name] =
+                    std::mem::replace(data, json!({"$ref": format!("#/components/schemas/{name}")}));
+            }
+        }
+    }
+    schemas[name] = schema;
 }
 
 fn members(object: &mut Value) -> impl Iterator<Item = &mut Value> {

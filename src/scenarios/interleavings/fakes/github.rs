@@ -91,7 +91,7 @@ impl Issue {
                 "state" => issue[field] = json!(self.0.fields[field].to_uppercase()),
                 _ => {
                     issue["labels"] =
-                        json!({"nodes": self.labels(), "totalCount": self.labels().as_array().map(Vec::len)})
+                        json!({"nodes": self.labels(), "totalCount": self.labels().as_array().map(Vec::len)});
                 }
             }
         }

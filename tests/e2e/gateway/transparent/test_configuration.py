@@ -107,6 +107,10 @@ DOUBTS = {
 
 @pytest.mark.parametrize(("config", "name", "advice", "corrected"), DOUBTS.values(), ids=DOUBTS)
 def test_a_doubtful_route_causes_a_warning_until_it_is_corrected(check, config, name, advice, corrected):
+    assert "unseen_changes" in check(corrected).stderr
+    config, corrected = (
+        each.replace("\nurl =", '\nunseen_changes = "reject"\nurl =') for each in (config, corrected)
+    )
     [warning] = check(config).stderr.splitlines()
     assert warning.startswith("warning: upstreams.api") and name in warning and advice in warning
     assert check(corrected).stderr == ""

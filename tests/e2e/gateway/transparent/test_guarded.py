@@ -55,8 +55,8 @@ def test_runs_without_leases_or_keys_write_in_turn(connect, service, tenant):
     gateway, first, second = connect(service.url), Run(tenant), Run(tenant)
     assert gateway.request(first.api, "GET", f"/api{PATH}").headers["etag"] == '"1"'
     assert result(put(gateway, second, "high", FIRST)) == 200
-    assert result(put(gateway, first, "low", SECOND)) == STALE
-    gateway.request(first.api, "GET", f"/api{PATH}")
+    assert result(put(gateway, first, "low", {})) == STALE
+    # The guard decides on a version that the client chose.
     assert result(put(gateway, first, "low", FIRST)) == 412
     assert result(put(gateway, first, "low", SECOND)) == 200
     assert service.get(PATH).headers["etag"] == '"3"'

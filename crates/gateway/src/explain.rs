@@ -1,6 +1,9 @@
 //! The description of a request that `gateway check` prints.
-use super::Call;
-use crate::config::{Config, VersionSource};
+use crate::{
+    check::model_of,
+    config::{Config, VersionSource},
+    request::Call,
+};
 use bytes::Bytes;
 use http::Request;
 use ringfence_protocol::Problem;
@@ -54,7 +57,9 @@ fn describe_transparent(call: &Call<'_>, plan: &mut Value) {
     if !route.access.is_whole() {
         plan["access"] = json!(route.access);
     }
-    plan["stale_check"] = route.checks_stale_reads().into();
+    let is_checked =
+        if route.is_read() { route.checks_stale_reads() } else { model_of(call).is_checked(call) };
+    plan["stale_check"] = is_checked.into();
     if let Some(members) = plan.as_object_mut().filter(|_| route.version_source() == VersionSource::Gateway) {
         members.remove("version_checked_by");
     }
