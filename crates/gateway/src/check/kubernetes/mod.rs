@@ -9,7 +9,9 @@ use super::{
     reader::{accept_json, is_missing, json_of},
     words,
 };
-use crate::{preset::kubernetes::Target, request::Call, response::Buffered, syntax::headers::set};
+use crate::{
+    config::Route, preset::kubernetes::Target, request::Call, response::Buffered, syntax::headers::set,
+};
 use async_trait::async_trait;
 use http::{HeaderMap, Method};
 use object::fields_of;
@@ -103,7 +105,13 @@ async fn dry_run(reader: Reader<'_>, current: &Fields) -> Result<Option<Vec<Stri
 #[async_trait]
 impl Model for Kubernetes {
     fn is_checked(&self, call: &Call<'_>) -> bool {
-        call.route.stale_check != Some(false)
+        // The routes that 0.1.2 wrote out hide every read, without which the rejection of a create could not be cleared.
+        let is_off = |it: &Route| {
+            it.method == "GET" && it.resource == call.route.resource && it.stale_check == Some(false)
+        };
+        call.route
+            .stale_check
+            .unwrap_or_else(|| call.route.checks_stale_reads() || !call.upstream.routes.iter().any(is_off))
             && object_of(call).is_some()
             && matches!(subresource(call), None | Some("scale"))
     }
