@@ -36,7 +36,10 @@ def records(site, response, last_event):
 def test_a_stale_write_is_explained_with_the_write_that_came_first(site, client, other):
     client.get("/files/a")
     first, rejected = other.put("/files/a"), client.put("/files/a")
-    operation, cause = site.operation(rejected), (other.run.id, operation_id(first), "has not seen that change")
+    operation, cause = (
+        site.operation(rejected),
+        (other.run.id, operation_id(first), "has not seen that change"),
+    )
     request = f"PUT {client.path('/files/a')}"
 
     shown = cli(site, "op", "show", operation["id"])
