@@ -8,6 +8,7 @@ from harness.gateway import Reply
 
 from .browser import check_appearance
 from .scenarios import pending
+from .tab import navigate
 
 # A tenant's page reads the health every 15 seconds.
 HEALTH_TIMEOUT_MS = 40_000
@@ -23,6 +24,11 @@ def test_every_page_shows_an_unreachable_member_and_a_lost_quorum(make_cluster, 
 
     first.kill()
     expect(operator.locator(".pulse")).to_have_text("Degraded")
+    lag = "[data-label='Lag (entries)']"
+    expect(operator.get_by_role("row").filter(has_text="Unreachable").locator(lag)).to_have_text(
+        "\N{EN DASH}"
+    )
+    expect(operator.get_by_role("row").filter(has_text="this node").locator(lag)).to_have_text("0")
     expect(pulse).to_have_text("Degraded", timeout=HEALTH_TIMEOUT_MS)
     for link in page.get_by_role("navigation", name="Main").get_by_role("link").all():
         link.click()
@@ -39,6 +45,16 @@ def test_every_page_shows_an_unreachable_member_and_a_lost_quorum(make_cluster, 
         node.start()
     expect(pulse).to_have_text("Live", timeout=HEALTH_TIMEOUT_MS)
     expect(banners).to_be_empty()
+
+
+def test_the_archive_has_a_limit_only_below_feature_level_7(open_console, cluster):
+    page = open_console("/ui/cluster", "operator")
+    expect(page.locator(".gauges")).to_contain_text("Approvals")
+    expect(page.locator(".gauges")).not_to_contain_text("Archived operations")
+    health = cluster.operator.call("GET", "/v1/cluster/health") | {"feature_level": 6}
+    page.route("**/v1/cluster/health", lambda route: route.fulfill(json=health))
+    navigate(page, "/ui/cluster")
+    expect(page.locator(".gauges")).to_contain_text("Archived operations")
 
 
 def test_navigation_and_heartbeats_do_not_read_the_health(open_console):

@@ -6,6 +6,7 @@ import { ListRow } from "../components/split-list.js";
 import { Text } from "../components/text.js";
 import { Countdown } from "../components/time.js";
 import { shortId } from "../lib/format.js";
+import { abridge } from "../lib/text.js";
 import { html } from "../lib/ui.js";
 import { isAdmission } from "./details.js";
 import { effectOf, hasWarning } from "./pending.js";
@@ -30,7 +31,7 @@ export function RequestRow({ approval, runName, state, href, isOpen, receivedAt 
       html`<span class="clipped"><${Text} mono value=${approval.resource} /></span>`
     }`;
   return html`<${ListRow} id=${approval.id} href=${href} isOpen=${isOpen} isClosed=${!isPending} status=${status}
-    title=${html`<${Text} ordered value=${effect} />`} origin=${origin}>
+    title=${html`<${Text} ordered value=${abridge(effect)} />`} origin=${origin}>
     ${hasWarning(approval) && html`<${Badge} tone="warning">Warning<//>`}${" "}
     ${approval.reversible === false && html`<${Badge} tone="danger">Irreversible<//>`}
   <//>`;

@@ -56,14 +56,14 @@ export function useSplitList(entries, chosen) {
 }
 
 /**
- * A row has two lines whatever its content and state, so that the rows below it stay where they are.
+ * A row's height does not depend on its state, so that the rows below it stay where they are.
  * @param {{id: string, href: string, isOpen: boolean, isClosed: boolean, title: Children, status: Children,
  *   origin: Children, children?: Children}} props The children are badges.
  */
 export const ListRow = ({ id, href, isOpen, isClosed, title, status, origin, children }) => html`<li>
   <a class=${isClosed ? "request-row closed" : "request-row"} href=${href} aria-current=${isOpen ? "true" : null}
     data-id=${id}>
-    <span class="request-line"><span class="request-effect clipped">${title}</span>${" "}${status}</span>${" "}
+    <span class="request-effect prose">${title}</span>${" "}<span class="request-status">${status}</span>${" "}
     <span class="request-line small muted"><span class="request-origin">${origin}</span>${" "}${children}</span>
   </a>
 </li>`;

@@ -9,6 +9,7 @@ import { Text } from "../components/text.js";
 import { Time } from "../components/time.js";
 import { plural } from "../lib/format.js";
 import { usePoll } from "../lib/poll.js";
+import { describeRestore } from "../lib/restore.js";
 import { urls } from "../lib/router.js";
 import { html } from "../lib/ui.js";
 import { investigate } from "./investigate.js";
@@ -52,6 +53,7 @@ const TWIN_OUTCOMES = {
   succeeded: ["danger", "Succeeded"],
   unknown: ["warning", "Outcome unknown"],
   pending: ["warning", "Not executed yet"],
+  not_since_restore: ["warning", "No write since the restore"],
   replayed: ["neutral", "Replayed by the target"],
   not_executed: ["neutral", "Not executed"],
 };
@@ -136,11 +138,12 @@ const NO_RECORD_HINTS = {
 export function Findings({ field, value }) {
   const query = useFindings(field, value);
   return html`<${Loaded} query=${query} role="auditor" what="the journal">
-    ${(/** @type {import("./investigate.js").Findings} */ { verdicts, records, isComplete }) =>
+    ${(/** @type {import("./investigate.js").Findings} */ { verdicts, records, isComplete, restoredAt }) =>
       records.length === 0
         ? html`<div class="card"><${EmptyState} icon="search" title=${isComplete ? "No record found" : "No record found in the part that was read"}>
           This does not prove that nothing was executed. ${NO_RECORD_HINTS[field]} Search by resource, or
           run <code>ringfence audit reconcile --strict</code>.
+          ${restoredAt && html`<p>${describeRestore(restoredAt)} Its journal starts at the restore.</p>`}
         <//></div>`
         : html`
           ${verdicts.map((verdict) => html`<${VerdictCard} verdict=${verdict} />`)}

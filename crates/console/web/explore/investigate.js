@@ -1,6 +1,8 @@
 // Collects the audit records of an operation, an idempotency key, a business key or a resource.
 
+import { gatewayCall } from "../gateway/call.js";
 import { ApiError, get } from "../lib/api.js";
+import { readRestoredAt } from "../lib/restore.js";
 import { RECEIPT, mergeRecords, operationState } from "./records.js";
 import { commandsOf, identicalTo, isClaim, splitIntoTrails } from "./trails.js";
 import { resourceVerdicts, verdicts } from "./verdict.js";
@@ -9,7 +11,7 @@ import { resourceVerdicts, verdicts } from "./verdict.js";
 /** @import { Trail } from "./trails.js" */
 /** @import { Verdict } from "./verdict.js" */
 
-/** @typedef {{verdicts: Verdict[], records: AuditRecord[], isComplete: boolean}} Findings */
+/** @typedef {{verdicts: Verdict[], records: AuditRecord[], isComplete: boolean, restoredAt: number | null}} Findings */
 
 /** The limit on the operations or resources that one stage of a search reads. */
 const MAX_LOOKUPS = 10;
@@ -77,14 +79,31 @@ class Reader {
   }
 }
 
-/** @param {string} operation */
-async function hasSteps(operation) {
+/** @param {string} id */
+async function readOperation(id) {
   try {
-    return (await get(`/v1/operations/${operation}`)).steps?.length > 0;
+    return await get(`/v1/operations/${id}`);
   } catch (error) {
-    if (error instanceof ApiError && error.status === 404) return false;
+    if (error instanceof ApiError && error.status === 404) return null;
     throw error;
   }
+}
+
+/**
+ * Sets `backedUpState`. A restore starts a new journal, so an operation that has finished without changing state
+ * in it had finished before the backup. The end time covers records that have expired or are yet to arrive.
+ * @param {Trail} trail
+ * @param {number} restoredAt
+ */
+async function noteBackedUpState(trail, restoredAt) {
+  const hasChanged = trail.records.some((record) => record.stage !== "replayed" && operationState(record));
+  const operation = trail.operation && !hasChanged && (await readOperation(trail.operation));
+  if (!operation || !(Date.parse(operation.ended_at) < restoredAt)) return;
+  // A failure frees the business key, and lets the gateway pass the client's key on to another operation.
+  const isFinal =
+    operation.state === "succeeded" ||
+    (operation.state === "failed" && !operation.business_key && !gatewayCall(operation.command));
+  if (isFinal) trail.backedUpState = operation.state;
 }
 
 /** @param {Trail} trail */
@@ -108,7 +127,9 @@ async function completeTrails(reader, select, searched = []) {
   await reader.each(
     mayHaveSteps.map((trail) => trail.operation),
     async (id) =>
-      Object.assign(all.find((trail) => trail.operation === id) ?? {}, { hasSteps: await hasSteps(id) }),
+      Object.assign(all.find((trail) => trail.operation === id) ?? {}, {
+        hasSteps: (await readOperation(id))?.steps?.length > 0,
+      }),
   );
   return all;
 }
@@ -127,7 +148,13 @@ async function investigateResource(resource) {
     );
   const trails = select(await completeTrails(reader, select));
   const { records, isComplete } = reader;
-  return { verdicts: resourceVerdicts(resource, trails, isComplete), records, isComplete };
+  const restoredAt = await readRestoredAt();
+  return {
+    verdicts: resourceVerdicts(resource, trails, isComplete, restoredAt),
+    records,
+    isComplete,
+    restoredAt,
+  };
 }
 
 /**
@@ -160,7 +187,10 @@ export async function investigate(field, value) {
     all.filter((trail) => trail.records.some((record) => seqs.has(record.seq)));
   const all = await completeTrails(reader, (all) => [...identicalTo(ownOf(all), all), ...ownOf(all)], ids);
   const own = ownOf(all);
+  const restoredAt = await readRestoredAt();
+  if (restoredAt)
+    await Promise.all(own.slice(0, MAX_LOOKUPS).map((trail) => noteBackedUpState(trail, restoredAt)));
   const { isComplete } = reader;
   const records = mergeRecords(keyed, ...own.map((trail) => trail.records));
-  return { verdicts: verdicts(own, all, isComplete), records, isComplete };
+  return { verdicts: verdicts(own, all, isComplete, restoredAt), records, isComplete, restoredAt };
 }

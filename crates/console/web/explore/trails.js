@@ -10,6 +10,7 @@ import { RECEIPT, writeOutcome } from "./records.js";
  * @property {string | null} operation
  * @property {AuditRecord[]} records Oldest first.
  * @property {boolean} hasSteps
+ * @property {string} [backedUpState] The final state that the operation already had in a restored backup.
  */
 
 /** @param {AuditRecord} record */

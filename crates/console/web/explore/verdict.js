@@ -1,6 +1,7 @@
 // Counts how often a command was executed, from audit records.
 
 import { plural } from "../lib/format.js";
+import { describeRestore } from "../lib/restore.js";
 import {
   RECEIPT,
   isWriteStep,
@@ -18,7 +19,7 @@ import { commandsOf, groupBy, identicalTo, isApplied, isClaim, subjectOf } from 
  * An identical command under another key.
  * @typedef {object} Twin
  * @property {string | null} operation
- * @property {"succeeded" | "replayed" | "unknown" | "pending" | "not_executed"} outcome
+ * @property {"succeeded" | "replayed" | "unknown" | "pending" | "not_executed" | "not_since_restore"} outcome
  * @property {AuditRecord} record The record of its execution, or else its first.
  * @property {string | null} run
  */
@@ -41,6 +42,12 @@ const INCOMPLETE =
 const INCOMPARABLE =
   "Some receipts for this resource have no fingerprint, so their commands cannot be compared.";
 
+/** @param {number | null} restoredAt */
+const restoreDoubts = (restoredAt) =>
+  restoredAt
+    ? [`${describeRestore(restoredAt)} If the command may have been sent before then, check the target.`]
+    : [];
+
 /**
  * Counts distinct writes. Receipts that identify no write prove only one for each fence.
  * @param {AuditRecord[]} receipts
@@ -54,7 +61,7 @@ function countWrites(receipts) {
  * Returns the facts that a trail's records prove.
  * @param {Trail} trail
  */
-function assess({ operation, records, hasSteps }) {
+function assess({ operation, records, hasSteps, backedUpState }) {
   const receipts = records.filter((record) => record.event === RECEIPT);
   const applied = receipts.filter(isApplied);
   const mostWrites = (/** @type {AuditRecord[]} */ some) =>
@@ -62,7 +69,7 @@ function assess({ operation, records, hasSteps }) {
       0,
       ...groupBy(some, (each) => (hasSteps ? `${each.resource} ${each.fingerprint}` : "")).map(countWrites),
     );
-  const state = records.map(operationState).findLast(Boolean);
+  const state = backedUpState ?? records.map(operationState).findLast(Boolean);
   const wasReplayed = receipts.some(
     (record) => record.stage === "replayed" && record.to_state === "succeeded",
   );
@@ -116,7 +123,10 @@ function limitsOf(trail) {
     (record) => isWriteStep(record) && record.stage === "accepted" && record.fence,
   );
   return [
+    trail.backedUpState &&
+      "The operation had finished before the backup from which the cluster was restored. Its receipts, and identical commands from before the restore, are not in this journal.",
     receipts.length === 0 &&
+      !trail.backedUpState &&
       (state === "succeeded"
         ? "The target sent no receipt. The outcome was reported to the cluster, and a second write at the target would not appear here."
         : "The target sent no receipt, so the journal cannot show what the target did."),
@@ -174,14 +184,14 @@ function hasIncomparableWrites(own, all) {
 
 /**
  * @param {{executions: number, total: number, isExact: boolean, isOwnUnknown: boolean, isPending: boolean,
- *   isByCommand: boolean}} counts `total` includes identical commands under other keys.
+ *   isByCommand: boolean, hasGaps: boolean}} counts `total` includes identical commands under other keys.
  * @returns {[Verdict["kind"], string]}
  */
-function conclude({ executions, total, isExact, isOwnUnknown, isPending, isByCommand }) {
+function conclude({ executions, total, isExact, isOwnUnknown, isPending, isByCommand, hasGaps }) {
   const times = `${isExact ? "" : "at least "}${total} times`;
   if (total > 1) return ["repeated", isByCommand ? `Same command executed ${times}` : `Executed ${times}`];
   if (executions === 1) return isExact ? ["once", "Executed once"] : ["unknown", "Executed at least once"];
-  const own = isOwnUnknown ? "Outcome unknown" : isPending ? "Not executed yet" : "Not executed";
+  const own = isOwnUnknown || hasGaps ? "Outcome unknown" : isPending ? "Not executed yet" : "Not executed";
   if (total === 1) return ["unknown", `${own}, but an identical command succeeded`];
   return isExact ? ["none", own] : ["unknown", "Outcome unknown"];
 }
@@ -190,9 +200,10 @@ function conclude({ executions, total, isExact, isOwnUnknown, isPending, isByCom
  * @param {Trail[]} own
  * @param {Trail[]} identical Trails with the same command under other keys.
  * @param {string[]} doubts Reasons that further executions may be missing.
+ * @param {boolean} [isRestored]
  * @returns {Verdict}
  */
-function verdictOn(own, identical, doubts) {
+function verdictOn(own, identical, doubts, isRestored = false) {
   const results = own.map(assess);
   const twins = identical.map(twinOf);
   const hasUnknownTwin = twins.some((twin) => twin.outcome === "unknown");
@@ -209,6 +220,7 @@ function verdictOn(own, identical, doubts) {
     isOwnUnknown,
     isPending: results.some((result) => result.isPending),
     isByCommand,
+    hasGaps: doubts.length > 0,
   });
   const evidence = mergeRecords(...own.map((trail) => trail.records)).filter(writeOutcome);
   const [replays, rejections] = ["replayed", "rejected"].map(
@@ -229,7 +241,11 @@ function verdictOn(own, identical, doubts) {
     resource: subject?.resource ?? null,
     action: subject?.action ?? null,
     operations: own.flatMap((trail) => trail.operation ?? []),
-    twins,
+    twins: twins.map((twin) =>
+      isRestored && ["pending", "not_executed"].includes(twin.outcome)
+        ? { ...twin, outcome: "not_since_restore" }
+        : twin,
+    ),
     evidence,
     limits: [...new Set(limits)],
   };
@@ -240,14 +256,16 @@ function verdictOn(own, identical, doubts) {
  * @param {Trail[]} own The trails that were searched for.
  * @param {Trail[]} all All trails on their resources.
  * @param {boolean} isComplete Whether all relevant records were read.
+ * @param {number | null} restoredAt
  */
-export function verdicts(own, all, isComplete) {
+export function verdicts(own, all, isComplete, restoredAt) {
   return groupBy(own, (trail) => `${subjectOf(trail)?.resource} ${subjectOf(trail)?.action}`).map((group) => {
     const doubts = [
       ...(isComplete ? [] : [INCOMPLETE]),
       ...(hasIncomparableWrites(group, all) ? [INCOMPARABLE] : []),
+      ...(group.every((trail) => trail.backedUpState) ? [] : restoreDoubts(restoredAt)),
     ];
-    return verdictOn(group, identicalTo(group, all), doubts);
+    return verdictOn(group, identicalTo(group, all), doubts, Boolean(restoredAt));
   });
 }
 
@@ -278,13 +296,14 @@ function groupByCommand(trails) {
  * @param {string} resource
  * @param {Trail[]} trails
  * @param {boolean} isComplete
+ * @param {number | null} restoredAt
  * @returns {Verdict[]}
  */
-export function resourceVerdicts(resource, trails, isComplete) {
+export function resourceVerdicts(resource, trails, isComplete, restoredAt) {
   const all = groupByCommand(trails).map((group) => verdictOn(group, [], []));
   const newest = (/** @type {Verdict} */ verdict) => verdict.evidence.at(-1)?.seq ?? Number.MAX_SAFE_INTEGER;
   all.sort((a, b) => newest(b) - newest(a));
-  const doubts = isComplete ? [] : [INCOMPLETE];
+  const doubts = [...(isComplete ? [] : [INCOMPLETE]), ...restoreDoubts(restoredAt)];
   const notable = ["repeated", "unknown"].flatMap((kind) => all.filter((verdict) => verdict.kind === kind));
   if (notable.length > 0) {
     return notable.map((verdict) => ({

@@ -26,3 +26,10 @@ export const splitEscapes = (text) => text.split(INVISIBLE).map((part, at) => (a
  * @param {string} text
  */
 export const splitRightToLeft = (text) => text.split(RIGHT_TO_LEFT);
+
+/**
+ * Removes the middle of each very long word, and then of a very long text, so that short values remain.
+ * @param {string} text
+ */
+export const abridge = (text) =>
+  text.replace(/(\S{16})\S{33,}(\S{12})/gu, "$1…$2").replace(/^(.{200}\S*) .+ (\S*.{100})$/su, "$1 … $2");

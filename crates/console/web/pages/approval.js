@@ -12,6 +12,7 @@ import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { hasRole } from "../lib/session.js";
 import { html, useState } from "../lib/ui.js";
+import { RestoreNotice } from "../operations/restored.js";
 
 /** @type {Record<string, import("../components/badge.js").Tone>} */
 const TONES = {
@@ -45,6 +46,7 @@ export function ApprovalPage({ id }) {
       description=${html`<span class="mono">${id}</span>`} />
     <${Loaded} query=${query}>${(/** @type {any} */ approval) => html`
       ${!isPending && html`<${Notice} tone=${TONES[approval.state]} role="status"><${Outcome} approval=${approval} /><//>`}
+      ${approval.state === "expired" && html`<${RestoreNotice} createdAt=${approval.requested_at} />`}
       <div class="card">
         <div class="card-body"><${ApprovalDetails} approval=${approval} /></div>
         <div class="card-footer">

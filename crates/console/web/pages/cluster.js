@@ -13,6 +13,8 @@ import { html } from "../lib/ui.js";
 
 const CAPACITY_WARNING = 0.8;
 const CERTIFICATE_WARNING_MS = 14 * 86_400_000;
+/** From this feature level, only disk space limits the archive. */
+const UNLIMITED_ARCHIVE_LEVEL = 7;
 const NONE = html`<span class="muted">–</span>`;
 
 /** @param {{node: any}} props */
@@ -55,11 +57,15 @@ function Nodes({ health }) {
         node.id === health.leader ? html`<${Badge} tone="info">Leader<//>` : node.voter ? "Voter" : "Learner",
     },
     { label: "Health", cell: (node) => html`<${NodeHealth} node=${node} />` },
-    { label: "Version", class: "nowrap", cell: (node) => node.version ?? NONE },
+    {
+      label: "Version",
+      class: "nowrap",
+      cell: (node) => (node.version ? `${node.version}${node.reachable ? "" : " (last seen)"}` : NONE),
+    },
     {
       label: "Lag (entries)",
       class: "numeric",
-      cell: (node) => (node.lag == null ? NONE : formatCount(node.lag)),
+      cell: (node) => (!node.reachable || node.lag == null ? NONE : formatCount(node.lag)),
     },
     disk("Data", (disk) => formatBytes(disk.data_bytes)),
     disk("Disk free", (disk) => formatBytes(disk.free_bytes)),
@@ -84,6 +90,10 @@ function Gauge({ table, used, limit }) {
     </div>
   </li>`;
 }
+
+/** @param {{capacity: {table: string}[], feature_level: number}} health */
+const limitedTables = ({ capacity, feature_level: level }) =>
+  capacity.filter(({ table }) => table !== "archived_operations" || level < UNLIMITED_ARCHIVE_LEVEL);
 
 /** @param {{health: any}} props */
 function Overview({ health }) {
@@ -187,7 +197,7 @@ export function ClusterPage() {
       <${Section} title="Capacity">
         ${
           health.capacity.length > 0
-            ? html`<ul class="gauges plain-list">${health.capacity.map((/** @type {any} */ row) => html`<${Gauge} ...${row} />`)}</ul>`
+            ? html`<ul class="gauges plain-list">${limitedTables(health).map((row) => html`<${Gauge} ...${row} />`)}</ul>`
             : html`<${EmptyState} icon="lock" title="Only the operator can see disks and capacity">
               This cluster sets <code>metrics.require_token</code>. Sign in with the operator token.
             <//>`

@@ -17,6 +17,7 @@ import { Blocked, isBlocking, useQueued } from "../operations/blocked.js";
 import { OperationCommand } from "../operations/command.js";
 import { OperationFacts } from "../operations/facts.js";
 import { ResolveDialog, canResolve } from "../operations/resolve.js";
+import { RestoreNotice } from "../operations/restored.js";
 import { StatusNotice } from "../operations/status.js";
 import { Ahead } from "../operations/waiting.js";
 
@@ -73,6 +74,7 @@ export function OperationPage({ id }) {
       ${isUnknown && canResolve() && html`<${ActionButton} tone="primary" disabled=${query.stale} onClick=${() => setResolving(data)}>Resolve<//>`}
     <//>
     <${Loaded} query=${query}>${(/** @type {any} */ operation) => html`
+      ${!["succeeded", "failed"].includes(operation.state) && html`<${RestoreNotice} createdAt=${operation.created_at} />`}
       <${StatusNotice} operation=${operation} write=${write} />
       <div class="columns">
         <div class="stack">
