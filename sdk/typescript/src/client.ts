@@ -51,7 +51,7 @@ export class Client extends Api {
 
   constructor(options: ClientOptions = {}) {
     const settings = resolveSettings(options);
-    super(new Session(new Nodes(settings), settings.token, settings.loadToken));
+    super(new Session(new Nodes(settings), settings.token, settings.tokenSource));
     this.urls = settings.urls;
     this.hasToken = settings.token !== undefined;
   }

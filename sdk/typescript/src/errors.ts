@@ -1,4 +1,5 @@
 import { inspect, types } from "node:util";
+import { tolerateStderrErrors } from "./log.js";
 import type { Problem } from "./types.js";
 
 export interface ErrorDetails {
@@ -174,5 +175,6 @@ export function messageOf(error: unknown): string {
 
 /** Reports a cleanup failure, which must not replace the caller's result. */
 export function warn(message: string, error: unknown): void {
+  tolerateStderrErrors();
   process.emitWarning(message, { type: "RingfenceWarning", detail: messageOf(error) });
 }

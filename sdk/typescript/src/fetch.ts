@@ -1,5 +1,5 @@
 import { randomUUID } from "node:crypto";
-import { ConfigurationError, messageOf, OutcomeUnknown } from "./errors.js";
+import { ConfigurationError, isError, messageOf, OutcomeUnknown } from "./errors.js";
 import { replaceRejected } from "./keys/rejected.js";
 import { WAITABLE } from "./keys/usage.js";
 import { WriteKeys } from "./keys/writes.js";
@@ -175,7 +175,9 @@ async function send(fetch: Fetch, url: string, request: Prepared): Promise<Respo
     if (READS.includes(request.method)) throw cause;
     const header = request.headers.get("Idempotency-Key") ?? undefined;
     const key = header?.startsWith('"') ? (parseJson(header) as string | undefined) : header;
-    const what = `${request.method} ${new URL(url).pathname} (${messageOf(cause)})`;
+    // The message of `fetch` itself is only "fetch failed".
+    const reasons = isError(cause) && cause.cause ? [cause, cause.cause] : [cause];
+    const what = `${request.method} ${new URL(url).pathname} (${reasons.map(messageOf).join(": ")})`;
     const advice = header ? "retry with the same Idempotency-Key" : "check the upstream before you retry";
     throw new OutcomeUnknown(`the outcome of ${what} is unknown; ${advice}`, { key, cause });
   }

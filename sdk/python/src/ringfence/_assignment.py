@@ -48,7 +48,7 @@ def _checked(assignment: object) -> str:
 def current_takeover(session: Session) -> "Takeover | None":
     """Return the takeover that this thread or task has made with the session's credential."""
     taken = _TAKEN.get()
-    return taken if taken and taken.run.creator.token == session.token else None
+    return taken if taken and taken.run.creator.credential.is_same(session.credential) else None
 
 
 class Takeover(LeaseState):

@@ -8,7 +8,8 @@ from typing_extensions import Self
 
 from . import _assignment
 from ._api import Api, AsyncApi, BlockingApi
-from ._config import File, locate, tls_context, token_directory, variable
+from ._config import File, locate, token_directory, variable
+from ._credential import Credential
 from ._dual import Blocking, dual
 from ._execution import Owner
 from ._exit import handle_sigterm
@@ -18,6 +19,7 @@ from ._once import RunsOnce
 from ._run import RunState
 from ._session import Nodes, Session
 from ._time import Duration, millis, seconds
+from ._tls import TlsFiles, tls_context
 from ._types import WriteSet, entries, grant_field, present, strings
 
 R = TypeVar("R", bound=BaseRun[Any])
@@ -41,7 +43,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         timeout: Duration = 15,
         compact_grants: bool | None = None,
     ) -> None:
-        self._token_directory, self._role = token_directory(token, directory), role
+        source = token_directory(token, directory)
         urls, token, profile_ca = locate(url, token, directory, role)
         if compact_grants is None:
             compact_grants = (variable("COMPACT_GRANTS") or "").lower() in (
@@ -52,10 +54,10 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
                 "yes",
                 "on",
             )
-        ca_file = ca_file or variable("CA_FILE") or profile_ca
-        tls = functools.cache(lambda is_green: tls_context(urls, ca_file, cert_file, key_file))
+        files = TlsFiles(ca_file or variable("CA_FILE") or profile_ca, cert_file, key_file)
+        tls = functools.cache(lambda is_green: tls_context(urls, files))
         self._nodes = Nodes(urls, tls, seconds("timeout", timeout), compact_grants)
-        self._root = Session(self._nodes, token, isinstance(self, Blocking))
+        self._root = Session(self._nodes, Credential(token, source, role), isinstance(self, Blocking))
         # Only the main thread can do this, and it may never acquire a lease itself.
         handle_sigterm()
 
@@ -65,12 +67,6 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
     @property
     def _session(self) -> Session:
         return self._root
-
-    def _reload_token(self) -> None:
-        """Read the token again if it came from a directory. Existing runs keep the old one."""
-        if self._token_directory:
-            _, token, _ = locate(self.urls, None, self._token_directory, self._role)
-            self._root = Session(self._nodes, token, self._root.blocking)
 
     def _owner(self) -> Owner:
         return Owner(self._root)

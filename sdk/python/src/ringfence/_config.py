@@ -2,7 +2,6 @@
 
 import os
 import re
-import ssl
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -33,9 +32,13 @@ def locate(
     urls = url.replace(",", " ").split() if isinstance(url, str) else url
     if not urls:
         raise ConfigurationError("no cluster specified; pass url, or set RINGFENCE_URL or RINGFENCE_DIR")
-    if token and not re.fullmatch("[!-~]+", token := token.strip()):
+    return [_node_url(each) for each in urls], token and check_token(token), ca_file
+
+
+def check_token(text: str) -> str:
+    if not re.fullmatch("[!-~]+", token := text.strip()):
         raise ConfigurationError("the token must be printable ASCII without spaces; omit `Bearer`")
-    return [_node_url(each) for each in urls], token, ca_file
+    return token
 
 
 def token_directory(token: str | None, directory: File | None) -> Path | None:
@@ -56,25 +59,3 @@ def _node_url(text: str) -> str:
     if not valid or "?" in text or "#" in text:
         raise ConfigurationError(f"invalid node URL {text!r}; expected http(s)://HOST:PORT")
     return str(url).rstrip("/")
-
-
-def tls_context(
-    urls: list[str], ca_file: File | None, cert_file: File | None, key_file: File | None
-) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if not any(url.startswith("https:") for url in urls):
-        return context
-    cert_file, key_file = cert_file or variable("CLIENT_CERT_FILE"), key_file or variable("CLIENT_KEY_FILE")
-    if bool(cert_file) != bool(key_file):
-        raise ConfigurationError("a client certificate needs both cert_file and key_file")
-    try:
-        if ca_file:
-            context.load_verify_locations(ca_file)
-        else:
-            context.load_default_certs()
-        if cert_file:
-            context.load_cert_chain(cert_file, key_file)
-    except OSError as error:
-        files = ", ".join(str(file) for file in (ca_file, cert_file, key_file) if file)
-        raise ConfigurationError(f"failed to load the TLS files ({files}): {error}") from None
-    return context

@@ -11,10 +11,11 @@ from ._claim import WITHOUT_EFFECT, Claim, business_key_holder, claim, follow, h
 from ._executor import Executor, report, warn_unreported
 from ._intent import Intent, derive_key, error_about, unknown
 from ._lease import RETRY_S, LeaseState
+from ._log import log
 from ._records import History, Records
 from ._results import Unreadable, failure_of, value_of
 from ._run import RunState
-from ._session import Session, log, new_key
+from ._session import Session, new_key
 from ._time import now
 from ._types import Json, Scope, entries
 from .errors import Busy, Conflict, Error, Failed, Gone, OutcomeUnknown, Stale

@@ -14,10 +14,11 @@ from ._frameworks import asks_for_another_call
 from ._hold import AsyncLostEvent
 from ._intent import Intent, unknown
 from ._lease import RETRY_S, LeaseState
+from ._log import log
 from ._records import History, Records
 from ._results import NOT_STORED, result_of
 from ._run import run_of
-from ._session import Call, Session, is_transient, log, new_key
+from ._session import Call, Session, is_transient, new_key
 from ._time import now
 from ._types import Json, Operation
 from ._view import LeaseView

@@ -95,7 +95,7 @@ def _send(calls: list[tuple[Session, Call]], on_done: Callable[[], None] = lambd
         nodes = detached[session.nodes]
         nodes.timeout_s = deadline - now()
         if nodes.timeout_s > 0:
-            block(Session(nodes, session.token, blocking=True).clean_up(call))
+            block(Session(nodes, session.credential, blocking=True).clean_up(call))
     on_done()
     for nodes in detached.values():
         block(nodes.blocking_io.close())

@@ -10,8 +10,8 @@ from typing import Any
 import httpx
 
 from ._config import variable
+from ._log import log
 from ._run import RunState
-from ._session import log
 from .errors import ConfigurationError
 
 METRIC = b"\nringfence_gateway_config_valid "

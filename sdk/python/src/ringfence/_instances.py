@@ -90,7 +90,7 @@ async def bind(session: Session, intent: Intent, receiver: Receiver) -> Intent:
     """Return the intent with its instance in the command. Raises `Conflict` if another one has the slot."""
     store, objects = intent.options.store, receiver.objects
     slot = (
-        session.token,
+        session.credential.first_token,
         store and store.directory,
         intent.name,
         intent.fingerprint(""),

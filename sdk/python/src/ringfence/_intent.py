@@ -7,7 +7,7 @@ from typing import Any
 
 import rfc8785
 
-from ._session import log
+from ._log import log
 from ._store import IntentStore
 from ._time import Duration
 from ._types import Approval, Json

@@ -12,7 +12,8 @@ from dataclasses import replace
 from . import _fork
 from ._hold import MIN_INTERVAL_S, Hold
 from ._io import background
-from ._session import ATTEMPT_TIMEOUT_S, Call, Session, backoff_s, log
+from ._log import log
+from ._session import ATTEMPT_TIMEOUT_S, Call, Session, backoff_s
 from ._stream import REVOCATIONS, Subscription
 from ._time import now
 from ._types import present
@@ -128,12 +129,13 @@ class Keeper:
         if reason := loss_reason(error):
             self.end_all(reason)
             return
-        log.info("failed to renew %d leases; retrying until their deadline: %s", len(batch), error)
         self._session.nodes.avoid(node)
         sooner = min(now() + backoff_s(5, error), retry_at)
         for hold in batch:
             if hold.renew_at == retry_at:
                 hold.renew_at = sooner
+        # Last, because the application's handler may block.
+        log.info("failed to renew %d leases; retrying until their deadline: %s", len(batch), error)
 
     async def _follow(self, subscription: Subscription) -> None:
         try:

@@ -3,7 +3,6 @@
 import base64
 import json
 import os
-from dataclasses import replace
 
 from ._config import variable
 from ._evidence import Writes
@@ -56,19 +55,19 @@ class RunState:
         if joined := run_of(session.token):
             if self._request.keys() & {"allow", "authority"}:
                 raise InvalidRequest("a run credential cannot restrict its run; use an orchestrator token")
-            self.id = joined
+            self.id, session = joined, session.with_token(session.token)
             if session.token == variable("TOKEN"):
                 self.keys.job = variable("JOB")
         else:
             run = await session.post("/v1/runs", self._request, self._key)
-            self.id, self._owner_pid, session = run["id"], os.getpid(), replace(session, token=run["token"])
+            self.id, self._owner_pid, session = run["id"], os.getpid(), session.with_token(run["token"])
             self.is_creators = True
         self.keeper, self._session = Keeper(session), session
 
     def adopt(self, run: Json) -> None:
         """Become the run that the cluster created for the takeover of an assignment."""
         self.id, self._owner_pid, self.keys.job = run["id"], os.getpid(), run["name"]
-        self._session = replace(self.creator, token=run["token"])
+        self._session = self.creator.with_token(run["token"])
         self.keeper = Keeper(self._session)
 
     def ending(self, reason: str) -> Call:

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import logging
 import random
 import re
 import ssl
@@ -15,19 +14,21 @@ from urllib.parse import quote, urlencode
 import httpx
 
 from . import _fork
+from ._credential import Credential
 from ._green import has_green_threads
 from ._io import AsyncIo, BlockingIo, Io, background
+from ._log import ThrottledWarnings, log
 from ._time import now
 from ._types import present
 from .errors import ConfigurationError, Error, InvalidRequest, OutcomeUnknown, Unavailable, from_problem
-
-log = logging.getLogger("ringfence")
 
 # A healthy node responds within this time.
 ATTEMPT_TIMEOUT_S = 5.0
 # Shorter than the grace period in which a disconnected waiter keeps its position.
 MAX_BACKOFF_S = 0.25
 UNTRUSTED = "untrusted_certificate"
+# In TLS 1.3, these alerts arrive after the request was written. The node has not read it.
+CERTIFICATE_REJECTED = re.compile(r"ALERT_\w*(CERTIFICATE|UNKNOWN_CA|DECRYPT_ERROR)")
 NETWORK_ERRORS = (httpx.RequestError, OSError)
 HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 HEADER_VALUE = re.compile(r"([!-~]([\t -~]*[!-~])?)?")
@@ -102,6 +103,7 @@ class Nodes:
         self.compact_grants = compact_grants
         self.preferred = 0
         self.closed = False
+        self.warnings = ThrottledWarnings()
         self._tls = tls
         self.after_fork()
         _fork.register(self)
@@ -166,8 +168,36 @@ class Session:
     """One credential and one way to wait."""
 
     nodes: Nodes
-    token: str | None = field(repr=False)
+    credential: Credential
     blocking: bool
+
+    @property
+    def token(self) -> str | None:
+        return self.credential.token
+
+    def with_token(self, token: str | None) -> "Session":
+        return replace(self, credential=Credential(token))
+
+    async def replace_token(self, error: Error, sent: str | None) -> bool:
+        """Return whether `error` rejects the token `sent`, and another one has taken its place.
+
+        A token is replaced only after its rejection, because a half-written one looks like any other.
+        """
+        if error.status != 401:
+            return False
+        if self.token == sent and (token := self.credential.read()) != sent and await self._is_same_cluster():
+            self.credential.token = token
+        return self.token != sent
+
+    async def _is_same_cluster(self) -> bool:
+        if not self.credential.cluster:
+            return True
+        try:
+            keys = await self.with_token(None).get("/.well-known/jwks.json")
+        except Error:
+            # The rejection remains the caller's error, because it says whether the request is in doubt.
+            return False
+        return bool(keys["cluster"] == self.credential.cluster)
 
     @property
     def io(self) -> Io:
@@ -210,25 +240,37 @@ class Session:
     def network_error(self, node: int, cause: Exception) -> Error:
         message = f"{self.nodes.urls[node]}: {str(cause) or type(cause).__name__}"
         if "CERTIFICATE_VERIFY_FAILED" in message:
-            return Unavailable(f"{message}; check ca_file or RINGFENCE_CA_FILE", code=UNTRUSTED)
-        error = Unavailable(message)
-        error.in_doubt = not isinstance(cause, httpx.ConnectError | httpx.ConnectTimeout)
+            advice = "check the node's certificate, and ca_file or RINGFENCE_CA_FILE"
+            error = Unavailable(f"{message}; {advice}", code=UNTRUSTED)
+        elif CERTIFICATE_REJECTED.search(message):
+            advice = "check cert_file or RINGFENCE_CLIENT_CERT_FILE"
+            error = Unavailable(f"{message}; the node rejected the client certificate, so {advice}")
+        else:
+            error = Unavailable(message)
+            error.in_doubt = not isinstance(cause, httpx.ConnectError | httpx.ConnectTimeout)
+        if _is_tls_failure(error):
+            # Renewals and streams retry silently.
+            self.nodes.warnings.warn(f"TLS failed with {error}")
         return error
 
     async def send(self, call: Call, extra_s: float = 0) -> Reply:
         """Send a call to one node after another, for the client's timeout plus `extra_s`."""
         nodes, failures, in_doubt = self.nodes, 0, False
         untrusted: set[int] = set()
+        tls_failure: Error | None = None
         deadline = now() + nodes.timeout_s + extra_s
         patience_s = min(nodes.timeout_s / min(len(nodes.urls), 3), ATTEMPT_TIMEOUT_S)
         while True:
-            node = nodes.preferred
+            node, token = nodes.preferred, self.token
             try:
                 return await self.attempt(call, node, max(min(patience_s, deadline - now()), 0.01))
             except Error as raised:
                 error = raised
             failures += 1
             in_doubt |= error.in_doubt and call.method != "GET" and not call.read_only
+            if await self.replace_token(error, token):
+                continue
+            tls_failure = error if _is_tls_failure(error) else tls_failure
             if error.in_doubt or isinstance(error, Unavailable):
                 nodes.avoid(node)
             if error.code == UNTRUSTED:
@@ -237,7 +279,7 @@ class Session:
                     error = ConfigurationError(str(error), code=UNTRUSTED)
             delay_s = backoff_s(failures, error)
             if not is_transient(error) or now() + delay_s >= deadline:
-                raise _final_error(call, error, in_doubt)
+                raise _final_error(call, error, in_doubt, tls_failure)
             log.debug("retrying %s %s: %s", call.method, call.path.partition("?")[0], error)
             await self.io.sleep(delay_s)
 
@@ -282,7 +324,15 @@ async def _send_detached(session: Session, call: Call) -> None:
     await nodes.blocking_io.close()
 
 
-def _final_error(call: Call, error: Error, in_doubt: bool) -> Error:
+def _is_tls_failure(error: Error) -> bool:
+    """httpx keeps only OpenSSL's text. An unexpected end is a lost connection, as when a node stops."""
+    return error.status is None and bool(re.search(r"\[SSL: (?!UNEXPECTED_EOF)", str(error)))
+
+
+def _final_error(call: Call, error: Error, in_doubt: bool, tls_failure: Error | None) -> Error:
+    if tls_failure and error.code == "unreachable" and error is not tls_failure:
+        # A node that is merely down must not hide the cause.
+        error = Unavailable(f"{tls_failure}; {error}")
     inconclusive = error.in_doubt or error.status is None or error.status >= 500 or is_transient(error)
     if in_doubt and inconclusive and not isinstance(error, OutcomeUnknown):
         advice = "retry with the same key" if call.key else "retry the request"

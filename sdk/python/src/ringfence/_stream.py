@@ -14,6 +14,7 @@ from typing_extensions import Self
 
 from . import _fork
 from ._dual import block
+from ._log import log
 from ._session import (
     ATTEMPT_TIMEOUT_S,
     NETWORK_ERRORS,
@@ -21,7 +22,6 @@ from ._session import (
     Session,
     backoff_s,
     is_transient,
-    log,
     response_error,
 )
 from ._time import now
@@ -85,12 +85,15 @@ class Subscription:
         failures = compacted = 0
         count, path = len(self._session.nodes.urls), self._path
         while not self.closed:
+            token = self._session.token
             try:
                 return await self._read_batch(path)
             except Error as raised:
                 error = raised
             if self.closed:
                 break
+            if await self._session.replace_token(error, token):
+                continue
             failures += 1
             if error.status == 400 and path == FENCES:
                 path = "/v1/fences"  # A 0.1.0 node has no withdrawals.

@@ -11,6 +11,9 @@ import { deliverReceipts } from "./receipts.js";
 const POLL_INTERVAL_MS = 500;
 const MAX_BACKOFF_MS = 5000;
 const SNAPSHOT_WAIT_MS = 5000;
+const TOKEN_REJECTED =
+  "the cluster rejected the guard's token, so revocations do not arrive; put a new `target` token " +
+  "into the client's directory, or restart the service with it";
 
 export type Report = (message: string, cause?: unknown) => void;
 
@@ -25,6 +28,8 @@ export class Background {
     private readonly keys: Keys,
     private readonly realm: Realm,
   ) {
+    // The fences of a recreated cluster must not be stored as those of the old one.
+    client.session.cluster = keys.cluster;
     this.#follower = new Follower(engine, client, realm, this.#stop.signal);
   }
 
@@ -78,14 +83,6 @@ export class Background {
     await Promise.all(this.#tasks);
   }
 
-  /** Reads the token again, because a restore of the cluster replaces it. Returns the message for the log. */
-  #reloadToken(): string {
-    return this.client.session.reloadToken()
-      ? "the cluster rejected the guard's token; continuing with the new one from its directory"
-      : "the cluster rejected the guard's token, so revocations do not arrive; put a new `target` token " +
-          "into the client's directory, or restart the service with it";
-  }
-
   #repeat(purpose: string, step: () => Promise<void>): void {
     const loop = async () => {
       let failures = 0;
@@ -96,7 +93,7 @@ export class Background {
         } catch (error) {
           if (this.#stop.signal.aborted) return;
           const isRejected = error instanceof ApiError && error.status === 401;
-          this.engine.report(isRejected ? this.#reloadToken() : `failed to ${purpose}; retrying`, error);
+          this.engine.report(isRejected ? TOKEN_REJECTED : `failed to ${purpose}; retrying`, error);
           await this.#pause(Math.min(POLL_INTERVAL_MS * 2 ** failures++, MAX_BACKOFF_MS));
         }
       }

@@ -1,6 +1,7 @@
 /** The guard of one tenant in one PostgreSQL database. */
 import type { Pool } from "pg";
 import { Client } from "../client.js";
+import { logError } from "../log.js";
 import { Background, type Report } from "./background.js";
 import { evaluate, inTransaction } from "./database.js";
 import { Engine } from "./engine.js";
@@ -48,7 +49,7 @@ export class Guard {
     /** @internal */
     readonly defaultIsolation: string,
   ) {
-    const { pool, tenant = "default", onError = console.error } = options;
+    const { pool, tenant = "default", onError = logError } = options;
     this.#pool = pool;
     this.#settings = settings;
     this.#report = (message, cause) => onError(new Error(`ringfence: ${message}`, { cause }));

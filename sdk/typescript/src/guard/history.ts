@@ -1,4 +1,5 @@
 /** The owner's steps after a database was restored, or a cluster was recreated. */
+import { logWarning } from "../log.js";
 import { isResourceId } from "../names.js";
 import { evaluate, inTransaction } from "./database.js";
 import type { Engine } from "./engine.js";
@@ -48,7 +49,7 @@ export async function reseed(engine: Engine, grant: GrantClaims, scopes: string[
   } else if (row.scopes.includes("**") && !scopes.includes("**")) {
     engine.report(`${given} cover no written resource, so everything was reseeded`);
   }
-  console.warn(
+  logWarning(
     `ringfence: reseeded ${row.resources - row.uncovered} of ${row.resources} resources at fence ${row.fence}; ` +
       `versions continue above ${version_floor}`,
   );
@@ -76,7 +77,7 @@ export async function reportOtherClusters(engine: Engine, { cluster, tenant }: R
   ]);
   for (const { cluster: other, records, unresolved } of others) {
     // A shared database is not a failure, and `onError` may end the process.
-    console.warn(
+    logWarning(
       `ringfence: the database has ${records} records (${unresolved} unresolved) of another cluster, and retries of their ` +
         `keys are rejected; call \`guard.adopt("${other}")\` if this cluster replaces it, or ` +
         `\`guard.discard("${other}")\` to ignore them. In SQL, with 'adopt' or 'discard': ` +

@@ -17,7 +17,7 @@ export function withinTakeover(context: Context, { resource }: OperationRequest)
   if (!takeover || takeover.isFinished || context.run) return context;
   const { client, run, lease, writeSet } = takeover;
   // A client with another token may belong to another cluster or tenant.
-  if (client.session.token !== context.client.session.token) return context;
+  if (!client.session.hasCredentialOf(context.client.session)) return context;
   lease.check();
   return { client, run, lease: writeSet.some(({ scope }) => covers(scope, resource)) ? lease : undefined };
 }

@@ -3,6 +3,7 @@ import { fromProblem, messageOf, OutcomeUnknown, Unavailable } from "../errors.j
 import { backoffMs, now, timerMs } from "../time.js";
 import type { Problem } from "../types.js";
 import { type Nodes, NotSent } from "./nodes.js";
+import { isCertificateRejected } from "./tls.js";
 import { isTransient, parseJson, parseProblem, locate } from "./wire.js";
 
 /** A healthy node responds within this time. */
@@ -19,6 +20,8 @@ export interface PreparedRequest {
   body?: string;
   key?: string;
   readOnly: boolean;
+  /** Whether an earlier call with this request may have taken effect. */
+  inDoubt?: boolean;
   urgent: boolean;
   timeoutMs: number;
   waitMs: number;
@@ -54,6 +57,8 @@ export class Call<T> {
   #unanswered = false;
   #lastProblem?: Problem;
   #lastFailure = "no response in time";
+  /** Kept apart, so that a node that is merely down does not hide it. */
+  #tlsFailure?: string;
 
   static send<T>(nodes: Nodes, request: PreparedRequest): Promise<Reply<T>> {
     return new Promise((resolve, reject) => {
@@ -69,6 +74,7 @@ export class Call<T> {
     private readonly reject: (error: unknown) => void,
   ) {
     this.#deadline = now() + request.timeoutMs + request.waitMs;
+    this.#unanswered = request.inDoubt ?? false;
     request.signal?.addEventListener("abort", this.#onAbort);
   }
 
@@ -127,8 +133,11 @@ export class Call<T> {
       if (this.#inFlight.delete(attempt)) this.#onResponse(attempt, response.statusCode, text);
     } catch (error) {
       if (!this.#inFlight.delete(attempt)) return;
-      this.#unanswered ||= !(error instanceof NotSent);
-      this.#retry(attempt, messageOf(error));
+      this.#unanswered ||= !(error instanceof NotSent || isCertificateRejected(error));
+      const url = this.nodes.url(attempt.node);
+      const cause = this.nodes.tls.report(url, error);
+      if (cause) this.#tlsFailure = `${url}: ${cause}`;
+      this.#retry(attempt, cause ?? messageOf(error));
     }
   }
 
@@ -175,7 +184,8 @@ export class Call<T> {
 
   #giveUp(): void {
     const { method, path, key } = this.request;
-    const what = `${method} ${path} (${this.#lastFailure})`;
+    const failures = new Set([this.#tlsFailure ?? this.#lastFailure, this.#lastFailure]);
+    const what = `${method} ${path} (${[...failures].join("; ")})`;
     if (this.#inDoubt) {
       const next = key ? "retry with the same idempotency key" : "retry it";
       this.#fail(new OutcomeUnknown(`the outcome of ${what} is unknown; ${next}`, { key }));

@@ -2,6 +2,7 @@
 import { Agent, buildConnector } from "undici/index.js";
 import { messageOf, RingfenceError } from "../errors.js";
 import type { Settings } from "./settings.js";
+import { isCertificateRejected, type Tls } from "./tls.js";
 
 const POOLED_CONNECTIONS = 64;
 const CONNECT_TIMEOUT_MS = 3000;
@@ -14,23 +15,19 @@ export class Nodes {
   readonly urls: readonly string[];
   readonly timeoutMs: number;
   readonly compactGrants: boolean;
+  readonly tls: Tls;
   readonly pooled: Agent;
   /** For renewals, which must not queue behind other calls, and for waits and streams, which would block them. */
   readonly unlimited: Agent;
   preferred = 0;
   closed = false;
 
-  constructor({ urls, timeoutMs, compactGrants, secureContext }: Settings) {
+  constructor({ urls, timeoutMs, compactGrants, tls }: Settings) {
     this.urls = urls;
     this.timeoutMs = timeoutMs;
     this.compactGrants = compactGrants;
-    const connector = buildConnector({ secureContext, timeout: CONNECT_TIMEOUT_MS });
-    const connect: buildConnector.connector = (target, done) =>
-      connector(target, (...result) => {
-        if (result[0]) done(new NotSent(messageOf(result[0]), { cause: result[0] }), null);
-        else done(...result);
-      });
-    const options = { connect, headersTimeout: 0, bodyTimeout: 0 };
+    this.tls = tls;
+    const options = { connect: connectorFor(tls), headersTimeout: 0, bodyTimeout: 0 };
     this.pooled = new Agent({ ...options, connections: POOLED_CONNECTIONS });
     this.unlimited = new Agent(options);
   }
@@ -47,6 +44,24 @@ export class Nodes {
     this.closed = true;
     await Promise.all([this.pooled.destroy(), this.unlimited.destroy()]);
   }
+}
+
+function connectorFor(tls: Tls): buildConnector.connector {
+  let secureContext: ReturnType<Tls["context"]>;
+  let connector: buildConnector.connector | undefined;
+  return (target, done) => {
+    const previous = secureContext;
+    secureContext = tls.context();
+    // A new connector also has no sessions to resume, which would skip the new certificates.
+    if (!connector || secureContext !== previous)
+      connector = buildConnector({ secureContext, timeout: CONNECT_TIMEOUT_MS });
+    return connector(target, (error, socket) => {
+      if (error) return done(new NotSent(messageOf(error), { cause: error }), null);
+      // Node leaves the socket open after a TLS alert, and undici would report only the end that follows.
+      socket.once("error", (cause: Error) => isCertificateRejected(cause) && socket.destroy(cause));
+      done(null, socket);
+    });
+  };
 }
 
 export function closedError(): RingfenceError {

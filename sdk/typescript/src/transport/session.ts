@@ -1,7 +1,8 @@
-import { ConfigurationError, InvalidRequest } from "../errors.js";
+import { ApiError, ConfigurationError, InvalidRequest, RingfenceError } from "../errors.js";
 import { checkDuration } from "../time.js";
-import { Call, type Reply } from "./call.js";
+import { Call, type PreparedRequest, type Reply } from "./call.js";
 import { closedError, type Nodes } from "./nodes.js";
+import type { TokenSource } from "./settings.js";
 import { quoteKey, toJson } from "./wire.js";
 
 const METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE"];
@@ -26,12 +27,14 @@ export interface SendOptions extends CallOptions {
 
 /** A credential on shared connections. */
 export class Session {
+  /** If set, a new token is used only with this cluster. */
+  cluster?: string;
   #token?: string;
 
   constructor(
     readonly nodes: Nodes,
     token?: string,
-    private readonly loadToken?: () => string | undefined,
+    private readonly source?: TokenSource,
   ) {
     this.#token = token;
   }
@@ -40,16 +43,35 @@ export class Session {
     return this.#token;
   }
 
-  /** Reads the token from its source again, and returns whether it has changed. */
-  reloadToken(): boolean {
-    const previous = this.#token;
+  /** Returns whether both have one token or one source, from which only one may have reloaded yet. */
+  hasCredentialOf(other: Session): boolean {
+    return (
+      this.#token === other.token || (this.source !== undefined && this.source.name === other.source?.name)
+    );
+  }
+
+  /**
+   * Returns whether `error` rejects the token `sent`, and another one has taken its place.
+   *
+   * A token is replaced only after its rejection, because a half-written one looks like any other.
+   */
+  async replaceToken(error: unknown, sent: string | undefined): Promise<boolean> {
+    if (!(error instanceof ApiError) || error.status !== 401) return false;
+    if (this.#token !== sent) return true;
     try {
-      this.#token = this.loadToken?.() ?? previous;
-    } catch (error) {
-      // The file can be missing or incomplete while it is being replaced.
-      if (!(error instanceof ConfigurationError)) throw error;
+      const token = this.source?.read() ?? sent;
+      if (token !== sent && (await this.#isSameCluster())) this.#token = token;
+    } catch (cause) {
+      // The rejection remains the caller's error, because it says whether the request is in doubt.
+      if (!(cause instanceof RingfenceError)) throw cause;
     }
-    return this.#token !== previous;
+    return this.#token !== sent;
+  }
+
+  async #isSameCluster(): Promise<boolean> {
+    if (!this.cluster) return true;
+    const { body } = await new Session(this.nodes).send<{ cluster: string }>("GET", "/.well-known/jwks.json");
+    return body.cluster === this.cluster;
   }
 
   headers(path: string): Record<string, string> {
@@ -75,7 +97,7 @@ export class Session {
     if (body !== undefined) headers["content-type"] = "application/json";
     if (key !== undefined) headers["idempotency-key"] = quoteKey(key);
     if (this.nodes.compactGrants) headers.prefer = "compact-grant";
-    return Call.send<T>(this.nodes, {
+    return this.#call<T>({
       method,
       path,
       headers,
@@ -87,5 +109,16 @@ export class Session {
       waitMs,
       signal,
     });
+  }
+
+  async #call<T>(request: PreparedRequest): Promise<Reply<T>> {
+    const sent = this.#token;
+    try {
+      return await Call.send<T>(this.nodes, request);
+    } catch (error) {
+      if (!(await this.replaceToken(error, sent))) throw error;
+      const headers = { ...request.headers, ...this.headers(request.path) };
+      return Call.send<T>(this.nodes, { ...request, headers, inDoubt: (error as ApiError).inDoubt });
+    }
   }
 }

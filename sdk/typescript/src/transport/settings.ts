@@ -1,10 +1,9 @@
-import { readFileSync } from "node:fs";
 import { resolve } from "node:path";
-import { createSecureContext, type SecureContext } from "node:tls";
-import { ConfigurationError, messageOf } from "../errors.js";
+import { ConfigurationError } from "../errors.js";
 import { rejectUnknown } from "../options.js";
 import { checkDuration } from "../time.js";
 import { findCa, readToken, readUrls } from "./directory.js";
+import { Tls } from "./tls.js";
 
 /** The options of a client. It ignores proxy variables. */
 export interface ClientOptions {
@@ -31,11 +30,17 @@ export interface ClientOptions {
   compactGrants?: boolean;
 }
 
+/** The directory and role from which a token was read. */
+export interface TokenSource {
+  name: string;
+  read: () => string | undefined;
+}
+
 export interface Settings {
   urls: string[];
   token?: string;
-  loadToken: () => string | undefined;
-  secureContext?: SecureContext;
+  tokenSource?: TokenSource;
+  tls: Tls;
   timeoutMs: number;
   compactGrants: boolean;
 }
@@ -63,12 +68,15 @@ export function resolveSettings(options: ClientOptions): Settings {
     throw new ConfigurationError("no cluster specified; pass `url`, or set RINGFENCE_URL or RINGFENCE_DIR");
   // The process may change its working directory before the token is read again.
   const tokenDir = dir && resolve(dir);
-  const loadToken = () => checkToken(token ?? (tokenDir ? readToken(tokenDir, role) : undefined));
+  const tokenSource =
+    token == null && tokenDir
+      ? { name: `${role} ${tokenDir}`, read: () => checkToken(readToken(tokenDir, role)) }
+      : undefined;
   return {
     urls: urls.map(baseUrl),
-    token: loadToken(),
-    loadToken,
-    secureContext: loadTls(caFile, certFile, keyFile),
+    token: tokenSource ? tokenSource.read() : checkToken(token),
+    tokenSource,
+    tls: new Tls({ ca: caFile, cert: certFile, key: keyFile }),
     timeoutMs: checkDuration("timeoutMs", timeoutMs),
     compactGrants,
   };
@@ -87,19 +95,4 @@ function baseUrl(text: string, index: number): string {
     return url.href.replace(/\/+$/, "");
   // The text is left out because it may contain a password.
   throw new ConfigurationError(`node URL ${index + 1} is invalid; use http://HOST:PORT or https://HOST:PORT`);
-}
-
-function loadTls(caFile?: string, certFile?: string, keyFile?: string): SecureContext | undefined {
-  if (!certFile !== !keyFile) throw new ConfigurationError("mutual TLS needs both `certFile` and `keyFile`");
-  if (!caFile && !certFile) return undefined;
-  try {
-    const [ca, cert, key] = [caFile, certFile, keyFile].map((file) =>
-      file ? readFileSync(file) : undefined,
-    );
-    // Node accepts any content as a list of CAs, and then trusts no server.
-    if (ca && !ca.includes("CERTIFICATE-----")) throw new Error(`${caFile} has no PEM certificate`);
-    return createSecureContext({ ca, cert, key });
-  } catch (cause) {
-    throw new ConfigurationError(`failed to load the TLS files: ${messageOf(cause)}`, { cause });
-  }
 }

@@ -51,6 +51,7 @@ export async function* follow<T>(
   const compacted = new Set<string>();
   for (let node = nodes.preferred; !stopped(); node++) {
     const base = nodes.url(node);
+    const { token } = session;
     let pauseMs = 0;
     try {
       for await (const batch of read<T>(session, base, path, { ...options, after })) {
@@ -62,6 +63,8 @@ export async function* follow<T>(
       }
     } catch (error) {
       if (stopped()) return;
+      if (await session.replaceToken(error, token)) continue;
+      const cause = nodes.tls.report(base, error) ?? messageOf(error);
       if (hasCode(error, "revision_compacted")) {
         // Another node may have more history, so give up only after a full round.
         if (compacted.has(base)) throw error;
@@ -69,7 +72,7 @@ export async function* follow<T>(
       } else if (error instanceof RingfenceError) {
         throw error;
       } else if (now() >= openBy) {
-        throw new Unavailable("unavailable", `no node served ${path} (${base}: ${messageOf(error)})`);
+        throw new Unavailable("unavailable", `no node served ${path} (${base}: ${cause})`);
       }
       if (error instanceof Throttled) pauseMs = Math.min(error.retryAfterMs, openBy - now());
     }

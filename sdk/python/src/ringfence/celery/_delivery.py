@@ -1,6 +1,5 @@
 """Handles one delivery of a message that carries an assignment."""
 
-import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -11,6 +10,7 @@ from celery.exceptions import Ignore, Reject, Retry
 
 from .._client import Client
 from .._handles import TakenLease
+from .._log import log
 from ..errors import (
     AssignmentError,
     AssignmentFinished,
@@ -25,7 +25,6 @@ from ..errors import (
 )
 
 AWAITED_RESULT = "ringfence_awaited_result"
-log = logging.getLogger("ringfence")
 
 
 @dataclass

@@ -40,16 +40,18 @@ class Background:
 
     def follow(self, client: Client, revocations: Revocations) -> None:
         """Record the current fences before returning, so that a restart does not admit a revoked lease."""
+        # The fences of a recreated cluster must not be stored as those of the old one.
+        client._session.credential.cluster = self._keys.cluster
         self._follower = follower = Follower(client, self._realm, revocations)
         self.record_snapshot(client)
-        read = self._reloading_token(client, lambda _: follower.read())
+        read = self._reporting_rejection(client, lambda _: follower.read())
         self._repeat("follow the fences stream", read, _RETRY_DELAY_S, at_once=True)
         self._repeat("store the fences stream", follower.store_received, _RETRY_DELAY_S, at_once=True)
 
     def record_snapshot(self, client: Client) -> None:
         if self._follower:
             with closing(Link(self._database)) as link:
-                self._reloading_token(client, self._follower.store_snapshot)(link)
+                self._reporting_rejection(client, self._follower.store_snapshot)(link)
 
     def deliver_receipts(self, client: Client) -> None:
         def deliver(link: Link) -> None:
@@ -57,7 +59,9 @@ class Background:
                 if not deliver_next(client, link, self._realm):
                     self._stopped.wait(_POLL_INTERVAL_S)
 
-        self._repeat("deliver receipts", self._reloading_token(client, deliver), _RETRY_DELAY_S, at_once=True)
+        self._repeat(
+            "deliver receipts", self._reporting_rejection(client, deliver), _RETRY_DELAY_S, at_once=True
+        )
 
     def maintain(self, key_refresh_s: float, retention_ms: int) -> None:
         def evict(link: Link) -> None:
@@ -89,29 +93,26 @@ class Background:
         thread.start()
         self._threads.append(thread)
 
-    def _reloading_token(self, client: Client, task: Task) -> Task:
+    def _reporting_rejection(self, client: Client, task: Task) -> Task:
         def run(link: Link) -> None:
             try:
                 task(link)
             except Error as error:
-                if error.status != 401:
-                    raise
-                self._reload_token(client)
-                task(link)
+                if error.status == 401:
+                    self._report_rejection(client)
+                raise
 
         return run
 
-    def _reload_token(self, client: Client) -> None:
-        directory = client._token_directory
+    def _report_rejection(self, client: Client) -> None:
+        directory = client._session.credential.directory
         log.error(
             "the cluster rejected the guard's token, so revocations go unnoticed; %s",
             f"reading it again from {directory}, which must have a valid `target` token"
             if directory
             else "restart the service with a new `target` token",
         )
-        # The fences of a recreated cluster must not be stored as those of the old one.
         if (cluster := client.jwks()["cluster"]) != self._keys.cluster:
             raise ConfigurationError(
                 f"cluster {cluster} has replaced {self._keys.cluster}; restart the service to trust it"
             )
-        client._reload_token()

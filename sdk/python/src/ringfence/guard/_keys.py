@@ -3,7 +3,6 @@
 import base64
 import hashlib
 import json
-import logging
 import math
 import threading
 import time
@@ -12,10 +11,11 @@ from collections.abc import Callable
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+from .._log import guard_log
 from ..errors import ConfigurationError, Error
 from ._rejection import Json, Rejection
 
-log = logging.getLogger("ringfence.guard")
+log = guard_log
 
 GRANT = "ringfence-grant+jwt"
 APPROVAL = "ringfence-approval+jwt"

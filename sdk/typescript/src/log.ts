@@ -1,0 +1,18 @@
+/** Keeps the SDK's own output from ending the process. */
+
+const ignore = () => {};
+
+/** Call this before any output. Without a listener, a failed write to standard error can be an uncaught exception. */
+export function tolerateStderrErrors(): void {
+  if (!process.stderr.listeners("error").includes(ignore)) process.stderr.on("error", ignore);
+}
+
+export function logWarning(message: string): void {
+  tolerateStderrErrors();
+  console.warn(message);
+}
+
+export function logError(error: Error): void {
+  tolerateStderrErrors();
+  console.error(error);
+}

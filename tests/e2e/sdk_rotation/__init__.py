@@ -1,0 +1,1 @@
+"""Long-running SDK processes during maintenance."""
