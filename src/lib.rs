@@ -21,9 +21,11 @@ pub mod node;
 pub mod raft;
 #[cfg(test)]
 mod scenarios;
+mod service;
 #[cfg(test)]
 mod simulated;
 mod stages;
+mod stderr;
 pub mod storage;
 pub mod tasks;
 mod telemetry;

@@ -159,7 +159,10 @@ async fn perform(
     over.cancel();
     join_agents(agents).await?;
     played?;
-    record_final_state(&scenario, &progress).await
+    record_final_state(&scenario, &progress).await?;
+    onlookers.shutdown().await;
+    scenario.restore_last_backup().await;
+    Ok(())
 }
 
 /// Upgrades the nodes one by one, runs the faults, and checks that the feature level rose.

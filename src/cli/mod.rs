@@ -132,6 +132,7 @@ pub fn main() -> ExitCode {
     };
     let retry_mode = cli.command.retry_mode();
     let code = execute(cli).unwrap_or_else(|failure| failure.report(retry_mode));
+    crate::stderr::flush();
     shared::signals::repeat_interrupt();
     code
 }
@@ -159,7 +160,7 @@ fn execute(cli: Cli) -> Result<ExitCode, Failure> {
 fn dispatch(cli: Cli) -> Result<ExitCode, Failure> {
     let Cli { target, output, command } = cli;
     match command {
-        Command::Serve(args) => serve::run(args),
+        Command::Serve(args) => serve::run(&args),
         Command::Up(args) => block_on(up::run(args)),
         Command::Demo(args) => block_on(demo::run(args)),
         Command::Ui(args) => block_on(ui::run(args, &target, output)),

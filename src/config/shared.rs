@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 /// Nodes may keep the same content at different paths.
 fn content(file: Option<&PathBuf>) -> Option<String> {
-    Some(ringfence_input::file::read_config(file?).ok()?.trim().to_owned())
+    Some(ringfence_input::file::read_config(file.filter(|file| file.is_file())?).ok()?.trim().to_owned())
 }
 
 /// Returns a list whose order does not matter.
@@ -60,6 +60,30 @@ impl Config {
             ("webhooks", sorted(self.webhooks.iter().map(webhook))),
             ("proxy", proxy.into()),
         ];
+        self.hashes(sections)
+    }
+
+    /// Adds the sections that differ for a while during a rotation or a rolling restart. Only `doctor` compares them.
+    pub(crate) fn compared_hashes(&self) -> BTreeMap<String, u32> {
+        let keys = self
+            .signing
+            .key_files
+            .iter()
+            .map(|file| content(Some(file)).map(|pem| pem.split_whitespace().collect::<String>()));
+        let mut hashes = self.hashes([
+            ("auth", json!(content(Some(&self.auth.operator_token_file)))),
+            ("signing", json!(keys.collect::<Vec<_>>())),
+            ("audit", json!([self.audit.keep_days, self.audit.max_keep_days])),
+            ("operations", json!(self.operations.retention_days)),
+            ("raft", json!([self.raft.heartbeat_ms, self.raft.election_ms])),
+            ("metrics", json!(self.metrics.require_token)),
+            ("tls", json!([self.tls.api().is_some(), self.tls.require_client_cert])),
+        ]);
+        hashes.extend(self.shared_hashes());
+        hashes
+    }
+
+    fn hashes<const N: usize>(&self, sections: [(&str, Value); N]) -> BTreeMap<String, u32> {
         let key = content(self.audit.key_file.as_ref());
         let hash = |(section, value): (&str, Value)| {
             let digest = Sha256::digest(json!(["ringfence/settings", key, section, value]).to_string());

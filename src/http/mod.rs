@@ -36,6 +36,7 @@ pub use app::{App, Settings, SettingsError};
 #[cfg(test)]
 pub(crate) use connection::in_process::InProcess;
 pub use connection::serve;
+pub(crate) use handlers::cluster_health::HealthResponse;
 pub use handlers::metrics::describe as describe_metrics;
 pub use middleware::auth::{SecretHash, TOKEN_PREFIX};
 

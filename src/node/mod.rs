@@ -3,12 +3,16 @@
 //! On shutdown, a node stops accepting requests, finishes those in progress, transfers leadership, stops Raft
 //! and flushes pending log writes. If consensus fails, the node exits with an error instead of running
 //! partially.
+mod check;
 mod console;
 mod huge_pages;
+mod membership_record;
 mod secrets;
 
+pub(crate) use check::check;
 pub(crate) use huge_pages::defer_huge_pages;
-pub(crate) use secrets::read_audit_key;
+pub(crate) use membership_record::MembershipRecord;
+pub(crate) use secrets::{read_audit_key, read_key, read_token};
 
 use crate::{
     audit::JournalConfig,
@@ -20,6 +24,7 @@ use crate::{
     webhooks::Destination,
 };
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
+use std::path::Path;
 use std::{
     io,
     net::SocketAddr,
@@ -112,12 +117,19 @@ async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, Nod
 /// # Errors
 /// Returns [`NodeError`] if the node cannot start or stops unexpectedly.
 pub fn serve(config: Config, bootstrap: bool) -> Result<(), NodeError> {
+    serve_from(None, config, bootstrap)
+}
+
+/// [`serve`], for a configuration from `file`.
+pub(crate) fn serve_from(file: Option<&Path>, config: Config, bootstrap: bool) -> Result<(), NodeError> {
+    let record = file.map(|file| MembershipRecord::of(file, &config)).unwrap_or_default();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         let stop = CancellationToken::new();
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         let listeners = Listeners::bind(&config).await?;
+        let reloads = report_reloads(file, config.clone(), signal(SignalKind::hangup())?);
         let asked = async {
             tokio::select! {
                 // Both are cancel safe.
@@ -129,13 +141,34 @@ pub fn serve(config: Config, bootstrap: bool) -> Result<(), NodeError> {
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            // This branch only forwards the signal and never completes.
+            // These two only act on signals, and never complete.
             () = asked => Ok(()),
-            result = run(config, bootstrap, listeners, stop.clone()) => result,
+            () = reloads => Ok(()),
+            result = run_with(record, config, bootstrap, listeners, stop.clone()) => result,
         }
     });
     runtime.shutdown_timeout(Duration::from_secs(5));
     result
+}
+
+/// Responds to SIGHUP. Certificates are reloaded without it, and every other change needs a restart.
+async fn report_reloads(file: Option<&Path>, config: Config, mut hangups: tokio::signal::unix::Signal) {
+    let content = || {
+        (
+            file.filter(|file| file.is_file()).and_then(|file| std::fs::read(file).ok()),
+            config.compared_hashes(),
+        )
+    };
+    let loaded = content();
+    while hangups.recv().await.is_some() {
+        if content() == loaded {
+            tracing::info!("received SIGHUP; certificates are reloaded when they change");
+        } else {
+            tracing::warn!(
+                "the configuration or one of its keys has changed; restart the node to apply that"
+            );
+        }
+    }
 }
 
 /// Runs a node until `stop` is cancelled or a fatal error occurs.
@@ -150,14 +183,24 @@ pub async fn run(
     listeners: Listeners,
     stop: CancellationToken,
 ) -> Result<(), NodeError> {
+    run_with(MembershipRecord::default(), config, bootstrap, listeners, stop).await
+}
+
+async fn run_with(
+    record: MembershipRecord,
+    config: Config,
+    bootstrap: bool,
+    listeners: Listeners,
+    stop: CancellationToken,
+) -> Result<(), NodeError> {
     config.validate()?;
     let api = api_url(&config, listeners.api.local_addr()?);
     let settings = settings(&config, &api)?;
-    let proxy = config.load_proxy()?;
-    let webhooks: Vec<_> =
-        config.webhooks.iter().map(|it| Destination::load(it, proxy.as_ref())).collect::<Result<_, _>>()?;
+    let webhooks = webhooks(&config)?;
     let metrics = recorder()?;
     let tasks = Tasks::new(CancellationToken::new());
+    // If the start fails, the tasks that end with it are not the cause.
+    let _stops_tasks = tasks.stop().clone().drop_guard();
     let tls = config.tls.api().map(|files| Reloader::start(ApiSource::new(files), &tasks)).transpose()?;
     let consensus_config =
         consensus_config(&config, &settings, api.clone(), peer_transport(&config, &tasks)?)?;
@@ -170,6 +213,8 @@ pub async fn run(
         started = Consensus::start(consensus_config, listeners.peers, &tasks) => started?,
     };
     publish_settings(&config, &consensus);
+    consensus.set_bootstrap_hint(record.loss(&config.node.data_dir));
+    tasks.spawn("membership record", ExitPolicy::Fine, record.follow(consensus.clone()));
     let draining = CancellationToken::new();
     tasks.spawn("metrics", ExitPolicy::StopsNode, run_metrics_upkeep(metrics.clone()));
     tasks.spawn("huge pages", ExitPolicy::Fine, huge_pages::enable_under_load(consensus.clone()));
@@ -200,6 +245,7 @@ pub async fn run(
         io::Result::Ok(())
     })?;
     tracing::info!(node = config.node.id, %api, peer = config.advertised_peer(), "the node is up");
+    crate::service::ready();
     let result = until_stopped(&config, bootstrap, &consensus, &stop, &tasks).await;
     tasks.expect_exits();
     draining.cancel();
@@ -213,11 +259,11 @@ pub async fn run(
 
 /// Lets `doctor` and the alerts find settings that differ between nodes.
 fn publish_settings(config: &Config, consensus: &Consensus) {
-    let hashes = config.shared_hashes();
-    for (section, hash) in &hashes {
+    for (section, hash) in &config.shared_hashes() {
         metrics::gauge!("ringfence_shared_settings_hash", "section" => section.clone()).set(*hash);
     }
-    consensus.bulletin().set_settings(hashes);
+    consensus.bulletin().set_settings(config.compared_hashes());
+    consensus.load_last_backup();
 }
 
 async fn until_stopped(
@@ -272,11 +318,21 @@ pub(crate) fn api_url(config: &Config, listens: SocketAddr) -> String {
     format!("{scheme}://{address}")
 }
 
-fn peer_transport(config: &Config, tasks: &Tasks) -> Result<PeerTransport, ConfigError> {
-    let Some(files) = config.tls.peers() else { return Ok(PeerTransport::Plain) };
+fn webhooks(config: &Config) -> Result<Vec<Destination>, ConfigError> {
+    let proxy = config.load_proxy()?;
+    config.webhooks.iter().map(|it| Destination::load(it, proxy.as_ref())).collect()
+}
+
+pub(crate) fn peer_source(config: &Config) -> Result<Option<PeerSource>, ConfigError> {
+    let Some(files) = config.tls.peers() else { return Ok(None) };
     let name = PeerName::new(&config.cluster.name, config.node.id)
         .map_err(|error| ConfigError::Invalid(format!("cluster.name: {error}")))?;
-    Ok(PeerTransport::Tls(Reloader::start(PeerSource::new(files, name), tasks)?))
+    Ok(Some(PeerSource::new(files, name)))
+}
+
+fn peer_transport(config: &Config, tasks: &Tasks) -> Result<PeerTransport, ConfigError> {
+    peer_source(config)?
+        .map_or(Ok(PeerTransport::Plain), |source| Reloader::start(source, tasks).map(PeerTransport::Tls))
 }
 
 fn consensus_config(
@@ -307,9 +363,8 @@ fn consensus_config(
 }
 
 fn settings(config: &Config, api: &str) -> Result<Settings, NodeError> {
-    let signers =
-        config.signing.key_files.iter().map(|file| secrets::read_key(file)).collect::<Result<_, _>>()?;
-    let operator_token = secrets::read_token(&config.auth.operator_token_file)?;
+    let signers = config.signing.key_files.iter().map(|file| read_key(file)).collect::<Result<_, _>>()?;
+    let operator_token = read_token(&config.auth.operator_token_file)?;
     Ok(Settings {
         signers,
         operator_token: SecretHash::of(&operator_token),

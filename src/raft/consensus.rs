@@ -162,6 +162,7 @@ impl Consensus {
             .map_err(|error| StartError::Raft(error.to_string()))?;
         let shared = Arc::new(Shared {
             bulletin: peer_status::bulletin::Bulletin::default(),
+            transferred_term: 0.into(),
             server: raft.server_metrics(),
             leadership: watch::Sender::default(),
             position: replica.watch(),

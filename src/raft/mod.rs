@@ -30,6 +30,7 @@ pub use config::ConsensusConfig;
 pub use consensus::{Consensus, MemberStatus, Status};
 pub use membership::bootstrap::BootstrapError;
 pub use membership::{ChangeProgress, MemberChange, MembersError};
+pub(crate) use peer_status::problems::{HealthProblem, clock_problem};
 pub(crate) use pipeline::grant_reports::GrantReport;
 pub(crate) use pipeline::history::{Compacted, History, HistoryEntry};
 pub use pipeline::waiters::{WaitOutcome, WaiterHandle};

@@ -52,6 +52,8 @@ pub(crate) struct Shared {
     pub(crate) crash: CrashDetector,
     /// The term and the successor of the latest leadership transfer that this node began.
     pub(crate) transfer: watch::Sender<Option<(u64, u64)>>,
+    /// The latest term whose leader announced a transfer to this node.
+    pub(crate) transferred_term: std::sync::atomic::AtomicU64,
     /// Time without a quorum acknowledgement after which a leader rejects requests.
     pub(crate) silence_limit: Duration,
     /// The health of the local disk.
@@ -201,6 +203,7 @@ impl Shared {
 
 /// Tracks leader changes until Raft stops.
 pub(crate) async fn follow_leadership(shared: Arc<Shared>) {
+    let mut led_term = None;
     let mut server = shared.server.clone();
     loop {
         shared.local_identity.set_addresses(
@@ -220,10 +223,30 @@ pub(crate) async fn follow_leadership(shared: Arc<Shared>) {
             && (now.leader, now.term) != (known.leader, known.term)
         {
             metrics::counter!("ringfence_leader_changes_total").increment(1);
+            if led_term
+                .replace(now.term)
+                .is_some_and(|ended| ended != now.term && shared.ended_unplanned(ended))
+            {
+                metrics::counter!("ringfence_failovers_total").increment(1);
+            }
             tracing::info!(leader, term = now.term, this_node = now.mine, "the leader has changed");
         }
         if server.changed().await.is_err() {
             return;
         }
+    }
+}
+
+impl Shared {
+    /// Whether the leader of `term` was replaced without a transfer. Only voters are notified of one.
+    fn ended_unplanned(&self, term: u64) -> bool {
+        let is_voter = self
+            .server
+            .borrow_watched()
+            .membership_config
+            .voter_ids()
+            .any(|id| id == self.local_identity.node());
+        let own = self.transfer.borrow().map_or(0, |(term, _)| term);
+        is_voter && own.max(self.transferred_term.load(std::sync::atomic::Ordering::Relaxed)) < term
     }
 }

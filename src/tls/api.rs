@@ -1,7 +1,8 @@
 //! TLS for the API listener.
+use super::status;
 use super::{
     Source, Stream,
-    material::{export_expiry, file_error, identity, provider, roots},
+    material::{file_error, identity, provider, roots},
 };
 use crate::config::{ApiTlsFiles, ConfigError};
 use rustls::{
@@ -48,14 +49,24 @@ impl Source for ApiSource {
         let (chain, key) = identity(("tls.api_cert_file", &self.0.cert), ("tls.api_key_file", &self.0.key))?;
         let verifier = self.client_verifier()?;
         let unusable = |error| file_error("tls.api_cert_file", &self.0.cert, &with_key(&error, &self.0.key));
-        let leaf = chain[0].clone();
-        let config = ServerConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .and_then(|builder| builder.with_client_cert_verifier(verifier).with_single_cert(chain, key));
+
+        let config =
+            ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().and_then(
+                |builder| builder.with_client_cert_verifier(verifier).with_single_cert(chain.clone(), key),
+            );
         let mut config = config.map_err(unusable)?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        export_expiry(Self::LISTENER, &leaf);
-        Ok(ApiTls(Arc::new(config)))
+        Ok(ApiTls { config: Arc::new(config), chain })
+    }
+
+    fn flaw(&self, loaded: &ApiTls) -> Option<ConfigError> {
+        let problem = ringfence_connect::CertificateFacts::of(&loaded.chain[0])?.date_problem()?;
+        Some(file_error("tls.api_cert_file", &self.0.cert, &problem))
+    }
+
+    fn publish(&self, loaded: &ApiTls) {
+        status::set_certificate(Self::LISTENER, &loaded.chain[0]);
+        status::set_api_issuers(&loaded.chain);
     }
 }
 
@@ -65,12 +76,19 @@ fn with_key(error: &rustls::Error, key: &Path) -> String {
 
 /// The TLS configuration of the API listener. Supports TLS 1.3 and 1.2.
 #[derive(Debug)]
-pub struct ApiTls(Arc<ServerConfig>);
+pub struct ApiTls {
+    config: Arc<ServerConfig>,
+    chain: Vec<rustls::pki_types::CertificateDer<'static>>,
+}
 
 impl ApiTls {
     /// Performs the handshake with a client. The caller must apply a timeout.
     pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
-        let stream = TlsAcceptor::from(Arc::clone(&self.0)).accept(stream).await?;
+        let client = stream.peer_addr()?.ip();
+        let stream = TlsAcceptor::from(Arc::clone(&self.config))
+            .accept(stream)
+            .await
+            .inspect_err(|error| status::note_failed_handshake(client, error))?;
         Ok(Stream::Tls(Box::new(stream.into())))
     }
 }

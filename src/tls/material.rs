@@ -1,19 +1,12 @@
 //! Loading of certificates and keys from PEM files.
 use crate::{clock, config::ConfigError};
 use ringfence_connect::IdentityError;
-use ringfence_protocol::Timestamp;
 use rustls::{
     RootCertStore,
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
 };
-use std::{
-    collections::BTreeMap,
-    path::Path,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
-use x509_cert::{Certificate, der::Decode};
+use std::{path::Path, sync::Arc, time::Duration};
 
 /// Returns the cryptography provider for all TLS connections.
 pub(super) fn provider() -> Arc<CryptoProvider> {
@@ -70,44 +63,10 @@ pub(crate) fn outbound_connector(
     proxy: Option<&ringfence_connect::Proxy>,
 ) -> Result<ringfence_connect::Connector, ConfigError> {
     let failed = |error| file_error(key, file.unwrap_or(Path::new("the system's CA certificates")), &error);
-    let pem = file.map(ringfence_input::file::read_pem).transpose().map_err(failed)?;
-    ringfence_connect::connector_via(pem.as_deref(), proxy).map_err(failed)
+    ringfence_connect::following_connector(file, ringfence_connect::SystemCas::Ignored, proxy).map_err(failed)
 }
 
 /// Returns the current time for certificate verification.
 pub(super) fn now() -> UnixTime {
     UnixTime::since_unix_epoch(Duration::from_millis(clock::wall().unix_ms()))
-}
-
-/// The expiry time of each listener's certificate. Like the metrics, it is shared by the process.
-static EXPIRY: Mutex<BTreeMap<&str, Timestamp>> = Mutex::new(BTreeMap::new());
-
-/// Returns the earliest expiry time of the loaded certificates.
-pub(crate) fn earliest_expiry() -> Option<Timestamp> {
-    EXPIRY.lock().unwrap_or_else(PoisonError::into_inner).values().min().copied()
-}
-
-/// Returns the latest expiry time of the certificates in a PEM file.
-pub(crate) fn latest_expiry_in(pem: &[u8]) -> Option<Timestamp> {
-    let parsed =
-        CertificateDer::pem_slice_iter(pem).flatten().filter_map(|der| Certificate::from_der(&der).ok());
-    parsed.map(|certificate| expiry_of(&certificate)).max()
-}
-
-fn expiry_of(certificate: &Certificate) -> Timestamp {
-    let not_after = certificate.tbs_certificate().validity().not_after.to_unix_duration();
-    Timestamp::from_unix_ms(not_after.as_secs().saturating_mul(1000))
-}
-
-/// Exports a certificate's expiry time as a metric, in Unix seconds.
-pub(super) fn export_expiry(listener: &'static str, certificate: &CertificateDer<'_>) {
-    match Certificate::from_der(certificate) {
-        Ok(parsed) => {
-            let at = expiry_of(&parsed);
-            metrics::gauge!("ringfence_tls_certificate_expiry_seconds", "listener" => listener)
-                .set(Duration::from_millis(at.unix_ms()).as_secs_f64());
-            EXPIRY.lock().unwrap_or_else(PoisonError::into_inner).insert(listener, at);
-        }
-        Err(error) => tracing::warn!(listener, %error, "failed to read the certificate's expiry time"),
-    }
 }

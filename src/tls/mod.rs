@@ -10,11 +10,13 @@ mod api;
 mod material;
 mod peers;
 mod reload;
+pub(crate) mod status;
 mod stream;
 
 pub use crate::config::peer_name::{InvalidClusterNameError, PeerName, PeerNameMismatchError};
 pub use api::{ApiSource, ApiTls};
-pub(crate) use material::{earliest_expiry, latest_expiry_in, outbound_connector};
+pub(crate) use material::outbound_connector;
 pub use peers::{PeerSource, PeerTls};
 pub use reload::{Reloader, Source};
+pub(crate) use status::{earliest_expiry, latest_expiry_in};
 pub(crate) use stream::Stream;

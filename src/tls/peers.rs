@@ -1,7 +1,8 @@
 //! Mutual TLS between nodes, using certificates issued by the cluster's CA.
+use super::status;
 use super::{
     PeerName, Source, Stream,
-    material::{export_expiry, file_error, identity, now, provider, roots},
+    material::{file_error, identity, now, provider, roots},
 };
 use crate::config::{ConfigError, PeerTlsFiles};
 use rustls::{
@@ -86,7 +87,8 @@ impl Source for PeerSource {
         let leaf = chain[0].clone();
         let made = PeerTls::new(roots, clients, chain, private)
             .map_err(|error| refuse(format!("{error} (key file: {})", key.display())))?;
-        export_expiry(Self::LISTENER, &leaf);
+        status::set_authorities(&super::material::certificates("tls.ca_file", ca)?);
+        status::set_certificate(Self::LISTENER, &leaf);
         Ok(made)
     }
 }

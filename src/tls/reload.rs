@@ -14,7 +14,7 @@ use std::{
 /// Interval between checks for file changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before retrying a failed reload if the files have not changed.
-const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A set of files from which a configuration is loaded.
 pub trait Source: Send + Sync + 'static {
@@ -31,6 +31,14 @@ pub trait Source: Send + Sync + 'static {
     /// # Errors
     /// Returns [`ConfigError::File`] if a file is unreadable or invalid.
     fn load(&self) -> Result<Self::Loaded, ConfigError>;
+
+    /// Returns a fault that does not prevent a start, but keeps a configuration from replacing one without it.
+    fn flaw(&self, _loaded: &Self::Loaded) -> Option<ConfigError> {
+        None
+    }
+
+    /// Reports a configuration that is now in use.
+    fn publish(&self, _loaded: &Self::Loaded) {}
 }
 
 /// The most recently loaded configuration. New connections use it, and open connections are unaffected by
@@ -55,6 +63,8 @@ impl<S: Source> Reloader<S> {
         let first = fingerprint(&source);
         let current = RwLock::new(Arc::new(source.load()?));
         let live = Arc::new(Self { source, current, first });
+        metrics::counter!("ringfence_tls_reload_failures_total", "listener" => S::LISTENER).increment(0);
+        live.publish().inspect(|flaw| tracing::error!("{flaw}"));
         tasks.spawn("certificates", ExitPolicy::StopsNode, Arc::clone(&live).watch());
         Ok(live)
     }
@@ -69,7 +79,7 @@ impl<S: Source> Reloader<S> {
     /// symlinked files.
     async fn watch(self: Arc<Self>) {
         let (mut tried, mut seen) = (self.first, self.first);
-        let mut failed_at = None;
+        let mut failed_at = self.source.flaw(&self.get()).map(|_| clock::monotonic());
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let Some(now) = self.blocking(|live| fingerprint(&live.source)).await else { continue };
@@ -78,8 +88,8 @@ impl<S: Source> Reloader<S> {
             // read error.
             let is_due = failed_at.is_some_and(|at| clock::since(at) > RETRY_INTERVAL);
             if now == seen && (now != tried || is_due) {
-                tried = now;
-                let is_done = self.blocking(Self::reload).await.unwrap_or(false);
+                let is_retry = std::mem::replace(&mut tried, now) == now;
+                let is_done = self.blocking(move |live| live.reload(is_retry)).await.unwrap_or(false);
                 failed_at = (!is_done).then(clock::monotonic);
             }
             seen = now;
@@ -95,21 +105,39 @@ impl<S: Source> Reloader<S> {
         tokio::task::spawn_blocking(move || work(&live)).await.ok()
     }
 
-    /// Reloads the files and returns whether that succeeded.
-    fn reload(&self) -> bool {
-        match self.source.load() {
+    /// Reports the current configuration, and returns its flaw.
+    fn publish(&self) -> Option<ConfigError> {
+        let (current, source) = (self.get(), &self.source);
+        source.publish(&current);
+        let flaw = source.flaw(&current);
+        super::status::set_error(S::LISTENER, flaw.as_ref().map(ToString::to_string));
+        flaw
+    }
+
+    /// Reloads the files and returns whether they are good. Only the first failure of the same files is logged.
+    fn reload(&self, is_retry: bool) -> bool {
+        let is_good = self.source.flaw(&self.get()).is_none();
+        let loaded = self
+            .source
+            .load()
+            .and_then(|new| self.source.flaw(&new).filter(|_| is_good).map_or(Ok(new), Err));
+        let (error, advice) = match loaded {
             Ok(loaded) => {
                 *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(loaded);
-                tracing::info!(listener = S::LISTENER, "reloaded TLS certificates");
-                true
+                let Some(flaw) = self.publish() else {
+                    tracing::info!(listener = S::LISTENER, "reloaded TLS certificates");
+                    return true;
+                };
+                (flaw, "the previous ones were not valid either")
             }
-            Err(error) => {
-                metrics::counter!("ringfence_tls_reload_failures_total", "listener" => S::LISTENER)
-                    .increment(1);
-                tracing::error!(listener = S::LISTENER, %error, "failed to reload TLS certificates; keeping the previous ones");
-                false
-            }
+            Err(error) => (error, "keeping the previous ones"),
+        };
+        super::status::set_error(S::LISTENER, Some(error.to_string()));
+        metrics::counter!("ringfence_tls_reload_failures_total", "listener" => S::LISTENER).increment(1);
+        if !is_retry {
+            tracing::error!(listener = S::LISTENER, %error, "failed to reload TLS certificates; {advice}");
         }
+        false
     }
 }
 

@@ -5,6 +5,7 @@
 //! is no evidence for or against ringfence.
 mod clocks;
 mod disks;
+mod final_restore;
 mod members;
 mod network;
 mod processes;

@@ -85,14 +85,20 @@ impl RunContext {
 
     /// Records all operations that the cluster retains.
     pub(crate) async fn record_intents(&self) -> Result<()> {
+        for operation in self.operations().await? {
+            self.recorder.record(Event::Kept(operation.into()));
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn operations(&self) -> Result<Vec<ringfence_protocol::body::Operation>> {
+        let mut all = Vec::new();
         let client = self.access.orchestrator()?;
         let mut filter = OperationFilter::default();
         loop {
             let page = client.operations(&filter).await.context("failed to list operations")?.body;
-            for operation in page.items {
-                self.recorder.record(Event::Kept(operation.into()));
-            }
-            let Some(cursor) = page.next_cursor else { return Ok(()) };
+            all.extend(page.items);
+            let Some(cursor) = page.next_cursor else { return Ok(all) };
             filter.page = PageOf { limit: Some(MAX_PAGE), cursor: Some(cursor) };
         }
     }

@@ -1,4 +1,5 @@
 //! Client construction and request dispatch.
+use crate::token::Token;
 use crate::{
     attempts::{Attempts, Link},
     call::{Call, PreparedRequest},
@@ -66,8 +67,10 @@ pub enum BuildError {
 #[must_use]
 pub struct ClientBuilder {
     urls: Vec<String>,
-    token: Option<HeaderValue>,
+    token: Option<Token>,
     token_is_bad: bool,
+    #[cfg(feature = "tls")]
+    token_file: Option<std::path::PathBuf>,
     deadline: Option<Duration>,
     clock: Option<Arc<dyn Clock>>,
     transport: Option<Arc<dyn Transport>>,
@@ -92,7 +95,7 @@ impl ClientBuilder {
 
     /// Sets the credential: a token secret or a run credential.
     pub fn token(mut self, token: &str) -> Self {
-        match bearer(token) {
+        match Token::fixed(token) {
             Some(value) => self.token = Some(value),
             None => self.token_is_bad = true,
         }
@@ -124,6 +127,32 @@ impl ClientBuilder {
     #[cfg(feature = "tls")]
     pub fn client_certificate(mut self, pem: impl Into<Vec<u8>>, key_pem: impl Into<Vec<u8>>) -> Self {
         self.tls.identity = Some((pem.into(), key_pem.into()));
+        self
+    }
+
+    /// Like [`Self::ca_certificate`], from a file that is read again for each new connection, so that the CA can be
+    /// replaced without a restart. Unusable content leaves the previous one in use.
+    #[cfg(feature = "tls")]
+    pub fn ca_file(mut self, file: impl Into<std::path::PathBuf>) -> Self {
+        self.tls.ca_file = Some(file.into());
+        self
+    }
+
+    /// Like [`Self::client_certificate`], from files that are read again for each new connection.
+    #[cfg(feature = "tls")]
+    pub fn client_certificate_files(
+        mut self,
+        chain: impl Into<std::path::PathBuf>,
+        key: impl Into<std::path::PathBuf>,
+    ) -> Self {
+        self.tls.identity_files = Some((chain.into(), key.into()));
+        self
+    }
+
+    /// Like [`Self::token`], from a file whose changes take effect without a restart.
+    #[cfg(feature = "tls")]
+    pub fn token_file(mut self, file: impl Into<std::path::PathBuf>) -> Self {
+        self.token_file = Some(file.into());
         self
     }
 
@@ -163,6 +192,10 @@ impl ClientBuilder {
         if given < MIN_DEADLINE {
             return Err(BuildError::Deadline { given });
         }
+        #[cfg(feature = "tls")]
+        if let Some(file) = &self.token_file {
+            self.token = Some(Token::file(file).map_err(crate::tls::in_file("the token", file))?);
+        }
         if self.token_is_bad {
             return Err(BuildError::Token);
         }
@@ -199,7 +232,9 @@ impl ClientBuilder {
     #[cfg(feature = "tls")]
     fn tcp(&self, urls: &[NodeUrl]) -> Result<Arc<dyn Transport>, BuildError> {
         match urls.iter().find(|url| url.is_https()) {
-            Some(node) if self.tls.ca.is_none() => Err(BuildError::NoCa { node: node.clone() }),
+            Some(node) if self.tls.ca.is_none() && self.tls.ca_file.is_none() => {
+                Err(BuildError::NoCa { node: node.clone() })
+            }
             Some(_) | None => Ok(Arc::new(Tcp::with_tls(&self.tls.config()?, self.sharing))),
         }
     }
@@ -209,13 +244,6 @@ impl ClientBuilder {
     fn tcp(&self, _: &[NodeUrl]) -> Result<Arc<dyn Transport>, BuildError> {
         Ok(Arc::new(Tcp::new(self.sharing)))
     }
-}
-
-fn bearer(token: &str) -> Option<HeaderValue> {
-    let mut value = HeaderValue::try_from(format!("Bearer {}", token.trim())).ok()?;
-    // Redacts the token from `Debug` output.
-    value.set_sensitive(true);
-    Some(value)
 }
 
 /// A client for one cluster.
@@ -229,7 +257,7 @@ fn bearer(token: &str) -> Option<HeaderValue> {
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(crate) link: Arc<Link>,
-    token: Option<HeaderValue>,
+    token: Option<Token>,
     pub(crate) deadline: Duration,
     pub(crate) stale_reads: bool,
     compact_grants: bool,
@@ -257,7 +285,7 @@ impl Client {
     /// [`BuildError::Token`] if the token is not a valid header value.
     pub fn with_token(&self, token: &str) -> Result<Self, BuildError> {
         let mut client = self.clone();
-        client.token = Some(bearer(token).ok_or(BuildError::Token)?);
+        client.token = Some(Token::fixed(token).ok_or(BuildError::Token)?);
         client.revocations = Arc::default();
         Ok(client)
     }
@@ -311,7 +339,7 @@ impl Client {
 
     /// Encodes a call with this client's credential.
     pub(crate) fn outgoing(&self, call: Call) -> Result<PreparedRequest, Error> {
-        let mut request = call.outgoing(self.token.as_ref())?;
+        let mut request = call.outgoing(self.token.as_ref().map(Token::header).as_ref())?;
         if self.compact_grants {
             request.headers.append("prefer", HeaderValue::from_static("compact-grant"));
         }

@@ -77,6 +77,7 @@ mod query;
 mod response;
 #[cfg(feature = "tls")]
 mod tls;
+mod token;
 mod transport;
 
 pub use api::{Api, operations::OperationFilter};

@@ -1,10 +1,12 @@
 //! TLS configuration: the trusted CA and the client certificate.
 use crate::client::BuildError;
+use ringfence_connect::{SystemCas, follow_ca, follow_identity};
 use rustls::{
     ClientConfig, RootCertStore,
     crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
+use std::path::{Path, PathBuf};
 use std::{fmt, sync::Arc};
 
 /// Raw PEM data, parsed when the client is built.
@@ -12,6 +14,8 @@ use std::{fmt, sync::Arc};
 pub(crate) struct TlsSettings {
     pub(crate) ca: Option<Vec<u8>>,
     pub(crate) identity: Option<(Vec<u8>, Vec<u8>)>,
+    pub(crate) ca_file: Option<PathBuf>,
+    pub(crate) identity_files: Option<(PathBuf, PathBuf)>,
 }
 
 impl fmt::Debug for TlsSettings {
@@ -25,6 +29,10 @@ fn unusable(what: &'static str, error: impl fmt::Display) -> BuildError {
     BuildError::Certificate { what, reason: error.to_string() }
 }
 
+pub(crate) fn in_file(what: &'static str, file: &Path) -> impl Fn(std::io::Error) -> BuildError {
+    move |error| unusable(what, format_args!("{error} ({})", file.display()))
+}
+
 fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, BuildError> {
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let read = read.map_err(|error| unusable(what, error))?;
@@ -35,6 +43,17 @@ impl TlsSettings {
     /// Builds a configuration that trusts only the given CA. System roots are excluded because public CAs
     /// issue certificates to anyone.
     pub(crate) fn config(&self) -> Result<ClientConfig, BuildError> {
+        let mut config = self.fixed()?;
+        if let Some(file) = &self.ca_file {
+            follow_ca(&mut config, file, SystemCas::Ignored).map_err(in_file("the CA certificate", file))?;
+        }
+        if let Some((chain, key)) = &self.identity_files {
+            follow_identity(&mut config, chain, key).map_err(in_file("the client certificate", chain))?;
+        }
+        Ok(config)
+    }
+
+    fn fixed(&self) -> Result<ClientConfig, BuildError> {
         let mut roots = RootCertStore::empty();
         if let Some(pem) = &self.ca {
             let what = "the CA certificate";

@@ -1,12 +1,18 @@
 //! The connector for `http://` and `https://` targets, directly or through a proxy.
+mod certificate;
 mod identity;
 mod proxy;
+mod rotation;
 mod transport;
 mod verifier;
+mod watched;
 
+pub use certificate::CertificateFacts;
 pub use identity::{IdentityError, check_identity};
 pub use proxy::{Proxy, ProxyConfig};
+pub use rotation::{SystemCas, follow_ca, follow_identity, following_connector};
 pub use transport::{Stream, Transport};
+pub use watched::Watched;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -50,17 +56,6 @@ pub fn connector_via(ca_pem: Option<&[u8]>, proxy: Option<&Proxy>) -> io::Result
     let own = ca_pem.map(parse).transpose()?;
     let trusted = own.clone().map_or_else(|| SYSTEM_ROOTS.clone(), roots);
     trusting(trusted, own.unwrap_or_default(), proxy)
-}
-
-/// Returns a connector that trusts the CAs of the system, and also those in `ca_pem`.
-///
-/// # Errors
-/// If `ca_pem` contains no certificate.
-pub fn connector_with_further_ca(ca_pem: Option<&[u8]>) -> io::Result<Connector> {
-    let (mut roots, further) =
-        (RootCertStore::clone(&SYSTEM_ROOTS), ca_pem.map(parse).transpose()?.unwrap_or_default());
-    roots.add_parsable_certificates(further.clone());
-    trusting(Arc::new(roots), further, None)
 }
 
 /// Returns a connector for `http://` targets, which saves loading any CA.
@@ -126,9 +121,13 @@ fn trusting(
     listed: Vec<CertificateDer<'static>>,
     proxy: Option<&Proxy>,
 ) -> io::Result<Connector> {
-    Ok(HttpsConnectorBuilder::new()
-        .with_tls_config(tls(roots, listed)?)
+    Ok(with_tls(tls(roots, listed)?, proxy))
+}
+
+fn with_tls(config: ClientConfig, proxy: Option<&Proxy>) -> Connector {
+    HttpsConnectorBuilder::new()
+        .with_tls_config(config)
         .https_or_http()
         .enable_http1()
-        .wrap_connector(Transport::new(proxy)))
+        .wrap_connector(Transport::new(proxy))
 }

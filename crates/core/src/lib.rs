@@ -78,7 +78,7 @@ pub use outcome::{
     ArchivedOperation, Event, GrantedLease, HeartbeatResult, Outcome, Refusal, Renewed, Reply, Success,
     WaitEnd, WaitingLease,
 };
-pub use overview::ScopeQuery;
+pub use overview::{Backlog, ScopeQuery};
 pub use permission::{Caller, Permission};
 pub use plan::{BlockerQuery, Draft, LiveBlockers};
 pub use policy::PolicyEvaluator;

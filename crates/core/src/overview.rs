@@ -47,7 +47,44 @@ pub struct ScopeQuery<'a> {
     pub limit: usize,
 }
 
+/// The work of one tenant that needs a person. The counts stop at 1,000.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Backlog {
+    /// Number of operations with an unknown outcome, apart from gateway writes that have settled.
+    pub unknown_operations: u64,
+    /// Number of pending approvals.
+    pub pending_approvals: u64,
+    /// Time until the first of those expires, in milliseconds.
+    pub next_expiry_ms: Option<u64>,
+}
+
 impl State {
+    /// Returns the backlog of each tenant that has operations or approvals.
+    pub fn backlogs(&self) -> impl Iterator<Item = (&ringfence_protocol::Tenant, Backlog)> {
+        self.tables.bytes_of.keys().map(|tenant| {
+            let unknown =
+                self.tables.listed(OperationIndex::State(tenant.clone(), OperationState::Unknown), None);
+            let pending = || {
+                self.tables
+                    .approvals_listed(ApprovalIndex::State(tenant.clone(), ApprovalState::Pending), None)
+                    .take(MAX_SUMMARY_COUNT)
+            };
+            (
+                tenant,
+                Backlog {
+                    unknown_operations: unknown
+                        .filter(|operation| !operation.is_settled)
+                        .take(MAX_SUMMARY_COUNT)
+                        .count() as u64,
+                    pending_approvals: pending().count() as u64,
+                    next_expiry_ms: pending()
+                        .map(|(_, record)| record.until_ms.saturating_sub(self.log_ms))
+                        .min(),
+                },
+            )
+        })
+    }
+
     /// Counts what a tenant has in progress.
     ///
     /// # Errors

@@ -73,7 +73,8 @@ impl fmt::Display for RestoreError {
             Self::ClockBehind { now, taken } => write!(
                 f,
                 "the system clock ({now}) is earlier than the backup ({taken}), so fences could be \
-                 reissued; correct the clock and retry"
+                 reissued; correct the clock and retry, or, if the clock is right, set --fence-above to the \
+                 highest fence that any target has seen"
             ),
             Self::NoFencesLeft { first, most } => {
                 write!(
@@ -97,13 +98,8 @@ impl State {
     /// # Errors
     /// [`RestoreError`]
     pub fn restored(mut self, restore: &Restore) -> Result<Self, RestoreError> {
-        let taken = restore.taken.max(self.latest_wall());
-        let genesis = self.genesis.as_mut().ok_or(RestoreError::NothingThere)?;
-        if restore.wall < taken {
-            return Err(RestoreError::ClockBehind { now: restore.wall, taken });
-        }
-        genesis.incarnation = restore.incarnation;
-        let first = first_fence(self.last_fence, taken, restore);
+        let first = self.starting_fence(restore)?;
+        self.genesis.as_mut().ok_or(RestoreError::NothingThere)?.incarnation = restore.incarnation;
         let most = Fence::MAX - limits::RESERVED_FENCES - self.live_leases;
         if first > most {
             return Err(RestoreError::NoFencesLeft { first, most });
@@ -139,16 +135,37 @@ impl State {
         }
     }
 
-    /// Returns the latest wall time recorded in the state.
-    fn latest_wall(&self) -> Timestamp {
-        let runs = self.runs.values().map(|run| run.created_at);
-        let leases = self.leases.values().map(|lease| lease.granted_at);
-        let tokens = self.tokens.values().map(|token| token.created_at);
-        runs.chain(leases)
-            .chain(tokens)
-            .chain(self.tables.latest_wall())
-            .max()
-            .unwrap_or(Timestamp::from_unix_ms(0))
+    /// Returns a fence above all that can have been issued, if the restoring clock can be trusted.
+    ///
+    /// The times in records play no part: they come from whichever node led, and no fence derives from them. If the
+    /// backup itself is dated in the future, one of two clocks is wrong, and the cluster's age tells which. A guess in
+    /// either direction would be unsafe. Too low a fence is below an earlier restore, and too high a fence is above the
+    /// next one.
+    fn starting_fence(&self, restore: &Restore) -> Result<u64, RestoreError> {
+        let genesis = self.identity().ok_or(RestoreError::NothingThere)?;
+        // Log time never runs faster than real time.
+        let earliest = genesis.founded_at().plus_ms(self.log_ms).max(genesis.began_at());
+        match [restore.taken, earliest].into_iter().filter(|taken| *taken <= restore.wall).max() {
+            Some(taken) => Ok(first_fence(self.last_fence, taken, restore)),
+            None if restore.fence_above == 0 => {
+                Err(RestoreError::ClockBehind { now: restore.wall, taken: restore.taken })
+            }
+            None => Ok(restore
+                .fence_above
+                .max(self.last_fence)
+                .max(fence_of(restore.taken))
+                .saturating_add(FENCE_JUMP)),
+        }
+    }
+
+    /// Freezes the gateway calls of every tenant of a restored state. An existing freeze keeps its reason.
+    pub fn freeze_all(&mut self, reason: &Reason) {
+        let of_tokens = self.tokens.values().map(|token| &token.tenant);
+        for tenant in self.tenants.iter().map(|(tenant, _)| tenant).chain(of_tokens) {
+            if self.level >= crate::level::GATEWAY && self.freezes.get(tenant).is_none() {
+                self.freezes.insert(tenant.clone(), reason.clone());
+            }
+        }
     }
 
     /// Ends all leases and runs. Events are discarded because there are no watchers yet. Freed scopes are not
@@ -212,4 +229,27 @@ const fn fence_of(wall: Timestamp) -> u64 {
 #[must_use]
 pub const fn clock_passes_fence_at(fence: u64) -> Timestamp {
     Timestamp::from_unix_ms((fence / FENCES_PER_SECOND + 1) * 1000)
+}
+
+/// An ID begins with the time at which it was drawn.
+const fn drawn_at(bits: u128) -> Timestamp {
+    Timestamp::from_unix_ms((bits >> 80) as u64)
+}
+
+impl crate::command::Genesis {
+    const fn founded_at(&self) -> Timestamp {
+        drawn_at(self.cluster.bits())
+    }
+
+    /// Returns the time of the latest restore, or else of the founding.
+    #[must_use]
+    pub const fn began_at(&self) -> Timestamp {
+        drawn_at(self.incarnation.bits())
+    }
+
+    /// Whether a restore began this incarnation. A founder draws both IDs at once.
+    #[must_use]
+    pub const fn is_restored(&self) -> bool {
+        self.began_at().unix_ms().abs_diff(self.founded_at().unix_ms()) > 100
+    }
 }

@@ -36,7 +36,8 @@ pub use proxy::{Gateway, GatewayError, PLACEHOLDER, Proxy, ProxyOptions, withdra
 pub use relay::{RelayOptions, relay};
 pub use server::{
     Server, StartError, check,
-    survey::{SurveyError, ToolReport, draft_mcp, survey},
+    condition::{Announcement, ClusterAccess, Condition},
+    survey::{SurveyError, ToolReport, draft_mcp, rehearse, survey},
 };
 pub use syntax::exec::Entrance;
 pub use upstream::mcp::ToolState;

@@ -355,11 +355,7 @@ impl OpenJournal {
         let sealed = (0..self.lookup.records()).rev().filter_map(|record| {
             let (segment, offset) = (self.segments.last()?.number, self.lookup.offset(record)?);
             let written = self.files.reader().record_at(JournalPosition { segment, offset }).ok()?;
-            let Link { seq, prev, body } = Link::decode(&written.payload)?;
-            let (Body::Sealed(sealed) | Body::Setting(sealed) | Body::Operation(sealed)) = body else {
-                return None;
-            };
-            Some(self.cipher.open(seq, &prev, &sealed).is_some())
+            super::key_check::decrypts(&self.cipher, &written.payload)
         });
         sealed.take(1).all(|opens| opens)
     }

@@ -126,8 +126,8 @@ async fn serve(
     caller: &Client,
     credential: &str,
 ) -> Result<ExitCode, Failure> {
-    let read = |file: Option<PathBuf>| file.as_deref().map(connection::read).transpose();
-    let ca = read(args.gateway_ca_file)?;
+    let ca = args.gateway_ca_file;
+    ca.as_deref().filter(|file| !file.exists()).map(connection::read).transpose()?;
     let has_transient_run = args.run_file.is_none() && !target.has_run_credential();
     let mut options = RelayOptions {
         upstreams: args.upstream,
@@ -135,7 +135,7 @@ async fn serve(
         has_transient_run,
         notify: output::note,
     };
-    let further_ca = ca.clone().map_or_else(|| read(target.ca_path()), |ca| Ok(Some(ca)))?;
+    let further_ca = ca.clone().or_else(|| target.ca_path());
     let upstreams = args.gateway.as_deref().map(|url| Gateway::new(url, credential, further_ca.as_deref()));
     let Some(directory) = args.intent_store else {
         let gateway = upstreams.expect("checked with the options")?;
@@ -149,7 +149,7 @@ async fn serve(
         .map_err(|error| Failure::local("failed to open the intent store (--intent-store)", error))?;
     let routes = args
         .gateway
-        .map(|url| ringfence_mcp::Gateway::new(url.trim(), credential, ca.as_deref()))
+        .map(|url| ringfence_mcp::Gateway::with_ca_file(url.trim(), credential, ca.as_deref()))
         .transpose();
     let routes = routes.map_err(|error| Failure::Usage(format!("--gateway: {error}")))?;
     let agent = Agent::new(client, store);

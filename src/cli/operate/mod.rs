@@ -4,3 +4,4 @@ pub(crate) mod doctor;
 pub(crate) mod health;
 pub(crate) mod manual;
 pub(crate) mod serve;
+mod unit;

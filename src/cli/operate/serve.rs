@@ -19,6 +19,9 @@ pub(crate) struct ServeArgs {
     /// Initialize a new cluster from `cluster.initial`. Ignored if the node already belongs to a cluster.
     #[arg(long)]
     bootstrap: bool,
+    /// Check the configuration, its files and the data directory, and exit. Safe while the node runs.
+    #[arg(long)]
+    check: bool,
     /// ID of this node. Overrides `node.id`.
     #[arg(long)]
     node_id: Option<u64>,
@@ -40,7 +43,7 @@ pub(crate) struct ServeArgs {
 }
 
 impl ServeArgs {
-    fn configuration(self) -> Result<(Config, bool), Failure> {
+    fn configuration(&self) -> Result<Config, Failure> {
         let unusable = |error: crate::config::ConfigError| Failure::Usage(error.to_string());
         if std::env::var_os("RINGFENCE_DATA_DIR").is_some() {
             tracing::warn!(
@@ -57,10 +60,15 @@ impl ServeArgs {
         ];
         let mut config = Config::load_with(&self.config, flags).map_err(unusable)?;
         // A path on the command line is relative to the working directory, not to the file.
-        if let Some(path) = self.data_dir {
-            config.node.data_dir = path;
+        if let Some(path) = &self.data_dir {
+            config.node.data_dir.clone_from(path);
+        } else if self.check {
+            super::unit::adopt_data_dir(&self.config, &mut config);
         }
-        Ok((config, self.bootstrap))
+        node::MembershipRecord::of(&self.config, &config)
+            .expect_restore_in(&config.node.data_dir)
+            .map_err(Failure::Usage)?;
+        Ok(config)
     }
 }
 
@@ -68,13 +76,25 @@ impl ServeArgs {
 ///
 /// # Errors
 /// Fails if the configuration is invalid or the node has a fatal error.
-pub(crate) fn run(args: ServeArgs) -> Result<ExitCode, Failure> {
+pub(crate) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
     #[cfg(feature = "planted")]
     inject_bug()?;
-    let (config, bootstrap) = args.configuration()?;
+    if args.check {
+        node::check(&args.configuration()?).map_err(|error| Failure::Usage(error.to_string()))?;
+        crate::cli::shared::output::line(&format!("{} is valid", args.config.display())).ok();
+        return Ok(ExitCode::SUCCESS);
+    }
+    crate::service::begin().map_err(|error| Failure::local("failed to install signal handlers", error))?;
+    let config = args.configuration().map_err(Failure::permanent)?;
     let proxy = config.load_proxy().map_err(|error| Failure::Usage(error.to_string()))?;
     let _traces = ringfence_trace::init("ringfence", proxy.as_ref()).map_err(Failure::Usage)?;
-    node::serve(config, bootstrap).map_err(|error| Failure::Local(error.to_string()))?;
+    node::serve_from(Some(&args.config), config.clone(), args.bootstrap).map_err(|error| {
+        let failure = Failure::Local(error.to_string());
+        // A locked directory or a full disk can recover, and passes the check.
+        let is_permanent = matches!(error, node::NodeError::Config(_))
+            || (matches!(error, node::NodeError::Start(_)) && node::check(&config).is_err());
+        if is_permanent { failure.permanent() } else { failure }
+    })?;
     Ok(ExitCode::SUCCESS)
 }
 

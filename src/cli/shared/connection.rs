@@ -184,10 +184,16 @@ impl ConnectionArgs {
                     .to_owned(),
             )
         })?;
-        builder
-            .token(super::input::flags::token(&token))
-            .build()
-            .map_err(|error| Failure::Usage(unusable(&error)))
+        let profile = self.dir.as_ref().filter(|dir| self.token.is_none() && Profile::is_in(dir));
+        authorized(builder, &token, profile.map(|dir| profile::token_file(dir, role.as_str())))
+    }
+
+    /// Builds a client with the `token` that was read from `file`, and follows that file.
+    ///
+    /// # Errors
+    /// As [`Self::client`].
+    pub(crate) fn client_following(&self, token: &str, file: PathBuf) -> Result<Client, Failure> {
+        authorized(self.builder()?, token, Some(file))
     }
 
     /// Builds a client for the routes that need no credential.
@@ -212,6 +218,10 @@ impl ConnectionArgs {
         }
         if let Some(file) = self.ca_path() {
             builder = builder.ca_certificate(read(&file)?);
+            // A pipe can be read only once.
+            if file.is_file() {
+                builder = builder.ca_file(file);
+            }
         } else if let Some(pem) = is_https.then(ringfence_connect::system_ca_pem).flatten() {
             builder = builder.ca_certificate(pem);
         }
@@ -224,6 +234,9 @@ impl ConnectionArgs {
                 })
             })?;
             builder = builder.client_certificate(chain_pem, key_pem);
+            if cert.is_file() && key.is_file() {
+                builder = builder.client_certificate_files(cert, key);
+            }
         }
         Ok(builder)
     }
@@ -239,4 +252,13 @@ fn unusable(error: &BuildError) -> String {
         return format!("{error} (--ca-file, RINGFENCE_CA_FILE)");
     }
     error.to_string()
+}
+
+fn authorized(builder: ClientBuilder, text: &str, file: Option<PathBuf>) -> Result<Client, Failure> {
+    let token = super::input::flags::token(text);
+    let file = file.filter(|file| file.is_file() && token == text.trim());
+    file.into_iter()
+        .fold(builder.token(token), ClientBuilder::token_file)
+        .build()
+        .map_err(|error| Failure::Usage(unusable(&error)))
 }

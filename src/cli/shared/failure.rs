@@ -204,7 +204,9 @@ fn next_step(error: &Error, repeat: RetryMode) -> Option<String> {
     let uncertain_key = match error {
         Error::Unreachable { last, .. } => {
             let otherwise = "check that the nodes are running and that --url or RINGFENCE_URL points to them";
-            return Some(certificate_advice(last).unwrap_or(otherwise).to_owned());
+            return Some(
+                certificate_advice(last).or_else(|| address_advice(last)).unwrap_or(otherwise).to_owned(),
+            );
         }
         Error::Unknown { key, .. } => Some(key.as_ref()),
         Error::Refused { unanswered: Some(key), .. } => Some(Some(key)),
@@ -301,6 +303,22 @@ impl Failure {
     }
 }
 
+/// Returns the next step if a connection error suggests the wrong scheme or port.
+pub(crate) fn address_advice(error: &str) -> Option<&'static str> {
+    let advice = [
+        ("InvalidContentType", "the port does not use TLS; use an http:// URL"),
+        (
+            "CertificateRequired",
+            "use the API port, not the peer port; if the API requires a client certificate, set --client-cert-file",
+        ),
+        (
+            "no response",
+            "check that the nodes are running, and that the URL has their API port and not the peer port",
+        ),
+    ];
+    advice.into_iter().find(|(cause, _)| error.contains(cause)).map(|(_, next)| next)
+}
+
 /// Returns the next step if a connection error is about the node's certificate.
 pub(crate) fn certificate_advice(error: &str) -> Option<&'static str> {
     let (_, cause) = error.split_once("invalid peer certificate")?;
@@ -311,6 +329,14 @@ pub(crate) fn certificate_advice(error: &str) -> Option<&'static str> {
     } else {
         "use the CA file of this cluster (--ca-file, or ca.pem in the profile), and check the clock"
     })
+}
+
+impl Failure {
+    /// Marks a server's startup error that only an operator can correct. systemd retries every exit code but 2.
+    pub(crate) fn permanent(self) -> Self {
+        let cause = self.to_string();
+        if crate::service::report_failure(&cause) { Self::Usage(cause) } else { self }
+    }
 }
 
 #[cfg(test)]

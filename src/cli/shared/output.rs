@@ -12,9 +12,16 @@ pub(crate) fn line(text: &str) -> io::Result<()> {
     out.flush()
 }
 
+/// Writes a server's line to standard output, which is often its log and must not stop it.
+pub(crate) fn announce(text: &str) {
+    let (text, (done, written)) = (text.to_owned(), std::sync::mpsc::channel());
+    std::thread::spawn(move || done.send(line(&text)));
+    written.recv_timeout(std::time::Duration::from_secs(1)).ok();
+}
+
 /// Writes a line to standard error. Errors are ignored, because they cannot be reported.
 pub(crate) fn note(text: &str) {
-    super::progress::suspend(|| writeln!(io::stderr().lock(), "{}", escape_lines(text)).ok());
+    super::progress::suspend(|| crate::stderr::write(escape_lines(text) + "\n"));
 }
 
 fn escape_lines(text: &str) -> String {
@@ -27,10 +34,11 @@ pub(crate) struct Log;
 impl Write for Log {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let text = escape_lines(&String::from_utf8_lossy(bytes));
-        super::progress::suspend(|| io::stderr().write_all(text.as_bytes())).map(|()| bytes.len())
+        super::progress::suspend(|| crate::stderr::write(text));
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        Ok(())
     }
 }

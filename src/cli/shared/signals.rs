@@ -62,6 +62,10 @@ impl Signals {
             })
             .map_err(failed)?;
         }
+        // A command that listens for signals runs for long. On a terminal, its writes are part of job control.
+        if !std::io::IsTerminal::is_terminal(&std::io::stderr()) {
+            crate::stderr::never_block(crate::stderr::Timeouts::COMMAND);
+        }
         let listen = move || {
             for origin in signals.forever() {
                 let was_typed = origin.process.is_none();

@@ -48,6 +48,13 @@ fn check_address(id: u64, peer: &str) -> Result<(), ApiError> {
     if id == 0 {
         return Err(Problem::invalid_field("id", "the node ID must be at least 1").into());
     }
+    if peer.contains("://") {
+        return Err(Problem::invalid_field(
+            "peer",
+            "give the `host:port` of the node's peer listener, not a URL",
+        )
+        .into());
+    }
     let port =
         peer.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
     if peer.len() > MAX_ADDRESS_BYTES || !matches!(port, Some(Ok(1..))) {
@@ -97,6 +104,11 @@ pub(crate) async fn backup(call: Call) -> Result<Response, ApiError> {
         if backup.archived.is_empty() { None } else { Some(archive.reader(backup.archived, earlier).await?) };
     let parts = backup.head.file_with_archive(backup.state, records);
     let parts = parts.map_err(|error| ApiError::internal("failed to encode the backup", error))?;
+    let (consensus, taken_unix_ms) = (call.app.consensus.clone(), backup.head.taken_unix_ms);
+    let parts = parts.chain(std::iter::from_fn(move || {
+        consensus.note_backup(taken_unix_ms);
+        None
+    }));
     // Read each chunk only when the connection is ready for it.
     let body = Body::from_stream(futures_util::stream::try_unfold(parts, |mut parts| async move {
         let read = move || parts.next().transpose().map(|part| part.map(|part| (part, parts)));

@@ -101,6 +101,28 @@ fn refresh(app: &App) {
     set("ringfence_raft_apply_lag", status.last_log.saturating_sub(status.applied));
     set("ringfence_raft_leader", u64::from(status.leader == Some(status.node)));
     set("ringfence_raft_leader_known", u64::from(status.leader.is_some()));
+    let voters = || status.members.iter().filter(|member| member.voter);
+    set("ringfence_raft_voters", voters().count() as u64);
+    set("ringfence_raft_voter", voters().any(|member| member.id == status.node).into());
+    refresh_upkeep(app);
+}
+
+/// Updates the gauges of what needs a person.
+fn refresh_upkeep(app: &App) {
+    let backlogs: Vec<_> =
+        app.consensus.read(|state, _| state.backlogs().map(|(_, backlog)| backlog).collect());
+    set("ringfence_operations_unknown", backlogs.iter().map(|it| it.unknown_operations).sum());
+    set("ringfence_approvals_pending", backlogs.iter().map(|it| it.pending_approvals).sum());
+    set(
+        "ringfence_approval_next_expiry_seconds",
+        backlogs.iter().filter_map(|it| it.next_expiry_ms).min().unwrap_or(0).div_ceil(1000),
+    );
+    let began_ms =
+        app.consensus.read(|state, _| state.identity().map_or(0, |genesis| genesis.began_at().unix_ms()));
+    set("ringfence_incarnation_timestamp_seconds", began_ms / 1000);
+    let (last_backup_ms, is_replaced) = app.consensus.bulletin().upkeep();
+    set("ringfence_last_backup_timestamp_seconds", last_backup_ms / 1000);
+    set("ringfence_cluster_replaced", is_replaced.into());
 }
 
 #[expect(clippy::cast_precision_loss, reason = "gauges are floats, and precision above 2^53 is not needed")]
@@ -115,6 +137,45 @@ pub fn describe() {
     describe_state();
     describe_node();
     describe_journal();
+    describe_upkeep();
+    // Prometheus misses the first event of a counter that does not start at zero.
+    counter!("ringfence_failovers_total").increment(0);
+    counter!("ringfence_leases_ended_total", "reason" => "expired").increment(0);
+    counter!("ringfence_operation_states_total", "state" => "unknown").increment(0);
+}
+
+fn describe_upkeep() {
+    describe_gauge!(
+        "ringfence_operations_unknown",
+        "Operations whose unknown outcome a person must resolve, up to 1,000 per tenant."
+    );
+    describe_gauge!("ringfence_approvals_pending", "Pending approvals, up to 1,000 per tenant.");
+    describe_gauge!(
+        "ringfence_approval_next_expiry_seconds",
+        "Time until the first pending approval expires, or 0 if there is none."
+    );
+    describe_gauge!(
+        "ringfence_incarnation_timestamp_seconds",
+        "Time of the last restore, or else of the founding, in seconds since the Unix epoch."
+    );
+    describe_gauge!(
+        "ringfence_last_backup_timestamp_seconds",
+        "Time of the last backup that this node sent, in seconds since the Unix epoch, or 0."
+    );
+    describe_gauge!(
+        "ringfence_cluster_replaced",
+        "1 if this node lost its data and is now in a newly founded cluster."
+    );
+    describe_gauge!("ringfence_raft_voter", "1 if this node is a voter.");
+    describe_gauge!("ringfence_raft_voters", "Number of voters in the membership.");
+    describe_gauge!(
+        "ringfence_tls_files_valid",
+        "0 while the certificate files of a listener are unusable, by listener."
+    );
+    describe_counter!(
+        "ringfence_failovers_total",
+        "Leader changes observed by this node that no leadership transfer caused."
+    );
 }
 
 fn describe_requests() {

@@ -66,6 +66,11 @@ impl Consensus {
         })
     }
 
+    /// Replaces the advice to bootstrap.
+    pub(crate) fn set_bootstrap_hint(&self, hint: Option<String>) {
+        *self.shared().formation_status.lock().unwrap_or_else(PoisonError::into_inner) = hint;
+    }
+
     pub(super) async fn is_initialized(&self) -> Result<bool, BootstrapError> {
         self.shared().raft.is_initialized().await.map_err(|error| BootstrapError::Raft(error.to_string()))
     }

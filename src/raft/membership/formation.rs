@@ -9,7 +9,7 @@ use crate::{
     raft::{consensus::Consensus, transport::handshake::Welcome},
 };
 use futures_util::future::join_all;
-use std::{collections::BTreeMap, sync::PoisonError, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Time before the first log message, by which a normal start has finished.
@@ -44,7 +44,7 @@ impl Consensus {
                 tracing::warn!("{status}");
                 next_log = clock::monotonic() + LOG_INTERVAL;
             }
-            *shared.formation_status.lock().unwrap_or_else(PoisonError::into_inner) = Some(status);
+            self.set_bootstrap_hint(Some(status));
             tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(())

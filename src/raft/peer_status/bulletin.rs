@@ -1,4 +1,5 @@
 //! Facts that only this node knows, and that its peers query on demand. They are neither stored nor replicated.
+use super::problems::Sighting;
 use super::{
     others,
     poll::{RESPONSE_TIMEOUT, poll_peer},
@@ -14,6 +15,8 @@ use crate::{
 };
 use futures_util::future::join_all;
 use ringfence_core::level;
+use ringfence_gateway::{Announcement, Condition};
+use ringfence_protocol::id::ClusterId;
 use ringfence_protocol::{Name, Tenant, api::WebhookHealth, gateway::GatewayReplica};
 use std::{
     collections::BTreeMap,
@@ -22,6 +25,7 @@ use std::{
 };
 
 const GATEWAY_RETENTION: Duration = Duration::from_mins(1);
+const SIGHTING_RETENTION: Duration = Duration::from_mins(10);
 const MAX_GATEWAYS_PER_TENANT: usize = 32;
 
 #[derive(Default)]
@@ -31,6 +35,11 @@ pub(super) struct Facts {
     /// Set while this node delivers them.
     pub(super) webhooks: BTreeMap<String, WebhookHealth>,
     gateways: BTreeMap<Tenant, Vec<(Instant, GatewayReplica)>>,
+    /// The conditions of gateways. They outlive the reports above, because a gateway in trouble may fall silent.
+    sightings: Vec<(Instant, Sighting)>,
+    /// The cluster that this node belonged to before a new one was founded.
+    pub(super) replaced: Option<ClusterId>,
+    pub(super) last_backup_ms: u64,
 }
 
 #[derive(Default)]
@@ -51,7 +60,45 @@ impl Bulletin {
         webhooks.extend(health.map(|health| (name.to_owned(), health)));
     }
 
-    pub(crate) fn add_gateway(&self, tenant: Tenant, replica: GatewayReplica) {
+    pub(crate) fn set_replaced(&self, cluster: Option<ClusterId>) {
+        self.facts().replaced = cluster;
+    }
+
+    pub(crate) fn set_last_backup(&self, unix_ms: u64) {
+        self.facts().last_backup_ms = unix_ms;
+    }
+
+    /// Returns the time of the last backup, and whether the cluster has replaced another.
+    pub(crate) fn upkeep(&self) -> (u64, bool) {
+        let facts = self.facts();
+        (facts.last_backup_ms, facts.replaced.is_some())
+    }
+
+    fn add_sighting(&self, tenant: &Tenant, replica: &GatewayReplica, condition: Condition) {
+        let sightings = &mut self.facts().sightings;
+        sightings.retain(|(at, old)| {
+            clock::since(*at) < SIGHTING_RETENTION
+                && (&old.tenant, &old.condition.place) != (tenant, &condition.place)
+        });
+        if let Some(oldest) = (0..sightings.len())
+            .filter(|at| sightings[*at].1.tenant == *tenant)
+            .nth_back(MAX_GATEWAYS_PER_TENANT - 1)
+        {
+            sightings.remove(oldest);
+        }
+        sightings.push((clock::monotonic(), Sighting::new(tenant, replica, condition, clock::wall())));
+    }
+
+    pub(super) fn sightings(&self) -> Vec<Sighting> {
+        let aged =
+            |(at, sighting): &(Instant, Sighting)| Sighting { age: clock::since(*at), ..sighting.clone() };
+        self.facts().sightings.iter().map(aged).filter(|it| it.age < SIGHTING_RETENTION).collect()
+    }
+
+    pub(crate) fn add_gateway(&self, tenant: Tenant, Announcement { replica, condition }: Announcement) {
+        if let Some(condition) = condition {
+            self.add_sighting(&tenant, &replica, condition);
+        }
         let gateways = &mut self.facts().gateways;
         gateways.retain(|_, own| own.last().is_some_and(|(at, _)| clock::since(*at) < GATEWAY_RETENTION));
         let own = gateways.entry(tenant).or_default();

@@ -1,8 +1,10 @@
 //! The health of all members, queried on demand.
+use super::problems;
 use super::{
     PeerStatus, others,
     poll::{RESPONSE_TIMEOUT, poll_peer},
 };
+use crate::clock;
 use crate::raft::{
     Consensus,
     adapter::types::Member,
@@ -21,22 +23,39 @@ use std::collections::BTreeMap;
 /// The part of a node's health that only the node itself knows.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct HealthReport {
+pub(super) struct HealthReport {
     applied: Option<u64>,
     disk: Option<DiskStatus>,
     certificate_expires_at: Option<Timestamp>,
     settings: BTreeMap<String, u32>,
     webhooks: Vec<WebhookHealth>,
+    wall: Option<Timestamp>,
+    /// By how much its clock is ahead of that of the node that asked.
+    #[serde(skip)]
+    pub(super) clock_offset_ms: Option<i64>,
+    pub(super) tls: crate::tls::status::TlsStatus,
+    pub(super) gateways: Vec<problems::Sighting>,
+    pub(super) replaced: Option<ringfence_protocol::id::ClusterId>,
+    pub(super) last_backup_ms: Option<u64>,
 }
 
 fn local_report(shared: &Shared) -> HealthReport {
-    let (settings, webhooks) = {
-        let facts = shared.bulletin.facts();
-        (facts.settings.clone(), facts.webhooks.values().cloned().collect())
-    };
+    let (tls, gateways, facts) =
+        (crate::tls::status::current(), shared.bulletin.sightings(), shared.bulletin.facts());
+    let mut settings = facts.settings.clone();
+    settings.extend(tls.authorities.map(|hash| ("tls.ca_file".to_owned(), hash)));
+    let (webhooks, replaced, last_backup_ms) =
+        (facts.webhooks.values().cloned().collect(), facts.replaced, Some(facts.last_backup_ms));
+    drop(facts);
     HealthReport {
         settings,
         webhooks,
+        tls,
+        gateways,
+        replaced,
+        last_backup_ms,
+        wall: Some(clock::wall()),
+        clock_offset_ms: Some(0),
         applied: Some(shared.replica.read(|_, index| index)),
         disk: shared.disk.status(),
         certificate_expires_at: crate::tls::earliest_expiry(),
@@ -58,7 +77,9 @@ async fn query(shared: &Shared, node: u64, member: &Member) -> Option<(PeerStatu
     let response: Envelope<ForwardResponse> =
         connection.send_request(&request, RESPONSE_TIMEOUT).await.ok()?;
     let ForwardResponse::Health(report) = response.body else { return None };
-    Some((status, serde_json::from_str(&report).unwrap_or_default()))
+    let report: HealthReport = serde_json::from_str(&report).unwrap_or_default();
+    let clock_offset_ms = report.wall.map(|wall| problems::offset_ms(wall, clock::wall()));
+    Some((status, HealthReport { clock_offset_ms, ..report }))
 }
 
 fn differences<'a>(reports: impl Iterator<Item = (u64, &'a HealthReport)>) -> Vec<DifferingSettings> {
@@ -76,11 +97,23 @@ fn differences<'a>(reports: impl Iterator<Item = (u64, &'a HealthReport)>) -> Ve
     differing.collect()
 }
 
+/// The result of querying all members.
+pub(crate) struct MemberHealth {
+    pub(crate) nodes: Vec<NodeHealth>,
+    pub(crate) differing_settings: Vec<DifferingSettings>,
+    pub(crate) webhooks: Vec<WebhookHealth>,
+    pub(crate) problems: Vec<problems::HealthProblem>,
+    /// By how much the median of the members' clocks is ahead of this node's.
+    pub(crate) clock_offset_ms: i64,
+}
+
 impl Consensus {
+    pub(crate) async fn median_clock_offset_ms(&self) -> i64 {
+        self.member_health().await.clock_offset_ms
+    }
+
     /// Queries all members. Works without a leader.
-    pub(crate) async fn member_health(
-        &self,
-    ) -> (Vec<NodeHealth>, Vec<DifferingSettings>, Vec<WebhookHealth>) {
+    pub(crate) async fn member_health(&self) -> MemberHealth {
         let (shared, status) = (self.shared(), self.status());
         // Read before the queries, so that waiting for a dead peer does not look like lag on the others.
         let local = (status.node, Some((shared.peer_status.describe(), local_report(shared))));
@@ -108,10 +141,14 @@ impl Consensus {
         });
         let reports = || responses.iter().filter_map(|(node, response)| Some((*node, &response.as_ref()?.1)));
         let of_leader = reports().filter(|(node, _)| Some(*node) == status.leader);
-        (
-            members.collect(),
-            differences(reports()),
-            of_leader.flat_map(|(_, report)| report.webhooks.clone()).collect(),
-        )
+        let nodes: Vec<_> = members.collect();
+        let survey = problems::Survey::new(reports().collect(), &nodes, clock::wall());
+        MemberHealth {
+            differing_settings: differences(reports()),
+            webhooks: of_leader.flat_map(|(_, report)| report.webhooks.clone()).collect(),
+            problems: self.read(|state, _| survey.problems(state)),
+            clock_offset_ms: survey.median_offset_ms,
+            nodes,
+        }
     }
 }

@@ -12,6 +12,7 @@ mod digest;
 pub(crate) mod health;
 mod leader;
 mod poll;
+pub(crate) mod problems;
 mod verdict;
 
 pub(crate) use digest::follow as follow_digests;

@@ -123,7 +123,12 @@ pub(crate) struct NodeStorage {
 impl NodeStorage {
     pub(crate) fn open(config: &ConsensusConfig) -> Result<Self, StartError> {
         let directory = &config.data_dir;
-        std::fs::create_dir_all(directory)?;
+        std::fs::create_dir_all(directory).map_err(|error| {
+            io::Error::new(
+                error.kind(),
+                format!("failed to create node.data_dir ({}): {error}", directory.display()),
+            )
+        })?;
         let lock = DirectoryLock::acquire(directory)?;
         DivergenceMarker::expect_none(directory)?;
         let mut identity = match Identity::load(directory)? {

@@ -12,6 +12,9 @@ use tokio::{
     time::timeout,
 };
 
+const CLOSED_EARLY: &str = "the connection was closed during the handshake; check that this is the peer address, and that \
+                            both nodes use TLS or neither does";
+
 /// An error from a request to a peer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
@@ -20,7 +23,7 @@ pub(crate) enum PeerError {
     Unreachable { address: String, source: io::Error },
     /// The peer's certificate does not identify the expected node, or the peer rejected this node's
     /// certificate.
-    #[error("TLS handshake with node {node} at {address} failed: {source}")]
+    #[error("TLS handshake with node {node} at {address} failed: {source}{}", tls_advice(source))]
     Unproven { node: u64, address: String, source: io::Error },
     /// The peer rejected the handshake.
     #[error("{address} rejected this node: {refusal}")]
@@ -50,9 +53,15 @@ impl Connection {
     ) -> Result<(Self, Welcome), PeerError> {
         let unreachable = |source| PeerError::Unreachable { address: address.to_owned(), source };
         match timeout(limit, Self::negotiate(transport, address, hello, limit)).await {
-            Err(_) => Err(unreachable(io::ErrorKind::TimedOut.into())),
+            Err(_) => Err(unreachable(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out; check the node and the firewall, and that both nodes use TLS or neither does",
+            ))),
             Ok(Err(source)) if is_tls(&source) => {
                 Err(PeerError::Unproven { node: hello.to, address: address.to_owned(), source })
+            }
+            Ok(Err(source)) if source.kind() == io::ErrorKind::UnexpectedEof => {
+                Err(unreachable(io::Error::new(source.kind(), CLOSED_EARLY)))
             }
             Ok(Err(source)) => Err(unreachable(source)),
             Ok(Ok((_, HelloResponse::Refused(refusal)))) => {
@@ -133,4 +142,20 @@ fn is_tls(error: &io::Error) -> bool {
 const fn transfer_time(bytes: usize) -> Duration {
     const MIN_BYTES_PER_SECOND: usize = 16 << 10;
     Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64)
+}
+
+fn tls_advice(error: &io::Error) -> &'static str {
+    use rustls::{
+        CertificateError::{BadSignature, UnknownIssuer},
+        Error,
+    };
+    match error.get_ref().and_then(|source| source.downcast_ref()) {
+        Some(Error::InvalidMessage(_)) => {
+            "; the port does not use TLS, so check that it is the peer port and not the API"
+        }
+        Some(Error::InvalidCertificate(BadSignature | UnknownIssuer)) => {
+            "; its certificate is from a CA that tls.ca_file lacks"
+        }
+        Some(_) | None => "",
+    }
 }

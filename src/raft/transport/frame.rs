@@ -44,6 +44,13 @@ pub(super) async fn read_length(reader: &mut (impl AsyncRead + Unpin)) -> io::Re
         return if error.kind() == io::ErrorKind::UnexpectedEof { Ok(None) } else { Err(error) };
     }
     let length = usize::try_from(u32::from_le_bytes(prefix)).unwrap_or(usize::MAX);
+    if prefix == *b"HTTP" {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the port speaks HTTP, like a node's API; use the peer address (`peer.listen`)",
+        ));
+    }
+
     if length > MAX_FRAME_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidData, too_large(length)));
     }

@@ -104,7 +104,9 @@ pub(crate) enum HelloRefusal {
          configurations"
     )]
     Name { ours: String, theirs: String },
-    #[error("the peer is node {ours}, not node {asked}; check `cluster.initial` and `peer.listen`")]
+    #[error(
+        "the peer is node {ours}, not node {asked}; check the ID and the address in `cluster add` or `cluster.initial`"
+    )]
     Node { ours: u64, asked: u64 },
     #[error(
         "the data directory of node {node} was wiped or replaced after it joined; remove the node \

@@ -132,10 +132,15 @@ impl PeerService for Service {
                 }
                 to_response(raft.pre_vote(request).await.map(Into::into), RaftResponse::Vote)
             }
-            RaftRequest::TransferLeader(rpc) => to_response(
-                raft.handle_transfer_leader(rpc.into()).await.map(|result| result.map_err(Into::into)),
-                RaftResponse::TransferLeader,
-            ),
+            RaftRequest::TransferLeader(rpc) => {
+                self.shared
+                    .transferred_term
+                    .store(self.shared.leadership().term, std::sync::atomic::Ordering::Relaxed);
+                to_response(
+                    raft.handle_transfer_leader(rpc.into()).await.map(|result| result.map_err(Into::into)),
+                    RaftResponse::TransferLeader,
+                )
+            }
             RaftRequest::RolledBack { acknowledged } => self.quarantine(acknowledged),
             RaftRequest::SnapshotPart(part) => {
                 parts.extend_from_slice(&part);

@@ -13,6 +13,10 @@ impl<K: Ord + Clone> Default for Tally<K> {
 }
 
 impl<K: Ord + Clone> Tally<K> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
+        self.0.iter().map(|(key, _)| key)
+    }
+
     pub(crate) fn of(&self, whose: &K) -> u64 {
         self.0.get(whose).copied().unwrap_or(0)
     }

@@ -1,18 +1,6 @@
 //! Handling of operations, approvals and policies on restore.
-use crate::state::{ApplyContext, State, operation_tables::OperationTables};
+use crate::state::{ApplyContext, State};
 use alloc::vec::Vec;
-use ringfence_protocol::Timestamp;
-
-impl OperationTables {
-    /// Returns the recorded wall times, from which the caller takes the latest.
-    pub(crate) fn latest_wall(&self) -> impl Iterator<Item = Timestamp> {
-        let operations = self.operations.values();
-        operations
-            .flat_map(|operation| [Some(operation.created_at), operation.started_at, operation.ended_at])
-            .flatten()
-            .chain([self.archive.latest()])
-    }
-}
 
 impl State {
     /// Prepares to restore without the on-disk archive. Cached keys are still rejected as duplicates; the keys in

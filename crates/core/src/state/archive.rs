@@ -66,10 +66,6 @@ pub(crate) struct Archive {
 }
 
 impl Archive {
-    pub(crate) const fn latest(&self) -> Timestamp {
-        self.latest
-    }
-
     pub(crate) fn len(&self) -> usize {
         self.order.len()
     }

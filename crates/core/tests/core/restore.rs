@@ -164,13 +164,16 @@ fn request_from_before_the_restore_is_not_executed_twice() {
 fn restore_rejects_a_clock_behind_the_backup_and_fence_overflow() {
     let (world, ..) = world();
     let now = later(&world);
-    let refused = world.state.clone().restored(&restore(now + 1, now)).unwrap_err();
+    let state = restored(&world, &restore_at(now + 1));
+    let refused = state.clone().restored(&restore(now + 1, now)).unwrap_err();
     assert_eq!(refused, RestoreError::ClockBehind { now: at(now), taken: at(now + 1) });
     let text = refused.to_string();
     assert!(text.contains(&at(now).to_string()) && text.contains(&at(now + 1).to_string()), "{text}");
-    // Timestamps in the state are checked too, regardless of the backup header.
-    let early = world.state.clone().restored(&restore(0, 1)).unwrap_err();
-    assert!(matches!(early, RestoreError::ClockBehind { .. }));
+    let seen = state.stats().last_fence + 5;
+    assert!(
+        state.restored(&Restore { fence_above: seen, ..restore(now + 1, 1) }).unwrap().stats().last_fence
+            > seen
+    );
     let beyond = Restore { fence_above: Fence::MAX, ..restore(now, now) };
     assert!(matches!(world.state.clone().restored(&beyond), Err(RestoreError::NoFencesLeft { .. })));
     assert_eq!(State::new().restored(&restore(now, now)), Err(RestoreError::NothingThere));
@@ -235,4 +238,31 @@ proptest! {
             prop_assert!(first <= Fence::MAX - limits::RESERVED_FENCES);
         }
     }
+}
+
+/// Builds a restore whose incarnation ID carries its time, as a real one does.
+fn restore_at(now: u64) -> Restore {
+    Restore { incarnation: Incarnation::from_bits(u128::from(now * 1000) << 80), ..restore(now, now) }
+}
+
+#[test]
+fn wrong_dates_neither_prevent_a_restore_nor_overtake_the_next() {
+    const NOW: u64 = 1_800_000_000;
+    const AHEAD: u64 = NOW + 30 * 86_400;
+    let (mut world, planner, _) = world();
+    world.state = restored(&world, &Restore { keep_tokens: true, ..restore_at(NOW) });
+    let older = world.state.clone();
+    world.wall_ms = AHEAD * 1000;
+    let run = world.create_run(planner, HOUR);
+    world.exclusive(run, "svc/ahead", 60_000).unwrap();
+    let fences = [
+        world.state.clone(),
+        restored(&world, &restore(NOW + 50, NOW + 100)),
+        restored(&world, &restore(AHEAD, NOW + 200)),
+        restored(&world, &restore(AHEAD, NOW + 300)),
+        restored(&world, &restore(NOW - 30 * 86_400, NOW + 350)),
+        older.restored(&restore(NOW + 10, NOW + 400)).unwrap(),
+    ]
+    .map(|state| state.stats().last_fence);
+    assert!(fences.is_sorted_by(|earlier, later| earlier + SECOND < *later), "{fences:?}");
 }

@@ -19,6 +19,10 @@ use ringfence_protocol::{
 use ringfence_trace::Span;
 use serde::Serialize;
 use std::time::Duration;
+use std::{
+    sync::{Mutex, PoisonError},
+    time::Instant,
+};
 
 /// How long a report is retried. An outcome that is never reported stays unknown.
 const REPORT_WITHIN: Duration = Duration::from_secs(60);
@@ -222,10 +226,20 @@ pub(crate) fn rejection(error: &Error) -> Problem {
             )
         }
         Some(problem) if problem.error != ErrorCode::OutcomeUncertain => problem.clone(),
-        _ => Problem::new(
-            ErrorCode::NoLeader,
-            "the cluster is unavailable, so this request was not sent; retry it, with the same key if it has one",
-        )
-        .with_applied(Applied::No),
+        _ => {
+            log_outage(error);
+            let detail = "the cluster is unavailable, so this request was not sent; retry it, with the same key if it has one";
+            Problem::new(ErrorCode::NoLeader, detail).with_applied(Applied::No)
+        }
+    }
+}
+
+/// Logs the cause that a client is not shown, once for all the requests that fail together.
+fn log_outage(error: &Error) {
+    static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    if logged.is_none_or(|at| at.elapsed() > Duration::from_secs(10)) {
+        *logged = Some(Instant::now());
+        tracing::warn!(%error, "failing requests because the cluster is unavailable");
     }
 }

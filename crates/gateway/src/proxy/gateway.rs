@@ -11,6 +11,7 @@ use hyper_util::{
 use ringfence_connect::Connector;
 use ringfence_protocol::Problem;
 use serde::de::DeserializeOwned;
+use std::path::Path;
 use std::{error::Error, time::Duration};
 
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,17 +50,19 @@ pub(crate) fn describe(error: &(dyn Error + 'static)) -> String {
 }
 
 impl Gateway {
-    /// Sends nothing. The gateway's certificate must come from `ca_pem` or from a CA of the system.
+    /// Sends nothing. The gateway's certificate must come from `ca_file` or from a CA of the system.
     ///
     /// # Errors
     /// If the URL, the CA certificates or the credential are invalid.
-    pub fn new(url: &str, credential: &str, ca_pem: Option<&[u8]>) -> Result<Self, GatewayError> {
+    pub fn new(url: &str, credential: &str, ca_file: Option<&Path>) -> Result<Self, GatewayError> {
         let url = url.trim().trim_end_matches('/').to_owned();
         let invalid = |why: &str| GatewayError::Invalid(url.clone(), why.to_owned());
         let parsed = url.parse::<Uri>().ok().filter(|parsed| parsed.query().is_none());
         let connector = match parsed.as_ref().and_then(Uri::scheme_str) {
             Some("http") => ringfence_connect::plain_connector(),
-            Some("https") => ringfence_connect::connector_with_further_ca(ca_pem),
+            Some("https") => {
+                ringfence_connect::following_connector(ca_file, ringfence_connect::SystemCas::Trusted, None)
+            }
             _ => return Err(invalid("give its URL as http(s)://host[:port]")),
         };
         let connector = connector.map_err(|error| invalid(&error.to_string()))?;
@@ -75,8 +78,8 @@ impl Gateway {
     ///
     /// # Errors
     /// If the gateway cannot be reached, rejects the credential, or has no upstream with a host name.
-    pub async fn discover(url: &str, credential: &str, ca_pem: Option<&[u8]>) -> Result<Self, GatewayError> {
-        let gateway = Self::new(url, credential, ca_pem)?;
+    pub async fn discover(url: &str, credential: &str, ca_file: Option<&Path>) -> Result<Self, GatewayError> {
+        let gateway = Self::new(url, credential, ca_file)?;
         let Entrances { upstreams } = gateway.list(UPSTREAMS_PATH).await?;
         if upstreams.is_empty() {
             return Err(

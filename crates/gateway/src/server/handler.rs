@@ -36,6 +36,8 @@ struct Exchange<'a> {
     active: &'a Arc<Active>,
     head: Parts,
     proxied: Option<Proxied>,
+    /// By the method, until the route is known.
+    is_read: bool,
     /// The format of the gateway's errors.
     format: &'a mut Option<ClientFormat>,
     /// Cancelled when the client disconnects or the gateway stops.
@@ -73,22 +75,17 @@ pub(super) async fn handle(
             let name = address.map_or("", |address| address.name);
             let span = Span::server(&head.headers, || format!("{} /{name}", head.method));
             let format = &mut format;
-            let mut exchange =
-                Exchange { shared: &shared, active: &active, head, proxied, format, abandoned };
+            let mut exchange = Exchange {
+                shared: &shared,
+                active: &active,
+                is_read: head.method.is_safe(),
+                head,
+                proxied,
+                format,
+                abandoned,
+            };
             let result = span.scope(exchange.proxy(address, body)).await;
-            let returned =
-                result.as_ref().map_or_else(Some, |response| response.extensions().get::<Problem>());
-            let head = &exchange.head;
-            if let Some(problem) = returned
-                && let Some(credential) = credential(&head.headers, address.map(|address| address.upstream))
-            {
-                shared.note_rejection(
-                    credential,
-                    name,
-                    &format!("{} {}", head.method, head.uri.path()),
-                    problem,
-                );
-            }
+            exchange.record(address, &result);
             span.set_status(
                 result.as_ref().map_or_else(|problem| problem.status.try_into().ok(), |it| Some(it.status())),
             );
@@ -118,7 +115,7 @@ fn is_foreign(address: Address<'_>, head: &Parts) -> bool {
             && Call::check_head(address, head).is_err_and(|problem| problem.error == ErrorCode::NotFound))
 }
 
-/// Checks the quorum and the gateway's token.
+/// Checks the quorum, the gateway's token and the MCP programs.
 async fn ready(shared: &Shared) -> Result<Response, Problem> {
     use ringfence_client::Call;
     shared
@@ -133,10 +130,42 @@ async fn ready(shared: &Shared) -> Result<Response, Problem> {
     {
         return Err(rejection(&error));
     }
-    Ok("ok\n".into_response())
+    let failed: Vec<_> = shared
+        .failed_programs
+        .borrow()
+        .iter()
+        .map(|name| format!("the MCP server of `{name}` cannot start; see the gateway's log"))
+        .collect();
+    // One server must not take the other upstreams out of a load balancer.
+    if !failed.is_empty() && failed.len() >= shared.active.borrow().backends.len() {
+        return Err(response::unavailable(failed.join("; ")));
+    }
+    Ok(failed.iter().fold("ok\n".to_owned(), |text, line| text + line + "\n").into_response())
 }
 
 impl Exchange<'_> {
+    /// Records the result for the metrics and the console.
+    fn record(&self, address: Option<Address<'_>>, result: &Result<Response, Problem>) {
+        let (head, name) = (&self.head, address.map_or("", |address| address.name));
+        let status =
+            result.as_ref().map_or_else(|problem| problem.status, |response| response.status().as_u16());
+        // A tool call is counted when it ends.
+        if address.is_some_and(|address| address.upstream.mcp.is_none() || status >= 500) {
+            super::telemetry::count_request(name, self.is_read, status);
+        }
+        if let Some(problem) =
+            result.as_ref().map_or_else(Some, |response| response.extensions().get::<Problem>())
+            && let Some(credential) = credential(&head.headers, address.map(|address| address.upstream))
+        {
+            self.shared.note_rejection(
+                credential,
+                name,
+                &format!("{} {}", head.method, head.uri.path()),
+                problem,
+            );
+        }
+    }
+
     async fn proxy(&mut self, address: Option<Address<'_>>, mut body: Incoming) -> Result<Response, Problem> {
         let (shared, active) = (self.shared, self.active);
         if let Some(problem) = self.head.extensions.remove::<Problem>() {
@@ -195,6 +224,7 @@ impl Exchange<'_> {
         {
             call.upstream_key = Some(key);
         }
+        self.is_read = !call.is_operation();
         self.respond(&call, &cluster).await
     }
 

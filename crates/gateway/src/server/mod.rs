@@ -1,4 +1,5 @@
 //! The listener, with connection limits and a draining shutdown.
+pub(crate) mod condition;
 mod dropped_headers;
 mod framing;
 mod handler;
@@ -7,6 +8,7 @@ mod mcp;
 mod reload;
 mod status;
 pub(crate) mod survey;
+mod telemetry;
 mod upload;
 mod writes;
 
@@ -22,14 +24,14 @@ use dropped_headers::DroppedHeaderLog;
 use futures_util::future::{join, join_all, join5};
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::PrometheusHandle;
 use reload::Active;
 use ringfence_client::Client;
 use std::{
     convert::Infallible,
     path::{Path, PathBuf},
     pin::pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -56,6 +58,9 @@ struct Shared {
     /// Each open stream of an MCP host holds a clone.
     subscribers: Arc<()>,
     rejections: status::Rejections,
+    /// The MCP upstreams whose program cannot start.
+    failed_programs: watch::Sender<Vec<String>>,
+    is_reload_failing: watch::Sender<bool>,
     metrics: PrometheusHandle,
     tasks: TaskTracker,
     draining: CancellationToken,
@@ -85,6 +90,7 @@ struct Listener {
 /// A gateway that is bound to its addresses.
 pub struct Server {
     file: PathBuf,
+    access: condition::ClusterAccess,
     /// The main listener is the first.
     listeners: Vec<Listener>,
     shared: Arc<Shared>,
@@ -105,23 +111,8 @@ impl Server {
             let url = format!("{scheme}://{}", socket.local_addr().map_err(failed)?);
             listeners.push(Listener { upstream: upstream.map(Arc::from), url, socket });
         }
-        let metrics = recorder()?;
-        metrics::describe_counter!(
-            "ringfence_gateway_attempts_total",
-            "Attempts to send a write, by upstream and outcome."
-        );
-        metrics::describe_histogram!(
-            "ringfence_gateway_request_seconds",
-            "Time until the response headers, by upstream and status."
-        );
-        metrics::describe_gauge!(
-            "ringfence_gateway_config_valid",
-            "0 while a changed configuration fails to load, otherwise 1."
-        );
-        metrics::describe_gauge!(
-            "ringfence_gateway_tools_disabled",
-            "MCP tools that are disabled because their definition has changed, by upstream."
-        );
+        let metrics = telemetry::recorder()?;
+        telemetry::publish(&active);
         let shared = Shared {
             client,
             active: watch::Sender::new(Arc::new(active)),
@@ -131,11 +122,24 @@ impl Server {
             calls: Arc::default(),
             subscribers: Arc::default(),
             rejections: status::Rejections::default(),
+            failed_programs: watch::Sender::default(),
+            is_reload_failing: watch::Sender::default(),
             metrics,
             tasks: TaskTracker::new(),
             draining: CancellationToken::new(),
         };
-        Ok(Self { file: file.to_owned(), listeners, shared: Arc::new(shared) })
+        Ok(Self {
+            file: file.to_owned(),
+            access: condition::ClusterAccess::default(),
+            listeners,
+            shared: Arc::new(shared),
+        })
+    }
+
+    /// Lets `ringfence doctor` compare the settings of the client with the cluster.
+    #[must_use]
+    pub fn reporting(self, access: condition::ClusterAccess) -> Self {
+        Self { access, ..self }
     }
 
     /// Returns the URL of the main listener.
@@ -162,7 +166,8 @@ impl Server {
 
     /// Serves until `stop` is cancelled, then waits for the calls in progress.
     pub async fn run(self, stop: CancellationToken) {
-        let Self { file, listeners, shared } = self;
+        let Self { file, access, listeners, shared } = self;
+        let reporter = status::Reporter::new(&shared, listeners[0].url.clone(), access);
         let permits = Arc::new(Semaphore::new(shared.active.borrow().config.limits.connections));
         let stopped = CancellationToken::new();
         let upkeep = async {
@@ -174,16 +179,16 @@ impl Server {
         let serving = async {
             stop.run_until_cancelled(join5(
                 join_all(listeners.into_iter().map(|listener| accept(listener, &permits, &shared))),
-                reload::follow(&file, &shared.active),
-                join(reload::start_servers(shared.active.subscribe()), mcp::sweep_sessions(&shared)),
-                shared.report_status(),
+                reload::follow(&file, &shared.active, &shared.is_reload_failing),
+                join(shared.start_servers(), mcp::sweep_sessions(&shared)),
+                reporter.run(),
                 upkeep,
             ))
             .await;
             shared.draining.cancel();
             shared.tasks.close();
             let limit = Duration::from_millis(shared.active.borrow().config.limits.drain_ms);
-            if timeout(limit, shared.tasks.wait()).await.is_err() {
+            if join(timeout(limit, shared.tasks.wait()), reporter.sign_off()).await.0.is_err() {
                 tracing::warn!("stopping with calls in progress; unfinished writes will become unknown");
             }
             let active = Arc::clone(&shared.active.borrow());
@@ -196,17 +201,6 @@ impl Server {
         };
         join(serving, confirming).await;
     }
-}
-
-/// Returns the metrics recorder, which all gateways of a process share.
-fn recorder() -> Result<PrometheusHandle, StartError> {
-    static INSTALLED: Mutex<Option<PrometheusHandle>> = Mutex::new(None);
-    let mut installed = INSTALLED.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(handle) = &*installed {
-        return Ok(handle.clone());
-    }
-    let builder = PrometheusBuilder::new().set_buckets(&[0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0])?;
-    Ok(installed.insert(builder.install_recorder()?).clone())
 }
 
 async fn accept(listener: Listener, permits: &Arc<Semaphore>, shared: &Arc<Shared>) -> Infallible {

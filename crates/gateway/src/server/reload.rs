@@ -3,9 +3,9 @@ use crate::{
     config::{Config, ConfigError, Tls, read_secret},
     mask::Secrets,
     spool::Spool,
-    upstream::{Backend, mcp::MAX_LIST_AGE},
+    upstream::Backend,
 };
-use futures_util::future::join_all;
+use ringfence_connect::CertificateFacts;
 use ringfence_input::file::{read_config, read_pem};
 use rustls::{
     ServerConfig,
@@ -30,21 +30,23 @@ pub(super) struct Active {
     /// The secrets of each upstream. They outlive a reload, so that a rotated one stays masked.
     pub(super) secrets: BTreeMap<String, Arc<Secrets>>,
     pub(super) tls: Option<TlsAcceptor>,
+    pub(super) certificate: Option<CertificateFacts>,
     pub(super) spool: Spool,
     files: Vec<(PathBuf, Option<String>)>,
 }
 
-fn acceptor(tls: &Tls) -> Result<TlsAcceptor, ConfigError> {
+fn acceptor(tls: &Tls) -> Result<(TlsAcceptor, Option<CertificateFacts>), ConfigError> {
     let invalid = |error: &dyn std::error::Error| ConfigError::invalid(error.to_string());
     ringfence_connect::check_identity(&read_pem(&tls.cert_file)?, &read_pem(&tls.key_file)?)
         .map_err(|error| ConfigError::invalid(error.to_string()))?;
-    let chain = CertificateDer::pem_slice_iter(&read_pem(&tls.cert_file)?).collect::<Result<_, _>>();
+    let chain = CertificateDer::pem_slice_iter(&read_pem(&tls.cert_file)?).collect::<Result<Vec<_>, _>>();
     let chain = chain.map_err(|error| invalid(&error))?;
+    let leaf = chain.first().and_then(|leaf| CertificateFacts::of(leaf));
     let key = PrivateKeyDer::from_pem_slice(&read_pem(&tls.key_file)?).map_err(|error| invalid(&error))?;
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
-    Ok(Arc::new(config.map_err(|error| invalid(&error))?).into())
+    Ok((Arc::new(config.map_err(|error| invalid(&error))?).into(), leaf))
 }
 
 /// Reads and validates a configuration and the files that it names. Connects to nothing.
@@ -89,7 +91,8 @@ impl Active {
                 ConfigError::from(error).within(context).within(file.display())
             })?;
         }
-        Ok(Self { config, backends, secrets, tls, spool, files })
+        let (tls, certificate) = tls.unzip();
+        Ok(Self { config, backends, secrets, tls, certificate: certificate.flatten(), spool, files })
     }
 
     /// Returns each address to listen on, with the name of its upstream unless it is the main one.
@@ -100,30 +103,24 @@ impl Active {
         std::iter::once((None, self.config.listen.as_str())).chain(own).collect()
     }
 
+    pub(super) fn certificate_problem(&self) -> Option<String> {
+        Some(format!("`tls.cert_file`: {}", self.certificate.as_ref()?.date_problem()?))
+    }
+
     pub(super) fn log_warnings(&self) {
+        self.certificate_problem().inspect(|problem| tracing::error!("{problem}"));
         self.config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     }
 }
 
-/// Starts the MCP servers of each configuration, so that the first call need not wait and a fault is logged at once.
-pub(super) async fn start_servers(mut configurations: watch::Receiver<Arc<Active>>) {
-    loop {
-        let active = Arc::clone(&configurations.borrow_and_update());
-        let starts = active.config.upstreams.iter().filter_map(|(name, upstream)| {
-            Some(active.backends[name].as_mcp()?.tools(None, upstream, MAX_LIST_AGE))
-        });
-        join_all(starts).await;
-        // The children of a configuration end when it is dropped.
-        drop(active);
-        if configurations.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-pub(super) async fn follow(file: &Path, active: &watch::Sender<Arc<Active>>) -> Infallible {
+pub(super) async fn follow(
+    file: &Path,
+    active: &watch::Sender<Arc<Active>>,
+    is_failing: &watch::Sender<bool>,
+) -> Infallible {
     let mut last_error = None;
     loop {
+        is_failing.send_replace(last_error.is_some());
         metrics::gauge!("ringfence_gateway_config_valid").set(u8::from(last_error.is_none()));
         tokio::time::sleep(POLL).await;
         let current = Arc::clone(&active.borrow());
@@ -132,7 +129,9 @@ pub(super) async fn follow(file: &Path, active: &watch::Sender<Arc<Active>>) -> 
             continue;
         }
         let loaded = Active::load(file, Some(&current)).and_then(|new| {
-            if (new.listeners(), new.tls.is_some()) == (current.listeners(), current.tls.is_some()) {
+            if let (Some(problem), None) = (new.certificate_problem(), current.certificate_problem()) {
+                Err(ConfigError::invalid(problem))
+            } else if (new.listeners(), new.tls.is_some()) == (current.listeners(), current.tls.is_some()) {
                 Ok(new)
             } else {
                 Err(ConfigError::invalid("changing `listen`, or turning TLS on or off, requires a restart"))
@@ -141,6 +140,7 @@ pub(super) async fn follow(file: &Path, active: &watch::Sender<Arc<Active>>) -> 
         match loaded.map_err(|error| error.to_string()) {
             Ok(new) => {
                 new.log_warnings();
+                super::telemetry::publish(&new);
                 active.send_replace(Arc::new(new));
                 last_error = None;
                 tracing::info!("reloaded the configuration");

@@ -1,7 +1,10 @@
 //! The report to the cluster from which the console shows this replica's upstreams and recent rejections.
 //!
-//! Many rejections never reach the cluster in another way. Nothing depends on the report, so a failure is not logged.
-use super::Shared;
+//! Many rejections never reach the cluster in another way. The report also shows whether the cluster is reachable.
+use super::{
+    Shared,
+    condition::{Announcement, ClusterAccess, Condition},
+};
 use crate::{
     cluster::Cluster,
     config::{Approval, Upstream},
@@ -24,6 +27,7 @@ use tokio::{
 /// A quarter of the time for which a node keeps a report.
 const INTERVAL: Duration = Duration::from_secs(15);
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const FAILURES_PER_LOG_LINE: u64 = 20;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -92,32 +96,76 @@ impl Shared {
             }
         }));
     }
+}
 
-    pub(super) async fn report_status(&self) -> Infallible {
-        let (id, mut configurations) =
-            (name(&format!("{:016x}", rand::random::<u64>())), self.active.subscribe());
+pub(super) struct Reporter<'a> {
+    shared: &'a Shared,
+    id: Name,
+    url: String,
+    access: ClusterAccess,
+}
+
+impl<'a> Reporter<'a> {
+    pub(super) fn new(shared: &'a Shared, url: String, access: ClusterAccess) -> Self {
+        Self { shared, id: name(&format!("{:016x}", rand::random::<u64>())), url, access }
+    }
+
+    async fn send(&self, limit: Duration) -> Result<(), ringfence_client::Error> {
+        let shared = self.shared;
+        let replica = GatewayReplica {
+            id: self.id.clone(),
+            version: name(env!("CARGO_PKG_VERSION")),
+            reported_at: now(),
+            upstreams: shared
+                .active
+                .borrow()
+                .config
+                .upstreams
+                .iter()
+                .take(MAX_REPORTED_UPSTREAMS)
+                .map(describe)
+                .collect(),
+            rejections: shared.rejections.recent.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+        };
+        let report = Announcement { replica, condition: Some(shared.condition(&self.url, &self.access)) };
+        shared.client.send(Call::renewal("/v1/gateways", &report).within(limit)).await.map(drop)
+    }
+
+    async fn until_changed(&self, reported: Condition) {
+        while self.shared.condition(&self.url, &self.access) == reported {
+            sleep(MIN_INTERVAL / 2).await;
+        }
+    }
+
+    /// Reports a clean stop, so that the replica is not missed.
+    pub(super) async fn sign_off(&self) {
+        self.send(TIMEOUT / 4).await.ok();
+    }
+
+    pub(super) async fn run(&self) -> Infallible {
+        let (shared, mut failures) = (self.shared, 0_u64);
+        let mut configurations = shared.active.subscribe();
         loop {
-            let active = Arc::clone(&configurations.borrow_and_update());
-            let replica = GatewayReplica {
-                id: id.clone(),
-                version: name(env!("CARGO_PKG_VERSION")),
-                reported_at: now(),
-                upstreams: active
-                    .config
-                    .upstreams
-                    .iter()
-                    .take(MAX_REPORTED_UPSTREAMS)
-                    .map(describe)
-                    .collect(),
-                rejections: self.rejections.recent.lock().unwrap_or_else(PoisonError::into_inner).clone(),
-            };
-            drop(active);
-            self.client.send(Call::renewal("/v1/gateways", &replica).within(TIMEOUT)).await.ok();
+            let reported = shared.condition(&self.url, &self.access);
+            // An older node does not have the route.
+            let error = self.send(TIMEOUT).await.err().filter(|error| {
+                error.problem().is_none_or(|problem| matches!(problem.status, 401 | 403 | 500..))
+            });
+            metrics::gauge!("ringfence_gateway_cluster_reachable").set(u8::from(error.is_none()));
+            match &error {
+                Some(error) if failures.is_multiple_of(FAILURES_PER_LOG_LINE) => {
+                    tracing::warn!(%error, "cannot use the cluster; check the nodes, and the URLs, CA file and token of the gateway");
+                }
+                None if failures > 0 => tracing::info!("the cluster is reachable again"),
+                Some(_) | None => {}
+            }
+            failures = if error.is_some() { failures + 1 } else { 0 };
             sleep(MIN_INTERVAL).await;
             tokio::select! {
-                () = self.rejections.changed.notified() => {}
+                () = shared.rejections.changed.notified() => {}
                 Ok(()) = configurations.changed() => {}
-                () = sleep(INTERVAL.saturating_sub(MIN_INTERVAL)) => {}
+                () = self.until_changed(reported) => {}
+                () = sleep(if failures > 0 { MIN_INTERVAL } else { INTERVAL.saturating_sub(MIN_INTERVAL) }) => {}
             }
         }
     }

@@ -85,3 +85,19 @@ pub async fn draft_mcp(options: &McpDraftOptions<'_>) -> Result<String, SurveyEr
     let tools = list(&Config::from_toml(&head, Path::new(""))?, options.name).await?;
     Ok(head + &draft_tools(options.name, tools.iter().map(|(tool, _)| &**tool)))
 }
+
+/// Returns the faults that a valid configuration would have on this host. Starts and stops the programs of MCP upstreams.
+///
+/// # Errors
+/// If the configuration is invalid.
+pub async fn rehearse(file: &Path) -> Result<Vec<String>, ConfigError> {
+    let active = Active::load(file, None)?;
+    let programs = active.start_programs().await;
+    for server in active.backends.values().filter_map(crate::upstream::Backend::as_mcp) {
+        server.close().await;
+    }
+    let failed = programs.into_iter().filter_map(|(name, cause)| {
+        Some(format!("upstreams.{name}: the MCP server cannot start: {}", cause?))
+    });
+    Ok(failed.chain(active.certificate_problem()).collect())
+}

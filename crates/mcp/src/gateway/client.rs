@@ -30,6 +30,22 @@ impl Gateway {
     /// # Errors
     /// If the URL, credential or certificate is invalid.
     pub fn new(url: &str, credential: &str, ca_pem: Option<&[u8]>) -> io::Result<Self> {
+        Self::over(url, credential, ringfence_connect::connector(ca_pem)?)
+    }
+
+    /// Like [`Self::new`], with a CA file that is read again for each connection.
+    ///
+    /// # Errors
+    /// If the URL, credential or file is invalid.
+    pub fn with_ca_file(url: &str, credential: &str, ca_file: Option<&std::path::Path>) -> io::Result<Self> {
+        Self::over(
+            url,
+            credential,
+            ringfence_connect::following_connector(ca_file, ringfence_connect::SystemCas::Ignored, None)?,
+        )
+    }
+
+    fn over(url: &str, credential: &str, connector: ringfence_connect::Connector) -> io::Result<Self> {
         let url = url.trim().trim_end_matches('/');
         if !url.parse::<Uri>().is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https"))) {
             return Err(io::Error::other("expected http(s)://host:port"));
@@ -37,9 +53,7 @@ impl Gateway {
         let mut credential =
             HeaderValue::try_from(format!("Bearer {credential}")).map_err(io::Error::other)?;
         credential.set_sensitive(true);
-        let client = Client::builder(TokioExecutor::new())
-            .pool_max_idle_per_host(0)
-            .build(ringfence_connect::connector(ca_pem)?);
+        let client = Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector);
         Ok(Self { url: url.to_owned(), credential, client, writing: Arc::default() })
     }
 

@@ -23,9 +23,12 @@ pub(crate) struct Transport {
 impl Transport {
     pub(crate) fn new(proxy: Option<&Proxy>) -> Result<Self, String> {
         let connector = match exporter_variable("CERTIFICATE") {
-            Some((name, file)) => std::fs::read(&file)
-                .and_then(|pem| ringfence_connect::connector_via(Some(&pem), proxy))
-                .map_err(|error| format!("{name}: cannot use {file}: {error}")),
+            Some((name, file)) => ringfence_connect::following_connector(
+                Some(file.as_ref()),
+                ringfence_connect::SystemCas::Ignored,
+                proxy,
+            )
+            .map_err(|error| format!("{name}: cannot use {file}: {error}")),
             None => ringfence_connect::connector_via(None, proxy).map_err(|error| error.to_string()),
         };
         Ok(Self { connector: connector?, is_failing: AtomicBool::new(false) })

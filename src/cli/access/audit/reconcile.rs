@@ -138,6 +138,10 @@ impl Ledger {
         if record.event == RECEIPT {
             self.add_receipt(&record);
         } else if let (Some(operation), Some(state)) = (record.operation, state_of(&record)) {
+            // The operation and its receipt precede these records, as after a restore, which starts a new journal.
+            if record.stage == Stage::Replayed && !self.accounts.contains_key(&operation) {
+                return;
+            }
             let account = self.accounts.entry(operation).or_default();
             account.state = Some(state.to_owned());
             account.resource = record.resource.or(account.resource.take());

@@ -17,7 +17,7 @@ mod workspace;
 
 use super::{own_run, terms::Terms};
 use crate::cli::shared::{
-    connection::{self, ConnectionArgs},
+    connection::ConnectionArgs,
     failure::Failure,
     input::flags,
     output,
@@ -182,7 +182,7 @@ impl Session<'_> {
         }
         let mut gateway = None;
         if let Some((url, credential)) = job.gateway.as_ref().zip(self.credential) {
-            let ca = self.target.ca_path().map(|file| connection::read(&file)).transpose()?;
+            let ca = self.target.ca_path();
             gateway = Some(Gateway::discover(url, credential, ca.as_deref()).await?);
         }
         if let Some((claimed, _)) = &mut operation {

@@ -8,6 +8,7 @@ use crate::{
     storage::{backup, durable},
 };
 use ringfence_client::Client;
+use ringfence_core::{DecodeError, State};
 use ringfence_protocol::Timestamp;
 use std::{
     fs::{self, File},
@@ -31,10 +32,11 @@ pub(super) async fn run(file: &Path, client: &Client) -> Result<ExitCode, Failur
     ringfence_platform::sync_all(&unfinished.file).map_err(unwritable)?;
     let (head, state) = backup::read(&temporary_path(file))
         .map_err(|error| Failure::local("the downloaded backup is incomplete; retry", error))?;
+    let verdict = verify(&temporary_path(file), &head, &state)?;
     unfinished.commit().and_then(|()| sync_parent_dir(file)).map_err(unwritable)?;
     drop(bar);
     output::note(&format!(
-        "wrote {}: cluster {} (incarnation {}) at entry {}, taken at {}, {} bytes of state, verified",
+        "wrote {}: cluster {} (incarnation {}) at entry {}, taken at {}, {} bytes of state, {verdict}",
         file.display(),
         head.cluster,
         head.incarnation,
@@ -43,6 +45,36 @@ pub(super) async fn run(file: &Path, client: &Client) -> Result<ExitCode, Failur
         state.len()
     ));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Makes the checks of `restore`. A backup that another clock or release can restore is kept.
+fn verify(file: &Path, head: &backup::BackupMetadata, state: &[u8]) -> Result<&'static str, Failure> {
+    const UNUSABLE: &str =
+        "the downloaded backup could not be restored; take it from another node with --url";
+    match State::from_bytes(state) {
+        Ok(state) => crate::raft::Source::decoded(file, head, state)
+            .rehearse()
+            .map_err(|error| Failure::local(UNUSABLE, error))?,
+        Err(
+            DecodeError::UnknownVersion { .. }
+            | DecodeError::UnknownLevel { .. }
+            | DecodeError::UnknownField(_),
+        ) => {
+            output::note(
+                "warning: the cluster is newer than this program, which therefore checked only the checksums; upgrade it",
+            );
+            return Ok("complete");
+        }
+        Err(error) => return Err(Failure::local(UNUSABLE, error)),
+    }
+    let (taken, now) = (Timestamp::from_unix_ms(head.taken_unix_ms), crate::clock::wall());
+    if taken > now.plus_ms(super::restore::FAR_AHEAD_MS) {
+        output::note(&format!(
+            "warning: the backup is dated {taken}, but this machine's clock says {now}, so a restore may need --fence-above; \
+             find the wrong clock with `ringfence doctor`"
+        ));
+    }
+    Ok("verified")
 }
 
 /// Adds a backup to a directory, and only then deletes all but the newest `keep`.
@@ -56,6 +88,8 @@ pub(super) async fn rotate(directory: &Path, keep: usize, client: &Client) -> Re
     // The new backup is kept even if a wrong clock gave others a later name.
     let mut older = durable::file_names(directory).map_err(unusable)?;
     older.retain(|other| *other != name && has_the_form_of(&name, other));
+    // Names in the future go first, or they would outlive every later backup.
+    older.sort_by_key(|other| *other < name);
     for old in older.iter().rev().skip(keep - 1) {
         fs::remove_file(directory.join(old)).map_err(unusable)?;
         output::note(&format!("deleted {}", directory.join(old).display()));

@@ -46,8 +46,9 @@ pub(crate) struct CertsArgs {
     /// Cluster name, which must match `cluster.name` on every node.
     #[arg(long)]
     name: String,
-    /// Node ID and the host names or IP addresses that clients connect to; may be repeated.
-    #[arg(long = "node", value_name = "ID=HOST[,HOST…]", required = true)]
+    /// Node ID and the host names or IP addresses that clients connect to; may be repeated. Without it, only the CA
+    /// is created.
+    #[arg(long = "node", value_name = "ID=HOST[,HOST…]")]
     nodes: Vec<NodeHosts>,
     #[command(flatten)]
     validity: Validity,
@@ -197,8 +198,8 @@ pub(crate) fn make(
     days: u16,
 ) -> Result<Vec<PathBuf>, CertsError> {
     let names = nodes.iter().map(|node| PeerName::new(cluster, node.id));
-    let names = names
-        .collect::<Result<Vec<_>, _>>()
+    let names = PeerName::new(cluster, 1)
+        .and_then(|_| names.collect::<Result<Vec<_>, _>>())
         .map_err(|error| CertsError::Name { name: cluster.to_owned(), reason: error.to_string() })?;
     for (at, node) in nodes.iter().enumerate() {
         if nodes[..at].iter().any(|other| other.id == node.id) {

@@ -4,6 +4,7 @@ mod certs;
 mod deployment;
 pub(crate) mod keygen;
 mod members;
+mod ownership;
 pub(crate) mod restore;
 
 use crate::cli::shared::{
@@ -17,6 +18,7 @@ use std::{path::PathBuf, process::ExitCode};
 
 #[cfg(test)]
 pub(crate) use certs::{NodeHosts, make};
+pub(super) use deployment::staleness::stale_files;
 
 /// Manage cluster membership, backups, keys and certificates.
 #[derive(Debug, Subcommand)]

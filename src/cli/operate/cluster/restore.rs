@@ -1,4 +1,6 @@
 //! `ringfence cluster restore`: starts a new incarnation from a backup or a surviving data directory.
+use super::ownership;
+use crate::{cli::operate::unit, node::MembershipRecord};
 use crate::{
     cli::{
         shared::{failure::Failure, output, progress},
@@ -52,6 +54,10 @@ pub(crate) struct RestoreArgs {
     /// Keep role tokens valid. By default they are invalidated, because a restore often follows an incident.
     #[arg(long)]
     keep_tokens: bool,
+    /// Start with the gateway calls of all tenants frozen, so that no write since the backup is sent again before you have
+    /// checked the upstreams. `ringfence gateway unfreeze` lifts it.
+    #[arg(long)]
+    freeze: bool,
     /// Continue if the archived operations cannot be restored. Retries of old operations can then run again.
     #[arg(long)]
     without_archive: bool,
@@ -94,48 +100,115 @@ struct NodeArgs {
 }
 
 /// Threshold for warning that fences are ahead of the clock. A second restore within this time is unlikely.
-const FAR_AHEAD_MS: u64 = 10_000;
+pub(super) const FAR_AHEAD_MS: u64 = 10_000;
 
 pub(super) fn run(args: &RestoreArgs) -> Result<ExitCode, Failure> {
-    let options = RestoreOptions { fence_above: args.fence_above, keep_tokens: args.keep_tokens };
+    let options =
+        RestoreOptions { fence_above: args.fence_above, keep_tokens: args.keep_tokens, freeze: args.freeze };
     let bar = progress::steps("reading and verifying the source", 2);
     let start_writing = || {
         bar.inc(1);
         bar.set_message("writing the data directory");
     };
-    let (targets, restored, next) = if let Some(dir) = &args.to.dir {
+    let (notes, restored, next) = if let Some(dir) = &args.to.dir {
+        let foreign = ownership::foreign(dir);
         let directory = up::ClusterDirectory::open(dir, args.nodes, args.port)?;
         let (source, key) = args.source_and_key(&directory.scratch(), Some(directory.config()))?;
         start_writing();
-        (
-            source.targets(),
-            directory.restore(source, options, &key)?,
-            format!("ringfence up --dir {}", dir.display()),
-        )
+        let (notes, restored) = (args.consequences(&source), directory.restore(source, options, &key)?);
+        ownership::transfer(dir, &foreign, [])?;
+        (notes, restored, format!("ringfence up --dir {}", dir.display()))
     } else {
-        let (node, next) = args.one_node()?;
-        let (source, key) =
-            args.source_and_key(&node.directory.with_extension("source"), args.to.config.as_deref())?;
+        let (node, config, next) = args.one_node()?;
+        let (directory, foreign) = (node.directory.clone(), ownership::foreign(&node.directory));
+        let (source, key) = args.source_and_key(&scratch(&directory), args.to.config.as_deref())?;
         start_writing();
-        (source.targets(), raft::restore(source, &[node], options, &key).map_err(failed)?, next)
+        let (notes, restored) =
+            (args.consequences(&source), raft::restore(source, &[node], options, &key).map_err(failed)?);
+        let file = args.to.config.as_deref();
+        let of_unit = file.is_some_and(unit::uses).then_some(Path::new(unit::STATE_DIRECTORY));
+        ownership::transfer(&directory, &foreign, [of_unit, directory.parent(), file].into_iter().flatten())?;
+        output::note(&format!(
+            "wrote the data directory {}",
+            std::path::absolute(&directory).unwrap_or(directory).display()
+        ));
+        if let Some((file, config)) = file.zip(config) {
+            note_destination(file, &config, restored);
+        }
+        (notes, restored, next)
     };
     drop(bar);
     print_summary(restored, &next);
-    output::note(
-        "note: a guarded service can accept earlier grants until it sees a new one; acquire a lease, and pass its grant to \
-         the `observe` method of each guard",
-    );
-    if !args.keep_tokens {
-        let names = if targets.is_empty() { "none".to_owned() } else { Vec::from_iter(targets).join(", ") };
-        output::note(&format!(
-            "note: guarded services accept revoked leases until they have a new `target` token. Replace it in their files, or \
-             restart them with it. Target tokens in the backup: {names}"
-        ));
-    }
+    notes.iter().for_each(|note| output::note(note));
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns the place for a copy of the source. A service's user cannot write beside its data directory.
+fn scratch(directory: &Path) -> PathBuf {
+    let is_confined =
+        directory.is_dir() && rustix::fs::access(directory.join(".."), rustix::fs::Access::WRITE_OK).is_err();
+    if is_confined { directory.join("restore.source") } else { directory.with_extension("source") }
+}
+
+/// Makes sure that a node which looks for its data elsewhere is noticed.
+fn note_destination(file: &Path, config: &Config, restored: raft::RestoreOutcome) {
+    let directory = &config.node.data_dir;
+    // A container's configuration is read-only.
+    MembershipRecord::of(file, config).note_restore(restored.cluster, directory).ok();
+    let of_unit = Path::new(unit::CONFIG_FILE);
+    let is_same =
+        |own: Config| (own.node.id, own.advertised_peer()) == (config.node.id, config.advertised_peer());
+    // The operator may not be allowed to read the unit's files.
+    if Config::load_file(of_unit).map_or_else(|_| of_unit.try_exists().is_err(), is_same)
+        && let Some(expected) = unit::data_dir().filter(|expected| expected != directory)
+    {
+        MembershipRecord::of(of_unit, config).note_restore(restored.cluster, directory).ok();
+        output::note(&format!(
+            "warning: ringfence.service keeps its data in {}, so it will not use this restore; to restore the service, run \
+             this as root with --config {}",
+            expected.display(),
+            unit::CONFIG_FILE
+        ));
+    }
+}
+
 impl RestoreArgs {
+    /// Returns what the operator must know before work resumes.
+    fn consequences(&self, source: &Source) -> Vec<String> {
+        let (taken, now, mut notes) = (source.taken(), crate::clock::wall(), Vec::new());
+        if taken > now.plus_ms(FAR_AHEAD_MS) {
+            notes.push(format!(
+                "warning: the source is dated {taken}, but the clock says {now}. If this clock is the wrong one, correct it and \
+                 restore again before you start a node"));
+        }
+        let gateways = match self.freeze {
+            true if source.can_freeze() => {
+                "Gateway calls are frozen: check the upstreams, and then run `ringfence gateway unfreeze` for each tenant. \
+                 Freeze a tenant that is newer than the backup before you start its gateway"
+            }
+            true => {
+                "The source predates the gateway and could not be frozen: run `ringfence gateway freeze` before you start one"
+            }
+            false => {
+                "To hold such writes, restore with --freeze, or keep the gateways stopped until you have checked the upstreams"
+            }
+        };
+        notes.push(format!(
+            "warning: everything after {taken} is lost, including any freeze, revoked token or policy change, and a retry of a \
+             write from that interval is sent again. {gateways}"));
+        notes.push(
+            "note: a guarded service can accept earlier grants until it sees a new one; acquire a lease, and pass its grant to \
+             the `observe` method of each guard".to_owned());
+        if !self.keep_tokens {
+            let targets = Vec::from_iter(source.targets());
+            let names = if targets.is_empty() { "none".to_owned() } else { targets.join(", ") };
+            notes.push(format!(
+                "note: guarded services accept revoked leases until they have a new `target` token. Replace it in their files, or \
+                 restart them with it. Target tokens in the backup: {names}"));
+        }
+        notes
+    }
+
     /// Loads the source, and the destination's audit key if there are archived operations to encrypt.
     fn source_and_key(&self, scratch: &Path, config: Option<&Path>) -> Result<(Source, AuditKey), Failure> {
         let mut source = self.source(scratch)?;
@@ -157,6 +230,10 @@ impl RestoreArgs {
 
     fn source(&self, scratch: &Path) -> Result<Source, Failure> {
         match (&self.file, &self.from_data_dir) {
+            (Some(file), _) if file.is_dir() => Err(Failure::Local(format!(
+                "{} is a directory; name a backup file, or use --from-data-dir for the data of a node",
+                file.display()
+            ))),
             (Some(file), _) => Source::backup(file).map_err(failed),
             (None, Some(directory)) => Source::data_dir(directory, scratch).map_err(|error| {
                 // The files were read from a temporary copy, which no longer exists.
@@ -172,14 +249,22 @@ impl RestoreArgs {
         }
     }
 
-    /// Returns the first node and the command that starts it.
-    fn one_node(&self) -> Result<(RestoredNode, String), Failure> {
+    /// Returns the first node, its configuration and the command that starts it.
+    fn one_node(&self) -> Result<(RestoredNode, Option<Config>, String), Failure> {
         if let Some(file) = &self.to.config {
-            let config = Config::load(file).map_err(|error| Failure::Usage(error.to_string()))?;
+            let mut config = Config::load(file).map_err(|error| Failure::Usage(error.to_string()))?;
+            unit::adopt_data_dir(file, &mut config);
             let api = api_url(&config, config.api.listen);
             let peer = config.advertised_peer();
-            let node = RestoredNode { id: config.node.id, api, peer, directory: config.node.data_dir };
-            return Ok((node, format!("ringfence serve --config {}", file.display())));
+            let node =
+                RestoredNode { id: config.node.id, api, peer, directory: config.node.data_dir.clone() };
+            let is_service = unit::uses(file) && unit::data_dir().is_some();
+            let next = if is_service {
+                "systemctl start ringfence".to_owned()
+            } else {
+                format!("ringfence serve --config {}", file.display())
+            };
+            return Ok((node, Some(config), next));
         }
         let NodeArgs { api: Some(api), peer: Some(peer), data_dir: Some(directory), .. } = &self.node else {
             return Err(Failure::Usage("--node-id requires --api, --peer and --data-dir".to_owned()));
@@ -191,7 +276,7 @@ impl RestoreArgs {
                 .map_err(|error| Failure::local("failed to create the parent of --data-dir", error))?;
         }
         let node = RestoredNode { id, api: api.clone(), peer: peer.clone(), directory: directory.clone() };
-        Ok((node, "ringfence serve with this node's configuration".to_owned()))
+        Ok((node, None, "ringfence serve with this node's configuration".to_owned()))
     }
 }
 

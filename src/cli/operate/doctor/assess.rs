@@ -24,7 +24,7 @@ pub(super) enum Status {
 
 #[derive(Debug, Serialize)]
 pub(super) struct Finding {
-    check: &'static str,
+    check: String,
     pub(super) status: Status,
     message: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -32,16 +32,16 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    pub(super) const fn ok(check: &'static str, message: String) -> Self {
-        Self { check, status: Status::Ok, message, next: None }
+    pub(super) fn ok(check: &str, message: String) -> Self {
+        Self { check: check.to_owned(), status: Status::Ok, message, next: None }
     }
 
-    pub(super) fn warn(check: &'static str, message: String, next: &str) -> Self {
+    pub(super) fn warn(check: &str, message: String, next: &str) -> Self {
         Self { status: Status::Warn, ..Self::fail(check, message, next) }
     }
 
-    pub(super) fn fail(check: &'static str, message: String, next: &str) -> Self {
-        Self { check, status: Status::Fail, message, next: Some(next.to_owned()) }
+    pub(super) fn fail(check: &str, message: String, next: &str) -> Self {
+        Self { check: check.to_owned(), status: Status::Fail, message, next: Some(next.to_owned()) }
     }
 }
 
@@ -74,7 +74,7 @@ fn summarize(findings: impl Iterator<Item = Finding>) -> Vec<Finding> {
     let (fine, problems): (Vec<_>, Vec<_>) = findings.partition(|finding| finding.status == Status::Ok);
     let Some(first) = fine.first().filter(|_| problems.is_empty()) else { return problems };
     vec![Finding::ok(
-        first.check,
+        &first.check,
         fine.iter().map(|finding| finding.message.as_str()).collect::<Vec<_>>().join("; "),
     )]
 }

@@ -58,3 +58,16 @@ pub(super) fn former_member(url: &str, urls: &[String], members: &[String]) -> O
         )
     })
 }
+
+pub(super) fn deployment(stale: Vec<String>) -> Vec<Finding> {
+    const CHECK: &str = "deployment";
+    if stale.is_empty() {
+        return vec![Finding::ok(
+            CHECK,
+            "the keys and certificates of `cluster init` are current".to_owned(),
+        )];
+    }
+    let next =
+        "replace it with the file that the nodes use, because a lost host is rebuilt from this directory";
+    stale.into_iter().map(|message| Finding::warn(CHECK, escape(&message), next)).collect()
+}

@@ -1,11 +1,12 @@
 //! `ringfence doctor`: checks a cluster and says what to do about each problem.
+mod agreement;
 mod assess;
 mod configuration;
 
 use crate::{
     cli::shared::{
         connection::{self, ConnectionArgs},
-        failure::{Failure, certificate_advice},
+        failure::{Failure, address_advice, certificate_advice},
         show::{Output, print_result},
     },
     clock,
@@ -14,7 +15,7 @@ use assess::{Finding, Status};
 use clap::Args;
 use futures_util::future::join_all;
 use ringfence_client::{Call, Client, Error};
-use ringfence_protocol::{ErrorCode, Role, api::ClusterDiagnosis};
+use ringfence_protocol::{ErrorCode, Role};
 use std::{process::ExitCode, time::Duration};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,8 +24,8 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longer than a node caches the cluster's health.
 const CONFIRM_DELAY: Duration = Duration::from_millis(1100);
 
-/// Check reachability, certificates, versions, replication lag, fsync latency, disk space, capacity, shared settings and
-/// webhooks.
+/// Check reachability, certificates, versions, replication lag, fsync latency, disk space, capacity, clocks, shared
+/// settings, webhooks, gateways, unknown outcomes, backups and the files of `cluster init`.
 ///
 /// Prints the next step for each problem. Any token works. Exits with 1 if a check fails, and with 0 if there are
 /// only warnings.
@@ -39,12 +40,20 @@ pub(crate) async fn run(target: &ConnectionArgs, how: Output) -> Result<ExitCode
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
     let probes = join_all(urls.iter().zip(&clients).map(|(url, client)| probe(url, client))).await;
     // A ready node has the best view.
-    let mut responding: Vec<_> = probes.iter().zip(&clients).filter(|((_, responds), _)| *responds).collect();
+    let mut responding: Vec<_> =
+        probes.iter().zip(urls.iter().zip(&clients)).filter(|((_, responds), _)| *responds).collect();
     responding.sort_by_key(|((finding, _), _)| finding.status);
-    let (cluster, members) = match responding.first() {
-        Some((_, client)) => confirmed_findings(client).await,
-        None => Default::default(),
-    };
+    let (mut cluster, mut members) = Default::default();
+    if let Some((_, (url, client))) = responding.first() {
+        (cluster, members) = confirmed_findings(client).await;
+        cluster.extend(agreement::identity(responding.iter().map(|(_, node)| *node)).await);
+        cluster.extend(
+            super::cluster::stale_files(&target.only(url), client)
+                .await
+                .into_iter()
+                .flat_map(configuration::deployment),
+        );
+    }
     let reachability = urls.iter().zip(probes).map(|(url, (finding, responds))| {
         configuration::former_member(url, &urls, &members).filter(|_| !responds).unwrap_or(finding)
     });
@@ -69,11 +78,13 @@ async fn probe(url: &str, client: &Client) -> (Finding, bool) {
         } else {
             format!("{url}: {error}")
         };
-        let next = certificate_advice(&cause).unwrap_or(if cause.contains("dns error") {
-            "correct the host name, or add it to DNS"
-        } else {
-            "start the node and read its log; if it runs, check the address, the scheme and the firewall"
-        });
+        let next = certificate_advice(&cause).or_else(|| address_advice(&cause)).unwrap_or(
+            if cause.contains("dns error") {
+                "correct the host name, or add it to DNS"
+            } else {
+                "start the node and read its log; if it runs, check the address, the scheme and the firewall"
+            },
+        );
         return (Finding::fail(CHECK, cause, next), false);
     }
     match client.send(Call::get("/readyz").within(PROBE_TIMEOUT)).await {
@@ -105,11 +116,13 @@ async fn confirmed_findings(client: &Client) -> (Vec<Finding>, Vec<String>) {
 /// Also returns the members' URLs.
 async fn check_cluster(client: &Client) -> (Vec<Finding>, Vec<String>) {
     let call = Call::get("/v1/cluster/health").within(PROBE_TIMEOUT).waiting(HEALTH_TIMEOUT);
-    let error = match client.ask::<ClusterDiagnosis>(call).await {
+    let error = match client.ask::<crate::http::HealthResponse>(call).await {
         Ok(response) => {
-            let mut findings = assess::cluster(&response.body.health, clock::wall());
-            findings.extend(configuration::findings(&response.body));
-            return (findings, response.body.health.nodes.into_iter().map(|node| node.api).collect());
+            let diagnosis = &response.body.diagnosis;
+            let mut findings = assess::cluster(&diagnosis.health, clock::wall());
+            findings.extend(configuration::findings(diagnosis));
+            findings.extend(agreement::findings(&response.body, clock::wall()));
+            return (findings, diagnosis.health.nodes.iter().map(|node| node.api.clone()).collect());
         }
         Err(error) => error,
     };

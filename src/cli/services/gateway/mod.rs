@@ -64,6 +64,8 @@ enum GatewayCommand {
 }
 
 /// Validate the configuration, and optionally explain how a request would be handled. Sends nothing.
+///
+/// Without a request, it also starts the program of each MCP upstream, and warns if that fails.
 #[derive(Debug, Args)]
 struct CheckArgs {
     /// HTTP method of the request.
@@ -92,10 +94,10 @@ pub(crate) async fn run(
         })
     };
     match args.command {
-        None => serve(&args.config, connection.clone()).await,
+        None => serve(&args.config, connection).await,
         Some(GatewayCommand::Init(args)) => print(init::run(&args).await?.trim_end()),
         Some(GatewayCommand::Tools { name }) => tools::run(&args.config, &name, how).await,
-        Some(GatewayCommand::Check(request)) => check(&args.config, request, how),
+        Some(GatewayCommand::Check(request)) => check(&args.config, request, how).await,
         Some(GatewayCommand::Freeze { reason }) => {
             send(Call::renewal(FREEZE, &GatewayFreeze { frozen: true, reason })).await
         }
@@ -111,21 +113,30 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
     output::line(text).map_err(|error| Failure::local("failed to write to standard output", error))
 }
 
-async fn serve(file: &Path, mut connection: ConnectionArgs) -> Result<(), Failure> {
-    let proxy = ringfence_gateway::check(file)?.load_proxy()?;
-    if let (None, Some(dir)) = (&connection.token, &connection.dir) {
-        let token = ringfence_input::file::read_config(dir.join(TOKEN_FILE));
-        connection.token = Some(token.map_err(|error| {
-            Failure::Usage(format!(
-                "failed to read {}/{TOKEN_FILE}, which `ringfence up` or `ringfence tenant create` writes: {error}",
-                dir.display()
-            ))
-        })?);
-    }
+fn client(connection: &ConnectionArgs) -> Result<ringfence_client::Client, Failure> {
+    let (None, Some(dir)) = (&connection.token, &connection.dir) else {
+        return connection.client(Role::Target);
+    };
+    let file = dir.join(TOKEN_FILE);
+    let token = ringfence_input::file::read_config(&file).map_err(|error| {
+        Failure::Usage(format!(
+            "failed to read {}, which `ringfence up` or `ringfence tenant create` writes: {error}",
+            file.display()
+        ))
+    })?;
+    connection.client_following(&token, file)
+}
+
+async fn serve(file: &Path, connection: &ConnectionArgs) -> Result<(), Failure> {
+    crate::service::begin().map_err(|error| Failure::local("failed to install signal handlers", error))?;
+    let load = || Ok((ringfence_gateway::check(file)?.load_proxy()?, client(connection)?));
+    let (proxy, client) = load().map_err(Failure::permanent)?;
     let mut signals = Signals::listen()?;
     let _traces = ringfence_trace::init("ringfence-gateway", proxy.as_ref()).map_err(Failure::Usage)?;
-    let server = Server::bind(file, connection.client(Role::Target)?).await?;
-    print(&server.announcement())?;
+    let access = ringfence_gateway::ClusterAccess { urls: connection.urls()?, ca_file: connection.ca_path() };
+    let server = Server::bind(file, client).await?.reporting(access);
+    crate::service::ready();
+    output::announce(&server.announcement());
     let stop = CancellationToken::new();
     // SIGHUP conventionally means reload, which happens by itself.
     let on_signal = async {
@@ -136,9 +147,12 @@ async fn serve(file: &Path, mut connection: ConnectionArgs) -> Result<(), Failur
     Ok(())
 }
 
-fn check(file: &Path, args: CheckArgs, how: Output) -> Result<(), Failure> {
+async fn check(file: &Path, args: CheckArgs, how: Output) -> Result<(), Failure> {
     let config = ringfence_gateway::check(file)?;
-    let warnings = config.warnings();
+    let mut warnings = config.warnings();
+    if args.method.is_none() {
+        warnings.extend(ringfence_gateway::rehearse(file).await?);
+    }
     warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
     let (Some(method), Some(path)) = (args.method, args.path) else {
         let mut result = serde_json::json!({"valid": true});

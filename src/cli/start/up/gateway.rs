@@ -1,8 +1,6 @@
 //! The gateway token of a local cluster, and the gateway of `up --gateway`.
-use crate::cli::{
-    services::gateway::print,
-    shared::{failure::Failure, local::write_private},
-};
+use crate::cli::shared::output;
+use crate::cli::shared::{failure::Failure, local::write_private};
 use ringfence_client::Client;
 use ringfence_gateway::Server;
 use ringfence_protocol::api::{CreateToken, TokenRole};
@@ -60,10 +58,10 @@ impl LocalGateway {
         }
     }
 
-    pub(super) fn start(&self, server: Server) -> Result<(), Failure> {
-        print(&server.announcement())?;
+    pub(super) fn start(&self, server: Server) {
+        crate::service::export_metrics();
+        output::announce(&server.announcement());
         self.task.spawn(server.run(self.stop.clone()));
-        Ok(())
     }
 
     /// Drains the gateway while the nodes still run.

@@ -78,6 +78,7 @@ pub(crate) struct UpArgs {
 /// # Errors
 /// Stops the nodes that were started, then returns the [`Failure`].
 pub(crate) async fn run(args: UpArgs) -> Result<ExitCode, Failure> {
+    crate::stderr::never_block(crate::stderr::Timeouts::SERVER);
     let mut gateway = gateway::LocalGateway::new(args.gateway.clone(), args.max_feature_level)?;
     check_count(args.nodes)?;
     let dir = open_directory(&args.dir)?;
@@ -161,9 +162,10 @@ async fn serve(
             "The console is at {url}/ui. For a sign-in link, run: ringfence ui --cluster-dir {dir}"
         ));
     }
-    output::line(&format!("ready {}", urls.join(",")))
-        .map_err(|error| Failure::local("failed to write to standard output", error))?;
-    server.map(|server| gateway.start(server)).transpose()?;
+    output::announce(&format!("ready {}", urls.join(",")));
+    if let Some(server) = server {
+        gateway.start(server);
+    }
     nodes.watch().await;
     Ok(())
 }

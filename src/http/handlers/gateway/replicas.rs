@@ -6,6 +6,7 @@ use crate::http::{
     },
     response::{ApiError, ApiResponse, NoContent},
 };
+use ringfence_gateway::{Announcement, Condition};
 use ringfence_protocol::{
     ErrorCode,
     gateway::{GatewayReplica, GatewayReplicas, MAX_REJECTIONS, MAX_REPORTED_UPSTREAMS},
@@ -13,16 +14,29 @@ use ringfence_protocol::{
 
 /// Report a gateway replica's upstreams and recent rejections.
 ///
-/// The node keeps the report in memory for a minute. It is not replicated or audited.
+/// The node keeps the report in memory for a minute. It is not replicated or audited. The gateway adds an internal member
+/// `condition`, from which `GET /v1/cluster/health` derives problems.
 #[utoipa::path(post, path = "/v1/gateways", operation_id = "announce_gateway", tag = "gateway",
     request_body = GatewayReplica, responses((status = 204, description = "The report was received.")))]
-pub(crate) async fn announce(call: Call, Json(replica): Json<GatewayReplica>) -> Result<NoContent, ApiError> {
+pub(crate) async fn announce(call: Call, Json(report): Json<Announcement>) -> Result<NoContent, ApiError> {
+    let replica = &report.replica;
+    if report
+        .condition
+        .iter()
+        .flat_map(|it| [&it.nodes, &it.authorities, &it.faults])
+        .any(|list| list.len() > Condition::MAX_ITEMS)
+    {
+        return Err(ApiError::new(
+            ErrorCode::InvalidField,
+            format!("report at most {} items in each list of `condition`", Condition::MAX_ITEMS),
+        ));
+    }
     if replica.rejections.len() > MAX_REJECTIONS || replica.upstreams.len() > MAX_REPORTED_UPSTREAMS {
         let detail =
             format!("report at most {MAX_REJECTIONS} rejections and {MAX_REPORTED_UPSTREAMS} upstreams");
         return Err(ApiError::new(ErrorCode::InvalidField, detail));
     }
-    call.app.consensus.bulletin().add_gateway(call.tenant().await?, replica);
+    call.app.consensus.bulletin().add_gateway(call.tenant().await?, report);
     Ok(NoContent { index: call.app.consensus.read(|_, index| index) })
 }
 

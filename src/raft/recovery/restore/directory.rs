@@ -108,12 +108,7 @@ impl InitialData<'_> {
             self.log_id.index,
             source.records(key)?,
         )?;
-        if written != self.archived {
-            return Err(RestoreError::Unreadable(format!(
-                "found {written} of {} archived operations",
-                self.archived
-            )));
-        }
+        expect_archived(written, self.archived)?;
         let wal = Wal::create(&directory.join("log"), WalOptions::new(identity.log_id()))?;
         self.init_log(&wal, node.id)?;
         wal.close()?;
@@ -139,5 +134,13 @@ impl InitialData<'_> {
         );
         durable.recv().map_err(|_| io::Error::other("the log was closed"))??;
         Ok(())
+    }
+}
+
+pub(super) fn expect_archived(found: u64, expected: u64) -> Result<(), RestoreError> {
+    if found == expected {
+        Ok(())
+    } else {
+        Err(RestoreError::Unreadable(format!("found {found} of {expected} archived operations")))
     }
 }

@@ -101,6 +101,8 @@ pub struct RestoreOptions {
     pub fence_above: u64,
     /// Whether role tokens remain valid.
     pub keep_tokens: bool,
+    /// Whether the gateway calls of all tenants start frozen.
+    pub freeze: bool,
 }
 
 /// The result of a restore.
@@ -115,6 +117,39 @@ pub struct RestoreOutcome {
 }
 
 impl Source {
+    /// Returns the time after which changes are lost.
+    #[must_use]
+    pub const fn taken(&self) -> ringfence_protocol::Timestamp {
+        self.taken
+    }
+
+    /// Whether the state has the feature level of the gateway, and so can be frozen.
+    #[must_use]
+    pub fn can_freeze(&self) -> bool {
+        self.state.level() >= ringfence_core::level::GATEWAY
+    }
+
+    /// Makes the checks of a restore of this backup at its own time, and writes nothing.
+    ///
+    /// # Errors
+    /// As [`restore`].
+    pub fn rehearse(mut self) -> Result<(), RestoreError> {
+        let key = ringfence_audit::AuditKey::OPEN;
+        if self.has_archive() {
+            self.check_archive(Some(&key), false)?;
+        }
+        let (incarnation, taken) = (Incarnation::from_bits(ids::ulid_bits()), self.taken);
+        let state = self.state.restored(&Restore {
+            incarnation,
+            wall: taken,
+            taken,
+            fence_above: 0,
+            keep_tokens: false,
+        })?;
+        let found = self.archive.records(&key)?.try_fold(0, |count, record| record.map(|_| count + 1))?;
+        directory::expect_archived(found, state.archived_numbers().end - 1)
+    }
+
     /// Returns the valid tokens with the `target` role, which guarded services use, as `TENANT/NAME`.
     #[must_use]
     pub fn targets(&self) -> std::collections::BTreeSet<String> {
@@ -140,9 +175,14 @@ pub fn restore(
 ) -> Result<RestoreOutcome, RestoreError> {
     let Source { state, term, index, taken, archive } = source;
     let incarnation = Incarnation::from_bits(ids::ulid_bits());
-    let RestoreOptions { fence_above, keep_tokens } = options;
-    let state =
+    let RestoreOptions { fence_above, keep_tokens, freeze } = options;
+    let mut state =
         state.restored(&Restore { incarnation, wall: clock::wall(), taken, fence_above, keep_tokens })?;
+    if freeze {
+        state.freeze_all(&ringfence_protocol::Reason::shortened(&format!(
+            "the cluster was restored to its state of {taken}"
+        )));
+    }
     let genesis = state.identity().ok_or(Refusal::NothingThere)?;
     let restored =
         RestoreOutcome { cluster: genesis.cluster, incarnation, last_fence: state.stats().last_fence };

@@ -27,7 +27,7 @@ pub struct Source {
     pub(super) state: State,
     pub(super) term: u64,
     pub(super) index: u64,
-    /// An upper bound on the timestamps of the included entries.
+    /// The time of the backup, or of the last log entry.
     pub(super) taken: Timestamp,
     pub(super) archive: ArchiveSource,
 }
@@ -40,13 +40,17 @@ impl Source {
     pub fn backup(file: &Path) -> Result<Self, RestoreError> {
         let (head, data) = backup::read(file)?;
         let state = State::from_bytes(&data).map_err(|error| RestoreError::Unreadable(error.to_string()))?;
+        Ok(Self::decoded(file, &head, state))
+    }
+
+    pub(crate) fn decoded(file: &Path, head: &backup::BackupMetadata, state: State) -> Self {
         let taken = Timestamp::from_unix_ms(head.taken_unix_ms);
         let archive = if state.level() >= ringfence_core::level::ARCHIVE {
             ArchiveSource::Backup(file.to_owned())
         } else {
             ArchiveSource::None
         };
-        Ok(Self { state, term: head.term, index: head.index, taken, archive })
+        Self { state, term: head.term, index: head.index, taken, archive }
     }
 
     /// Loads the latest snapshot in a data directory and replays the entire log.
@@ -143,7 +147,7 @@ fn replay(directory: &Path, identity: &Identity, archive: &Path) -> Result<Sourc
     for (next, bytes) in recovered.entries {
         let entry: Entry = format::decode("a log entry", &bytes)?;
         let command = command_of(&entry)?;
-        taken = command.as_ref().map_or(taken, |command| taken.max(command.wall));
+        taken = command.as_ref().map_or(taken, |command| command.wall);
         if next > index {
             index = next;
             state.begin_term(entry.log_id.committed_leader_id().term);
@@ -158,6 +162,7 @@ fn replay(directory: &Path, identity: &Identity, archive: &Path) -> Result<Sourc
         .map(|(_, operation)| operation)
         .collect();
     let archive = ArchiveSource::Node { directory: archive.to_owned(), numbers, replayed };
+    let taken = state.identity().filter(|_| taken.unix_ms() == 0).map_or(taken, |genesis| genesis.began_at());
     Ok(Source { term: state.term(), state, index, taken, archive })
 }
 

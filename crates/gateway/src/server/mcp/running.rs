@@ -106,7 +106,14 @@ impl Running {
         let task = shared.tasks.spawn(ringfence_trace::in_current_span(Box::pin(async move {
             let cluster = caller.cluster();
             let outcome = caller.toolbox(&cluster).call(&params, &host).await;
-            if let Some((code, detail)) = outcome.0.as_notice() {
+            let notice = outcome.0.as_notice();
+            let status = notice.as_ref().map_or(200, |(code, _)| code.status());
+            crate::server::telemetry::count_request(
+                &caller.upstream,
+                *host.stage.borrow() == Stage::Reading,
+                status,
+            );
+            if let Some((code, detail)) = notice {
                 let tool = params.value("name");
                 caller.shared.rejections.add(
                     caller.run,

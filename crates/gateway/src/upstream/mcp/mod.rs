@@ -134,6 +134,22 @@ impl Mcp {
         Ok(self.pins.check(&self.name, upstream, &tools))
     }
 
+    pub(crate) fn is_program(&self) -> bool {
+        self.shared.is_program()
+    }
+
+    /// Starts the shared session unless it runs. The error is masked.
+    pub(crate) async fn start(&self) -> Result<(), String> {
+        if self.shared.is_running() {
+            return Ok(());
+        }
+        self.shared
+            .session(Duration::MAX)
+            .await
+            .map(drop)
+            .map_err(|error| self.secrets.mask().text(&error.describe()))
+    }
+
     /// Returns the server's instructions for the model, masked.
     pub(crate) async fn instructions(&self) -> Option<String> {
         let text = self.shared.session(Duration::MAX).await.ok()?.0.instructions()?;

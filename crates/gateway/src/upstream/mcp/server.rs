@@ -87,6 +87,10 @@ impl Server {
         Arc::ptr_eq(&self.settings, &other.settings)
     }
 
+    pub(super) fn is_running(&self) -> bool {
+        self.latest.borrow().upgrade().is_some_and(|session| !session.has_ended())
+    }
+
     pub(super) fn is_program(&self) -> bool {
         matches!(self.settings.source, Source::Program(_))
     }

@@ -18,9 +18,9 @@ pub(super) const CLIENT_DIRECTORY: &str = "client";
 pub(super) const MONITORING_DIRECTORY: &str = "monitoring";
 pub(super) const CERT_FILE: &str = "node.pem";
 pub(super) const KEY_FILE: &str = "node-key.pem";
-const SIGNING_KEY_FILE: &str = "signing.pem";
+pub(super) const SIGNING_KEY_FILE: &str = "signing.pem";
 const AUDIT_KEY_FILE: &str = "audit.key";
-const TOKEN_FILE: &str = "operator.token";
+pub(super) const TOKEN_FILE: &str = "operator.token";
 const PROMETHEUS_FILE: &str = "prometheus.yml";
 /// Names in every certificate, for health checks and forwarded ports.
 const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];

@@ -4,6 +4,7 @@ mod files;
 pub(super) mod init;
 pub(super) mod issue;
 mod settings;
+pub(super) mod staleness;
 
 use crate::cli::shared::failure::Failure;
 use address::NodeAddress;

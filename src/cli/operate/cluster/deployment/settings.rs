@@ -50,7 +50,7 @@ impl VisitMut for Walk {
     }
 }
 
-fn config_files(dir: &Path, manifest: &Manifest) -> impl Iterator<Item = PathBuf> {
+pub(super) fn config_files(dir: &Path, manifest: &Manifest) -> impl Iterator<Item = PathBuf> {
     manifest.nodes.iter().map(move |node| dir.join(files::node_directory(node.id)).join(CONFIG_FILE))
 }
 
@@ -132,6 +132,11 @@ pub(super) fn copy(source: &Path, to: &Path) -> Result<(), Failure> {
         }
     }
     for (section, key) in FROM_CA {
+        // During a rotation, the new node must accept the signatures of both keys.
+        if shared.get(section).and_then(|table| table.get(key)?.as_array()).is_some_and(|keys| keys.len() > 1)
+        {
+            continue;
+        }
         shared.get_mut(section).and_then(Item::as_table_like_mut).and_then(|table| table.remove(key));
     }
     let mut walk = Walk::default();
