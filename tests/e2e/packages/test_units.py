@@ -28,7 +28,7 @@ def served_certificate(host):
 
 def test_nodes_and_gateway(machine, packages, cleanup, spawn):
     start_node, renew, start_gateway = [
-        b for b in blocks("operating/install.md", "sh") if "sudo install" in b
+        b for b in blocks("operating/install.md", "sh") if "sudo install -m 640" in b
     ]
     network = cleanup.enter_context(machine.isolated(LOOPBACK, network=True))
     hosts = [cleanup.enter_context(debian_host(network, packages)) for _ in range(3)]
