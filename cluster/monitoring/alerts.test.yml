@@ -14,7 +14,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ringfence}
             exp_annotations:
-              summary: Prometheus has no targets in the job "ringfence", so no other node alert can fire.
+              summary: The job "ringfence" lacks the targets of some or all nodes, so their alerts cannot fire.
               runbook_url: docs/operating/runbook.md#ringfencenotscraped
 
   - name: RingfenceNodeDown fires after its delay and only for the affected instance
@@ -54,7 +54,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: x}
             exp_annotations:
-              summary: Half or more of the nodes are down or unreachable.
+              summary: Half or more of the voters are down or unreachable.
               runbook_url: docs/operating/runbook.md#ringfencequorumlost
 
   - name: RingfenceNoLeader fires after its delay and only for the affected instance
@@ -107,7 +107,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ringfence, instance: a}
             exp_annotations:
-              summary: Node a saw more than 3 leader changes in 10 minutes.
+              summary: Node a saw more than 3 unplanned leader changes in 10 minutes.
               runbook_url: docs/operating/runbook.md#ringfencefrequentelections
 
   - name: RingfenceNodeBehind ignores a small lag
@@ -316,11 +316,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ringfence, instance: a, listener: api}
             exp_annotations:
-              summary: The api certificate of node a has less than 14 days left.
+              summary: The api certificate of a has less than 14 days left.
               runbook_url: docs/operating/runbook.md#ringfencecertificateexpiring
       - {alertname: RingfenceCertificateExpiring, eval_time: 3m, exp_alerts: []}
 
-  - name: RingfenceCertificateReloadFailed sees the first and later failures
+  - name: RingfenceCertificateReloadFailed sees the first and later failures of 0.1.2
     interval: 1m
     input_series:
       - series: ringfence_tls_reload_failures_total{job="ringfence",instance="a",listener="api"}
@@ -328,7 +328,7 @@ tests:
     alert_rule_test:
       - {alertname: RingfenceCertificateReloadFailed, eval_time: 1m, exp_alerts: []}
       - alertname: RingfenceCertificateReloadFailed
-        eval_time: 3m
+        eval_time: 4m
         exp_alerts:
           - exp_labels: {severity: warning, job: ringfence, instance: a, listener: api}
             exp_annotations:
@@ -336,7 +336,7 @@ tests:
               runbook_url: docs/operating/runbook.md#ringfencecertificatereloadfailed
       - {alertname: RingfenceCertificateReloadFailed, eval_time: 15m, exp_alerts: []}
       - alertname: RingfenceCertificateReloadFailed
-        eval_time: 21m
+        eval_time: 22m
         exp_alerts:
           - exp_labels: {severity: warning, job: ringfence, instance: a, listener: api}
             exp_annotations:
@@ -351,6 +351,8 @@ tests:
       - series: ringfence_leases_ended_total{job="ringfence",instance="b",reason="expired"}
         values: 0+40x30
       - series: ringfence_leases_ended_total{job="ringfence",instance="a",reason="stalled"}
+        values: 0x14 40+40x15
+      - series: ringfence_leases_ended_total{job="ringfence",instance="b",reason="stalled"}
         values: 0x14 40+40x15
       - series: ringfence_leases_ended_total{job="ringfence",instance="a",reason="released"}
         values: 0+900x30
@@ -519,3 +521,115 @@ tests:
             exp_annotations:
               summary: Node a is down or unreachable.
               runbook_url: https://wiki.example/ringfence/operating/runbook.md#ringfencenodedown
+
+  - name: A target that is not a voter gets 30 minutes
+    interval: 1m
+    input_series:
+      - series: up{job="ringfence",instance="a"}
+        values: 1x35
+      - series: ringfence_raft_voter{job="ringfence",instance="a"}
+        values: 1x35
+      - series: ringfence_raft_voters{job="ringfence",instance="a"}
+        values: 1x35
+      - series: ringfence_raft_leader_known{job="ringfence",instance="a"}
+        values: 1x35
+      - series: up{job="ringfence",instance="b"}
+        values: 0x35
+      - series: up{job="ringfence",instance="c"}
+        values: 1x35
+      - series: ringfence_raft_voter{job="ringfence",instance="c"}
+        values: 0x35
+      - series: ringfence_raft_leader_known{job="ringfence",instance="c"}
+        values: 0x35
+    alert_rule_test:
+      - {alertname: RingfenceNodeDown, eval_time: 29m, exp_alerts: []}
+      - {alertname: RingfenceNoLeader, eval_time: 29m, exp_alerts: []}
+      - alertname: RingfenceNodeDown
+        eval_time: 32m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ringfence, instance: b}
+            exp_annotations:
+              summary: Node b is down or unreachable.
+              runbook_url: docs/operating/runbook.md#ringfencenodedown
+      - alertname: RingfenceNoLeader
+        eval_time: 32m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ringfence, instance: c}
+            exp_annotations:
+              summary: Node c has no leader and cannot serve requests.
+              runbook_url: docs/operating/runbook.md#ringfencenoleader
+
+  - name: RingfenceQuorumLost counts a node of 0.1.2 as a voter, but not a learner
+    interval: 1m
+    input_series:
+      - series: up{job="ringfence",instance="a"}
+        values: 1x9
+      - series: ringfence_raft_voter{job="ringfence",instance="a"}
+        values: 1x9
+      - series: ringfence_raft_voters{job="ringfence",instance="a"}
+        values: 3x9
+      - series: up{job="ringfence",instance="old"}
+        values: 1x4 0x4
+      - series: up{job="ringfence",instance="learner"}
+        values: 1x9
+      - series: ringfence_raft_voter{job="ringfence",instance="learner"}
+        values: 0x9
+    alert_rule_test:
+      - {alertname: RingfenceQuorumLost, eval_time: 4m, exp_alerts: []}
+      - alertname: RingfenceQuorumLost
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Half or more of the voters are down or unreachable.
+              runbook_url: docs/operating/runbook.md#ringfencequorumlost
+
+  - name: RingfenceBackupMissing counts a replaced node's backup, waits after an upgrade, and ignores a future date
+    interval: 1m
+    input_series:
+      - series: ringfence_last_backup_timestamp_seconds{job="ringfence",instance="b",cluster="replaced"}
+        values: -90000 stale
+      - series: ringfence_last_backup_timestamp_seconds{job="ringfence",instance="a",cluster="replaced"}
+        values: -100000x9
+      - series: ringfence_raft_voters{job="ringfence",instance="a",cluster="replaced"}
+        values: 3x9
+      - series: ringfence_raft_leader{job="ringfence",instance="a",cluster="replaced"}
+        values: 1x9
+      - series: ringfence_last_backup_timestamp_seconds{job="ringfence",instance="a",cluster="upgraded"}
+        values: _ -100000x8
+      - series: ringfence_raft_voters{job="ringfence",instance="a",cluster="upgraded"}
+        values: 3x9
+      - series: ringfence_raft_leader{job="ringfence",instance="a",cluster="upgraded"}
+        values: 1x9
+      - series: ringfence_last_backup_timestamp_seconds{job="ringfence",instance="a",cluster="future"}
+        values: 2592000x9
+      - series: ringfence_raft_voters{job="ringfence",instance="a",cluster="future"}
+        values: 3x9
+      - series: ringfence_raft_leader{job="ringfence",instance="a",cluster="future"}
+        values: 1x9
+    alert_rule_test:
+      - alertname: RingfenceBackupMissing
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: future}
+            exp_annotations:
+              summary: The cluster has had no backup for 26 hours.
+              runbook_url: docs/operating/runbook.md#ringfencebackupmissing
+
+  - name: RingfenceGatewayRequestsFailing sees a few failing writes among many reads
+    interval: 1m
+    input_series:
+      - series: ringfence_gateway_requests_total{job="ringfence-gateway",instance="a",upstream="billing",kind="read",outcome="ok"}
+        values: 0+900x9
+      - series: ringfence_gateway_requests_total{job="ringfence-gateway",instance="a",upstream="billing",kind="read",outcome="failed"}
+        values: 0+9x9
+      - series: ringfence_gateway_requests_total{job="ringfence-gateway",instance="a",upstream="billing",kind="write",outcome="failed"}
+        values: 0+1x9
+    alert_rule_test:
+      - alertname: RingfenceGatewayRequestsFailing
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ringfence-gateway, instance: a, upstream: billing, kind: write}
+            exp_annotations:
+              summary: Gateway a fails more than 10% of the writes for billing.
+              runbook_url: docs/operating/runbook.md#ringfencegatewayrequestsfailing

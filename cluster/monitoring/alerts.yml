@@ -6,17 +6,38 @@
 groups:
   - name: ringfence-availability
     rules:
+      # The leader's count takes precedence, because a removed node keeps an old membership.
+      - record: ringfence:voters
+        expr: |
+          max by (cluster, namespace) (ringfence_raft_voters{job="ringfence"} and ringfence_raft_leader{job="ringfence"} == 1)
+          or
+          max by (cluster, namespace) (ringfence_raft_voters{job="ringfence"} > 0)
+
+      # Present while every voter is up and has a leader. Any other target is then a learner, or is being added or
+      # removed, and gets 30 minutes before it raises RingfenceNodeDown or RingfenceNoLeader.
+      - record: ringfence:all_voters_serve
+        expr: |
+          sum by (cluster, namespace) (ringfence_raft_voter{job="ringfence"} * ringfence_raft_leader_known{job="ringfence"})
+          >= ringfence:voters
+
       - alert: RingfenceNotScraped
-        expr: absent(up{job="ringfence"})
+        expr: |
+          absent(up{job="ringfence"})
+          or
+          count by (cluster, namespace) (up{job="ringfence"}) < ringfence:voters
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: Prometheus has no targets in the job "ringfence", so no other node alert can fire.
+          summary: The job "ringfence" lacks the targets of some or all nodes, so their alerts cannot fire.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencenotscraped'
 
       - alert: RingfenceNodeDown
-        expr: up{job="ringfence"} == 0
+        expr: |
+          (up{job="ringfence"} == 0 unless on (cluster, namespace) ringfence:all_voters_serve)
+          or
+          (up{job="ringfence"} == 0 and max_over_time(up{job="ringfence"}[30m]) == 0
+            and up{job="ringfence"} offset 30m)
         for: 1m
         labels:
           severity: warning
@@ -24,17 +45,38 @@ groups:
           summary: Node {{ $labels.instance }} is down or unreachable.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencenodedown'
 
+      # Up to 0.1.2, a restart shows only as a reset of the counters.
+      - alert: RingfenceNodeRestarting
+        expr: |
+          (
+            changes(ringfence_start_timestamp_seconds{job="ringfence"}[15m])
+            or
+            max without (method, route, status) (resets(ringfence_http_requests_total{job="ringfence",route="/metrics"}[15m]))
+          ) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: Node {{ $labels.instance }} restarted more than 3 times in 15 minutes.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencenoderestarting'
+
+      # Up to 0.1.2, a node does not report whether it votes, and counts as a voter.
       - alert: RingfenceQuorumLost
-        expr: avg by (cluster, namespace) (up{job="ringfence"}) <= 0.5
+        expr: |
+          sum by (cluster, namespace) (ringfence_raft_voter{job="ringfence"} or up{job="ringfence"})
+          <= (ringfence:voters or count by (cluster, namespace) (up{job="ringfence"})) / 2
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: Half or more of the nodes are down or unreachable.
+          summary: Half or more of the voters are down or unreachable.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencequorumlost'
 
       - alert: RingfenceNoLeader
-        expr: ringfence_raft_leader_known{job="ringfence"} == 0
+        expr: |
+          (ringfence_raft_leader_known{job="ringfence"} == 0 unless on (cluster, namespace) ringfence:all_voters_serve)
+          or
+          (ringfence_raft_leader_known{job="ringfence"} == 0 and max_over_time(ringfence_raft_leader_known{job="ringfence"}[30m]) == 0
+            and up{job="ringfence"} offset 30m)
         for: 1m
         labels:
           severity: critical
@@ -51,20 +93,31 @@ groups:
           summary: More than one node reports that it is the leader.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencemultipleleaders'
 
+      # Up to 0.1.2, a node also counts transfers of leadership, so its count is ignored after any restart.
       - alert: RingfenceFrequentElections
-        expr: increase(ringfence_leader_changes_total{job="ringfence"}[10m]) > 3
+        expr: |
+          (
+            increase(ringfence_failovers_total{job="ringfence"}[10m])
+            or
+            (
+              increase(ringfence_leader_changes_total{job="ringfence"}[10m])
+              unless on (cluster, namespace) resets(ringfence_http_requests_total{job="ringfence",route="/metrics"}[10m]) > 0
+            )
+          ) > 3
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: Node {{ $labels.instance }} saw more than 3 leader changes in 10 minutes.
+          summary: Node {{ $labels.instance }} saw more than 3 unplanned leader changes in 10 minutes.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencefrequentelections'
 
+      # A node that knows no voters has not joined yet.
       - alert: RingfenceNodeBehind
         expr: |
           ringfence_raft_applied_index{job="ringfence"}
             < on (cluster, namespace) group_left
             max by (cluster, namespace) (ringfence_raft_applied_index{job="ringfence"} offset 1m)
+          unless ringfence_raft_voters{job="ringfence"} == 0
         for: 5m
         labels:
           severity: warning
@@ -125,6 +178,41 @@ groups:
           summary: The state table {{ $labels.table }} is more than half full.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencetablefilling'
 
+      # Only the node that served a backup knows of it, and that node may be gone. A wrong clock can date it in the
+      # future. Up to 0.1.2, nodes do not report backups, so the last clause waits until 26 hours after an upgrade.
+      - alert: RingfenceBackupMissing
+        expr: |
+          min by (cluster, namespace) (abs(time() - last_over_time(ringfence_last_backup_timestamp_seconds{job="ringfence"}[26h]))) > 26 * 3600
+          and on (cluster, namespace) ringfence_raft_voters{job="ringfence"} > 0
+          unless on (cluster, namespace) abs(time() - ringfence_incarnation_timestamp_seconds{job="ringfence"}) < 26 * 3600
+          unless on (cluster, namespace) (
+            count_over_time(ringfence_raft_leader{job="ringfence"}[26h])
+            unless
+            count_over_time(ringfence_raft_leader{job="ringfence"}[26h]) == count_over_time(ringfence_last_backup_timestamp_seconds{job="ringfence"}[26h])
+          )
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The cluster has had no backup for 26 hours.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencebackupmissing'
+
+      # increase() does not see the lines that a process drops before its first scrape.
+      - alert: RingfenceLogLinesDropped
+        expr: |
+          increase(ringfence_log_lines_dropped_total{job=~"ringfence|ringfence-gateway"}[10m]) > 0
+          or
+          (
+            ringfence_log_lines_dropped_total{job=~"ringfence|ringfence-gateway"} > 0
+            unless ringfence_start_timestamp_seconds{job=~"ringfence|ringfence-gateway"}
+              == last_over_time(ringfence_start_timestamp_seconds{job=~"ringfence|ringfence-gateway"}[1h] offset 10m)
+          )
+        labels:
+          severity: warning
+        annotations:
+          summary: The process at {{ $labels.instance }} cannot write its log.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfenceloglinesdropped'
+
   - name: ringfence-integrity
     rules:
       - alert: RingfenceNodeRolledBack
@@ -134,6 +222,14 @@ groups:
         annotations:
           summary: Node {{ $labels.instance }} reports a member that runs on an older copy of its data.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencenoderolledback'
+
+      - alert: RingfenceClusterReplaced
+        expr: max by (cluster, namespace) (ringfence_cluster_replaced{job="ringfence"}) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: The nodes lost their data and formed a new, empty cluster.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfenceclusterreplaced'
 
       - alert: RingfenceJournalDiffers
         expr: ringfence_audit_differs{job="ringfence"} == 1
@@ -175,19 +271,27 @@ groups:
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencesettingsdiffer'
 
       - alert: RingfenceCertificateExpiring
-        expr: ringfence_tls_certificate_expiry_seconds{job="ringfence"} - time() < 14 * 86400
+        expr: ringfence_tls_certificate_expiry_seconds{job=~"ringfence|ringfence-gateway"} - time() < 14 * 86400
         labels:
           severity: warning
         annotations:
-          summary: The {{ $labels.listener }} certificate of node {{ $labels.instance }} has less than 14 days left.
+          summary: The {{ $labels.listener }} certificate of {{ $labels.instance }} has less than 14 days left.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencecertificateexpiring'
 
-      # The counter appears with its first increment, which increase() does not see.
+      # The delay leaves time to copy a certificate and then its key. Up to 0.1.2, a node has only the counter, which
+      # appears with its first increment, and a new expiry time shows that a reload succeeded.
       - alert: RingfenceCertificateReloadFailed
         expr: |
-          increase(ringfence_tls_reload_failures_total{job="ringfence"}[10m]) > 0
+          ringfence_tls_files_valid{job="ringfence"} == 0
           or
-          (ringfence_tls_reload_failures_total{job="ringfence"} > 0 unless last_over_time(ringfence_tls_reload_failures_total{job="ringfence"}[1h] offset 10m))
+          (
+            increase(ringfence_tls_reload_failures_total{job="ringfence"}[10m]) > 0
+            or
+            (ringfence_tls_reload_failures_total{job="ringfence"} > 0 unless last_over_time(ringfence_tls_reload_failures_total{job="ringfence"}[1h] offset 10m))
+          )
+          unless last_over_time(ringfence_tls_files_valid{job="ringfence"}[10m])
+          unless changes(ringfence_tls_certificate_expiry_seconds{job="ringfence"}[10m]) > 0
+        for: 2m
         labels:
           severity: warning
         annotations:
@@ -196,17 +300,41 @@ groups:
 
   - name: ringfence-workload
     rules:
+      # Uses the lowest count, because a node that catches up counts earlier expirations too.
       - alert: RingfenceLeasesExpiring
         expr: |
-          max by (cluster, namespace) (
-            sum without (reason) (rate(ringfence_leases_ended_total{job="ringfence",reason=~"expired|stalled"}[5m]))
-          ) > 1
+          min by (cluster, namespace) (
+            sum without (reason) (increase(ringfence_leases_ended_total{job="ringfence",reason=~"expired|stalled"}[5m]))
+            unless ringfence_raft_leader_known{job="ringfence"} == 0
+          ) > 300
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: More than one lease per second expires or stalls.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfenceleasesexpiring'
+
+      # The delay leaves time for a retry to decide the outcome.
+      - alert: RingfenceOperationsUnknown
+        expr: max by (cluster, namespace) (ringfence_operations_unknown{job="ringfence"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Operations with an unknown outcome are waiting for a person to resolve them.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfenceoperationsunknown'
+
+      - alert: RingfenceApprovalExpiring
+        expr: |
+          min by (cluster, namespace) (
+            ringfence_approval_next_expiry_seconds{job="ringfence"} > 0 and ringfence_raft_leader_known{job="ringfence"} == 1
+          ) < 300
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A pending approval expires in less than 5 minutes.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfenceapprovalexpiring'
 
       - alert: RingfenceWebhookFailing
         expr: sum by (cluster, namespace, webhook) (ringfence_webhook_pending{job="ringfence"}) > 0
@@ -228,6 +356,43 @@ groups:
           summary: Gateway {{ $labels.instance }} is down or unreachable.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencegatewaydown'
 
+      - alert: RingfenceGatewayRestarting
+        expr: changes(ringfence_start_timestamp_seconds{job="ringfence-gateway"}[15m]) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: Gateway {{ $labels.instance }} restarted more than 3 times in 15 minutes.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencegatewayrestarting'
+
+      # Reads and writes count separately, so that many reads cannot hide failing writes. Up to 0.1.2, a gateway reports
+      # only the HTTP status.
+      - alert: RingfenceGatewayRequestsFailing
+        expr: |
+          (
+            sum without (outcome) (rate(ringfence_gateway_requests_total{job="ringfence-gateway",outcome="failed"}[5m]))
+            /
+            sum without (outcome) (rate(ringfence_gateway_requests_total{job="ringfence-gateway"}[5m]))
+            or ignoring (kind)
+            sum without (status) (rate(ringfence_gateway_request_seconds_count{job="ringfence-gateway",status=~"5.."}[5m]))
+            /
+            sum without (status) (rate(ringfence_gateway_request_seconds_count{job="ringfence-gateway"}[5m]))
+          ) > 0.1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Gateway {{ $labels.instance }} fails more than 10% of the {{ or $labels.kind "request" }}s for {{ $labels.upstream }}.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencegatewayrequestsfailing'
+
+      - alert: RingfenceGatewayClusterUnreachable
+        expr: ringfence_gateway_cluster_reachable{job="ringfence-gateway"} == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: Gateway {{ $labels.instance }} cannot reach the cluster, or its token is rejected.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencegatewayclusterunreachable'
+
       - alert: RingfenceGatewayConfigInvalid
         expr: ringfence_gateway_config_valid{job="ringfence-gateway"} == 0
         for: 1m
@@ -237,7 +402,25 @@ groups:
           summary: Gateway {{ $labels.instance }} cannot load its changed configuration.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencegatewayconfiginvalid'
 
-      # The counter appears with its first increment, which increase() does not see.
+      - alert: RingfenceGatewayMcpServerDown
+        expr: ringfence_gateway_mcp_server_up{job="ringfence-gateway"} == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Gateway {{ $labels.instance }} cannot start the MCP server {{ $labels.upstream }}.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencegatewaymcpserverdown'
+
+      - alert: RingfenceGatewayToolsDisabled
+        expr: ringfence_gateway_tools_disabled{job="ringfence-gateway"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Gateway {{ $labels.instance }} has disabled tools of {{ $labels.upstream }} whose definitions changed.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencegatewaytoolsdisabled'
+
+      # Up to 0.1.2, the counter appears with its first increment, which increase() does not see.
       - alert: RingfenceGatewayWriteUnknown
         expr: |
           increase(ringfence_gateway_attempts_total{job="ringfence-gateway",outcome="unknown"}[10m]) > 0
@@ -250,7 +433,11 @@ groups:
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencegatewaywriteunknown'
 
       - alert: RingfenceGatewayWritesRejected
-        expr: rate(ringfence_gateway_attempts_total{job="ringfence-gateway",outcome="no_effect"}[5m]) > 0
+        expr: |
+          rate(ringfence_gateway_attempts_total{job="ringfence-gateway",outcome="no_effect"}[5m])
+          / ignoring (outcome) group_left
+          sum without (outcome) (rate(ringfence_gateway_attempts_total{job="ringfence-gateway"}[5m]))
+          > 0.1
         for: 10m
         labels:
           severity: warning

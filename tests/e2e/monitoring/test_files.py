@@ -2,30 +2,18 @@
 
 import itertools
 import re
-import subprocess
 
 import pytest
-import yaml
 
 from docs.pages import read
-from gateway.real.support import program
 
-from .shipped import DIRECTORY, alerts, dashboard, panels, queries
+from .promtool import promtool
+from .shipped import alerts, dashboard, panels, queries, rules
 
 
 @pytest.mark.parametrize("command", ["check rules --lint-fatal alerts.yml", "test rules alerts.test.yml"])
 def test_promtool_passes(command):
-    command = [program("promtool", "prometheus"), *command.split()]
-    result = subprocess.run(command, cwd=DIRECTORY, capture_output=True, text=True, check=False)
-    assert result.returncode == 0, result.stdout + result.stderr
-
-
-def test_every_alert_is_tested_firing_and_not_firing():
-    tests = yaml.safe_load((DIRECTORY / "alerts.test.yml").read_text())["tests"]
-    cases = {
-        (case["alertname"], bool(case["exp_alerts"])) for test in tests for case in test["alert_rule_test"]
-    }
-    assert cases == {(rule["alert"], fires) for rule in alerts() for fires in (True, False)}
+    promtool(*command.split())
 
 
 def test_every_alert_has_a_severity_a_summary_and_its_own_runbook_section():
@@ -47,7 +35,7 @@ def test_every_metric_and_selected_label_is_in_the_reference():
         for name, kind, names in rows
         for suffix in (("_bucket", "_count", "_sum") if kind == "histogram" else ("",))
     }
-    for expression in [*queries(), *(rule["expr"] for rule in alerts())]:
+    for expression in [*queries(), *(rule["expr"] for rule in rules())]:
         for name, selector in re.findall(r"(ringfence_\w+)(\{.*?\})?", expression):
             assert name in labels, expression
             assert {"job"} <= set(re.findall(r'(\w+)[=!~]+"', selector)) <= labels[name], expression

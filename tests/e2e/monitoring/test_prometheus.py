@@ -74,6 +74,7 @@ def nodes(stack, directory, binaries, start):
         processes[address] = start(f"node-{number}", binaries.ringfence, "serve", "--config", config)
     operator = {"RINGFENCE_DIR": str(directory / "prod/client")}
     binaries.cli("tenant", "create", "default", "--dir", directory / "tenant", env=operator)
+    binaries.cli("cluster", "backup", directory / "backup", env=operator)
     return processes
 
 

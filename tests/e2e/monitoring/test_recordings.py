@@ -1,0 +1,76 @@
+"""The shipped rules fire and clear as expected on the series that the long scenarios have recorded."""
+
+import re
+from pathlib import Path
+
+import pytest
+import yaml
+
+from .promtool import replay
+from .recording import Recording, recorded
+from .shipped import DIRECTORY, alerts, rule_metrics
+
+ADDED_AFTER_0_1_2 = {
+    "ringfence_approval_next_expiry_seconds",
+    "ringfence_cluster_replaced",
+    "ringfence_failovers_total",
+    "ringfence_gateway_cluster_reachable",
+    "ringfence_gateway_mcp_server_up",
+    "ringfence_gateway_requests_total",
+    "ringfence_incarnation_timestamp_seconds",
+    "ringfence_last_backup_timestamp_seconds",
+    "ringfence_log_lines_dropped_total",
+    "ringfence_operations_unknown",
+    "ringfence_raft_voter",
+    "ringfence_raft_voters",
+    "ringfence_start_timestamp_seconds",
+    "ringfence_tls_files_valid",
+}
+# One scenario for each rule that has a clause for 0.1.2.
+FALLBACKS = [
+    "certificate_renewal",
+    "leaders_keep_stalling",
+    "node_crashes_every_minute",
+    "quorum_is_lost",
+    "rolling_restart",
+    "upstream_is_down",
+]
+# It takes a bug or a forged journal to cause this one.
+SYNTHETIC_ONLY = {"RingfenceJournalDiffers"}
+
+
+@pytest.mark.parametrize("name", recorded())
+def test_rules_match_the_recording(name, tmp_path):
+    recording = Recording.load(name)
+    assert rule_metrics() <= set(recording.metrics), "record again with RINGFENCE_RECORD=1"
+    replay(recording, tmp_path)
+
+
+@pytest.mark.parametrize("name", FALLBACKS)
+def test_rules_work_with_only_the_metrics_of_0_1_2(name, tmp_path):
+    replay(Recording.load(name), tmp_path, without=ADDED_AFTER_0_1_2)
+
+
+@pytest.mark.parametrize(
+    ("name", "alert"),
+    [
+        ("run_once_command_is_killed", "RingfenceOperationsUnknown"),
+        ("voter_and_learner_are_down", "RingfenceQuorumLost"),
+    ],
+)
+def test_replay_detects_a_missed_and_a_false_alert(name, alert, tmp_path):
+    with pytest.raises(AssertionError, match=f'alertname="{alert}"'):
+        replay(Recording.load(name), tmp_path, without=ADDED_AFTER_0_1_2)
+
+
+def test_every_scenario_has_a_recording():
+    source = "".join(file.read_text() for file in Path(__file__).parent.glob("test_*.py"))
+    assert sorted(re.findall(r"def test_(\w+)\(scenario", source)) == recorded()
+
+
+def test_every_alert_is_tested_firing_and_not_firing():
+    fired = {alert for name in recorded() for alert in Recording.load(name).expected}
+    assert {rule["alert"] for rule in alerts()} - fired == SYNTHETIC_ONLY
+    tests = yaml.safe_load((DIRECTORY / "alerts.test.yml").read_text())["tests"]
+    cases = [case for test in tests for case in test["alert_rule_test"] if case["exp_alerts"]]
+    assert {case["alertname"] for case in cases} >= SYNTHETIC_ONLY
