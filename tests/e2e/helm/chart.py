@@ -116,6 +116,6 @@ def variants() -> dict[str, Any]:
                 **documented_values("gateway")["gateway"],
             },
             "backup": conventional_pod("backup"),
-            "restore": {"file": "monday.backup", "attempt": 2},
+            "restore": {"file": "monday.backup", "attempt": 2, "freeze": True, "fenceAbove": "7"},
         },
     }

@@ -16,6 +16,18 @@ T = TypeVar("T")
 CLONE_NEWNET = 0x40000000
 
 
+def call_in(file: str, function: Callable[[], T]) -> T:
+    """Run a function on a thread in the network namespace of this file."""
+
+    def enter_and_call() -> T:
+        with open(file) as namespace:
+            assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
+        return function()
+
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(enter_and_call).result()
+
+
 class Namespace:
     """A network namespace that lasts until `stack` closes."""
 
@@ -33,14 +45,7 @@ class Namespace:
 
     def call(self, function: Callable[[], T]) -> T:
         """Run a function on a thread in this namespace."""
-
-        def enter_and_call() -> T:
-            with open(self.file) as namespace:
-                assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
-            return function()
-
-        with ThreadPoolExecutor(1) as thread:
-            return thread.submit(enter_and_call).result()
+        return call_in(self.file, function)
 
 
 class Network:

@@ -1,6 +1,7 @@
 """The commands of the Kubernetes page run as printed, from the installation to a restore."""
 
 import base64
+import json
 import os
 import re
 import socket
@@ -156,4 +157,8 @@ def test_page(operator, cleanup):
     assert write() == 201
 
     back_up_and_restore(operator, last_id=4)
+    operator.run("rm -r default")
+    operator.follow("Create a tenant")
+    status = "ringfence --cluster-dir default --url https://localhost:7101 gateway status --output json"
+    assert json.loads(operator.run(f"kubectl port-forward service/ringfence 7101\n{status}"))["frozen"]
     lose_all_volumes(operator)

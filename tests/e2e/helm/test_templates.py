@@ -44,6 +44,15 @@ def test_founders_form_no_cluster_without_auto_bootstrap():
     }
 
 
+def test_restore_job_gets_its_options():
+    def options(**values):
+        job = render({"restore": {"file": "a.backup", **values}})["Job", "ringfence-restore"]
+        return job["spec"]["template"]["spec"]["containers"][0]["args"][5:]
+
+    assert options() == []
+    assert options(freeze=True, fenceAbove=str(2**53 + 1)) == ["--freeze", f"--fence-above={2**53 + 1}"]
+
+
 def test_node_config_is_merged_and_keeps_its_types():
     extra = documented_values()["node"]["config"] | {
         "raft": {"snapshot_every": 2_000_000},
@@ -103,6 +112,8 @@ def test_node_config_is_merged_and_keeps_its_types():
         ({"proxy": {"url": "http://user:secret@proxy.test"}}, "put credentials in proxy.username"),
         ({"proxy": {"url": "http://proxy.test", "username": "user"}}, "proxy.passwordSecret"),
         ({"proxy": {"exclude": ["internal.test"]}}, "proxy.url is empty"),
+        ({"restore": {"fenceAbove": 2**53 + 1}}, "fenceAbove"),
+        ({"restore": {"fenceAbove": "1e15"}}, "fenceAbove"),
         ({"restore": {"file": "a.backup"}, "backup": {"enabled": False}}, "no backup volume"),
     ],
 )

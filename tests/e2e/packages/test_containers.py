@@ -14,7 +14,7 @@ from .podman import podman_host
 
 pytestmark = [pytest.mark.long, needs_root]
 
-BUILD, UP, USE, COPY_PROFILE, RENEW, RUN_NODE = blocks("operating/containers.md", "sh")
+BUILD, UP, USE, COPY_PROFILE, RENEW, RUN_NODE, REMOVE_NODE, RESTORE = blocks("operating/containers.md", "sh")
 
 
 @pytest.fixture
@@ -44,17 +44,45 @@ def wait_healthy(host, *containers):
         )
 
 
-def test_lease_survives_recreating_each_container(host):
+def on_node(host, number, script):
+    host.shell("cd c\n" + re.sub(r"(node|ringfence)-1", rf"\1-{number}", script))
+
+
+def start(host, number):
+    on_node(host, number, RUN_NODE)
+    wait_healthy(host, f"ringfence-{number}")
+
+
+def create_tenant(host):
+    host.shell("rm -rf profile; RINGFENCE_DIR=c/client ringfence tenant create default --dir profile")
+
+
+def form_cluster(host):
     host.shell(BUILD)
     host.run("ringfence", "cluster", "init", "--dir", "c", *(f"--node={n}=127.0.0.1:710{n}" for n in "123"))
-
-    def start(number):
-        host.shell("cd c\n" + re.sub(r"(node|ringfence)-1", rf"\1-{number}", RUN_NODE))
-        wait_healthy(host, f"ringfence-{number}")
-
     for number in "123":
-        start(number)
-    host.run("RINGFENCE_DIR=c/client", "ringfence", "tenant", "create", "default", "--dir", "profile")
+        start(host, number)
+    create_tenant(host)
+
+
+def test_restore_starts_frozen(host):
+    form_cluster(host)
+    host.shell("RINGFENCE_DIR=c/client ringfence cluster backup c/monday.backup")
+    lease = acquire(host, "orders/1")
+    for number in "123":
+        on_node(host, number, REMOVE_NODE)
+    on_node(host, 1, RESTORE)
+    for number in "123":
+        start(host, number)
+    for number in "23":
+        host.shell(f"RINGFENCE_DIR=c/client ringfence cluster add {number} 127.0.0.1:720{number}")
+    create_tenant(host)
+    assert cli(host, "gateway", "status")["frozen"]
+    assert int(acquire(host, "orders/1")["fence"]) > int(lease["fence"])
+
+
+def test_lease_survives_recreating_each_container(host):
+    form_cluster(host)
     lease = acquire(host, "orders/1")
 
     pid = host.run("podman", "inspect", "--format={{.State.Pid}}", "ringfence-1").strip()
@@ -62,7 +90,7 @@ def test_lease_survives_recreating_each_container(host):
 
     for number in "123":
         host.run("podman", "rm", "--force", "--time=0", f"ringfence-{number}")
-        start(number)
+        start(host, number)
         ready = ["ringfence", "health", "--ready", "--config", f"c/node-{number}/node.toml"]
         wait_until("the node rejoins", lambda ready=ready: host.succeeds(*ready))
         assert_held(host, lease, f"--url=https://127.0.0.1:710{number}")

@@ -37,7 +37,18 @@ spec:
       containers:
         - name: restore
           {{- include "ringfence.container" (list . $node) | nindent 10 }}
-          args: [cluster, restore, {{ printf "/backups/%s" .Values.restore.file | quote }}, --config, /etc/ringfence/{{ $name }}-0.toml]
+          args:
+            - cluster
+            - restore
+            - {{ printf "/backups/%s" .Values.restore.file | quote }}
+            - --config
+            - /etc/ringfence/{{ $name }}-0.toml
+            {{- if .Values.restore.freeze }}
+            - --freeze
+            {{- end }}
+            {{- with .Values.restore.fenceAbove }}
+            - --fence-above={{ . }}
+            {{- end }}
           env:
             {{- include "ringfence.nodeEnv" . | nindent 12 }}
             {{- with $node.env }}{{ toYaml . | nindent 12 }}{{ end }}
