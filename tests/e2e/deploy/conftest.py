@@ -12,6 +12,8 @@ from harness import Binaries, Process, wait_until
 from harness.gateway import MockUpstream
 
 from .deployment import Deployment
+from .installation import Installation
+from .load import Billing, serve_billing
 from .network import Network, unavailable
 
 
@@ -45,6 +47,20 @@ def network(tmp_path: Path, binaries: Binaries) -> Iterator[Network]:
         pytest.skip(reason)
     with closing(Network(tmp_path / "network", binaries)) as hosts:
         yield hosts.start()
+
+
+@pytest.fixture
+def installation(tmp_path: Path, binaries: Binaries) -> Iterator[Installation]:
+    if reason := unavailable():
+        pytest.skip(reason)
+    with closing(Installation(tmp_path / "network", binaries)) as hosts:
+        yield hosts.start()
+
+
+@pytest.fixture
+def billing(installation: Installation) -> Iterator[Billing]:
+    with serve_billing(installation) as server:
+        yield server
 
 
 @pytest.fixture

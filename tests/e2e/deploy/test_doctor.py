@@ -18,6 +18,10 @@ CHECKS = {
     "disk",
     "capacity",
     "settings",
+    "clocks",
+    "gateways",
+    "operations",
+    "deployment",
 }
 # These depend on the machine that runs the tests.
 MACHINE_CHECKS = {"fsync", "disk"}
@@ -45,8 +49,9 @@ def problems(deployment, *options):
 def test_a_healthy_cluster(deployment, profile):
     assert {finding["check"] for finding in findings(deployment)} == CHECKS
     assert problems(deployment) == {}
+    # This profile lies outside the directory of `cluster init`.
     text = deployment.cli("doctor", profile=profile).stdout
-    assert set(re.findall(r"(?m)^(?:OK|WARN) +(\w+)", text)) == CHECKS
+    assert set(re.findall(r"(?m)^(?:OK|WARN) +(\w+)", text)) == CHECKS - {"deployment"}
 
 
 def test_a_node_down_and_then_no_quorum(make_deployment):

@@ -56,7 +56,7 @@ def test_a_wiped_node_forms_no_cluster(make_deployment, tmp_path, wiped_id):
     others = [node for node in deployment.nodes if node is not wiped]
 
     wiped.wipe()
-    assert "new ID" in wiped.start().wait_unready("replace")
+    assert "replace" in wiped.start().wait_unready("new ID")
     wait_until("the node logs the advice", lambda: "new ID" in wiped.log)
     wait_until("a peer rejects the node", lambda: any("was wiped or replaced" in node.log for node in others))
     assert_stays_unready(wiped)

@@ -4,7 +4,7 @@ import json
 
 from harness import wait_until
 
-from .network import ADDRESSES, WORKSTATION
+from .network import WORKSTATION
 
 DOCTOR = "ringfence --cluster-dir prod/client doctor --output json"
 
@@ -41,7 +41,7 @@ def test_a_name_that_does_not_resolve(network):
 
 def test_a_name_that_the_certificate_lacks(network):
     deploy(network, "a.example", "b.example")
-    address = ADDRESSES["a.example"]
+    address = network.addresses["a.example"]
     finding = failures(network, f"--url https://{address}:7101")[0]
     assert address in finding["message"] and "certificate" in finding["message"]
     assert "--renew" in finding["next"]

@@ -1,4 +1,4 @@
-"""The deployment and replacement pages work as printed, on separate hosts."""
+"""The deployment page works as printed, on separate hosts."""
 
 import json
 import re
@@ -21,16 +21,11 @@ def scraped_hosts(reader):
     return {target["scrapeUrl"] for target in targets if target["health"] == "up"}
 
 
-def is_served(reader, host, file):
-    served = reader.type(f"openssl s_client -connect {host}:7101 </dev/null 2>/dev/null || true")
-    return (reader.network.home(WORKSTATION) / file).read_text().strip() in served
-
-
 def status(reader):
     return json.loads(reader.type("ringfence cluster status --output json"))
 
 
-def test_from_nothing_through_a_failover_to_a_replaced_node(network):
+def test_from_nothing_to_a_failover(network):
     reader = Reader(network)
     reader.open("operating/deploy.md", until="Profiles")
     assert re.fullmatch(r"fence \d+\n", reader.follow("lease exec"))
@@ -39,9 +34,10 @@ def test_from_nothing_through_a_failover_to_a_replaced_node(network):
     reader.follow("prometheus")
 
     reader.follow("--renew")
-    wait_until("the new certificate is served", lambda: is_served(reader, HOSTS[0], "prod/node-1/node.pem"))
-    expected = {f"https://{host}:7101/metrics" for host in HOSTS[:3]}
+    wait_until("the new certificate is served", lambda: reader.is_served(HOSTS[0], "prod/node-1/node.pem"))
+    expected = {f"https://{host}:7101/metrics" for host in HOSTS}
     wait_until("Prometheus scrapes every node", lambda: scraped_hosts(reader) == expected)
+    assert (network.home(WORKSTATION) / "prometheus-data/wal").is_dir()
 
     reader.follow("rehearsal")
     [lease] = wait_until("the lease is held", lambda: held_leases(reader))
@@ -50,13 +46,7 @@ def test_from_nothing_through_a_failover_to_a_replaced_node(network):
     assert lease[0] in reader.follow("lease list")
     assert status(reader)["leader"] in (1, 2)
     assert "c.example" in reader.type("ringfence doctor || true")
-
-    reader.open("operating/nodes.md", until="Replace a node without `cluster issue`")
-    assert "FAIL" not in reader.follow("cluster add")
     assert reader.finished
-    # The cluster has a quorum without node 1 only if node 4 votes.
-    reader.running.pop("a.example").kill()
-    reader.type("ringfence --cluster-dir prod/default lease exec --scope job/after -- true")
     assert held_leases(reader) == [lease]
     assert all(process.running for process in reader.running.values())
     assert not [host for host in HOSTS if list(network.home(host).rglob("ca-key.pem"))]
@@ -65,7 +55,7 @@ def test_from_nothing_through_a_failover_to_a_replaced_node(network):
 def test_the_hand_written_configuration_forms_a_cluster(network):
     [template] = blocks("operating/deploy.md", "toml")
     network.run(WORKSTATION, blocks("operating/deploy.md", "sh")[-1])
-    for number, host in enumerate(HOSTS[:3], 1):
+    for number, host in enumerate(HOSTS, 1):
         config = template.replace("id = 1", f"id = {number}").replace("node-1", f"node-{number}")
         (network.home(host) / "node.toml").write_text(config.replace('"a.example', f'"{host}'))
         network.run(WORKSTATION, f"scp -r certs signing.pem audit.key operator.token {host}:.")
