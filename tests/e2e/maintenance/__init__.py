@@ -1,0 +1,1 @@
+"""Restores, rotations, broken logs and the checks of `doctor`, on real processes."""
