@@ -44,6 +44,7 @@ def test_only_a_restorable_backup_replaces_the_previous_one(binaries, upstream, 
     assert backup.read_bytes() == (upstream.default.body if is_intact else b"previous")
 
 
+@pytest.mark.long
 def test_doctor_warns_of_a_day_without_a_backup(own, node, clock, backup):
     node.env |= clock.env
     doctor = Doctor.of(own.start(), **clock.env)

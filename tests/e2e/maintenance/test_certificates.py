@@ -14,7 +14,7 @@ from .tls_site import presents
 DAYS = {"expired": (-2, -1), "not valid": (1, 365)}
 
 
-@pytest.fixture(params=["api", "gateway"])
+@pytest.fixture(params=in_ci(["api", "gateway"], "api"))
 def listener(request, site):
     """The server, the files of its certificate, and a function that starts it."""
     if request.param == "api":
@@ -52,8 +52,8 @@ def test_a_future_certificate_is_taken_once_it_is_valid(site, listener, clock):
     wait_until("it is served", lambda: presents(server.port, identity.certificate), 30)
 
 
-@pytest.mark.parametrize("listener", in_ci(["api", "gateway"], "gateway"), indirect=True)
-@cases("problem", *DAYS)
+@pytest.mark.long
+@pytest.mark.parametrize("problem", DAYS)
 def test_an_invalid_certificate_at_the_start_is_logged(site, listener, problem):
     server, identity, start = listener
     identity.install(site.issue(days=DAYS[problem]))

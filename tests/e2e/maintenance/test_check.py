@@ -119,7 +119,7 @@ def test_a_check_and_a_start_name_the_cause(node, problem):
     assert after == before
 
 
-@pytest.mark.parametrize("state", ["running", "stopped", "new"])
+@cases("state", "running", "stopped", "new")
 def test_a_valid_node_passes_and_is_not_changed(node, state):
     if state == "running":
         node.start().wait_ready()

@@ -17,7 +17,7 @@ def warns_of_a_clock(messages):
 
 
 @SOURCES
-@pytest.mark.parametrize("is_corrected", [True, False], ids=["corrected", "still wrong"])
+@cases("is_corrected", True, False)
 def test_a_clock_that_was_ahead_prevents_no_restore(own, clock, backup, source, is_corrected):
     messages = back_up_after_a_wrong_clock(own, clock, backup, is_corrected)
     issued, directory = next_fence(own), lose_data(own)
@@ -67,7 +67,8 @@ def test_a_clock_that_is_really_behind_needs_a_known_fence(own, backup, source):
     assert next_fence(own) > issued + (1 << 32)
 
 
-@cases("is_restored_before", True, False)
+@pytest.mark.long
+@pytest.mark.parametrize("is_restored_before", [True, False])
 def test_a_clock_between_the_founding_and_the_backup_lowers_no_fence(own, node, backup, is_restored_before):
     node.env = shifted(-MONTH_S)
     own.start().cli("cluster", "backup", backup)
@@ -91,7 +92,8 @@ def test_a_clock_between_the_founding_and_the_backup_lowers_no_fence(own, node, 
     assert next_fence(own) > issued
 
 
-@cases("event", "founding", "restore")
+@pytest.mark.long
+@pytest.mark.parametrize("event", ["founding", "restore"])
 def test_a_cluster_that_began_under_a_wrong_clock_restores_after_the_correction(
     own, node, clock, backup, event
 ):
@@ -128,7 +130,8 @@ def test_doctor_reports_the_leaders_wrong_clock_and_a_backup_ignores_it(make_clu
     doctor.wait("clocks", "ok")
 
 
-@cases("offset_s", -15, 15, 120, -MONTH_S)
+@pytest.mark.long
+@pytest.mark.parametrize("offset_s", [-15, 15, 120, -MONTH_S])
 def test_doctor_reports_its_own_clock(own, offset_s):
     status = "warn" if abs(offset_s) < 30 else "fail"
     Doctor.of(own.start(), **shifted(offset_s)).wait("clocks", status, "this machine")

@@ -23,6 +23,7 @@ def wait_for_reports(tenant, count=1):
     )
 
 
+@pytest.mark.long
 def test_an_invalid_configuration_fails_for_its_tenant_until_it_is_corrected(make_agent, doctor, cluster):
     gateway = make_agent().gateway
     valid = gateway.config_file.read_text()
@@ -34,6 +35,7 @@ def test_an_invalid_configuration_fails_for_its_tenant_until_it_is_corrected(mak
     doctor.wait("gateways", "ok")
 
 
+@pytest.mark.long
 def test_replicas_with_different_upstreams_warn_until_one_stops(make_agent, doctor):
     make_agent()
     odd = make_agent(APPROVAL).gateway
@@ -42,6 +44,7 @@ def test_replicas_with_different_upstreams_warn_until_one_stops(make_agent, doct
     doctor.wait("gateways", "ok")
 
 
+@pytest.mark.long
 def test_replicas_with_different_versions_warn(make_agent, tenant, doctor):
     gateway = make_agent().gateway
     wait_for_reports(tenant)
@@ -51,18 +54,21 @@ def test_replicas_with_different_versions_warn(make_agent, tenant, doctor):
     doctor.wait("gateways", "warn")
 
 
+@pytest.mark.long
 def test_a_gateway_that_lists_a_former_member_warns(make_agent, cluster, doctor):
     former = f"http://127.0.0.1:{reserve_port()}"
     make_agent(env={"RINGFENCE_URL": f"{cluster.urls[0]},{former}"})
     doctor.wait("gateways", "warn", former)
 
 
+@pytest.mark.long
 def test_a_gateway_that_knows_the_nodes_by_another_name_passes(make_agent, cluster, tenant, doctor):
     make_agent(env={"RINGFENCE_URL": cluster.urls[0].replace("127.0.0.1", "localhost")})
     wait_for_reports(tenant)
     doctor.wait("gateways", "ok")
 
 
+@pytest.mark.long
 def test_a_gateways_wrong_clock_fails(make_agent, doctor):
     gateway = make_agent(env=shifted(600)).gateway
     doctor.wait("clocks", "fail", "gateway")

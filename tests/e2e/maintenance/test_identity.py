@@ -82,6 +82,7 @@ def test_root_restores_for_the_user_of_the_service(cluster, own, node, backup, o
 
 
 @as_root
+@pytest.mark.long
 def test_a_failed_restore_as_root_leaves_the_service_no_foreign_files(own, node, backup):
     own.start().cli("cluster", "backup", backup)
     source = lose_data(own)
@@ -146,7 +147,8 @@ def test_a_second_founding_is_reported_until_it_is_dealt_with(make_deployment, b
     doctor.wait("identity", "ok")
 
 
-@cases("difference", "incarnation", "cluster")
+@pytest.mark.long
+@pytest.mark.parametrize("difference", ["incarnation", "cluster"])
 def test_doctor_reports_urls_that_lead_to_two_clusters(own, binaries, backup, difference):
     own.start().cli("cluster", "backup", backup)
     other = own.new_node()

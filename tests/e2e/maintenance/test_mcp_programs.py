@@ -28,7 +28,7 @@ def wait_for_gauge(gateway, value):
     )
 
 
-@pytest.mark.parametrize("is_alone", [True, False], ids=["alone", "beside another upstream"])
+@cases("is_alone", True, False)
 def test_a_failed_start_is_reported(server, make_gateway, upstream, cluster, tenant, is_alone):
     other = "" if is_alone else tracker_config(upstream.url)
     gateway = make_gateway(server.table() + other, {"secret": SECRET})

@@ -14,7 +14,6 @@ from network.certificates import Certificate
 from network.outbound import Destinations, signs_in, traced_read
 from webhooks.support import freeze
 
-from .cases import cases
 from .files import replace
 from .metrics import metric
 from .tls_site import Identity
@@ -128,7 +127,8 @@ def test_clients_follow_a_new_ca_and_client_certificate(site, clients, client_id
     check()
 
 
-@cases("content", "half written", "empty", "missing")
+@pytest.mark.long
+@pytest.mark.parametrize("content", ["half written", "empty", "missing"])
 def test_unusable_files_keep_the_previous_content(site, clients, client_identity, content):
     check = clients.gateway()
     for file in (site.profile / "ca.pem", client_identity.file):
@@ -139,7 +139,8 @@ def test_unusable_files_keep_the_previous_content(site, clients, client_identity
     check()
 
 
-@cases("days", (-2, -1), (1, 2))
+@pytest.mark.long
+@pytest.mark.parametrize("days", [(-2, -1), (1, 2)])
 def test_an_invalid_client_certificate_replaces_no_valid_one(site, clients, client_identity, days):
     check = clients.gateway()
     client_identity.install(site.issue(days=days))

@@ -109,6 +109,7 @@ def test_a_failed_start_is_not_reported_as_ready(own, node, listen, cleanup, pro
             assert b"READY=1" not in manager.recv(4096)
 
 
+@pytest.mark.long
 def test_a_missing_socket_prevents_no_start(own, node, tmp_path):
     node.env["NOTIFY_SOCKET"] = str(tmp_path / "missing")
     assert next_fence(own.start())
