@@ -89,8 +89,12 @@ def test_a_gateway_that_would_not_trust_a_new_connection(deployment, foreign, st
 
 
 @pytest.mark.long
-def test_only_a_client_that_keeps_rejecting_the_certificate_fails(site):
-    doctor = Doctor.of(site.start().deployment)
+@pytest.mark.parametrize("place", ["alone", "beside stale CA files"])
+def test_only_a_client_that_keeps_rejecting_the_certificate_fails(site, tmp_path, place):
+    profile = site.start().deployment.client
+    if place == "alone":
+        profile = shutil.copytree(profile, tmp_path / "operator")
+    doctor = Doctor.of(site.deployment, RINGFENCE_DIR=str(profile))
     with suppress(ssl.SSLCertVerificationError):
         ssl.get_server_certificate(("127.0.0.1", site.node.port), ca_certs=site.new_ca().file)
     doctor.wait("certificates", "ok", timeout_s=0)

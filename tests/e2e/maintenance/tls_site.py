@@ -86,8 +86,7 @@ class TlsSite:
             "RINGFENCE_TLS_API_KEY_FILE": str(self.identity.key_file),
         }
         self.gateway = TlsGateway(self, upstream)
-        for name in ("client", "monitoring"):
-            replace(deployment.directory / name / "ca.pem", self.ca.pem)
+        replace(deployment.client / "ca.pem", self.ca.pem)
         # The test itself must reach a server whatever certificate it presents.
         deployment.tls.check_hostname = False
         deployment.tls.verify_mode = ssl.CERT_NONE
