@@ -7,19 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from harness import REPOSITORY, Binaries
+from harness import Binaries
 
+from .debian import build_packages
 from .host import Host
 
 
 @pytest.fixture(scope="package")
 def packages(binaries: Binaries) -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="ringfence-packages-") as directory:
-        host = Host(Path(directory))
-        # A debug build's symbols take long to compress.
-        host.run("strip", "-o", "ringfence", binaries.ringfence)
-        host.run(REPOSITORY / "scripts/package", "--binary", "ringfence", "--out", "out")
-        yield host.directory / "out"
+        yield build_packages(binaries, Path(directory))
 
 
 @pytest.fixture

@@ -4,7 +4,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from harness import REPOSITORY, Binaries
+
 from .host import Host, disposable_system
+
+
+def build_packages(binaries: Binaries, directory: Path) -> Path:
+    host = Host(directory)
+    # A debug build's symbols take long to compress.
+    host.run("strip", "-o", "ringfence", binaries.ringfence)
+    host.run(REPOSITORY / "scripts/package", "--binary", "ringfence", "--out", "out")
+    return directory / "out"
 
 
 def install(host: Host, packages: Path) -> None:

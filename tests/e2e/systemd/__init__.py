@@ -1,0 +1,1 @@
+"""The package and the manual under a real systemd, in a virtual machine."""
