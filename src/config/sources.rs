@@ -150,21 +150,21 @@ impl Config {
     }
 
     fn resolve_paths(&mut self, directory: &Path) -> std::io::Result<()> {
+        for path in self.paths_mut() {
+            *path = resolve(directory, path)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the data directory and every file that the configuration names.
+    pub(crate) fn paths_mut(&mut self) -> impl Iterator<Item = &mut std::path::PathBuf> {
         let paths = [&mut self.node.data_dir, &mut self.auth.operator_token_file];
         let keys = self.signing.key_files.iter_mut().chain(&mut self.audit.key_file);
         let oidc = self.oidc.iter_mut().flat_map(|oidc| [&mut oidc.client_secret_file, &mut oidc.ca_file]);
         let outbound = oidc.chain(self.proxy.iter_mut().map(|proxy| &mut proxy.password_file));
         let webhooks =
             self.webhooks.iter_mut().flat_map(|it| [&mut it.url_file, &mut it.secret_file, &mut it.ca_file]);
-        for path in paths
-            .into_iter()
-            .chain(keys)
-            .chain(self.tls.files_mut())
-            .chain(outbound.chain(webhooks).flatten())
-        {
-            *path = resolve(directory, path)?;
-        }
-        Ok(())
+        paths.into_iter().chain(keys).chain(self.tls.files_mut()).chain(outbound.chain(webhooks).flatten())
     }
 }
 

@@ -25,6 +25,15 @@ pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     check_access(nearest, nearest.metadata()?.uid(), if nearest == directory { 2 } else { 0 })?;
     if nearest == directory {
         check_content(&directory, config.node.id, &key)?;
+        if directory.metadata()?.uid() != 0
+            && let Some(file) = config.clone().paths_mut().find(|file| is_only_for_root(file))
+        {
+            return Err(ConfigError::Invalid(format!(
+                "only root can read {}; give it to the group or the user of the service",
+                file.display()
+            ))
+            .into());
+        }
     }
     Ok(())
 }
@@ -65,4 +74,12 @@ fn check_access(path: &Path, owner: u32, depth: u8) -> Result<(), ConfigError> {
     };
     let entries = (depth > 0).then(|| fs::read_dir(path).ok()).flatten().into_iter().flatten().flatten();
     entries.filter(is_own).try_for_each(|entry| check_access(&entry.path(), owner, depth - 1))
+}
+
+fn is_only_for_root(file: &Path) -> bool {
+    let is_root = rustix::process::geteuid().is_root();
+    is_root
+        && file
+            .metadata()
+            .is_ok_and(|it| it.uid() == 0 && it.mode() & if it.gid() == 0 { 0o004 } else { 0o044 } == 0)
 }

@@ -62,12 +62,16 @@ impl MembershipRecord {
     }
 
     fn write(&self, file: &Path, cluster: ClusterId, restored_to: Option<PathBuf>) -> io::Result<()> {
-        fs::write(
-            file,
-            serde_json::to_string(&Record { format: V1, node: self.node, cluster, restored_to })? + "\n",
-        )?;
+        let text =
+            serde_json::to_string(&Record { format: V1, node: self.node, cluster, restored_to })? + "\n";
+        let unfinished = file.with_added_extension("tmp");
+        fs::remove_file(&unfinished).ok();
+        let mut new = fs::File::create_new(&unfinished)?;
+        io::Write::write_all(&mut new, text.as_bytes())?;
         // The service must be able to read what root wrote.
-        fs::set_permissions(file, fs::Permissions::from_mode(0o644))
+        new.set_permissions(fs::Permissions::from_mode(0o644))?;
+        ringfence_platform::sync_all(&new)?;
+        fs::rename(unfinished, file)
     }
 
     pub(crate) fn note_restore(&self, cluster: ClusterId, directory: &Path) -> io::Result<()> {
@@ -133,10 +137,15 @@ impl MembershipRecord {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
-        if let Some(file) = self.files.last().filter(|_| self.is_unattended)
-            && let Err(error) = self.write(file, cluster, None)
+        let is_current = |file| {
+            self.read()
+                .any(|(own, record)| own == file && record.cluster == cluster && record.restored_to.is_none())
+        };
+        if let Some(file) = self.files.last().filter(|file| self.is_unattended && !is_current(*file)).cloned()
+            && let Ok(Err(error)) =
+                tokio::task::spawn_blocking(move || self.write(&file, cluster, None)).await
         {
-            tracing::debug!(file = %file.display(), %error, "failed to write the membership record");
+            tracing::debug!(%error, "failed to write the membership record");
         }
     }
 }

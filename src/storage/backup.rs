@@ -133,6 +133,11 @@ pub fn read(file: &Path) -> Result<(BackupMetadata, Vec<u8>), BackupError> {
     Ok((head, data))
 }
 
+/// Reads only the metadata.
+pub(crate) fn read_head(file: &Path) -> Result<BackupMetadata, BackupError> {
+    Ok(parse_metadata(file, SnapshotReader::open_unnamed(file).map_err(failed)?.meta())?.head)
+}
+
 /// Returns the archived operations of a backup that [`read`] has verified.
 pub(crate) fn archived_operations(
     file: &Path,

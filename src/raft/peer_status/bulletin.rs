@@ -39,7 +39,14 @@ pub(super) struct Facts {
     sightings: Vec<(Instant, Sighting)>,
     /// The cluster that this node belonged to before a new one was founded.
     pub(super) replaced: Option<ClusterId>,
-    pub(super) last_backup_ms: u64,
+    last_backup_ms: u64,
+}
+
+impl Facts {
+    /// A time in the future would hide missing backups until then.
+    pub(super) fn last_backup_ms(&self) -> u64 {
+        if self.last_backup_ms > clock::wall().plus_ms(3_600_000).unix_ms() { 0 } else { self.last_backup_ms }
+    }
 }
 
 #[derive(Default)]
@@ -71,7 +78,7 @@ impl Bulletin {
     /// Returns the time of the last backup, and whether the cluster has replaced another.
     pub(crate) fn upkeep(&self) -> (u64, bool) {
         let facts = self.facts();
-        (facts.last_backup_ms, facts.replaced.is_some())
+        (facts.last_backup_ms(), facts.replaced.is_some())
     }
 
     fn add_sighting(&self, tenant: &Tenant, replica: &GatewayReplica, condition: Condition) {

@@ -45,7 +45,7 @@ fn local_report(shared: &Shared) -> HealthReport {
     let mut settings = facts.settings.clone();
     settings.extend(tls.authorities.map(|hash| ("tls.ca_file".to_owned(), hash)));
     let (webhooks, replaced, last_backup_ms) =
-        (facts.webhooks.values().cloned().collect(), facts.replaced, Some(facts.last_backup_ms));
+        (facts.webhooks.values().cloned().collect(), facts.replaced, Some(facts.last_backup_ms()));
     drop(facts);
     HealthReport {
         settings,

@@ -88,6 +88,17 @@ pub(super) async fn rotate(directory: &Path, keep: usize, client: &Client) -> Re
     // The new backup is kept even if a wrong clock gave others a later name.
     let mut older = durable::file_names(directory).map_err(unusable)?;
     older.retain(|other| *other != name && has_the_form_of(&name, other));
+    // After a second founding, the backups of an empty cluster must not displace the last one of the real cluster.
+    let cluster_of = |name: &String| backup::read_head(&directory.join(name)).ok().map(|head| head.cluster);
+    let mut newest: std::collections::BTreeMap<_, _> =
+        older.iter().filter_map(|name| Some((cluster_of(name)?, name.clone()))).collect();
+    newest.remove(&cluster_of(&name).unwrap_or_default());
+    for (cluster, kept) in &newest {
+        output::note(&format!(
+            "warning: keeping {kept}, the last backup of the other cluster {cluster}; restore it or delete it"
+        ));
+        older.retain(|other| other != kept);
+    }
     // Names in the future go first, or they would outlive every later backup.
     older.sort_by_key(|other| *other < name);
     for old in older.iter().rev().skip(keep - 1) {

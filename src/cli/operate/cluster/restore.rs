@@ -176,7 +176,9 @@ impl RestoreArgs {
     /// Returns what the operator must know before work resumes.
     fn consequences(&self, source: &Source) -> Vec<String> {
         let (taken, now, mut notes) = (source.taken(), crate::clock::wall(), Vec::new());
+        let mut since = taken.to_string();
         if taken > now.plus_ms(FAR_AHEAD_MS) {
+            "the backup, whose true time is unknown,".clone_into(&mut since);
             notes.push(format!(
                 "warning: the source is dated {taken}, but the clock says {now}. If this clock is the wrong one, correct it and \
                  restore again before you start a node"));
@@ -194,7 +196,7 @@ impl RestoreArgs {
             }
         };
         notes.push(format!(
-            "warning: everything after {taken} is lost, including any freeze, revoked token or policy change, and a retry of a \
+            "warning: everything after {since} is lost, including any freeze, revoked token or policy change, and a retry of a \
              write from that interval is sent again. {gateways}"));
         notes.push(
             "note: a guarded service can accept earlier grants until it sees a new one; acquire a lease, and pass its grant to \

@@ -179,9 +179,7 @@ pub fn restore(
     let mut state =
         state.restored(&Restore { incarnation, wall: clock::wall(), taken, fence_above, keep_tokens })?;
     if freeze {
-        state.freeze_all(&ringfence_protocol::Reason::shortened(&format!(
-            "the cluster was restored to its state of {taken}"
-        )));
+        state.freeze_all(&ringfence_protocol::Reason::shortened("the cluster was restored from a backup"));
     }
     let genesis = state.identity().ok_or(Refusal::NothingThere)?;
     let restored =
