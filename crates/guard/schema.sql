@@ -404,13 +404,22 @@ BEGIN
             AND (claims->'rules' IS NULL OR ringfence.rules_require_approval(claims->'rules', resource, attempt->>'action')));
 END $$;
 
+-- Returns whether a rule's `p`, a scope in which `*` stands for one segment, covers the resource. Returns null without a pattern.
+CREATE FUNCTION ringfence.pattern_covers(pattern text, resource text) RETURNS boolean
+LANGUAGE sql IMMUTABLE STRICT AS $$
+    SELECT bool_and(CASE
+        WHEN wanted IS NULL OR wanted = '**' THEN right(pattern, 3) = '/**'
+        ELSE segment IS NOT NULL AND wanted IN ('*', segment) END)
+    FROM unnest(string_to_array(pattern, '/'), string_to_array(resource, '/')) AS pair (wanted, segment)
+$$;
+
 -- Returns whether the first of a grant's `rules` that matches the resource and action requires approval. A rule that requires
 -- approval matches its actions case-insensitively, so that another spelling cannot avoid it.
 CREATE FUNCTION ringfence.rules_require_approval(rules jsonb, resource text, action text) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
     SELECT coalesce((
         SELECT (rule->>'apr')::boolean FROM jsonb_array_elements(rules) WITH ORDINALITY AS listed (rule, number)
-        WHERE rule->>'s' = ANY (ringfence.covering(resource) || resource)
+        WHERE coalesce(ringfence.pattern_covers(rule->>'p', resource), rule->>'s' = ANY (ringfence.covering(resource) || resource))
             AND (coalesce(rule->'a', '["*"]') ?| ARRAY['*', action]
                 OR ((rule->>'apr')::boolean AND lower((rule->>'a') COLLATE "C")::jsonb ? lower(action COLLATE "C")))
         ORDER BY number LIMIT 1), false)

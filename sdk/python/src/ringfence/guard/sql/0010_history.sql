@@ -1,5 +1,5 @@
 -- Records revocations without waiting for writes, and protects a database after a restore, a failover or the replacement of its
--- cluster. `../schema.sql` explains the tables and functions.
+-- cluster. It also matches rules with `*`. `../schema.sql` explains the tables and functions.
 
 -- This waits for the writes in progress, which hold the earlier form of the locks.
 ALTER TABLE ringfence.marks ADD COLUMN is_announced boolean NOT NULL DEFAULT false,
@@ -726,5 +726,23 @@ BEGIN
     END IF;
     RETURN verdict;
 END $$;
+
+CREATE FUNCTION ringfence.pattern_covers(pattern text, resource text) RETURNS boolean
+LANGUAGE sql IMMUTABLE STRICT AS $$
+    SELECT bool_and(CASE
+        WHEN wanted IS NULL OR wanted = '**' THEN right(pattern, 3) = '/**'
+        ELSE segment IS NOT NULL AND wanted IN ('*', segment) END)
+    FROM unnest(string_to_array(pattern, '/'), string_to_array(resource, '/')) AS pair (wanted, segment)
+$$;
+
+CREATE OR REPLACE FUNCTION ringfence.rules_require_approval(rules jsonb, resource text, action text) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce((
+        SELECT (rule->>'apr')::boolean FROM jsonb_array_elements(rules) WITH ORDINALITY AS listed (rule, number)
+        WHERE coalesce(ringfence.pattern_covers(rule->>'p', resource), rule->>'s' = ANY (ringfence.covering(resource) || resource))
+            AND (coalesce(rule->'a', '["*"]') ?| ARRAY['*', action]
+                OR ((rule->>'apr')::boolean AND lower((rule->>'a') COLLATE "C")::jsonb ? lower(action COLLATE "C")))
+        ORDER BY number LIMIT 1), false)
+$$;
 
 INSERT INTO ringfence.migrations VALUES (10);
