@@ -1,14 +1,18 @@
 //! The conduct of a node or gateway towards its service manager.
 use crate::{clock, stderr};
-use sd_notify::NotifyState;
-use signal_hook::consts::{SIGHUP, SIGUSR1, SIGUSR2, SIGXFSZ};
-use std::{io, sync::Arc};
+use rustix::net::{SendFlags, SocketAddrUnix};
+use signal_hook::consts::{SIGHUP, SIGUSR1, SIGUSR2};
+use std::{
+    io,
+    os::unix::{ffi::OsStrExt, net::UnixDatagram},
+    sync::Arc,
+};
 
-/// Keeps the log, and the signals of its rotation or its size limit, from ending the process.
+/// Keeps the log, and the signals of its rotation, from ending the process.
 pub(crate) fn begin() -> io::Result<()> {
     stderr::never_block(stderr::Timeouts::SERVER);
     // Unlike an ignored signal, a handler is not inherited by child processes.
-    [SIGHUP, SIGUSR1, SIGUSR2, SIGXFSZ]
+    [SIGHUP, SIGUSR1, SIGUSR2]
         .into_iter()
         .try_for_each(|signal| signal_hook::flag::register(signal, Arc::default()).map(drop))
 }
@@ -26,7 +30,7 @@ pub(crate) fn export_metrics() {
 /// Reports that the process listens. A quorum is not awaited, because the first node of a cluster has none.
 pub(crate) fn ready() {
     export_metrics();
-    if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
+    if let Err(error) = notify("READY=1") {
         tracing::warn!(%error, "failed to notify the service manager");
     }
 }
@@ -34,6 +38,23 @@ pub(crate) fn ready() {
 /// Reports why the start failed. Returns whether there is a service manager.
 pub(crate) fn report_failure(cause: &str) -> bool {
     // The log has the cause too.
-    sd_notify::notify(&[NotifyState::Status(&crate::text::escape(cause))]).ok();
+    notify(&format!("STATUS={}", crate::text::escape(cause))).ok();
     std::env::var_os("NOTIFY_SOCKET").is_some()
+}
+
+/// Sends one line of `sd_notify(3)`. The crate of that name does not support abstract sockets.
+fn notify(line: &str) -> io::Result<()> {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let address = match socket.as_bytes() {
+        #[cfg(target_os = "linux")]
+        [b'@', name @ ..] => SocketAddrUnix::new_abstract_name(name)?,
+        path => SocketAddrUnix::new(path)?,
+    };
+    rustix::net::sendto(
+        UnixDatagram::unbound()?,
+        format!("{line}\n").as_bytes(),
+        SendFlags::empty(),
+        &address,
+    )?;
+    Ok(())
 }

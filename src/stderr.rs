@@ -3,10 +3,14 @@
 //! A thread writes the lines. The caller waits briefly for its own, so that a healthy log is complete after a crash and in
 //! order with the output of child processes.
 use rustix::io::Errno;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use std::{
     collections::VecDeque,
     io,
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Condvar, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
     time::Duration,
 };
@@ -66,6 +70,8 @@ pub(crate) fn never_block(timeouts: Timeouts) {
     let mut queue = queue();
     if queue.timeouts.is_none() && thread::Builder::new().name("stderr".to_owned()).spawn(drain).is_ok() {
         queue.timeouts = Some(timeouts);
+        // A log at the limit of a file's size then fails like a full one.
+        signal_hook::flag::register(SIGXFSZ, Arc::default()).ok();
     }
 }
 
@@ -85,11 +91,23 @@ pub(crate) fn write(text: String) {
     }
 }
 
-/// Waits for the last lines before the process exits.
+/// Limits [`flush`] to a moment, because the process has been asked to end.
+pub(crate) fn shorten_exit() {
+    queue().timeouts.iter_mut().for_each(|timeouts| timeouts.exit = Timeouts::SERVER.exit);
+}
+
+/// Waits for the last lines before the process exits, or until a signal asks it to.
 pub(crate) fn flush() {
-    let queue = queue();
-    if let Some(timeouts) = queue.timeouts {
-        wait_until_written(queue, timeouts.exit);
+    let Some(timeouts) = queue().timeouts else { return };
+    let (step, is_signaled) = (Timeouts::SERVER.exit, Arc::<AtomicBool>::default());
+    for signal in [SIGHUP, SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, Arc::clone(&is_signaled)).ok();
+    }
+    for _ in 0..timeouts.exit.as_secs() / step.as_secs() {
+        wait_until_written(queue(), step);
+        if queue().bytes == 0 || is_signaled.load(Ordering::Relaxed) {
+            break;
+        }
     }
 }
 

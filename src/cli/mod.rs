@@ -187,6 +187,8 @@ fn dispatch(cli: Cli) -> Result<ExitCode, Failure> {
             let code = runtime.block_on(mcp::run(args, &target));
             // A read of standard input cannot be interrupted, and must not delay the exit after a signal.
             runtime.shutdown_background();
+            // A host need not read the log of its server.
+            crate::stderr::shorten_exit();
             code
         }
         Command::Watch(args) => block_on(watch::run(args, &target, output)),

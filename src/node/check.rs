@@ -22,6 +22,14 @@ pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
     let (directory, key) =
         (std::path::absolute(&config.node.data_dir)?, read_audit_key(config.audit.key_file.as_deref())?);
     let nearest = directory.ancestors().find(|it| it.exists()).unwrap_or(&directory);
+    if !nearest.is_dir() {
+        return Err(ConfigError::File {
+            key: "node.data_dir",
+            file: nearest.to_owned(),
+            reason: "not a directory".to_owned(),
+        }
+        .into());
+    }
     check_access(nearest, nearest.metadata()?.uid(), if nearest == directory { 2 } else { 0 })?;
     if nearest == directory {
         check_content(&directory, config.node.id, &key)?;

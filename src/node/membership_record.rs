@@ -109,7 +109,7 @@ impl MembershipRecord {
         let (file, Record { node, cluster, .. }) = self.read().next()?;
         Some(format!(
             "{} is empty, but node {node} belonged to cluster {cluster} (see {}); check that its volume is mounted. After a \
-             restore, run `ringfence cluster add`. If the data is lost, replace the node or restore a backup",
+             restore, run `ringfence cluster add`. If the data is lost, replace the node under a new ID or restore a backup",
             directory.display(),
             file.display()
         ))

@@ -160,9 +160,13 @@ async fn report_reloads(file: Option<&Path>, config: Config, mut hangups: tokio:
         )
     };
     let loaded = content();
+    // With options on the command line, the file can be incomplete by itself.
+    let whole_file = file.filter(|file| file.is_file() && Config::load(file).is_ok());
     while hangups.recv().await.is_some() {
         if content() == loaded {
             tracing::info!("received SIGHUP; certificates are reloaded when they change");
+        } else if let Some(Err(error)) = whole_file.map(Config::load) {
+            tracing::warn!(%error, "the configuration has become invalid; correct it, or the next start will fail");
         } else {
             tracing::warn!(
                 "the configuration or one of its keys has changed; restart the node to apply that"

@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 /// Maximum escaped size of a value, in bytes. Slack rejects a section of more than 3,000 characters.
 const MAX_VALUE_BYTES: usize = 2700;
 
+const DIFF: &str = "Diff";
+
 pub(super) fn render(event: WebhookEvent, data: &EventData) -> Value {
     let headline = match event {
         WebhookEvent::ApprovalPending => "An agent is waiting for approval",
@@ -43,7 +45,7 @@ pub(super) fn render(event: WebhookEvent, data: &EventData) -> Value {
     let mut blocks = vec![json!({"type": "header", "text": {"type": "plain_text", "text": headline}})];
     for (label, value) in effect.into_iter().chain(context).chain(command).chain(last) {
         if let Some(value) = value.filter(|value| !value.is_empty()) {
-            let text = format!("{label}: {}", visible(&value));
+            let text = format!("{label}: {}", visible(&value, label == DIFF));
             blocks.push(
                 json!({"type": "section", "text": {"type": "plain_text", "text": text, "emoji": false}}),
             );
@@ -55,8 +57,9 @@ pub(super) fn render(event: WebhookEvent, data: &EventData) -> Value {
 
 /// Joins the rows of one kind, because Slack accepts at most 50 blocks.
 fn request_sections(view: &RequestView) -> Vec<(&'static str, Option<String>)> {
-    const LABELS: [(&str, &str); 13] = [
+    const LABELS: [(&str, &str); 14] = [
         ("warning", "Warning"),
+        ("diff", DIFF),
         ("missing fields", "Missing fields"),
         ("hidden fields", "Hidden fields"),
         ("request", "Request"),
@@ -74,7 +77,14 @@ fn request_sections(view: &RequestView) -> Vec<(&'static str, Option<String>)> {
     let section = |(kind, label)| {
         let values: Vec<_> =
             rows.iter().filter(|(own, _)| *own == kind).map(|(_, value)| value.as_str()).collect();
-        (label, Some(values.join(" • ")))
+        (
+            label,
+            Some(if label == DIFF {
+                values.iter().flat_map(|line| ["\n".to_owned(), escape(line)]).collect()
+            } else {
+                values.join(" • ")
+            }),
+        )
     };
     LABELS.map(section).into()
 }
@@ -84,7 +94,7 @@ fn text(value: Option<&impl ToString>) -> Option<String> {
 }
 
 /// Escapes a value, and shortens it with a notice if it does not fit a section.
-fn visible(value: &str) -> String {
+fn visible(value: &str, is_escaped: bool) -> String {
     let mut shown = String::new();
     for (at, character) in value.char_indices() {
         if shown.len() >= MAX_VALUE_BYTES {
@@ -97,6 +107,7 @@ fn visible(value: &str) -> String {
             '&' => shown.push_str("&amp;"),
             '<' => shown.push_str("&lt;"),
             '>' => shown.push_str("&gt;"),
+            other if is_escaped => shown.push(other),
             other => shown.push_str(&escape(other.encode_utf8(&mut [0; 4]))),
         }
     }

@@ -69,6 +69,7 @@ pub use command::{
     retention::Retention,
 };
 pub use format::DecodeError;
+pub use gateway::operation_request;
 pub use operation::lookup::OperationRef;
 pub use operation::read::{OperationFilter, OperationListing, StoredOperation, fill_operation_details};
 pub use outcome::operation::ApprovalRefusal;

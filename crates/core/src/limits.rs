@@ -114,6 +114,8 @@ pub const PENDING_APPROVAL_MS: u64 = 600_000;
 pub const APPROVAL_MS: core::ops::RangeInclusive<u64> = 1000..=RECORD_RETENTION_MS;
 /// Range of the decision timeout that a policy can set, in milliseconds: 1 second to 7 days.
 pub const APPROVE_WITHIN_MS: core::ops::RangeInclusive<u64> = 1000..=7 * RECORD_RETENTION_MS;
+/// Maximum value of a rule's `approval_after`.
+pub const MAX_APPROVAL_AFTER: u64 = 1_000_000;
 /// Maximum number of operations per allowance.
 pub const MAX_OPERATIONS_PER_ALLOWANCE: u64 = 1000;
 /// Maximum batch of expirations or evictions in one log entry. Later entries process the rest. An unbounded

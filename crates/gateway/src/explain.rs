@@ -14,14 +14,31 @@ use serde_json::{Value, json};
 /// # Errors
 /// The problem that the gateway would respond with.
 pub fn explain(config: &Config, request: Request<Bytes>) -> Result<Value, Problem> {
+    explain_claim(config, request).map(|(plan, _)| plan)
+}
+
+/// Like [`explain`], with the claim of a write. Whatever the gateway would look up stands for any value.
+///
+/// # Errors
+/// The problem that the gateway would respond with.
+pub fn explain_claim(
+    config: &Config,
+    request: Request<Bytes>,
+) -> Result<(Value, Option<ringfence_protocol::gateway::GatewayClaim>), Problem> {
     let (head, body) = request.into_parts();
     let call = Call::parse(config, &head, body)?;
     let mut plan = json!({"route": format!("{} {}", call.route.method, call.route.path), "sent_to": format!("{}{}", call.upstream.url, call.target), "resource": call.resource()?, "kind": if call.is_operation() { "write" } else { "read" }, "version_checked_by": call.route.version_source()});
     if call.upstream.is_transparent() {
         describe_transparent(&call, &mut plan);
     }
-    if call.is_operation() {
-        let claim = call.claim("")?;
+    let mut claim = call.is_operation().then(|| call.claim("")).transpose()?;
+    if let Some(claim) = &mut claim {
+        if call.upstream.is_transparent() && !call.route.is_read() {
+            claim.reach.targets = model_of(&call).reach(&call)?.targets;
+        }
+        if !claim.reach.targets.is_empty() {
+            plan["also_changes"] = json!(claim.reach.targets);
+        }
         let recovery = match (call.resend_within_ms(), &call.route.lookup) {
             (1.., _) => "resend",
             (0, Some(_)) => "lookup",
@@ -48,7 +65,7 @@ pub fn explain(config: &Config, request: Request<Bytes>) -> Result<Value, Proble
     if !call.dropped_headers.is_empty() {
         plan["dropped_headers"] = call.dropped_headers.join(", ").into();
     }
-    Ok(plan)
+    Ok((plan, claim))
 }
 
 fn describe_transparent(call: &Call<'_>, plan: &mut Value) {

@@ -30,7 +30,7 @@ mod write;
 
 pub use config::{Config, ConfigError, SecretError};
 pub use draft::{DraftOptions, draft, mcp::McpDraftOptions};
-pub use explain::explain;
+pub use explain::{explain, explain_claim};
 pub use preset::Preset;
 pub use proxy::{Gateway, GatewayError, PLACEHOLDER, Proxy, ProxyOptions, withdraw_approvals};
 pub use relay::{RelayOptions, relay};

@@ -81,7 +81,7 @@ fn check_scalars(text: &str) -> Result<(), String> {
 }
 
 /// Fields of ringfence's own documents that can only be booleans.
-pub const BOOLEAN_FIELDS: [&str; 3] = ["one_at_a_time", "reversible", "against_live"];
+pub const BOOLEAN_FIELDS: [&str; 4] = ["deny", "one_at_a_time", "reversible", "against_live"];
 
 fn check_value(field: &str, written: &str) -> Result<(), String> {
     if written.is_empty() {
@@ -116,6 +116,27 @@ fn converted(written: &str) -> Option<String> {
         read @ (Value::Bool(_) | Value::Number(_)) => Some(read.to_string()).filter(|read| read != written),
         Value::Null | Value::Array(_) | Value::Object(_) => None,
     }
+}
+
+/// Returns the line on which an item of a top-level list begins. It also reads JSON.
+#[must_use]
+pub fn line_of_item(text: &str, list: &str, index: usize) -> Option<usize> {
+    let (mut depth, mut is_inside, mut items) = (0, false, 0);
+    for event in Parser::new_from_str(text) {
+        let (event, span) = event.ok()?;
+        let opens = matches!(event, Event::MappingStart(..) | Event::SequenceStart(..));
+        if is_inside && depth == 2 && (opens || matches!(event, Event::Scalar(..) | Event::Alias(..))) {
+            if items == index {
+                return Some(span.start.line());
+            }
+            items += 1;
+        }
+        if let (Event::Scalar(name, ..), 1) = (&event, depth) {
+            is_inside = name == list;
+        }
+        depth += i32::from(opens) - i32::from(matches!(event, Event::MappingEnd | Event::SequenceEnd));
+    }
+    None
 }
 
 #[cfg(test)]

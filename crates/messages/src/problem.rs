@@ -118,6 +118,7 @@ fn add_operation_members(problem: &mut Problem, refusal: OperationRefusal) {
                 WriteCause::StaleRead(..)
                 | WriteCause::Unseen(_)
                 | WriteCause::Unread
+                | WriteCause::NotAsApproved
                 | WriteCause::Identical(_) => {}
             }
         }

@@ -122,6 +122,12 @@ fn of_violation(violation: &Violation) -> String {
             "this request requires the role `{}`, but the credential has the role `{role}`",
             roles.join("` or `")
         ),
+        Violation::Denied(rule, None) => {
+            format!("{rule} denies this write; do not retry it, or ask an admin to change the policy")
+        }
+        Violation::Denied(rule, Some(scope)) => format!(
+            "{rule} denies this write, which can change {scope}; do not retry it, or ask an admin to change the policy"
+        ),
         Violation::OtherTenant => "this gateway serves another tenant".into(),
         Violation::Frozen(reason) => format!(
             "gateway calls are frozen ({reason}); an admin or approver can run `ringfence gateway \
@@ -350,6 +356,9 @@ fn of_write(refusal: &WriteRefusal) -> String {
                 change.tools.join("` and `")
             )
         }
+        WriteCause::NotAsApproved => format!(
+            "{resource} has changed since this write was shown for approval; read it, and send the write for a new approval"
+        ),
         WriteCause::Unread => {
             format!("this run has not read {resource}; read it through the gateway before writing it")
         }

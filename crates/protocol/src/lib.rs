@@ -41,6 +41,7 @@ pub mod jws;
 pub mod mode;
 pub mod name;
 pub mod operation;
+mod pattern;
 pub mod planted;
 pub mod problem;
 #[cfg(feature = "json")]

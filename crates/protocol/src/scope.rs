@@ -115,7 +115,7 @@ impl ResourceId {
 
 /// A single resource, or a resource and all its descendants (`…/**`).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Scope(ArcStr);
+pub struct Scope(pub(crate) ArcStr);
 
 checked_text!(
     Scope,

@@ -58,6 +58,7 @@ impl ClientWrite {
             "needs_approval": false, "needs_subtree": false,
         });
         let write = GatewayWrite {
+            review: None,
             claim: serde_json::from_value(claim).unwrap(),
             has_key: false,
             identity: format!("sha256:{content:064x}").parse().unwrap(),

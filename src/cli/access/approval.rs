@@ -2,14 +2,14 @@
 use crate::cli::shared::{
     connection::ConnectionArgs,
     failure::Failure,
-    options::{Key, Paging},
+    options::Paging,
     output::escape,
     show::{Output, Rows, optional, show, step_and_compensation},
 };
 use clap::Subcommand;
 use ringfence_protocol::{
-    Action, ApprovalId, Fingerprint, Reason, Role, RunId, Scope,
-    api::{Actions, Approval, ApprovalState, ApproveOperation, ApproveRun, LastWrite, StepStatement},
+    ApprovalId, Fingerprint, Reason, Role,
+    api::{Approval, ApprovalState, ApproveOperation, LastWrite, StepStatement},
     gateway::RequestView,
 };
 use std::process::ExitCode;
@@ -49,25 +49,7 @@ pub(crate) enum ApprovalCommand {
         #[arg(long)]
         reason: Reason,
     },
-    /// Approve a number of versioned writes in advance, for policies that require per-run approval.
-    Allow {
-        /// ID of the run that receives the allowance.
-        run: RunId,
-        /// Scope that the allowance covers; may be repeated.
-        #[arg(long = "scope", required = true)]
-        scopes: Vec<Scope>,
-        /// Action that the allowance covers; may be repeated. Default: any action.
-        #[arg(long = "action")]
-        actions: Vec<Action>,
-        /// Number of operations to allow.
-        #[arg(long)]
-        count: u32,
-        /// Lifetime of the allowance, in milliseconds. Default: 10 min.
-        #[arg(long)]
-        valid_for_ms: Option<u64>,
-        #[command(flatten)]
-        key: Key,
-    },
+    Allow(super::allowance::AllowArgs),
 }
 
 pub(crate) async fn run(
@@ -85,14 +67,7 @@ pub(crate) async fn run(
             show(how, &client.approve(approval, &ApproveOperation { fingerprint, valid_for_ms }).await?)
         }
         ApprovalCommand::Deny { approval, reason } => show(how, &client.deny(approval, reason).await?),
-        ApprovalCommand::Allow { run, scopes, actions, count, valid_for_ms, key } => {
-            let actions = if actions.is_empty() { Some(Actions::ANY) } else { Actions::new(actions) };
-            let actions = actions.ok_or_else(|| {
-                Failure::Usage("invalid --action list; specify 1 to 32 actions, or `*` alone".to_owned())
-            })?;
-            let allowance = ApproveRun { run, scopes, actions, count, valid_for_ms };
-            show(how, &client.approve_run(&allowance, key.get()?).await?)
-        }
+        ApprovalCommand::Allow(args) => super::allowance::run(args, &client, how).await,
     }
 }
 
@@ -130,6 +105,17 @@ impl Rows for Approval {
         if let Some(view) = RequestView::of(self.command.as_ref()) {
             line("action", self.effect.as_deref().map(escape));
             view.rows().into_iter().for_each(|(label, value)| line(label, Some(escape(&value))));
+            let offer = view.allowance.filter(|_| self.state == ApprovalState::Pending);
+            line(
+                "allow more",
+                offer.map(|offer| {
+                    format!(
+                        "`ringfence approval allow {} --count N` covers {}",
+                        self.id,
+                        super::allowance::describe(&offer.scopes, &offer.actions)
+                    )
+                }),
+            );
         } else {
             line("command", self.command.as_ref().map(|command| command.as_str().to_owned()));
         }

@@ -1,4 +1,5 @@
 //! Commands that control access and read the audit journal.
+mod allowance;
 pub(crate) mod approval;
 pub(crate) mod audit;
 pub(crate) mod policy;

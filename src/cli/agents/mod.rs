@@ -8,6 +8,7 @@ mod own_run;
 pub(crate) mod plan;
 pub(crate) mod resource;
 pub(crate) mod run;
+mod run_changes;
 #[cfg(feature = "mcp")]
 mod run_file;
 pub(crate) mod terms;

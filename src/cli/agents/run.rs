@@ -53,6 +53,7 @@ pub(crate) enum RunCommand {
         /// ID of the run to show.
         run: RunId,
     },
+    Changes(super::run_changes::ChangesArgs),
     /// Renew all leases of a run.
     Heartbeat {
         /// ID of the run whose leases to renew.
@@ -116,8 +117,9 @@ pub(crate) async fn run(
     target: &ConnectionArgs,
     how: Output,
 ) -> Result<ExitCode, Failure> {
-    let client = target.client(Role::Orchestrator)?;
+    let client = || target.client(Role::Orchestrator);
     match command {
+        RunCommand::Changes(args) => super::run_changes::run(&args, target, how).await,
         RunCommand::Create { name, allow, labels, lifetime_ms, propose, key } => {
             for (index, (key, value)) in labels.iter().enumerate() {
                 if labels[..index].iter().any(|other| other.0 == *key && other.1 != *value) {
@@ -136,15 +138,15 @@ pub(crate) async fn run(
                 authority: if propose { Authority::Propose } else { Authority::Write },
                 lifetime_ms,
             };
-            show(how, &client.api().create_run(&body, key.get()?).await?)
+            show(how, &client()?.api().create_run(&body, key.get()?).await?)
         }
         RunCommand::List { state, paging } => {
-            show(how, &client.api().runs(&RunFilter { state, page: paging.page() }).await?)
+            show(how, &client()?.api().runs(&RunFilter { state, page: paging.page() }).await?)
         }
-        RunCommand::Show { run } => show(how, &client.api().run(run).await?),
+        RunCommand::Show { run } => show(how, &client()?.api().run(run).await?),
         RunCommand::Heartbeat { run, progress } => {
             let body = Heartbeat { progress: progress.into_iter().collect(), grants: false };
-            show(how, &client.heartbeat(run, &body).await?)
+            show(how, &client()?.heartbeat(run, &body).await?)
         }
         RunCommand::Accept { scope, run } => {
             let own =
@@ -154,17 +156,17 @@ pub(crate) async fn run(
             })?;
             let objects = if scope.is_subtree() { "the objects in" } else { "only the object" };
             let note = format!("note: the run may now overwrite {objects} {scope}");
-            let accepted = client
+            let accepted = client()?
                 .ask::<Run>(Call::renewal(format!("/v1/runs/{run}/accept"), &AcceptChanges { scope }))
                 .await?;
             crate::cli::shared::output::note(&note);
             show(how, &accepted)
         }
         RunCommand::End { run, reason, key } => {
-            show(how, &client.api().end_run(run, reason, key.get()?).await?)
+            show(how, &client()?.api().end_run(run, reason, key.get()?).await?)
         }
         RunCommand::Revoke { run, reason, key } => {
-            show(how, &client.api().revoke_run(run, reason, key.get()?).await?)
+            show(how, &client()?.api().revoke_run(run, reason, key.get()?).await?)
         }
     }
 }

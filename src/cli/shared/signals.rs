@@ -68,6 +68,15 @@ impl Signals {
         }
         let listen = move || {
             for origin in signals.forever() {
+                // The kernel sends this one in the process's own name when its log reaches the limit of a file's size.
+                if origin.signal == Signal::XFSZ.as_raw()
+                    && origin.process.is_none_or(|it| it.pid.cast_unsigned() == std::process::id())
+                {
+                    continue;
+                }
+                if [SIGHUP, SIGINT, SIGTERM].contains(&origin.signal) {
+                    crate::stderr::shorten_exit();
+                }
                 let was_typed = origin.process.is_none();
                 let signal = Signal::from_named_raw(origin.signal);
                 // Sending fails only if the listener was dropped, which also ends this loop.

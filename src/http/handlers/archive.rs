@@ -89,6 +89,7 @@ pub(crate) async fn complete_approval(call: &Call, approval: &mut Approval) -> R
 
 /// Hides the request of a gateway operation from all but its owner, approvers and auditors.
 pub(crate) fn redact_approval(reader: &Subject, approval: &mut Approval) {
+    withhold_diff(reader, approval.command.as_mut());
     if OperationKind::of(approval.command.as_ref()) == OperationKind::Gateway
         && !reader.may_inspect(approval.requested_by.as_ref())
     {
@@ -128,8 +129,17 @@ pub(crate) async fn present(call: &Call, operation: &mut Operation) -> Result<()
 }
 
 pub(crate) fn redact_for(reader: &Subject, operation: &mut Operation) {
+    withhold_diff(reader, operation.command.as_mut());
     if !reader.may_inspect(Some(&operation.created_by)) {
         (operation.command, operation.result) = (Some(redacted_command()), None);
+    }
+}
+
+fn withhold_diff(reader: &Subject, command: Option<&mut ringfence_protocol::api::Json>) {
+    if let Some(command) = command
+        .filter(|command| !reader.is_reviewer() && OperationKind::of(Some(command)) == OperationKind::Gateway)
+    {
+        ringfence_protocol::gateway::RequestView::withhold_diff(command);
     }
 }
 

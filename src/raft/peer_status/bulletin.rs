@@ -81,7 +81,15 @@ impl Bulletin {
         (facts.last_backup_ms(), facts.replaced.is_some())
     }
 
-    fn add_sighting(&self, tenant: &Tenant, replica: &GatewayReplica, condition: Condition) {
+    fn add_sighting(&self, tenant: &Tenant, replica: &GatewayReplica, condition: Option<Condition>) {
+        let condition = condition.unwrap_or_else(|| Condition {
+            place: ringfence_protocol::Reason::shortened(super::problems::UNKNOWN_PLACE),
+            nodes: Vec::new(),
+            authorities: Vec::new(),
+            certificate_expires_at: None,
+            faults: Vec::new(),
+            is_stopping: false,
+        });
         let sightings = &mut self.facts().sightings;
         sightings.retain(|(at, old)| {
             clock::since(*at) < SIGHTING_RETENTION
@@ -103,9 +111,7 @@ impl Bulletin {
     }
 
     pub(crate) fn add_gateway(&self, tenant: Tenant, Announcement { replica, condition }: Announcement) {
-        if let Some(condition) = condition {
-            self.add_sighting(&tenant, &replica, condition);
-        }
+        self.add_sighting(&tenant, &replica, condition);
         let gateways = &mut self.facts().gateways;
         gateways.retain(|_, own| own.last().is_some_and(|(at, _)| clock::since(*at) < GATEWAY_RETENTION));
         let own = gateways.entry(tenant).or_default();

@@ -17,6 +17,9 @@ const MAX_SILENCE: Duration = Duration::from_mins(1);
 const MAX_BACKUP_AGE_MS: u64 = 26 * 3_600_000;
 const CERTIFICATE_WARNING_MS: u64 = 30 * 86_400_000;
 
+/// Stands for every gateway that reports no condition.
+pub(super) const UNKNOWN_PLACE: &str = "(older release)";
+
 /// A problem that needs an operator.
 #[derive(Debug, Clone, Serialize, Deserialize, utoipa::ToSchema)]
 pub(crate) struct HealthProblem {
@@ -234,6 +237,15 @@ impl<'a> Survey<'a> {
         const CHECK: &str = "gateways";
         let Condition { place, nodes, authorities, certificate_expires_at, faults, .. } = &gateway.condition;
         let name = format!("the gateway {place}");
+        if place.as_str() == UNKNOWN_PLACE {
+            let message = format!(
+                "a gateway runs release {}, which reports no checks and does not reload its CA file",
+                gateway.version
+            );
+            return Vec::from_iter(
+                (gateway.age < MAX_SILENCE).then(|| warning(CHECK, message, "upgrade it")),
+            );
+        }
         if gateway.age > MAX_SILENCE {
             let next = "read its log; if it is gone for good, this warning ends after ten minutes";
             return vec![warning(

@@ -38,18 +38,25 @@ impl State {
             .policies(tenant)
             .filter(|_| self.level >= level::GATEWAY)
             .into_iter()
-            .flat_map(|policies| &policies.rules);
-        let rule = rules.find(|rule| {
+            .flat_map(|policies| policies.rules.iter().enumerate());
+        let rule = rules.find(|(_, rule)| {
             rule.actions
                 .list()
                 .into_iter()
                 .flatten()
                 .any(|action| action.as_str().eq_ignore_ascii_case(ADMIT))
-                && rule.scope.covers(&resource(creator))
+                && rule.scope.includes(&resource(creator).scope())
+                && rule.when.is_none()
         });
-        let Some(rule) = rule.filter(|rule| !matches!(rule.approval, None | Some(ApprovalRule::None))) else {
-            return Ok(None);
-        };
+        let Some((index, rule)) = rule.filter(|(_, rule)| rule.holds_writes()) else { return Ok(None) };
+        if rule.deny {
+            return Err(Refusal::Forbidden(
+                alloc::format!(
+                    "rules[{index}] denies new runs of this token; ask an admin to change the policy"
+                )
+                .into(),
+            ));
+        }
         self.check_new_approval(tenant, ApprovalId::from_bits(run.bits()))?;
         Ok(Some(rule.approve_within_ms.unwrap_or(limits::PENDING_APPROVAL_MS)))
     }
@@ -84,6 +91,7 @@ impl State {
             reversible: None,
             effect,
             rules: Vec::new(),
+            holds: Vec::new(),
         };
         self.tables.keys.insert(key_of(&operation), operation.id);
         self.request_approval(operation, ApprovalId::from_bits(id.bits()), &requirements, apply);

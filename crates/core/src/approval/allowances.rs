@@ -1,6 +1,8 @@
-//! Allowances: advance approval of a limited number of versioned writes by one run, under a per-run approval
-//! rule.
+//! Allowances: advance approval of a limited number of versioned or gateway writes by one run, under a per-run
+//! approval rule.
 use super::{GrantedApproval, check_approver};
+use crate::limits;
+use crate::policy::Requirements;
 use crate::{
     auth::RequestContext,
     outcome::{ObjectKind, Refusal},
@@ -9,10 +11,15 @@ use crate::{
         operation_tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, Decision},
     },
 };
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use ringfence_protocol::{
     ApprovalId, OperationState, RunId, Scope,
     api::{Actions, ApprovalRule, ApprovalState, Operation, RunAllowance, RunState},
+};
+use ringfence_protocol::{
+    Tenant,
+    gateway::{AllowanceOffer, GatewayClaim},
 };
 
 /// A request to create an allowance.
@@ -64,6 +71,41 @@ impl State {
         Ok(request.id)
     }
 
+    /// Returns an allowance that would cover a write: its rules, within its own bucket, namespace or owner.
+    #[must_use]
+    pub fn allowance_offer(&self, owner: (&Tenant, RunId), claim: &GatewayClaim) -> Option<AllowanceOffer> {
+        let requirements = self
+            .claim_requirements(owner, claim)
+            .ok()
+            .filter(|it| it.approval == ApprovalRule::PerRun && self.checks_objects())?;
+        let (rules, mut scopes, mut actions) =
+            (&self.policies(owner.0)?.rules, BTreeSet::new(), Some(BTreeSet::from([claim.action.clone()])));
+        for hold in &requirements.holds {
+            let rule = &rules[hold.rule];
+            for region in &hold.regions {
+                let top: Vec<_> =
+                    region.resource().split('/').take(limits::MIN_SEGMENTS).chain(["**"]).collect();
+                let wide = rule.scope.intersection(&top.join("/").parse().ok()?)?;
+                scopes.insert(
+                    [&wide, region]
+                        .into_iter()
+                        .find(|scope| !scope.has_wildcard() && scope.segments() >= limits::MIN_SEGMENTS)?
+                        .clone(),
+                );
+            }
+            match rule.actions.list() {
+                Some(listed) => actions.iter_mut().for_each(|all| all.extend(listed.iter().cloned())),
+                None => actions = actions.filter(|_| rule.when.is_some()),
+            }
+        }
+        let (actions, objects) = (
+            actions.map_or(Some(Actions::ANY), |all| Actions::new(Vec::from_iter(all)))?,
+            requirements.held_objects(),
+        );
+        (scopes.len() <= limits::MAX_ALLOW && u64::from(objects) <= limits::MAX_OPERATIONS_PER_ALLOWANCE)
+            .then(|| AllowanceOffer { scopes: Vec::from_iter(scopes), actions, objects })
+    }
+
     /// Applies allowances to the run's pending approvals, in request order.
     fn apply_allowances(&mut self, run: RunId, apply: &mut ApplyContext) {
         let waiting = self.tables.approvals_listed(ApprovalIndex::Run(run), None);
@@ -96,7 +138,7 @@ impl State {
     }
 
     /// Charges an operation to an allowance that covers it, and returns that allowance's decision and expiry.
-    /// Only writes with an expected version are covered.
+    /// Only writes with an expected version, and those of a gateway, are covered.
     pub(crate) fn spend_allowance(
         &mut self,
         operation: &Operation,
@@ -105,7 +147,17 @@ impl State {
         let parts = crate::policy::parts_of_operation(operation);
         let is_gated = self.is_strict()
             && self.requires_approval(&operation.tenant, &operation.resource, &operation.action);
+        let of_gateway = (self.checks_objects() && self.is_gateway_call(operation.id))
+            .then(|| self.requirements_of(operation).ok())
+            .flatten();
+        let cost = of_gateway.as_ref().map_or(1, Requirements::held_objects);
         let covers = |allowance: &RunAllowance| {
+            if let Some(requirements) = &of_gateway {
+                let mut regions = requirements.holds.iter().flat_map(|hold| &hold.regions);
+                return cost <= allowance.left
+                    && allowance.actions.allows(&operation.action)
+                    && regions.all(|region| allowance.scopes.iter().any(|scope| scope.includes(region)));
+            }
             let covers_top_level = allowance.actions.allows(&operation.action)
                 && allowance.scopes.iter().any(|scope| scope.covers(&operation.resource));
             (covers_top_level || !is_gated)
@@ -129,12 +181,19 @@ impl State {
         let (until_ms, expires_at) = (record.until_ms, record.expires_at);
         let yes = GrantedApproval { decision: record.decision.clone()?, until_ms, expires_at };
         if let ApprovalSubject::Run(allowance) = &mut record.about {
-            allowance.left -= 1;
+            allowance.left -= cost;
             if allowance.left == 0 {
                 record.state = ApprovalState::Consumed;
             }
         }
         self.store_approval(id, record, apply);
         Some(yes)
+    }
+}
+
+impl Requirements {
+    /// Returns the amount that a gateway write takes from an allowance.
+    fn held_objects(&self) -> u32 {
+        self.holds.iter().map(|hold| hold.objects).max().unwrap_or(1)
     }
 }

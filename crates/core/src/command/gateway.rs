@@ -173,6 +173,7 @@ fn check_claim(claim: &GatewayClaim, max_resources: usize) -> Result<(), Refusal
     if claim.action.is_any() {
         return Err(invalid("action", Violation::WildcardAction));
     }
+    check_count("targets", claim.reach.targets.len(), 0..=ringfence_protocol::gateway::MAX_TARGETS)?;
     check_count("aliases", claim.aliases.len(), 0..=MAX_WRITE_RESOURCES)?;
     check_count("other_resources", claim.other_resources.len() + claim.sources.len(), 0..=max_resources - 1)
 }

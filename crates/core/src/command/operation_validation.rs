@@ -5,6 +5,7 @@ use super::{
 };
 use crate::{limits, outcome::Refusal};
 use alloc::{format, string::ToString};
+use ringfence_protocol::api::LeaseRule;
 use ringfence_protocol::{
     api::{CreateOperation, Json, MAX_POINTERS, MAX_REGISTERED, MAX_RULES, MAX_STEPS, Policies, PolicyRule},
     scope::MAX_SEGMENTS,
@@ -95,7 +96,31 @@ fn check_classes(policies: &Policies) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// Rejects fields of a rule of which one would silently have no effect.
+fn check_combination(rule: &PolicyRule, path: &str) -> Result<(), Refusal> {
+    rule.when.iter().try_for_each(|when| check_count(&format!("{path}.when"), when.len(), 1..=3))?;
+    rule.approval_after.iter().try_for_each(|after| {
+        check_range(&format!("{path}.approval_after"), (*after).into(), &(0..=limits::MAX_APPROVAL_AFTER))
+    })?;
+    let is_for_leases =
+        rule.lease != LeaseRule::Allowed || rule.max_ttl_ms.is_some() || !rule.require.is_empty();
+    let (field, detail) = if rule.deny && rule.required_approval().is_some() {
+        ("deny", "a denied write cannot be approved; remove `deny`, or `approval` and `approval_after`")
+    } else if rule.approval_after.is_some() && !rule.holds_writes() {
+        ("approval_after", "`approval: none` would lift the limit; remove one of the two")
+    } else if rule.when.is_some() && (is_for_leases || rule.retention.is_some()) {
+        (
+            "when",
+            "`lease`, `max_ttl_ms`, `require` and `retention` cannot depend on `when`; move them to a later rule",
+        )
+    } else {
+        return Ok(());
+    };
+    Err(invalid(&format!("{path}.{field}"), detail))
+}
+
 fn check_rule(rule: &PolicyRule, path: &str) -> Result<(), Refusal> {
+    check_combination(rule, path)?;
     if let Some(max) = rule.max_ttl_ms {
         check_range(&format!("{path}.max_ttl_ms"), max, &limits::TTL_MS)?;
     }

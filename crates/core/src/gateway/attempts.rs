@@ -271,6 +271,9 @@ impl State {
     /// Returns an operation that had no effect to the queue, with its approval and its version still valid.
     fn requeue(&mut self, operation: Operation, apply: &mut ApplyContext) {
         let Operation { id, tenant, resource, expected_version, .. } = operation.clone();
+        if let Some(executor) = operation.executor {
+            self.refund_budgets(id, executor.run);
+        }
         self.return_to_queue(operation, apply);
         if self.write_record(id).is_some() || self.level >= level::FIDELITY && !self.is_gateway_call(id) {
             return self.calls.clear_attempts(id);

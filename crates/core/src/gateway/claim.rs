@@ -1,5 +1,6 @@
 //! Claims of gateway operations, and the lease that covers them.
 use super::{keys::has_same_details, reply};
+use crate::state::gateway_calls::CallRecord;
 use crate::{
     auth::{RequestContext, Subject, owner_of},
     command::RequestKey,
@@ -10,11 +11,13 @@ use crate::{
 };
 use ringfence_protocol::{
     Action, ApprovalId, Fingerprint, LeaseId, Mode, OperationId, OperationState, ResourceId, RunId, Tenant,
-    api::{ApprovalRule, Authority, CancelReason, ClaimOutcome, CreateOperation, Json, Operation, RunState},
+    api::{Authority, CancelReason, ClaimOutcome, CreateOperation, Json, Operation, RunState},
     gateway::{DETAILS, GatewayClaim},
 };
 
-fn operation_request(claim: GatewayClaim) -> CreateOperation {
+/// Returns the operation that a claim creates.
+#[must_use]
+pub fn operation_request(claim: GatewayClaim) -> CreateOperation {
     let GatewayClaim {
         resource,
         action,
@@ -35,15 +38,28 @@ fn operation_request(claim: GatewayClaim) -> CreateOperation {
 impl State {
     /// Whether a new operation for this claim would need approval under the current policy.
     #[must_use]
-    pub fn needs_approval(&self, tenant: &Tenant, claim: &GatewayClaim) -> bool {
-        let requirements = || self.requirements_for(tenant, &operation_request(claim.clone()));
-        claim.needs_approval || requirements().is_ok_and(|requirements| !requirements.needs_no_approval())
+    pub fn needs_approval(&self, owner: (&Tenant, RunId), claim: &GatewayClaim) -> bool {
+        claim.needs_approval
+            || self
+                .claim_requirements(owner, claim)
+                .is_ok_and(|requirements| !requirements.needs_no_approval())
+    }
+
+    pub(crate) fn claim_requirements(
+        &self,
+        (tenant, run): (&Tenant, RunId),
+        claim: &GatewayClaim,
+    ) -> Result<Requirements, Refusal> {
+        let requirements =
+            self.requirements_for(tenant, &operation_request(claim.clone()), Some(&claim.reach))?;
+        let call = CallRecord { needs_approval: claim.needs_approval, ..CallRecord::default() };
+        Ok(self.with_gateway_rules((tenant, Some(run)), Some(&call), requirements))
     }
 
     pub(super) fn claim_call(
         &mut self,
         mut context: RequestContext,
-        claim: GatewayClaim,
+        mut claim: GatewayClaim,
         fingerprint: Fingerprint,
         (id, approval): (OperationId, ApprovalId),
         needs_lease: bool,
@@ -51,6 +67,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         let (key, needs_approval, needs_subtree) =
             (claim.key.clone(), claim.needs_approval, claim.needs_subtree);
+        let reach = core::mem::take(&mut claim.reach);
         let claim = Claim { id, approval, fingerprint, spec: operation_request(claim) };
         let CreateOperation { resource, action, other_resources, sources, .. } = &claim.spec;
         for resource in other_resources.iter().chain(sources).chain([resource]) {
@@ -77,6 +94,9 @@ impl State {
         self.calls.update(known.unwrap_or(id), |call| {
             call.needs_approval |= needs_approval;
             call.needs_subtree |= needs_subtree;
+            if known.is_none() {
+                call.reach = reach;
+            }
         });
         context.key = Some(RequestKey { key, fingerprint: [0; 32] });
         let claimed = match bound {
@@ -187,16 +207,5 @@ impl State {
             refusal = Refusal::ActionNotPermitted { resource: resource.clone(), action: action.clone() };
         }
         Err(refusal)
-    }
-
-    /// Applies the upstream's approval rule if it is stricter. `start` orders gateway writes, so `one_at_a_time` is unused.
-    pub(crate) fn with_gateway_rules(&self, id: OperationId, mut requirements: Requirements) -> Requirements {
-        if let Some(call) = self.calls.get(id) {
-            requirements.alone.clear();
-            if call.needs_approval {
-                requirements.approval = ApprovalRule::PerOperation;
-            }
-        }
-        requirements
     }
 }

@@ -10,6 +10,8 @@ mod results;
 mod run_state;
 mod transparent;
 
+pub use claim::operation_request;
+
 use crate::{
     auth::{RequestContext, Subject, done},
     command::{Actor, gateway::GatewayRequest, validation::invalid},
@@ -34,8 +36,13 @@ impl Subject {
     /// Whether the caller may read the command and result of a gateway operation of `owner`.
     #[must_use]
     pub fn may_inspect(&self, owner: Option<&Principal>) -> bool {
+        self.is_reviewer() || self.principal.as_ref() == owner
+    }
+
+    /// Whether the caller may also see the state that such an operation replaces.
+    #[must_use]
+    pub const fn is_reviewer(&self) -> bool {
         matches!(self.caller, Caller::Role(Role::Approver | Role::Auditor))
-            || self.principal.as_ref() == owner
     }
 }
 

@@ -66,7 +66,15 @@ impl State {
                     ))
                 });
                 let approval = approval.or(known.and_then(|lock| lock.approval));
-                if approval.is_none() && writes.is_some_and(|claim| self.needs_approval(tenant, &claim)) {
+                // An apply must not change resources and then fail to save its state.
+                if let Some(Err(denial @ Refusal::Forbidden(_))) =
+                    writes.as_ref().map(|claim| self.claim_requirements((tenant, run), claim))
+                {
+                    return Err(denial);
+                }
+                if approval.is_none()
+                    && writes.is_some_and(|claim| self.needs_approval((tenant, run), &claim))
+                {
                     return Err(ApprovalRefusal::Required.into());
                 }
                 if self.locks.get(tenant).is_some_and(|locks| locks.len() >= limits::MAX_LOCKS_PER_TENANT) {
@@ -190,6 +198,7 @@ impl State {
 
     pub(crate) fn remove_upstream_state(&mut self, tenant: &Tenant, run: RunId) {
         self.upstream_sessions.remove(&run);
+        self.budgets.remove(&run);
         let locks = self.locks.get(tenant).into_iter().flatten().filter(|(_, lock)| lock.run == run);
         self.remove_locks(tenant, &locks.map(|(resource, _)| resource.clone()).collect::<Vec<_>>());
     }

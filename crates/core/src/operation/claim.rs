@@ -57,7 +57,9 @@ impl State {
         if let Some(done) = self.same_business_archived(&tenant, &claim.spec)? {
             return Ok(done);
         }
-        let requirements = self.with_gateway_rules(claim.id, self.requirements_for(&tenant, &claim.spec)?);
+        let call = self.calls.get(claim.id);
+        let requirements = self.requirements_for(&tenant, &claim.spec, call.map(|call| &call.reach))?;
+        let requirements = self.with_gateway_rules((&tenant, context.subject.run), call, requirements);
         self.check_one_at_a_time(&tenant, &requirements.alone, claim.spec.undoes)?;
         let operation = self.new_operation(context, key, claim, apply)?;
         self.check_operation_capacity(&operation)?;
@@ -86,7 +88,10 @@ impl State {
             let mut operation = operation.clone();
             let moved = update_expected_versions(&mut operation, &claim.spec);
             let run = self.requesting_run(context, &claim.spec);
-            let anothers = run.filter(|run| self.uses_other_runs_allowance(&operation, *run));
+            let anothers = run.filter(|run| {
+                self.uses_other_runs_allowance(&operation, *run)
+                    || self.uses_other_runs_budget(&operation, *run)
+            });
             operation.run = anothers.or(operation.run);
             if moved.is_some() || anothers.is_some() || !self.has_valid_or_pending_approval(&operation) {
                 let requirements = self.requirements_of(&operation)?;

@@ -220,12 +220,15 @@ impl State {
         })?;
         let run = self.check_lease_covers(context, lease, &operation)?;
         self.check_approved(&operation, &requirements)?;
-        if !requirements.needs_no_approval() && self.uses_other_runs_allowance(&operation, run) {
+        if (!requirements.needs_no_approval() && self.uses_other_runs_allowance(&operation, run))
+            || self.uses_other_runs_budget(&operation, run)
+        {
             return Err(ApprovalRefusal::Required.into());
         }
         if !self.is_gateway_call(id) {
             self.check_order(&operation)?;
         }
+        self.charge_budgets(&operation, run);
         self.end_approval_of(&operation, ApprovalState::Consumed, None, apply);
         operation.state = OperationState::Running;
         operation.executor = Some(Executor { run, lease, by_creator: context.subject.run.is_none() });

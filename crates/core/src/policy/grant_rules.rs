@@ -3,28 +3,34 @@ use crate::{command::validation::invalid, outcome::Refusal, state::State, stored
 use alloc::vec::Vec;
 use ringfence_protocol::{
     Action, ResourceId, Scope, Tenant,
-    api::{ApprovalRule, Policies, PolicyRule, WriteSetEntry},
+    api::{Policies, PolicyRule, WriteSetEntry},
     claims::GrantRule,
     refusal::Violation,
 };
 
-fn grant_rule(rule: &PolicyRule) -> GrantRule {
-    GrantRule::new(
-        rule.scope.clone(),
-        rule.actions.clone(),
-        !matches!(rule.approval, None | Some(ApprovalRule::None)),
-    )
+/// Returns the forms of a rule for the parts of `scopes` that it reaches.
+fn grant_forms<'a>(rule: &PolicyRule, scopes: impl Iterator<Item = &'a Scope>) -> Vec<GrantRule> {
+    let Some(actions) = super::matching::guarded_actions(rule) else { return Vec::new() };
+    // A guard of 0.1.2 does not know `*`, so each is replaced by the lease's own segment if there is one.
+    let regions = scopes
+        .filter_map(|scope| rule.scope.intersection(scope))
+        .map(|region| if rule.scope.has_wildcard() { region } else { rule.scope.clone() });
+    let regions = alloc::collections::BTreeSet::from_iter(regions).into_iter();
+    regions.map(|region| GrantRule::of_pattern(region, actions.clone(), rule.holds_writes())).collect()
 }
 
 /// Returns the rules that a grant has to carry, or none if its per-scope `apr` lists are exact.
 #[must_use]
 pub fn grant_rules(policies: &Policies, write_set: &[WriteSetEntry]) -> Vec<GrantRule> {
-    let relevant =
-        policies.rules.iter().filter(|rule| write_set.iter().any(|entry| entry.scope.overlaps(&rule.scope)));
-    let mut rules: Vec<_> = relevant.map(grant_rule).collect();
+    let mut rules: Vec<_> = policies
+        .rules
+        .iter()
+        .flat_map(|rule| grant_forms(rule, write_set.iter().map(|entry| &entry.scope)))
+        .collect();
     rules.truncate(rules.iter().rposition(|rule| rule.apr).map_or(0, |last| last + 1));
     let is_exact = |rule: &GrantRule| {
         rule.apr
+            && rule.p.is_none()
             && write_set.iter().all(|entry| rule.s.contains(&entry.scope) || !rule.s.overlaps(&entry.scope))
     };
     if rules.iter().all(is_exact) { Vec::new() } else { rules }
@@ -32,9 +38,11 @@ pub fn grant_rules(policies: &Policies, write_set: &[WriteSetEntry]) -> Vec<Gran
 
 /// Rejects an action that would bypass a rule only because of its case.
 pub(crate) fn check_spelling(policies: &Policies, scope: &Scope, action: &Action) -> Result<(), Refusal> {
-    for (index, rule) in policies.rules.iter().enumerate().filter(|(_, rule)| rule.scope.overlaps(scope)) {
+    for (index, rule) in
+        policies.rules.iter().enumerate().filter(|(_, rule)| rule.scope.intersection(scope).is_some())
+    {
         if rule.actions.allows(action) {
-            if rule.scope.contains(scope) {
+            if rule.scope.includes(scope) && rule.when.is_none() {
                 break;
             }
         } else if let Some(spelled) = rule
@@ -64,7 +72,7 @@ impl State {
     #[must_use]
     pub fn requires_approval(&self, tenant: &Tenant, resource: &ResourceId, action: &Action) -> bool {
         let rules = self.policies(tenant).into_iter().flat_map(|policies| &policies.rules);
-        let rules: Vec<_> = rules.filter(|rule| rule.scope.covers(resource)).map(grant_rule).collect();
+        let rules: Vec<_> = rules.flat_map(|rule| grant_forms(rule, [resource.scope()].iter())).collect();
         GrantRule::require_approval(&rules, resource, action)
     }
 }

@@ -2,7 +2,10 @@
 //!
 //! The first rule that matches a resource and action applies. A lease request can cover many resources, and
 //! is subject to every rule that applies to any of them, so a broad scope cannot bypass a narrow rule.
+mod budgets;
+mod effects;
 pub(crate) mod grant_rules;
+mod matching;
 pub(crate) mod retention_classes;
 pub(crate) mod values;
 
@@ -28,12 +31,15 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
+use effects::Conditions;
 use grant_rules::check_spelling;
+use matching::{applicable_rules, covers, holds_under};
+use ringfence_protocol::gateway::WriteReach;
 use ringfence_protocol::{
     Action, Mode, ResourceId, Scope, Tenant,
     api::{
-        Actions, ApprovalRule, BusinessKeyRule, CreateOperation, Json, LeaseRule, Operation, Policies,
-        PolicyRule, RequiredBound, Step, WriteSetEntry,
+        ApprovalRule, BusinessKeyRule, CreateOperation, Json, LeaseRule, Operation, Policies, PolicyRule,
+        RequiredBound, Step, WriteSetEntry,
     },
     refusal::{Detail, Violation},
 };
@@ -55,6 +61,8 @@ pub struct Requirements {
     pub effect: String,
     /// The indexes of the rules that applied.
     pub rules: Vec<usize>,
+    #[serde(skip)]
+    pub(crate) holds: Vec<effects::Hold>,
 }
 
 /// One action on one resource.
@@ -121,6 +129,7 @@ struct PolicyInput<'a> {
     parts: Vec<Part<'a>>,
     /// The top-level resource and action, if the operation has steps.
     top_level: Option<(&'a ResourceId, &'a Action)>,
+    aliases: &'a [ResourceId],
     has_business_key: bool,
     is_rollback: bool,
 }
@@ -138,6 +147,7 @@ impl<'a> From<&'a CreateOperation> for PolicyInput<'a> {
         Self {
             parts: with_aliases(parts(whole, &request.steps, &request.other_resources), &request.aliases),
             top_level: (!request.steps.is_empty()).then_some((&request.resource, &request.action)),
+            aliases: &request.aliases,
             has_business_key: request.business_key.is_some(),
             is_rollback: request.undoes.is_some(),
         }
@@ -149,6 +159,7 @@ impl<'a> From<&'a Operation> for PolicyInput<'a> {
         Self {
             parts: with_aliases(parts_of_operation(operation), &operation.aliases),
             top_level: (!operation.steps.is_empty()).then_some((&operation.resource, &operation.action)),
+            aliases: &operation.aliases,
             has_business_key: operation.business_key.is_some(),
             is_rollback: operation.undoes.is_some(),
         }
@@ -177,8 +188,20 @@ impl PolicyEvaluator<'_> {
     /// # Errors
     /// The validation or policy error with which the operation would be rejected.
     pub fn operation(&self, request: &CreateOperation) -> Result<Requirements, Refusal> {
+        self.operation_reaching(request, &WriteReach::default())
+    }
+
+    /// Evaluates a gateway write, as if its run had no budget left.
+    ///
+    /// # Errors
+    /// As [`Self::operation`].
+    pub fn operation_reaching(
+        &self,
+        request: &CreateOperation,
+        reach: &WriteReach,
+    ) -> Result<Requirements, Refusal> {
         check_claim(request)?;
-        demand(self.0, &request.into(), true)
+        demand(self.0, &request.into(), reach, true)
     }
 
     /// Evaluates a lease request. Returns the indexes of the applicable rules and, for each entry, the
@@ -213,9 +236,13 @@ impl PolicyEvaluator<'_> {
         let rules = &self.0.rules;
         let elder = |at: usize| {
             let rule = &rules[at];
-            rules[..at]
-                .iter()
-                .position(|other| other.scope.contains(&rule.scope) && covers(&other.actions, &rule.actions))
+            rules[..at].iter().position(|other| {
+                let is_as_general = rule
+                    .when
+                    .as_ref()
+                    .map_or(other.when.is_none(), |when| when.iter().all(|it| holds_under(other, &[*it])));
+                other.scope.includes(&rule.scope) && covers(&other.actions, &rule.actions) && is_as_general
+            })
         };
         (0..rules.len()).filter_map(|at| elder(at).map(|by| (at, by))).collect()
     }
@@ -226,20 +253,34 @@ impl State {
         self.tables.policies.get(tenant).map(|record| record.policies.as_ref())
     }
 
+    /// Returns the requirements before any budget.
     pub(crate) fn requirements_for(
         &self,
         tenant: &Tenant,
         request: &CreateOperation,
+        reach: Option<&WriteReach>,
     ) -> Result<Requirements, Refusal> {
-        let none = Policies::default();
-        demand(self.policies(tenant).unwrap_or(&none), &request.into(), self.is_strict())
+        self.demand(tenant, &request.into(), reach)
+    }
+
+    fn demand(
+        &self,
+        tenant: &Tenant,
+        input: &PolicyInput<'_>,
+        reach: Option<&WriteReach>,
+    ) -> Result<Requirements, Refusal> {
+        demand(
+            self.policies(tenant).unwrap_or(&Policies::default()),
+            input,
+            reach.unwrap_or(&WriteReach::default()),
+            self.is_strict(),
+        )
     }
 
     pub(crate) fn requirements_of(&self, operation: &Operation) -> Result<Requirements, Refusal> {
-        let none = Policies::default();
-        let policies = self.policies(&operation.tenant).unwrap_or(&none);
-        demand(policies, &operation.into(), self.is_strict())
-            .map(|requirements| self.with_gateway_rules(operation.id, requirements))
+        let call = self.calls.get(operation.id);
+        let requirements = self.demand(&operation.tenant, &operation.into(), call.map(|call| &call.reach))?;
+        Ok(self.with_gateway_rules((&operation.tenant, operation.run), call, requirements))
     }
 
     /// Checks a lease request against the tenant's policies.
@@ -299,8 +340,8 @@ impl State {
 fn actions_requiring_approval(policies: &Policies, entry: &WriteSetEntry) -> Vec<Action> {
     let mut wanted: Vec<Action> = Vec::new();
     for (rule, actions) in applicable_rules(policies, entry) {
-        let is_free = matches!(rule.approval, None | Some(ApprovalRule::None));
-        if is_free || !entry.mode.may_write() {
+        // No approval is ever given for a denied write, so every release of the guard rejects it.
+        if !rule.holds_writes() || !entry.mode.may_write() {
             continue;
         }
         let Some(list) = actions.list() else {
@@ -331,7 +372,12 @@ fn check_rule_segments(rule: &PolicyRule, scope: &Scope) -> Result<(), Refusal> 
     }
 }
 
-fn demand(policies: &Policies, input: &PolicyInput<'_>, is_strict: bool) -> Result<Requirements, Refusal> {
+fn demand(
+    policies: &Policies,
+    input: &PolicyInput<'_>,
+    reach: &WriteReach,
+    is_strict: bool,
+) -> Result<Requirements, Refusal> {
     let mut demand = Requirements {
         approval: ApprovalRule::None,
         approve_within_ms: 0,
@@ -339,14 +385,18 @@ fn demand(policies: &Policies, input: &PolicyInput<'_>, is_strict: bool) -> Resu
         reversible: None,
         effect: String::new(),
         rules: Vec::new(),
+        holds: Vec::new(),
     };
+    let conditions = Conditions::new(policies, input.parts.first().and_then(|part| part.command), reach);
     let (mut within_ms, mut reversible) = (Vec::new(), Vec::new());
     if let Some((resource, action)) = input.top_level.filter(|_| is_strict) {
         check_spelling(policies, &resource.scope(), action)?;
-        if let Some(rule) = apply_rule(policies, input, (resource, action), is_strict, &mut demand)? {
+        if let Some(rule) =
+            apply_rule(policies, input, &conditions, (resource, action), is_strict, &mut demand)?
+        {
             within_ms.extend(rule.approve_within_ms);
             reversible.extend(rule.reversible.map(Some));
-            demand.approval = rule.approval.unwrap_or(ApprovalRule::None);
+            demand.approval = rule.required_approval().unwrap_or(ApprovalRule::None);
         }
     }
     for part in &input.parts {
@@ -356,7 +406,8 @@ fn demand(policies: &Policies, input: &PolicyInput<'_>, is_strict: bool) -> Resu
         }
         check_min_segments(&scope)?;
         registered(policies, &scope)?;
-        let rule = apply_rule(policies, input, (part.resource, part.action), is_strict, &mut demand)?;
+        let rule =
+            apply_rule(policies, input, &conditions, (part.resource, part.action), is_strict, &mut demand)?;
         let shown = rule
             .map(|rule| {
                 values::check(rule, part.command, &part.field).map_err(name_rule(policies, rule, is_strict))
@@ -367,9 +418,16 @@ fn demand(policies: &Policies, input: &PolicyInput<'_>, is_strict: bool) -> Resu
         if !part.takes_back {
             reversible.push(rule.and_then(|rule| rule.reversible));
         }
-        let wanted = rule.and_then(|rule| rule.approval).unwrap_or(default_approval_rule(input.is_rollback));
+        let wanted =
+            rule.and_then(PolicyRule::required_approval).unwrap_or(default_approval_rule(input.is_rollback));
         demand.approval = stricter(demand.approval, wanted);
         describe(&mut demand.effect, part, &shown);
+    }
+    let own = demand.rules.len();
+    demand.add_targets(policies, input, (reach, &conditions))?;
+    for rule in demand.rules[own..].iter().map(|index| &policies.rules[*index]) {
+        within_ms.extend(rule.approve_within_ms);
+        reversible.push(rule.reversible);
     }
     demand.approve_within_ms = within_ms.into_iter().min().unwrap_or(limits::PENDING_APPROVAL_MS);
     demand.reversible = all_reversible(&reversible);
@@ -380,12 +438,20 @@ fn demand(policies: &Policies, input: &PolicyInput<'_>, is_strict: bool) -> Resu
 fn apply_rule<'a>(
     policies: &'a Policies,
     input: &PolicyInput<'_>,
+    conditions: &Conditions<'_>,
     (resource, action): (&ResourceId, &Action),
     is_strict: bool,
     demand: &mut Requirements,
 ) -> Result<Option<&'a PolicyRule>, Refusal> {
-    let matches = |rule: &PolicyRule| rule.scope.covers(resource) && rule.actions.allows(action);
+    let (scope, conditions) = (resource.scope(), conditions.of(resource, action));
+    let matches = |rule: &PolicyRule| {
+        rule.scope.includes(&scope) && rule.actions.allows(action) && holds_under(rule, &conditions)
+    };
     let Some(index) = policies.rules.iter().position(matches) else { return Ok(None) };
+    if let Some(hold) = demand.meet(policies, index, scope, true)? {
+        // An alias is another name of an object that may have been counted.
+        hold.objects = (hold.objects + u32::from(!input.aliases.contains(resource))).max(1);
+    }
     let rule = &policies.rules[index];
     let named = name_rule(policies, rule, is_strict);
     check_rule_segments(rule, &resource.scope()).map_err(named)?;
@@ -459,46 +525,6 @@ fn check_entry(
         }
     }
     Ok(())
-}
-
-/// Returns the rules that apply to any part of an entry, each with the actions that it governs.
-pub(crate) fn applicable_rules<'a>(
-    policies: &'a Policies,
-    entry: &'a WriteSetEntry,
-) -> impl Iterator<Item = (&'a PolicyRule, Actions)> + 'a {
-    let touches = |rule: &'a PolicyRule| {
-        let actions = common(&rule.actions, &entry.actions).filter(|_| rule.scope.overlaps(&entry.scope))?;
-        // If two scopes overlap, one contains the other.
-        let region = if rule.scope.contains(&entry.scope) { &entry.scope } else { &rule.scope };
-        Some((rule, region, actions))
-    };
-    let touched: Vec<_> = policies.rules.iter().filter_map(touches).collect();
-    let decides = |at: usize| {
-        let (_, region, actions) = &touched[at];
-        !touched[..at]
-            .iter()
-            .any(|(elder, _, _)| elder.scope.contains(region) && covers(&elder.actions, actions))
-    };
-    let deciding: Vec<usize> = (0..touched.len()).filter(|at| decides(*at)).collect();
-    deciding.into_iter().map(move |at| (touched[at].0, touched[at].2.clone()))
-}
-
-fn common(a: &Actions, b: &Actions) -> Option<Actions> {
-    match (a.list(), b.list()) {
-        (None, _) => Some(b.clone()),
-        (_, None) => Some(a.clone()),
-        (Some(list), Some(_)) => {
-            Actions::new(list.iter().filter(|action| b.allows(action)).cloned().collect())
-        }
-    }
-}
-
-fn covers(outer: &Actions, inner: &Actions) -> bool {
-    match (outer.list(), inner.list()) {
-        (None, _) => true,
-        (Some(_), None) => false,
-        (Some(_), Some(inner)) => inner.iter().all(|action| outer.allows(action)),
-    }
 }
 
 /// Returns a function that adds the rule's index and scope to a rejection.

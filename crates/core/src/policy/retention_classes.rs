@@ -76,7 +76,7 @@ impl RetentionClass<'_> {
 fn longest_within<'a>(policies: &'a Policies, entry: &WriteSetEntry) -> Option<RetentionClass<'a>> {
     let rules: Vec<_> = applicable_rules(policies, entry).collect();
     let is_all_ruled =
-        rules.iter().any(|(rule, actions)| rule.scope.contains(&entry.scope) && *actions == entry.actions);
+        rules.iter().any(|(rule, actions)| rule.scope.includes(&entry.scope) && *actions == entry.actions);
     let names = rules.iter().map(|(rule, _)| rule.retention.as_ref()).chain((!is_all_ruled).then_some(None));
     names.filter_map(|name| named(policies, name)).max_by_key(|class| class.days)
 }

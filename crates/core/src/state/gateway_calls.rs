@@ -23,6 +23,9 @@ pub(crate) struct CallRecord {
     pub(crate) write: Option<Box<WriteRecord>>,
     /// Set with `write`, from feature level 10.
     pub(crate) check: Option<Box<CheckRecord>>,
+    pub(crate) reach: ringfence_protocol::gateway::WriteReach,
+    /// The budgets against which its start was counted, and by how much.
+    pub(crate) charges: Vec<(super::digest::Digest, u32)>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -151,6 +151,9 @@ pub struct State {
     /// Assignments, for as long as their runs are retained.
     #[serde(skip)]
     pub(crate) assignments: assignments::Assignments,
+    /// The objects that each active run has written under each rule with `approval_after`.
+    #[serde(skip)]
+    pub(crate) budgets: OrdMap<RunId, OrdMap<Digest, u64>>,
     /// The keys of evicted leases, which follow the tagged tables.
     #[serde(skip)]
     pub(crate) finished_keys: FinishedKeys,

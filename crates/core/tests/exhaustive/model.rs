@@ -363,7 +363,7 @@ impl Model {
                 return Ok(None);
             }
             Some(CheckStatus::Started { pin, .. }) => pin.as_ref().map(|pin| pin.parse().unwrap()),
-            Some(CheckStatus::Sampled { .. }) | None => None,
+            Some(CheckStatus::Sampled { .. } | CheckStatus::Review(_)) | None => None,
         };
         if let Some(wait) = status.wait {
             request.phase = Phase::Waiting(wait);

@@ -7,11 +7,16 @@ mod fields;
 mod git;
 pub(crate) mod github;
 mod kubernetes;
+mod preview;
+mod reach;
 mod reader;
 mod routes;
 mod s3;
 
+use preview::Review;
+use reach::Reach;
 pub(crate) use reader::Reader;
+use ringfence_protocol::gateway::ReviewDepth;
 
 use crate::{preset::Preset, request::Call, response::Buffered};
 use async_trait::async_trait;
@@ -96,6 +101,20 @@ pub(crate) trait Model: Sync {
 
     fn rules(&self, call: &Call<'_>) -> Result<CheckRules, Problem> {
         Ok(routes::rules(call))
+    }
+
+    /// Returns what else a write can change, as far as its request shows.
+    fn reach(&self, call: &Call<'_>) -> Result<Reach, Problem> {
+        let targets = call.upstream.preset.map_or_else(
+            || reach::of_children(call),
+            |preset| reach::of_table(call, preset, &std::collections::BTreeMap::new()),
+        )?;
+        Ok(Reach { targets, needs_lookup: false })
+    }
+
+    /// Looks up what a rule or an approver needs to know about a write.
+    async fn review(&self, reader: Reader<'_>, _depth: ReviewDepth) -> Result<Review, Problem> {
+        routes::preview(reader).await
     }
 
     /// Validates a checked write, and returns what the request itself states about its objects.

@@ -1,4 +1,5 @@
 //! APIs of which only the routes are known: hand-written ones, Stripe, Terraform and the tools of an MCP server.
+use super::preview::{Content, Review, named_by};
 use super::{FirstCopy, Found, Landing, Model, Reader, etag, reader::is_missing, words};
 use crate::{
     config::{EtagUse, VersionSource},
@@ -146,13 +147,40 @@ pub(super) fn read_command(call: &Call<'_>, resource: &ResourceId) -> Option<Vec
         let is_terraform = etag::header(&call.headers, "user-agent").contains("Terraform");
         return Some(words([if is_terraform { "terraform" } else { "tofu" }, "state", "pull"]));
     }
-    let reads = |route: &crate::config::Route| {
+
+    let is_own = call.method != "COPY" && call.resource().is_ok_and(|own| own == *resource);
+    let url = call.upstream.client_url().filter(|_| is_own && has_read_route(call))?;
+    let target = read_target(call);
+    Some(words(["curl", &format!("{url}{target}")]))
+}
+
+/// Compares a write with the result of the route that reads the same path. A configuration of 0.1.2 has neither setting, and
+/// its upstream gets no request that the client did not make.
+pub(super) async fn preview(reader: Reader<'_>) -> Result<Review, Problem> {
+    let (call, after) = (reader.call(), Content::of_request(reader));
+    let may_read = call.route.etag.is_some() || call.upstream.unseen_changes.is_some();
+    let is_update = matches!(call.method, Method::PUT | Method::PATCH | Method::DELETE)
+        && call.route.checks_stale_reads();
+    if !(may_read && is_update && has_read_route(call)) || call.route.show.as_ref().is_some_and(Vec::is_empty)
+    {
+        return Ok(Review::default());
+    }
+    let (before, _) = Content::read(reader, read_target(call), selecting_headers(call)).await?;
+    Ok(match (before.json(), after.json().filter(serde_json::Value::is_object)) {
+        _ if call.method != Method::PATCH => Review::of_content(reader, &before, &after),
+        (Some(current), Some(update)) => Review::of_json(reader, &named_by(&current, &update), &update),
+        _ => Review::default(),
+    })
+}
+
+fn has_read_route(call: &Call<'_>) -> bool {
+    call.upstream.routes.iter().any(|route| {
         route.method == "GET"
             && route.checks_stale_reads()
             && (&route.path, &route.resource) == (&call.route.path, &call.route.resource)
-    };
-    let is_own = call.method != "COPY" && call.resource().is_ok_and(|own| own == *resource);
-    let url = call.upstream.client_url().filter(|_| is_own && call.upstream.routes.iter().any(reads))?;
-    let target = if call.route.resource.contains("{query:") { &call.target } else { call.path() };
-    Some(words(["curl", &format!("{url}{target}")]))
+    })
+}
+
+fn read_target<'a>(call: &'a Call<'_>) -> &'a str {
+    if call.route.resource.contains("{query:") { &call.target } else { call.path() }
 }

@@ -1,4 +1,5 @@
 //! S3: an object's state is its `ETag`, and a listing stands for the state of its keys at the time of its `Date`.
+use super::preview::{Content, Review};
 use super::{
     FirstCopy, Found, Landing, Model, Reader, digest,
     etag::{self, header, state_of, tag_of},
@@ -13,6 +14,7 @@ use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, Method, StatusCode};
 use percent_encoding::percent_decode_str;
+use ringfence_protocol::gateway::ReviewDepth;
 use ringfence_protocol::{
     Problem, ResourceId,
     gateway::{
@@ -108,6 +110,11 @@ fn read_headers(call: &Call<'_>) -> HeaderMap {
 
 async fn head(reader: Reader<'_>, path: &str) -> Result<Buffered, Problem> {
     reader.read(Method::HEAD, path, read_headers(reader.call())).await
+}
+
+fn source_path(call: &Call<'_>) -> String {
+    let source = header(&call.headers, COPY_SOURCE).replace("%2F", "/").replace("%2f", "/");
+    format!("/{}", source.trim_start_matches('/'))
 }
 
 fn as_of(response: &Buffered) -> ObjectState {
@@ -228,6 +235,29 @@ impl Model for S3 {
         stream::iter(wanted.collect::<Vec<_>>()).map(read).buffered(MAX_CONCURRENT_READS).try_collect().await
     }
 
+    async fn review(&self, reader: Reader<'_>, _depth: ReviewDepth) -> Result<Review, Problem> {
+        let call = reader.call();
+        let is_setting = setting(call).is_some() && call.method != Method::POST;
+        if !self.is_checked(call) || !(is_setting || replaces_content(call)) {
+            return Ok(Review::default());
+        }
+        let target = if is_setting { &call.target } else { call.path() };
+        let (before, tag) = Content::read(reader, target, read_headers(call)).await?;
+        let after = match call.headers.contains_key(COPY_SOURCE) {
+            _ if call.facts.has("upload") => Content::Unknown,
+            true => Content::read(reader, &source_path(call), HeaderMap::new()).await?.0,
+            false => Content::of_request(reader),
+        };
+        let review = Review::of_content(reader, &before, &after);
+        // Deleting what is gone always passes, and the store enforces the client's own condition.
+        let is_free = matches!((before, after), (Content::Missing, Content::Missing))
+            || self.rules(call)?.kind == WriteKind::Conditional;
+        Ok(Review {
+            state: tag.filter(|_| !is_setting).as_deref().map(digest).or(review.state).filter(|_| !is_free),
+            ..review
+        })
+    }
+
     fn pinned<'a>(&self, call: &Call<'a>, pin: &str) -> Option<Call<'a>> {
         etag::pinned(call, pin)
     }
@@ -287,8 +317,7 @@ impl Model for S3 {
                 has_parts && (parts.status == StatusCode::NOT_FOUND || is_empty),
             )
         } else if call.headers.contains_key(COPY_SOURCE) {
-            let source = header(&call.headers, COPY_SOURCE).replace("%2F", "/").replace("%2f", "/");
-            let source = head(reader, &format!("/{}", source.trim_start_matches('/'))).await?;
+            let source = head(reader, &source_path(call)).await?;
             ("CopyObjectResult", state_of(tag_of(&source)) == state_of(tag_of(&current)))
         } else {
             return etag::landing_of_put(reader, call.path(), read_headers(call)).await;

@@ -52,6 +52,7 @@ impl Config {
         }
         validate::listener(&config)?;
         config.apply_default_hosts();
+        config.pair_repositories();
         Ok(config)
     }
 

@@ -168,6 +168,9 @@ pub(crate) struct Upstream {
     /// The proxy of the configuration, with its password.
     #[serde(skip)]
     pub(crate) proxy: Option<Proxy>,
+    /// The upstreams that reach the same repositories with the other of git and the GitHub API.
+    #[serde(skip)]
+    pub(crate) twins: Vec<String>,
     /// The credential.
     pub(crate) auth: Option<Auth>,
     /// CA certificates. Default: those of the system.

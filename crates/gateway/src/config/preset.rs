@@ -92,6 +92,34 @@ impl Upstream {
 }
 
 impl Config {
+    /// Returns the preset of each upstream, by name.
+    #[must_use]
+    pub fn presets(&self) -> std::collections::BTreeMap<String, Option<Preset>> {
+        self.upstreams.iter().map(|(name, upstream)| (name.clone(), upstream.preset)).collect()
+    }
+
+    pub(super) fn pair_repositories(&mut self) {
+        let site = |upstream: &Upstream| {
+            let preset = upstream
+                .preset
+                .filter(|it| matches!(it, Preset::Git | Preset::Github) && upstream.base_path().is_empty())?;
+            Some((preset, upstream.own_host().trim_start_matches("api.").to_owned()))
+        };
+        let all: Vec<_> = self
+            .upstreams
+            .iter()
+            .filter_map(|(name, upstream)| Some((name.clone(), site(upstream)?)))
+            .collect();
+        for upstream in self.upstreams.values_mut() {
+            let Some((preset, host)) = site(upstream) else { continue };
+            upstream.twins = all
+                .iter()
+                .filter(|(_, other)| other.0 != preset && other.1 == host)
+                .map(|(name, _)| name.clone())
+                .collect();
+        }
+    }
+
     /// Gives each transparent upstream without `hosts` the host of its `url`, unless that would be ambiguous.
     pub(super) fn apply_default_hosts(&mut self) {
         let has_default = |upstream: &Upstream| {

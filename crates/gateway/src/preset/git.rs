@@ -145,6 +145,22 @@ impl Push {
         Ok(push)
     }
 
+    /// `forced` has the positions of the updates that drop commits, which are listed first.
+    pub(crate) fn summary(&self, repository: &str, forced: &[usize]) -> String {
+        let order = forced
+            .iter()
+            .copied()
+            .chain((0..self.updates.len()).filter(|position| !forced.contains(position)));
+        let listed = order.take(SUMMARY_REFS).map(|position| {
+            let (update, kind) =
+                (&self.updates[position], if forced.contains(&position) { "FORCED " } else { "" });
+            format!("{:?} {kind}{}", update.name, update.describe(10))
+        });
+        let more = self.updates.len().checked_sub(SUMMARY_REFS).filter(|more| *more > 0);
+        let listed: Vec<_> = listed.chain(more.map(|more| format!("and {more} more refs"))).collect();
+        format!("{repository:?}, {}", listed.join(", "))
+    }
+
     fn has(&self, capability: &str) -> bool {
         self.capabilities.iter().any(|own| own.starts_with(capability))
     }
@@ -178,11 +194,7 @@ pub(super) fn inspect(request: Request<'_>) -> Result<Facts, Problem> {
     let push = Push::parse(request.plain_start()?)?;
     facts.flag("probe", push.updates.is_empty());
     facts.flag("report", push.has("report-status"));
-    let listed =
-        push.updates.iter().take(SUMMARY_REFS).map(|it| format!("{:?} {}", it.name, it.describe(10)));
-    let more = push.updates.len().checked_sub(SUMMARY_REFS).filter(|more| *more > 0);
-    let listed: Vec<_> = listed.chain(more.map(|more| format!("and {more} more refs"))).collect();
-    facts.summary = Some(format!("{:?}, {}", repository.trim_start_matches('/'), listed.join(", ")));
+    facts.summary = Some(push.summary(repository.trim_start_matches('/'), &[]));
     facts.push = Some(push.clone());
     for update in push.updates {
         facts.shown.push((update.name.clone(), update.describe(usize::MAX)));

@@ -8,6 +8,8 @@ use serde_json::Value;
 
 pub(super) const FACTS: &[&str] = &[
     "account",
+    "create_mutation",
+    "verb",
     "merge",
     "mutation",
     "object",
@@ -77,6 +79,8 @@ fn describe_post(path: &[&str], facts: &mut Facts) {
         ["pulls" | "labels" | "milestones" | "forks"]
         | ["git", "refs" | "blobs" | "trees"]
         | [.., "reactions"] => "unique",
+        // A collection has a plural name.
+        [.., last] if !last.ends_with('s') => "verb",
         _ => return,
     };
     facts.flag(fact, true);
@@ -170,6 +174,20 @@ fn graphql(request: Request<'_>, facts: &mut Facts) -> Result<(), Problem> {
             facts.has("mutation") && facts.get("mutation").iter().all(|name| is_listed(list, name)),
         );
     }
+    let is_known = |name| {
+        super::Preset::Github
+            .effects()
+            .iter()
+            .any(|effect| effect.lists("mutation", std::slice::from_ref(name)).is_some())
+    };
+    facts.flag(
+        "create_mutation",
+        facts.has("mutation")
+            && facts
+                .get("mutation")
+                .iter()
+                .all(|name| is_listed("add* clone* copy* create*", name) && is_known(name)),
+    );
     facts.summary = Some(facts.get("mutation").join(", "));
     Ok(())
 }

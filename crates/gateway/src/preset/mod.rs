@@ -3,9 +3,11 @@
 //! A module reads a request and states [`Facts`] about it, which routes use in `when` and in templates. Nothing here
 //! does I/O.
 pub(crate) mod aws_chunked;
+pub(crate) mod effects;
 pub(crate) mod git;
 pub(crate) mod github;
 pub(crate) mod kubernetes;
+mod policy;
 pub(crate) mod s3;
 mod stanza;
 mod stripe;
@@ -73,7 +75,8 @@ pub(crate) struct Facts {
 }
 
 impl Preset {
-    pub(crate) const ALL: [Self; 6] =
+    /// Every preset.
+    pub const ALL: [Self; 6] =
         [Self::S3, Self::Git, Self::Kubernetes, Self::Terraform, Self::Github, Self::Stripe];
 
     /// Returns the value of `preset` that selects it.

@@ -13,7 +13,7 @@ mod query;
 #[cfg(test)]
 mod tests;
 mod tool;
-mod view;
+pub(crate) mod view;
 
 pub(crate) use address::{Address, Via};
 pub(crate) use faithful::path::resource_id;

@@ -15,6 +15,7 @@ const SUMMARY_VALUE_BYTES: usize = 48;
 const SUMMARY_COMMAND_BYTES: usize = 240;
 /// The quotes, comma and share of brackets around a string.
 const STRING_OVERHEAD: usize = 4;
+pub(crate) const UNSHOWN_BODY: &str = "The body has content that is not shown, such as a binary upload.";
 const SHORTENED: &str = "Text that ends in … was shortened to fit 16 KiB. The rest is sent too.";
 
 fn json_bytes(character: char) -> usize {
@@ -37,7 +38,7 @@ fn prefix(text: &str, limit: usize) -> (&str, usize) {
     (text, bytes)
 }
 
-fn shortened(text: &str, limit: usize) -> String {
+pub(crate) fn shortened(text: &str, limit: usize) -> String {
     let (kept, _) = prefix(text, limit);
     if kept.len() == text.len() { text.to_owned() } else { format!("{kept}…") }
 }
@@ -80,11 +81,7 @@ impl Fields {
             self.omitted += 1;
             return;
         }
-        let is_hidden = self.hide.iter().any(|pointer| {
-            paths
-                .iter()
-                .any(|path| selects(pointer, path, |own, name| own == "*" || own == names::fold(name)))
-        });
+        let is_hidden = paths.iter().any(|path| self.hides(path));
         let whole = name();
         let name = shortened(&whole, MAX_NAME_BYTES);
         if name != whole && !self.view.warnings.iter().any(|warning| warning == SHORTENED) {
@@ -95,6 +92,12 @@ impl Fields {
         } else {
             self.view.hidden.push(name);
         }
+    }
+
+    fn hides(&self, path: &[String]) -> bool {
+        self.hide
+            .iter()
+            .any(|pointer| selects(pointer, path, |own, name| own == "*" || own == names::fold(name)))
     }
 
     fn add_form_field(&mut self, name: &str, value: &str) {
@@ -129,9 +132,7 @@ impl Fields {
             },
         }
         if !is_complete {
-            self.view
-                .warnings
-                .push("The body has content that is not shown, such as a binary upload.".into());
+            self.view.warnings.push(UNSHOWN_BODY.into());
         }
         let missing = self.show.iter().flatten().filter(|(_, is_found)| !is_found);
         self.view.missing = missing.map(|(pointer, _)| names::to_pointer(pointer)).collect();
@@ -207,6 +208,22 @@ fn body_summary(view: &RequestView, format: Format, omitted: usize) -> String {
 }
 
 impl Call<'_> {
+    /// Returns the test of whether an approver may not see the field at a path.
+    pub(crate) fn concealment(&self) -> impl Fn(&[String]) -> bool + use<> {
+        let fields = Fields::new(self);
+        move |path| {
+            fields.hides(path)
+                || fields.show.as_ref().is_some_and(|show| {
+                    !show.iter().any(|(pointer, _)| selects(pointer, path, |own, name| own == name))
+                })
+        }
+    }
+
+    /// Whether only some fields may be shown, and so no text, which has none.
+    pub(crate) fn restricts_view(&self) -> bool {
+        self.route.show.is_some() || !self.route.hide.is_empty() || !self.facts.hidden.is_empty()
+    }
+
     pub(super) fn view(&self) -> Result<RequestView, Problem> {
         let mut fields = Fields::new(self);
         for (name, value) in &self.facts.shown {

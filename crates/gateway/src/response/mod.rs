@@ -40,6 +40,9 @@ pub(crate) fn unavailable(detail: impl Into<String>) -> Problem {
     problem
 }
 
+/// The title of the one 403 that is an outage.
+pub(crate) const WRONG_CREDENTIAL: &str = "The upstream rejected the gateway's credential";
+
 /// Fails if the upstream has rejected the gateway's credential. A client would take a 401 for the rejection of its own,
 /// which git then erases. Programs for the explicit mode rely on the upstream's own response.
 pub(crate) fn check_credential(call: &Call<'_>, response: &Buffered) -> Result<(), Problem> {
@@ -58,10 +61,12 @@ pub(crate) fn check_credential(call: &Call<'_>, response: &Buffered) -> Result<(
             "{start}; retry the request once the token of `upstreams.{name}.auth` is renewed"
         ))
     } else {
-        Problem::new(
+        let mut problem = Problem::new(
             ErrorCode::Forbidden,
             format!("{start}; the gateway's operator must correct `upstreams.{name}.auth`"),
-        )
+        );
+        problem.title = WRONG_CREDENTIAL.into();
+        problem
     })
 }
 

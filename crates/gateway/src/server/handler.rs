@@ -149,12 +149,17 @@ impl Exchange<'_> {
         let (head, name) = (&self.head, address.map_or("", |address| address.name));
         let status =
             result.as_ref().map_or_else(|problem| problem.status, |response| response.status().as_u16());
+        let problem = result.as_ref().map_or_else(Some, |response| response.extensions().get::<Problem>());
+        let status = if problem.is_some_and(|problem| problem.title == response::WRONG_CREDENTIAL) {
+            502
+        } else {
+            status
+        };
         // A tool call is counted when it ends.
         if address.is_some_and(|address| address.upstream.mcp.is_none() || status >= 500) {
-            super::telemetry::count_request(name, self.is_read, status);
+            super::telemetry::count_request(name, self.is_read, status, problem.map(|problem| problem.error));
         }
-        if let Some(problem) =
-            result.as_ref().map_or_else(Some, |response| response.extensions().get::<Problem>())
+        if let Some(problem) = problem
             && let Some(credential) = credential(&head.headers, address.map(|address| address.upstream))
         {
             self.shared.note_rejection(

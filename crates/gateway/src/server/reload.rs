@@ -37,6 +37,8 @@ pub(super) struct Active {
 
 fn acceptor(tls: &Tls) -> Result<(TlsAcceptor, Option<CertificateFacts>), ConfigError> {
     let invalid = |error: &dyn std::error::Error| ConfigError::invalid(error.to_string());
+    let read_pem =
+        |file: &Path| read_pem(file).map_err(|error| ConfigError::from(error).within(file.display()));
     ringfence_connect::check_identity(&read_pem(&tls.cert_file)?, &read_pem(&tls.key_file)?)
         .map_err(|error| ConfigError::invalid(error.to_string()))?;
     let chain = CertificateDer::pem_slice_iter(&read_pem(&tls.cert_file)?).collect::<Result<Vec<_>, _>>();

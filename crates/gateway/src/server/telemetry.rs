@@ -2,6 +2,7 @@
 use super::{StartError, reload::Active};
 use metrics::{Counter, counter, describe_counter, describe_gauge, describe_histogram, gauge};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use ringfence_protocol::ErrorCode;
 use std::sync::{Mutex, PoisonError};
 
 /// Returns the metrics recorder, which all gateways of a process share.
@@ -63,8 +64,10 @@ fn requests(upstream: &str, is_read: bool, status: u16) -> Counter {
 }
 
 /// `status` is that of the result itself, which git and MCP carry inside a 200.
-pub(super) fn count_request(upstream: &str, is_read: bool, status: u16) {
-    requests(upstream, is_read, status).increment(1);
+pub(super) fn count_request(upstream: &str, is_read: bool, status: u16, code: Option<ErrorCode>) {
+    // The upstream did not respond. The status is 409 only so that clients do not retry.
+    requests(upstream, is_read, if code == Some(ErrorCode::OutcomeUnknown) { 502 } else { status })
+        .increment(1);
 }
 
 /// Exports the series of a configuration. Prometheus misses the first event of a counter that does not start at zero.

@@ -13,6 +13,7 @@ use crate::{
     response::unavailable,
 };
 use ringfence_client::Error;
+use ringfence_protocol::gateway::ReviewDepth;
 use ringfence_protocol::{
     Fingerprint, LeaseId, OperationId, OperationState, Problem, Reason, RunId,
     api::{CancelReason, Operation},
@@ -43,6 +44,8 @@ struct Progress {
     operation: Option<(OperationId, String)>,
     finished: Option<OperationId>,
     warning: Option<String>,
+    /// The claim with the findings of a review. They are outdated once the write has waited.
+    reviewed: Option<(ReviewDepth, GatewayClaim)>,
 }
 
 /// The steps of one client request.
@@ -53,6 +56,8 @@ pub(crate) struct Session {
     pub(crate) required_lease: Option<LeaseId>,
     /// `None` below feature level 10.
     pub(super) check: Option<Check>,
+    /// The amount that `claim` states. `None` below feature level 10.
+    depth: Option<ReviewDepth>,
     identity: Fingerprint,
     request: u64,
     arrived: Instant,
@@ -70,8 +75,15 @@ impl Session {
         deliveries: Arc<Deliveries>,
         checks_objects: bool,
     ) -> Result<Self, Problem> {
-        let claim = call.claim(key.unwrap_or(ringfence_client::fresh_key().as_str()))?;
+        let mut claim = call.claim(key.unwrap_or(ringfence_client::fresh_key().as_str()))?;
+        let mut depth = checks_objects.then_some(ReviewDepth::Targets);
+        if checks_objects && !call.route.is_read() {
+            let reach = model_of(call).reach(call)?;
+            claim.reach.targets = reach.targets;
+            depth = reach.needs_lookup.then_some(ReviewDepth::Request).or(depth);
+        }
         Ok(Self {
+            depth,
             identity: call.identity(&claim),
             claim,
             has_key: key.is_some(),
@@ -126,25 +138,21 @@ impl Write<'_> {
     pub(super) async fn begin(&self, session: &Session) -> Result<Begun<'_>, Problem> {
         let mut limit = Instant::now() + self.context.wait_limit();
         let (mut inspecting, mut inspection, mut inspections) = (None, None, 0);
+        session.progress().reviewed = None;
         loop {
             let connection = match self.backend.connect(self.context).await {
                 Ok(connection) => connection,
                 Err(problem) => return self.withdraw(session, problem).await,
             };
             let (attempt, deadline) = (random_id(), self.attempt_deadline());
-            let status = match self.step(session, attempt, None, inspection.take()).await {
-                Ok(status) => status,
-                Err(error) => {
-                    // If the step was committed after all, the resource would otherwise stay blocked.
-                    if error.may_have_happened() {
-                        drop(
-                            self.step(session, attempt, Some("the cluster did not respond in time"), None)
-                                .await,
-                        );
-                    }
-                    return Err(rejection(&error));
+            let status = self.try_start(session, attempt, inspection.take()).await?;
+            if let Some(CheckStatus::Review(depth)) = status.check {
+                drop(connection);
+                match Box::pin(self.review(session, depth)).await {
+                    Ok(()) => continue,
+                    Err(problem) => return self.withdraw(session, problem).await,
                 }
-            };
+            }
             if let Some(CheckStatus::Inspect(request)) = status.check {
                 drop(connection);
                 let mut inspect = inspecting.take().unwrap_or_else(|| Box::pin(self.inspect(request)));
@@ -177,6 +185,31 @@ impl Write<'_> {
         }
     }
 
+    async fn try_start(
+        &self,
+        session: &Session,
+        attempt: u64,
+        inspection: Option<Inspection>,
+    ) -> Result<GatewayStatus, Problem> {
+        let result = self.step(session, attempt, None, inspection).await;
+        // If the step was committed after all, the resource would otherwise stay blocked.
+        if result.as_ref().is_err_and(Error::may_have_happened) {
+            drop(self.step(session, attempt, Some("the cluster did not respond in time"), None).await);
+        }
+        result.map_err(|error| rejection(&error))
+    }
+
+    /// Finds out what a rule or an approver needs, for the next steps.
+    async fn review(&self, session: &Session, depth: ReviewDepth) -> Result<(), Problem> {
+        let (context, mut claim) = (self.context, session.claim.clone());
+        if let Some(http) = self.backend.as_http().filter(|_| !context.call.route.is_read()) {
+            let review = model_of(context.call).review(crate::check::Reader { context, http }, depth).await?;
+            review.add_to(&mut claim, &context.secrets.mask());
+        }
+        session.progress().reviewed = Some((depth, claim));
+        Ok(())
+    }
+
     async fn step(
         &self,
         session: &Session,
@@ -184,7 +217,8 @@ impl Write<'_> {
         withdrawal: Option<&str>,
         inspection: Option<Inspection>,
     ) -> Result<GatewayStatus, Error> {
-        let (call, mut claim) = (self.context.call, session.claim.clone());
+        let (depth, claim) = session.progress().reviewed.clone().unzip();
+        let (call, mut claim) = (self.context.call, claim.unwrap_or_else(|| session.claim.clone()));
         let (step, operation) = {
             let mut progress = session.progress();
             progress.steps += 1;
@@ -199,6 +233,7 @@ impl Write<'_> {
         let write = GatewayWrite {
             claim,
             has_key: session.has_key,
+            review: depth.or(session.depth),
             identity: session.identity,
             route: call.route_name(),
             rules: call.write_rules(is_checked),
@@ -242,6 +277,7 @@ impl Write<'_> {
         let _hurry = wait.ticket.is_none().then(|| session.deliveries.hurry());
         // Identical requests all wake when one ends, and all but one must wait again.
         let steps = session.progress().steps;
+        session.progress().reviewed = None;
         if steps > 2 {
             sleep(Duration::from_millis(u64::from(steps).min(100))).await;
         }

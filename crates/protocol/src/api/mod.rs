@@ -63,7 +63,7 @@ pub use plan::{
 #[cfg(feature = "json")]
 pub use policy::{
     ApprovalRule, BusinessKeyRule, LeaseRule, MAX_POINTERS, MAX_REGISTERED, MAX_RULES, Policies, PolicyRule,
-    RequiredBound, StatementRule,
+    RequiredBound, RuleCondition, StatementRule,
 };
 pub use resource::{Holder, Resource, Waiter};
 pub use run::{Authority, CreateRun, EndRun, JoinRun, MAX_LABELS, Run, RunState};

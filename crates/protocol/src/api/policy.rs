@@ -40,7 +40,8 @@ pub struct Policies {
 #[serde(remote = "Self", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct PolicyRule {
-    /// The scope that the rule applies to.
+    /// The scope that the rule applies to, in which `*` stands for one segment.
+    #[serde(deserialize_with = "crate::pattern::deserialize")]
     pub scope: Scope,
     /// The actions that the rule applies to. Default: any.
     #[serde(default)]
@@ -90,6 +91,20 @@ pub struct PolicyRule {
     /// When the approval statement is issued. Default: `at_approval`.
     #[serde(default, skip_serializing_if = "StatementRule::is_default")]
     pub statement: StatementRule,
+    /// Conditions, of which one must hold for the rule to apply. Default: it always applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(min_items = 1, max_items = 3))]
+    pub when: Option<Vec<RuleCondition>>,
+    /// Whether to reject the writes. Default: `false`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    #[cfg_attr(feature = "openapi", schema(required = false))]
+    pub deny: bool,
+    /// Number of objects that each run may write through the gateway before it needs approval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approval_after: Option<u32>,
+    /// Carries a `scope` with `*` while the binary form is read, and is otherwise empty.
+    #[serde(skip)]
+    pub(crate) pattern: String,
 }
 
 impl PolicyRule {
@@ -113,7 +128,23 @@ impl PolicyRule {
             show: Vec::new(),
             retention: None,
             statement: StatementRule::default(),
+            when: None,
+            deny: false,
+            approval_after: None,
+            pattern: String::new(),
         }
+    }
+
+    /// Returns the approval that a write needs once it exceeds any budget.
+    #[must_use]
+    pub fn required_approval(&self) -> Option<ApprovalRule> {
+        self.approval.or(self.approval_after.map(|_| ApprovalRule::PerRun))
+    }
+
+    /// Whether a write needs a person, or is forbidden.
+    #[must_use]
+    pub fn holds_writes(&self) -> bool {
+        self.deny || !matches!(self.required_approval(), None | Some(ApprovalRule::None))
     }
 }
 
@@ -182,4 +213,18 @@ pub enum RequiredBound {
     StallMs,
     /// `max_hold_ms`.
     MaxHoldMs,
+}
+
+/// A property of a write that a rule can single out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum RuleCondition {
+    /// The write drops commits from a ref.
+    Force,
+    /// The write deletes the object.
+    Delete,
+    /// The write follows a stale rejection of the same object, or `run accept`.
+    Conflict,
 }

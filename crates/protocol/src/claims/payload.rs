@@ -88,20 +88,34 @@ pub struct GrantRule {
     pub a: Actions,
     /// Whether the rule requires approval.
     pub apr: bool,
+    /// A scope with `*`, which replaces `s`. A guard that does not know it requires approval for more writes, never fewer.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "crate::pattern::deserialize_optional"
+    )]
+    pub p: Option<Scope>,
 }
 
 impl GrantRule {
     /// Creates a rule.
     #[must_use]
     pub const fn new(s: Scope, a: Actions, apr: bool) -> Self {
-        Self { s, a, apr }
+        Self { s, a, apr, p: None }
+    }
+
+    /// Creates a rule whose scope can have `*`, except as its first segment.
+    #[must_use]
+    pub fn of_pattern(pattern: Scope, a: Actions, apr: bool) -> Self {
+        let s = if apr { pattern.hull() } else { pattern.without_wildcards() };
+        Self { s, a, apr, p: pattern.has_wildcard().then_some(pattern) }
     }
 
     /// Returns whether the first matching rule requires approval. Rules that require it match actions
     /// case-insensitively.
     pub fn require_approval(rules: &[Self], resource: &ResourceId, action: &Action) -> bool {
         let matches = |rule: &&Self| {
-            rule.s.covers(resource)
+            rule.p.as_ref().unwrap_or(&rule.s).includes(&resource.scope())
                 && (rule.a.allows(action)
                     || (rule.apr && rule.a.list().is_some_and(|list| includes(list, action))))
         };

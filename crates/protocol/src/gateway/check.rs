@@ -252,6 +252,8 @@ pub enum CheckStatus {
         /// The state that the latest recorded change left the first object in.
         previous: Option<ObjectState>,
     },
+    /// Policy cannot decide on the write until the gateway has found out this much.
+    Review(super::ReviewDepth),
 }
 
 /// The effect of an attempt on its objects.

@@ -2,6 +2,7 @@
 //!
 //! The Rust types are internal. The requests are stored in the Raft log, with the layouts in `format::layouts`.
 mod check;
+mod reach;
 mod replica;
 mod run_state;
 mod transparent;
@@ -12,6 +13,7 @@ pub use check::{
     InspectionDepth, InspectionRequest, MAX_COMMITS, MAX_FIELDS, ObjectField, ObjectFields, ObjectState,
     Observation, ReadKind, WriteKind, WrittenObjects,
 };
+pub use reach::{MAX_TARGETS, ReviewDepth, WriteReach, WriteTarget};
 pub use replica::{
     GatewayRejection, GatewayReplica, GatewayReplicas, GatewayUpstream, MAX_REJECTIONS,
     MAX_REPORTED_UPSTREAMS,
@@ -22,7 +24,7 @@ pub use transparent::{
     ReadAccess, ReadCheck, ReadDelivery, ResourceReport, ResourceWrite, WriteDelivery, WriteEffect,
     WriteRole, WriteRules, WriteWait,
 };
-pub use view::RequestView;
+pub use view::{AllowanceOffer, RequestView};
 
 use crate::{
     Action, Fence, OperationId, Reason, ResourceId, RunId, Scope,
@@ -128,6 +130,9 @@ pub struct GatewayClaim {
     /// Other names of the written objects, such as those of an earlier release. Their policy rules also apply.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<ResourceId>,
+    /// Further effects, whose policy rules also apply.
+    #[serde(default, skip_serializing_if = "WriteReach::is_empty")]
+    pub reach: WriteReach,
 }
 
 /// Starts one attempt to send a write.

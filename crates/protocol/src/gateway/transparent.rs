@@ -52,6 +52,9 @@ pub struct GatewayWrite {
     /// The name of the lock under which the client writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lock: Option<Reason>,
+    /// The amount that the claim states, if the gateway can be asked for more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub review: Option<super::ReviewDepth>,
 }
 
 /// The properties of a route that decide how its writes are ordered and checked.

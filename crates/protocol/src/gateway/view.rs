@@ -53,6 +53,26 @@ pub struct RequestView {
     /// Sentences about content that is not shown.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The name of the requesting run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub run_name: Option<String>,
+    /// The change, in the lines of a unified diff. Only approvers and auditors get it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub diff: Vec<String>,
+    /// An allowance that would cover this request and similar ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allowance: Option<AllowanceOffer>,
+}
+
+/// The terms of an allowance, apart from its run and its count.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AllowanceOffer {
+    /// The scopes.
+    pub scopes: Vec<crate::Scope>,
+    /// The actions.
+    pub actions: crate::api::Actions,
+    /// The part of the count that this request takes.
+    pub objects: u32,
 }
 
 /// Quotes a name unless it cannot be mistaken for the text around it.
@@ -84,6 +104,17 @@ impl RequestView {
         })
     }
 
+    /// Removes the diff from a command, because its earlier state was read with the gateway's credential.
+    pub fn withhold_diff(command: &mut Json) {
+        if command.as_str().contains("\"diff\":") {
+            let mut value = command.value();
+            let view = value.get_mut(DETAILS).and_then(|details| details.get_mut("view")?.as_object_mut());
+            if view.and_then(|view| view.remove("diff")).is_some() {
+                *command = (&value).into();
+            }
+        }
+    }
+
     /// Returns everything but the summary as labels and values. Only the values contain an agent's text.
     #[must_use]
     pub fn rows(&self) -> Vec<(&'static str, String)> {
@@ -96,6 +127,8 @@ impl RequestView {
         let set = |(label, value): (&'static str, Option<String>)| Some((label, value?));
         let body_type = self.body_type.as_deref().unwrap_or("no content type");
         let mut rows: Vec<_> = self.warnings.iter().map(|warning| ("warning", warning.clone())).collect();
+        rows.extend(set(("run", self.run_name.clone())));
+        rows.extend(self.diff.iter().map(|line| ("diff", line.clone())));
         let facts = [
             ("missing fields", names(&self.missing)),
             ("hidden fields", names(&self.hidden)),

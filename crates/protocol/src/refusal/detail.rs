@@ -47,6 +47,8 @@ pub enum Violation {
     InRule(String, Box<Self>),
     /// A limit was reached.
     Limit(Limit),
+    /// The named rule forbids a write of the second scope, which is set if the request does not name it.
+    Denied(String, Option<String>),
 }
 
 /// A limit. The first field is its value.

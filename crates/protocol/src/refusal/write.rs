@@ -37,6 +37,8 @@ pub enum WriteCause {
     Identical(OperationId),
     /// The write would replace a change that the run has not seen. From feature level 10, this replaces `StaleRead`.
     Unseen(Box<UnseenChange>),
+    /// The object is no longer in the state that its approver saw.
+    NotAsApproved,
 }
 
 /// The write that made a read stale.
@@ -70,7 +72,9 @@ pub struct BlockingWrite {
 impl WriteRefusal {
     pub(super) const fn code(&self) -> ErrorCode {
         match &self.cause {
-            WriteCause::StaleRead(..) | WriteCause::Unseen(_) => ErrorCode::StaleVersion,
+            WriteCause::StaleRead(..) | WriteCause::Unseen(_) | WriteCause::NotAsApproved => {
+                ErrorCode::StaleVersion
+            }
             WriteCause::Unread => ErrorCode::PreconditionRequired,
             WriteCause::LeaseLost(..) => ErrorCode::LeaseEnded,
             WriteCause::Lease(..) => ErrorCode::WriteSetConflict,
@@ -91,6 +95,7 @@ impl WriteRefusal {
             }
             WriteCause::StaleRead(..)
             | WriteCause::Unseen(_)
+            | WriteCause::NotAsApproved
             | WriteCause::Unread
             | WriteCause::LeaseLost(..)
             | WriteCause::Lease(..) => self.operation,

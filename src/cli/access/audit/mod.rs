@@ -1,7 +1,7 @@
 //! `ringfence audit`: queries, exports, verifies and decrypts the audit journal.
 mod explain;
 mod reconcile;
-mod records;
+pub(in crate::cli) mod records;
 
 use crate::{
     cli::shared::{

@@ -7,13 +7,13 @@ use ringfence_protocol::{
 };
 
 /// Event name of a target's receipt.
-pub(super) const RECEIPT: &str = "target.receipt";
+pub(in crate::cli) const RECEIPT: &str = "target.receipt";
 
 /// Maximum number of records per page.
 const PAGE_SIZE: usize = 1000;
 
 /// Calls `take` for each matching record, oldest first.
-pub(super) async fn for_each_record(
+pub(in crate::cli) async fn for_each_record(
     client: &Client,
     mut filter: AuditFilter,
     mut take: impl FnMut(AuditRecord),

@@ -20,6 +20,9 @@ pub(super) struct InitArgs {
     /// Also print the preset's routes, to read or edit them.
     #[arg(long, conflicts_with_all = ["openapi", "mcp"])]
     routes: bool,
+    /// Also write the preset's starter policy to this YAML file, or add its rules at the end of the file.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["openapi", "mcp"])]
+    policy: Option<PathBuf>,
     /// OpenAPI 2 or 3 document, YAML or JSON.
     #[arg(long, value_name = "FILE")]
     openapi: Option<PathBuf>,
@@ -64,9 +67,12 @@ fn variable(text: &str) -> Result<(String, String), &'static str> {
 pub(super) async fn run(args: &InitArgs) -> Result<String, Failure> {
     let (name, url) = (args.name.as_ref().map(Name::as_str), args.upstream_url.as_deref());
     if let Some(preset) = args.preset {
-        return preset
-            .configuration(name.unwrap_or(preset.default_name()), url, args.routes)
-            .map_err(Failure::Usage);
+        let name = name.unwrap_or(preset.default_name());
+        let configuration = preset.configuration(name, url, args.routes).map_err(Failure::Usage)?;
+        args.policy.iter().try_for_each(|file| {
+            crate::cli::access::policy::file::add_rules(file, &preset.starter_policy(name))
+        })?;
+        return Ok(configuration);
     }
     if args.mcp {
         let InitArgs { command, env, secret_file: secret_files, token_file, .. } = args;

@@ -2,6 +2,7 @@
 mod init;
 mod tools;
 
+use crate::cli::access::policy;
 use crate::cli::{
     shared::{
         connection::ConnectionArgs,
@@ -79,6 +80,9 @@ struct CheckArgs {
     /// Request header. May be repeated.
     #[arg(long, value_name = "NAME: VALUE", value_parser = super::collide::header, requires = "path")]
     header: Vec<(HeaderName, HeaderValue)>,
+    /// Policy file to check against the upstreams; `-` for standard input. With a request, shows the rules that it meets.
+    #[arg(long, value_name = "FILE")]
+    policy: Option<PathBuf>,
 }
 
 pub(crate) async fn run(
@@ -154,6 +158,8 @@ async fn check(file: &Path, args: CheckArgs, how: Output) -> Result<(), Failure>
         warnings.extend(ringfence_gateway::rehearse(file).await?);
     }
     warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+    let policy = args.policy.as_deref().map(policy::file::PolicyFile::read).transpose()?;
+    policy.iter().for_each(|file| file.warn(&config.presets()));
     let (Some(method), Some(path)) = (args.method, args.path) else {
         let mut result = serde_json::json!({"valid": true});
         if !warnings.is_empty() {
@@ -168,8 +174,11 @@ async fn check(file: &Path, args: CheckArgs, how: Output) -> Result<(), Failure>
         .body(args.body.unwrap_or_default().into());
     let mut request = request.map_err(|error| Failure::Usage(format!("invalid method or path: {error}")))?;
     request.headers_mut().extend(args.header.into_iter().collect::<http::HeaderMap>());
-    let plan = ringfence_gateway::explain(&config, request)
+    let (mut plan, claim) = ringfence_gateway::explain_claim(&config, request)
         .map_err(|problem| Error::Refused { problem: Box::new(problem), unanswered: None })?;
+    if let Some((file, claim)) = policy.zip(claim) {
+        plan["policy"] = policy::describe_claim(&file.policies, &claim)?.into();
+    }
     let line = |(name, value): (&String, &serde_json::Value)| {
         format!("{name}: {}", value.as_str().map_or_else(|| value.to_string(), output::escape))
     };

@@ -41,15 +41,37 @@ pub(crate) fn read_text(path: &Path, max_bytes: u64) -> Result<String, Failure> 
 }
 
 fn parse<T>(path: &Path, from_json: fn(&[u8]) -> Result<T, Problem>) -> Result<T, Failure> {
-    let text = read_text(path, MAX_DOCUMENT_BYTES)?;
-    let json = if is_json(path, &text) {
-        text
+    parse_text(path, &read_text(path, MAX_DOCUMENT_BYTES)?, from_json)
+}
+
+/// Returns the line of the list item that a field such as `rules[2].scope` is in.
+pub(crate) fn line_of(text: &str, field: &str) -> Option<usize> {
+    let (list, rest) = field.split_once('[')?;
+    yaml::line_of_item(text, list, rest.split_once(']')?.0.parse().ok()?)
+}
+
+pub(crate) fn parse_text<T>(
+    path: &Path,
+    text: &str,
+    from_json: fn(&[u8]) -> Result<T, Problem>,
+) -> Result<T, Failure> {
+    let json = if is_json(path, text) {
+        text.to_owned()
     } else {
-        yaml::to_json(&text).map_err(|error| failed(path, error))?
+        yaml::to_json(text).map_err(|error| failed(path, error))?
     };
     let mut document = json::value_from_slice(json.as_bytes()).map_err(|problem| rejected(path, &problem))?;
     normalize("", &mut document).map_err(|error| failed(path, error))?;
-    from_json(document.to_string().as_bytes()).map_err(|problem| rejected(path, &problem))
+    from_json(document.to_string().as_bytes()).map_err(|mut problem| {
+        problem.detail.extend(
+            problem
+                .field
+                .as_ref()
+                .and_then(|field| line_of(text, field))
+                .map(|line| format!(" (line {line})")),
+        );
+        rejected(path, &problem)
+    })
 }
 
 /// Converts values that have one plain meaning to the type of their field. Commands are never changed.
@@ -65,6 +87,11 @@ fn normalize(field: &str, value: &mut Value) -> Result<(), String> {
             for (field, member) in members {
                 normalize(field, member)?;
             }
+        }
+        ("when", Value::String(text)) => *value = text.split(',').map(keyword).collect(),
+        ("when", Value::Array(items)) => items.iter_mut().try_for_each(|item| normalize("mode", item))?,
+        ("when" | "approval_after", Value::Null) => {
+            return Err(format!("`{field}` is empty; give it a value, or remove it"));
         }
         (_, Value::Array(items)) => items.iter_mut().try_for_each(|item| normalize("", item))?,
         ("mode" | "statement", Value::String(text)) => *text = keyword(text),

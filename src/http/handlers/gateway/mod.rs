@@ -35,7 +35,7 @@ pub(crate) async fn claim(
     Json(body): Json<ForRun<GatewayClaim>>,
 ) -> Result<ApiResponse<GatewayStatus>, ApiError> {
     let (run, mut claim) = (run_of(&call, &body.credential).await?, body.request);
-    let fingerprint = prepare_claim(&call, &mut claim).await?;
+    let fingerprint = prepare_claim(&call, run, &mut claim, false).await?;
     let ids = (OperationId::from_bits(ids::ulid_bits()), ApprovalId::from_bits(ids::ulid_bits()));
     let mut response = write(&call, GatewayRequest::Claim(run, claim, fingerprint, ids)).await?;
     redact_reused(&call, run, &mut response.body).await?;
@@ -53,7 +53,8 @@ pub(crate) async fn begin(
     Json(body): Json<ForRun<GatewayBegin>>,
 ) -> Result<ApiResponse<GatewayStatus>, ApiError> {
     let (run, mut begin) = (run_of(&call, &body.credential).await?, Box::new(body.request));
-    let (fingerprint, needs_grant) = (prepare_claim(&call, &mut begin.claim).await?, begin.needs_grant);
+    let (fingerprint, needs_grant) =
+        (prepare_claim(&call, run, &mut begin.claim, false).await?, begin.needs_grant);
     let ids = (OperationId::from_bits(ids::ulid_bits()), ApprovalId::from_bits(ids::ulid_bits()));
     let request = if call.app.consensus.read(|state, _| state.level()) >= level::FIDELITY {
         GatewayRequest::Begin(run, begin, fingerprint, ids)
@@ -70,7 +71,12 @@ pub(crate) async fn begin(
 }
 
 /// Validates a claim, removes what the log does not need, and returns its fingerprint.
-async fn prepare_claim(call: &Call, claim: &mut GatewayClaim) -> Result<Fingerprint, ApiError> {
+async fn prepare_claim(
+    call: &Call,
+    run: RunId,
+    claim: &mut GatewayClaim,
+    is_preview: bool,
+) -> Result<Fingerprint, ApiError> {
     IdempotencyKey::from_text(&claim.key)
         .map_err(|error| ApiError::new(ErrorCode::IdempotencyKeyInvalid, error.to_string()))?;
     // The shown fields are left out, so that a retry still matches after they are reconfigured.
@@ -80,13 +86,20 @@ async fn prepare_claim(call: &Call, claim: &mut GatewayClaim) -> Result<Fingerpr
         Fingerprint::of(&tenant, &claim.resource, &claim.action, &identity).ok_or_else(inexact)?;
     // The view repeats the body, which enters the log only if a person has to read it.
     let details = command.get_mut(DETAILS).and_then(|details| details.as_object_mut());
-    if details.and_then(|details| details.remove("view")).is_some() {
-        let needs_approval =
-            call.read(Consistency::Stale, |state, _, _| Ok(state.needs_approval(&tenant, claim)));
-        if !needs_approval.await?.0 {
-            claim.command = (&command).into();
+    if let Some(mut view) = details.and_then(|details| details.remove("view")) {
+        let for_approver = call.read(Consistency::Stale, |state, _, _| {
+            let is_needed = is_preview || state.needs_approval((&tenant, run), claim);
+            Ok(is_needed.then(|| (state.run_name(run), state.allowance_offer((&tenant, run), claim))))
+        });
+        if let Some(((name, offer), members)) = for_approver.await?.0.zip(view.as_object_mut()) {
+            members.extend(name.map(|name| ("run_name".to_owned(), name.as_str().into())));
+            members.extend(offer.map(|offer| ("allowance".to_owned(), serde_json::json!(offer))));
+            command[DETAILS]["view"] = view;
         }
+        claim.command = (&command).into();
     }
+    claim.reach.shown_state =
+        claim.reach.shown_state.map(|state| call.app.consensus.journal().field_key().digest(state));
     Ok(fingerprint)
 }
 
@@ -128,7 +141,16 @@ async fn add_grant(call: &Call, status: &mut GatewayStatus) -> Result<(), ApiErr
         let read = call.read(Consistency::Linearizable, |state, _, now| {
             Ok(GrantInput::read(state, executor.lease, now))
         });
-        let (lease, _) = read.await.map_err(|_| Unavailable::Uncertain)?;
+        let (mut lease, _) = read.await.map_err(|_| Unavailable::Uncertain)?;
+        // Policy has let this write start, perhaps on a budget, which a guard cannot count. The grant goes only to the upstream.
+        if status.fence.is_some()
+            && status.operation.as_ref().is_some_and(|operation| {
+                operation.approval.is_none()
+                    && call.app.consensus.read(|state, _| state.is_counted(operation.id))
+            })
+        {
+            lease.iter_mut().for_each(|lease| lease.wanted.clear());
+        }
         status.token = lease.map(|lease| signing::sign_grant(&call.issuer(), &lease)).transpose()?;
     }
     Ok(())

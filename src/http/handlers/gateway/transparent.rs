@@ -35,8 +35,15 @@ pub(crate) async fn write(
     Json(body): Json<ForRun<GatewayWrite>, MAX_CHECKED_BYTES>,
 ) -> Result<ApiResponse<GatewayStatus>, ApiError> {
     let (run, mut write) = (run_of(&call, &body.credential).await?, Box::new(body.request));
+    let is_preview = write.review == Some(ringfence_protocol::gateway::ReviewDepth::Preview);
+    if is_preview {
+        // The offer of an allowance depends on the rule that holds the write.
+        let tenant = call.tenant().await?;
+        write.claim.reach.follows_conflict =
+            call.app.consensus.read(|state, _| state.follows_conflict((&tenant, run), &write));
+    }
     let ids = WriteIds {
-        fingerprint: prepare_claim(&call, &mut write.claim).await?,
+        fingerprint: prepare_claim(&call, run, &mut write.claim, is_preview).await?,
         operation: OperationId::from_bits(ids::ulid_bits()),
         approval: ApprovalId::from_bits(ids::ulid_bits()),
         lease: LeaseId::from_bits(ids::ulid_bits()),

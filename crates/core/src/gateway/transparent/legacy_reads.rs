@@ -106,7 +106,7 @@ impl State {
             let basis = self.run_histories.basis(step.run, resource);
             if let Err(cause) =
                 self.check_basis((tenant, step.run), resource, basis, step.write.rules.read_check)
-                && self.needs_approval(tenant, claim)
+                && self.needs_approval((tenant, step.run), claim)
             {
                 return Err(WriteRefusal { operation: None, resource: resource.clone(), cause }.into());
             }

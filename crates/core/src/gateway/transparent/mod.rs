@@ -9,6 +9,7 @@ mod legacy_reads;
 mod report;
 mod retirement;
 mod retries;
+mod review;
 mod settling;
 mod undone;
 mod waiting;
@@ -70,7 +71,7 @@ impl NotSent<'_> {
     fn cancel_reason(&self) -> CancelReason {
         if let Self::Rejected(Refusal::Intent(refusal)) = self
             && let OperationRefusal::Write(write) = &**refusal
-            && let WriteCause::StaleRead(..) | WriteCause::Unseen(_) = write.cause
+            && let WriteCause::StaleRead(..) | WriteCause::Unseen(_) | WriteCause::NotAsApproved = write.cause
         {
             return CancelReason::StaleRead;
         }
@@ -142,8 +143,11 @@ impl State {
         }
         let mut claim = write.claim.clone();
         claim.key = self.key_of_write(run, write).into();
-        if let Some(request) = self.check_new_write(step, &claim)? {
-            let check = Some(CheckStatus::Inspect(request));
+        let check = match self.review_write(step, &mut claim, ids.fingerprint)? {
+            Some(depth) => Some(CheckStatus::Review(depth)),
+            None => self.check_new_write(step, &claim)?.map(CheckStatus::Inspect),
+        };
+        if check.is_some() {
             return Ok(Success {
                 replayed: true,
                 ..reply(GatewayStatus { check, ..GatewayStatus::default() })
@@ -190,7 +194,11 @@ impl State {
         if !self.checks_objects() {
             return self.check_new_reads(step, claim).map(|()| None);
         }
-        if self.needs_approval(tenant, claim) { self.check_before_approval(step, claim) } else { Ok(None) }
+        if self.needs_approval((tenant, step.run), claim) {
+            self.check_before_approval(step, claim)
+        } else {
+            Ok(None)
+        }
     }
 
     /// Takes a claimed write as far as it can go in one log entry. The gateway sends only if the reply has a fence.
@@ -331,6 +339,7 @@ impl State {
                 Some(ControlFlow::Continue(check)) => check,
                 None => None,
             };
+        self.check_as_approved(step, operation, apply)?;
         let start = GatewayStart {
             operation: id,
             attempt: write.attempt,

@@ -51,6 +51,7 @@ impl State {
             WriteCause::StaleRead(..)
             | WriteCause::Unseen(_)
             | WriteCause::Unread
+            | WriteCause::NotAsApproved
             | WriteCause::LeaseLost(..) => None,
         }
     }

@@ -1,6 +1,7 @@
 //! Git: a ref's state is its commit. A push names the old one, which the server enforces.
 mod fetch;
 mod pack;
+mod review;
 
 use super::{FirstCopy, Found, Landing, Model, Reader, digest, words};
 use crate::{
@@ -75,22 +76,34 @@ async fn read_pack<T: Default + Send + 'static>(
 
 /// Asks the server for the history of `old` that the commits in `boundary` lack. Returns whether there is none.
 async fn is_contained(reader: Reader<'_>, old: ObjectId, boundary: &[ObjectId]) -> Result<bool, Problem> {
-    let format = if old.kind() == Kind::Sha256 { " object-format=sha256" } else { "" };
-    let mut request =
-        [packet(format!("want {old} no-progress{format}\n").as_bytes()), b"0000".into()].concat();
+    // The header of the pack has the number of its objects, so the rest is not needed.
+    Ok(fetch_start(reader, &[old], boundary, EMPTY_PACK.len()).await?.starts_with(EMPTY_PACK))
+}
+
+/// Returns at least `bytes` of the pack with the history of `wanted` that `boundary` lacks, or nothing if the server refuses.
+async fn fetch_start(
+    reader: Reader<'_>,
+    wanted: &[ObjectId],
+    boundary: &[ObjectId],
+    bytes: usize,
+) -> Result<Vec<u8>, Problem> {
+    let format = |id: &ObjectId| if id.kind() == Kind::Sha256 { " object-format=sha256" } else { "" };
+    let wants = wanted.iter().take(MAX_HAVES).enumerate().map(|(index, id)| {
+        if index == 0 { format!("want {id} no-progress{}\n", format(id)) } else { format!("want {id}\n") }
+    });
+    let mut request: Vec<_> = wants.flat_map(|line| packet(line.as_bytes())).chain(*b"0000").collect();
     request.extend(boundary.iter().take(MAX_HAVES).flat_map(|id| packet(format!("have {id}\n").as_bytes())));
     request.extend(packet(b"done\n"));
-    let (mut headers, mut received, mut is_empty) = (HeaderMap::new(), Vec::new(), false);
+    let (mut headers, mut received, mut start) = (HeaderMap::new(), Vec::new(), None);
     set(&mut headers, "content-type", "application/x-git-upload-pack-request");
     set(&mut headers, "accept", "application/x-git-upload-pack-result");
-    // The header of the pack has the number of its objects, so the rest is not needed.
+
     let consume = |chunk: &[u8]| {
         received.extend(chunk);
         let mut rest = received.as_slice();
         lines(&mut rest);
-        is_empty = rest.starts_with(EMPTY_PACK);
-        let has_header = rest.starts_with(b"PACK") && rest.len() >= EMPTY_PACK.len();
-        if has_header || received.len() > MAX_NEGOTIATION_BYTES {
+        start = rest.starts_with(b"PACK").then_some(received.len() - rest.len());
+        if received.len() >= start.map_or(MAX_NEGOTIATION_BYTES, |start| start + bytes) {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())
@@ -98,7 +111,10 @@ async fn is_contained(reader: Reader<'_>, old: ObjectId, boundary: &[ObjectId]) 
     };
     let target = format!("{}/git-upload-pack", reader.call().path().rsplit_once('/').unwrap_or_default().0);
     let response = reader.stream((Method::POST, &target), headers, request.into(), consume).await?;
-    Ok(response.status.is_success() && is_empty)
+    Ok(start
+        .filter(|_| response.status.is_success())
+        .map(|start| received.split_off(start))
+        .unwrap_or_default())
 }
 
 #[async_trait]
@@ -146,6 +162,15 @@ impl Model for Git {
             repository: Some(call.resource_with("ref", "")?),
             ..CheckRules::default()
         })
+    }
+
+    fn reach(&self, call: &Call<'_>) -> Result<super::Reach, Problem> {
+        let targets = review::targets(call, None)?;
+        Ok(super::Reach { needs_lookup: targets.iter().any(|target| !target.possible.is_empty()), targets })
+    }
+
+    async fn review(&self, reader: Reader<'_>, depth: super::ReviewDepth) -> Result<super::Review, Problem> {
+        review::of(reader, depth).await
     }
 
     async fn prepare(&self, call: &Call<'_>) -> Result<Option<Inspection>, Problem> {

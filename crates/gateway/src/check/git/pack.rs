@@ -36,6 +36,13 @@ pub(super) enum Ancestry {
     Boundary(Vec<ObjectId>),
 }
 
+/// The commits of a walk, newest first, and those at which it leaves the pack.
+#[derive(Default)]
+pub(super) struct Log {
+    pub(super) lines: Vec<String>,
+    pub(super) boundary: Vec<ObjectId>,
+}
+
 #[derive(Default)]
 struct Commits {
     content: BTreeMap<ObjectId, Vec<u8>>,
@@ -130,7 +137,43 @@ impl Pack {
 
     /// Walks from the new commit of each update towards its old one.
     pub(super) fn walk(&self, updates: &[(ObjectId, ObjectId)]) -> io::Result<Vec<Ancestry>> {
-        let ((mut input, length), mut commits) = (self.content()?, Commits::default());
+        let mut commits = Commits::default();
+        self.read(&mut commits, |commits| {
+            updates.iter().all(|update| commits.ancestry(*update) == Ancestry::Reached)
+        })?;
+        Ok(updates.iter().map(|update| commits.ancestry(*update)).collect())
+    }
+
+    /// Returns the history of some commits, as far as the start of the pack has it. The pack may be cut short.
+    pub(super) fn log(&self, tips: &[ObjectId]) -> Log {
+        let (mut commits, mut log) = (Commits::default(), Log::default());
+        self.read(&mut commits, |_| true).ok();
+        let (mut open, mut seen) =
+            (std::collections::VecDeque::from(tips.to_vec()), BTreeSet::from_iter(tips.to_vec()));
+        while let Some(id) = open.pop_front() {
+            let Some(commit) =
+                commits.content.get(&id).map(|bytes| CommitRefIter::from_bytes(bytes, id.kind()))
+            else {
+                log.boundary.push(id);
+                continue;
+            };
+            let (message, author) = (
+                commit.message().map(ToString::to_string).unwrap_or_default(),
+                commit.author().map(|it| it.name.to_string()).unwrap_or_default(),
+            );
+            log.lines.push(format!(
+                "{} {:.200} ({author:.60})",
+                id.to_hex_with_len(10),
+                message.lines().next().unwrap_or_default()
+            ));
+            open.extend(commit.parent_ids().filter(|parent| seen.insert(*parent)));
+        }
+        log
+    }
+
+    /// Adds the commits of the pack, and stops at its first file if they are enough.
+    fn read(&self, commits: &mut Commits, is_enough: impl Fn(&Commits) -> bool) -> io::Result<()> {
+        let (mut input, length) = self.content()?;
         let (mut inflated, mut has_files) = (0_u64, false);
         for _ in 0..Self::object_count(&mut input)? {
             let offset = length - input.limit();
@@ -141,8 +184,7 @@ impl Pack {
                 && !std::mem::replace(&mut has_files, true);
             if inflated > MAX_INFLATED_BYTES
                 || commits.bytes > MAX_KEPT_BYTES
-                || (is_first_file
-                    && updates.iter().all(|update| commits.ancestry(*update) == Ancestry::Reached))
+                || (is_first_file && is_enough(commits))
             {
                 break;
             }
@@ -168,6 +210,6 @@ impl Pack {
                 commits.content.insert(id, commit);
             }
         }
-        Ok(updates.iter().map(|update| commits.ancestry(*update)).collect())
+        Ok(())
     }
 }

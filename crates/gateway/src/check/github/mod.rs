@@ -5,6 +5,7 @@ mod issue;
 mod mutations;
 mod nodes;
 mod queries;
+mod review;
 
 use super::{
     FirstCopy, Found, Landing, Model, Reader,
@@ -136,11 +137,7 @@ fn edits(call: &Call<'_>) -> Vec<(String, Vec<Value>)> {
 
 /// GitHub hides an object from a credential as 404, so that status proves nothing.
 async fn read(reader: Reader<'_>, issue: &str) -> Result<Found, Problem> {
-    let prefix = if reader.call().path().starts_with("/api/") { "/api/v3" } else { "" };
-    let path: Vec<_> = issue.split('/').map(crate::syntax::encoding::encode).collect();
-    let document = json_of(
-        &reader.read(Method::GET, &format!("{prefix}/repos/{}", path.join("/")), accept_json()).await?,
-    );
+    let document = review::get(reader, issue).await?;
     let (fields, modified_s) = (issue::fields_of(&document), unix_seconds(&document["updated_at"]));
     let state = fields.as_ref().map(Fields::state).unwrap_or_default();
     Ok(Found {
@@ -219,6 +216,15 @@ impl Model for Github {
             max_depth: InspectionDepth::Effect,
             ..CheckRules::default()
         })
+    }
+
+    fn reach(&self, call: &Call<'_>) -> Result<super::Reach, Problem> {
+        let targets = review::targets(call, &[])?;
+        Ok(super::Reach { needs_lookup: review::is_open(&targets), targets })
+    }
+
+    async fn review(&self, reader: Reader<'_>, depth: super::ReviewDepth) -> Result<super::Review, Problem> {
+        review::of(reader, depth).await
     }
 
     async fn inspect(&self, reader: Reader<'_>, request: &InspectionRequest) -> Result<Vec<Found>, Problem> {

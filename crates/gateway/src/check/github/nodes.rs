@@ -27,13 +27,22 @@ pub(super) struct Nodes(BTreeMap<String, Value>);
 impl Nodes {
     /// `values` are IDs, or lists of them.
     pub(super) async fn look_up(reader: Reader<'_>, values: Vec<&Value>) -> Result<Self, Problem> {
+        Self::select(reader, QUERY, values).await
+    }
+
+    /// Like [`Self::look_up`], with another query of `$ids`.
+    pub(super) async fn select(
+        reader: Reader<'_>,
+        query: &str,
+        values: Vec<&Value>,
+    ) -> Result<Self, Problem> {
         let ids =
             values.into_iter().flat_map(|it| it.as_array().map_or(std::slice::from_ref(it), Vec::as_slice));
         let ids: BTreeSet<_> = ids.filter_map(Value::as_str).take(MAX_IDS).collect();
         if ids.is_empty() {
             return Ok(Self::default());
         }
-        let (mut headers, body) = (accept_json(), json!({"query": QUERY, "variables": {"ids": ids}}));
+        let (mut headers, body) = (accept_json(), json!({"query": query, "variables": {"ids": ids}}));
         set(&mut headers, "content-type", "application/json");
         let response = reader
             .send(Method::POST, reader.call().path(), headers, Payload::Memory(body.to_string().into()))

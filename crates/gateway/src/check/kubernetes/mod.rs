@@ -2,6 +2,7 @@
 mod landing;
 mod object;
 mod preconditions;
+mod preview;
 mod reads;
 
 use super::{
@@ -165,6 +166,10 @@ impl Model for Kubernetes {
             found.object.altered = dry_run(reader, current).await?;
         }
         Ok(vec![found])
+    }
+
+    async fn review(&self, reader: Reader<'_>, _depth: super::ReviewDepth) -> Result<super::Review, Problem> {
+        preview::of(reader).await
     }
 
     fn pinned<'a>(&self, call: &Call<'a>, pin: &str) -> Option<Call<'a>> {

@@ -112,6 +112,7 @@ impl Running {
                 &caller.upstream,
                 *host.stage.borrow() == Stage::Reading,
                 status,
+                notice.as_ref().map(|(code, _)| *code),
             );
             if let Some((code, detail)) = notice {
                 let tool = params.value("name");

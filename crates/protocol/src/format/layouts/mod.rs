@@ -69,12 +69,34 @@ record_layout!(with_json Policies {
 #[cfg(feature = "json")]
 record_layout!(with_json PolicyRule {
     released {
-        scope, actions, approval, approve_within_ms, lease, one_at_a_time, require, max_ttl_ms, min_segments,
+        scope as stored_scope, actions, approval, approve_within_ms, lease, one_at_a_time, require, max_ttl_ms, min_segments,
         immutable, exact, business_key, reversible, show, [retention]
     }
-    tagged {}
+    tagged {
+        1 => when since 10,
+        2 => deny since 10,
+        3 => approval_after since 10,
+        4 => pattern since 10 as stored_pattern,
+    }
     omitted { statement }
+    after_read { with_pattern }
 });
+
+#[cfg(feature = "json")]
+fn stored_scope(rule: &PolicyRule) -> crate::Scope {
+    rule.scope.without_wildcards()
+}
+
+#[cfg(feature = "json")]
+fn stored_pattern(rule: &PolicyRule) -> String {
+    if rule.scope.has_wildcard() { rule.scope.as_str() } else { "" }.into()
+}
+
+#[cfg(feature = "json")]
+fn with_pattern(mut rule: PolicyRule) -> PolicyRule {
+    rule.scope = crate::Scope::pattern(&core::mem::take(&mut rule.pattern)).unwrap_or(rule.scope);
+    rule
+}
 
 #[cfg(feature = "json")]
 record_layout!(with_json GatewayClaim {
@@ -83,6 +105,7 @@ record_layout!(with_json GatewayClaim {
         1 => other_resources since 9,
         2 => sources since 9,
         3 => aliases since 10,
+        4 => reach since 10,
     }
 });
 
@@ -134,6 +157,7 @@ record_layout!(with_json GatewayWrite {
         2 => inspection since 10,
         3 => upstream_key since 10,
         4 => lock since 10,
+        5 => review since 10,
     }
 });
 

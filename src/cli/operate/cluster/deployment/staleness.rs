@@ -9,6 +9,7 @@ use crate::{
 use ringfence_client::{Call, Client, Error};
 use ringfence_protocol::jws::Jwks;
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -20,6 +21,13 @@ struct Probe<'a> {
     target: &'a ConnectionArgs,
     client: &'a Client,
     keys: Jwks,
+}
+
+fn key_ids(file: &Path) -> Option<BTreeSet<String>> {
+    ringfence_connect::CertificateFacts::of_pem(&ringfence_input::file::read_pem(file).ok()?)
+        .into_iter()
+        .map(|ca| ca.key_id)
+        .collect()
 }
 
 impl Probe<'_> {
@@ -43,6 +51,17 @@ impl Probe<'_> {
     }
 
     async fn authority(&self, file: &Path) -> Option<String> {
+        let stale = format!("{} lacks the CA of the nodes' certificates", file.display());
+        // A node reports repeated failed handshakes, so there is none if the profile's own CAs show the result.
+        if self
+            .target
+            .ca_path()
+            .and_then(|own| key_ids(&own))
+            .zip(key_ids(file))
+            .is_some_and(|(own, other)| own.is_disjoint(&other))
+        {
+            return Some(stale);
+        }
         let client = ConnectionArgs { ca_file: Some(file.to_owned()), ..self.target.clone() }
             .anonymous_client()
             .ok()?;
@@ -50,8 +69,7 @@ impl Probe<'_> {
         else {
             return None;
         };
-        crate::cli::shared::failure::certificate_advice(&last)
-            .map(|_| format!("{} lacks the CA of the nodes' certificates", file.display()))
+        crate::cli::shared::failure::certificate_advice(&last).map(|_| stale)
     }
 }
 

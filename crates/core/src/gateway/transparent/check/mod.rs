@@ -96,6 +96,28 @@ impl State {
             .collect()
     }
 
+    /// Whether a write is its run's first of an object after a rejection or `run accept`, if a rule can ask about that.
+    #[must_use]
+    pub fn follows_conflict(
+        &self,
+        (tenant, run): (&Tenant, RunId),
+        write: &ringfence_protocol::gateway::GatewayWrite,
+    ) -> bool {
+        if self.policies(tenant).is_none_or(|policies| policies.rules.iter().all(|rule| rule.when.is_none()))
+        {
+            return false;
+        }
+        let (rules, claim) = (write.check.clone().unwrap_or_default(), &write.claim);
+        let objects = rules.repository.as_ref().map_or_else(
+            || objects_of(&rules, once(&claim.resource).chain(&claim.other_resources)),
+            |it| Vec::from([it]),
+        );
+        objects
+            .into_iter()
+            .flat_map(|object| self.bases_of(run, object, &rules))
+            .any(|basis| basis.follows_conflict)
+    }
+
     /// Keeps the bases from the arrival of a request, because a later read cannot have influenced its body.
     ///
     /// A write that waits for approval arrives again after the decision, and its body is still the first one. The bases

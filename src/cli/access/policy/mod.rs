@@ -1,11 +1,13 @@
 //! `ringfence policy`: shows, replaces and tests policies.
+pub(in crate::cli) mod file;
+
 use crate::cli::{
     agents::op::value,
     shared::{
         connection::ConnectionArgs,
         failure::Failure,
         input::{
-            document::{read, read_operation},
+            document::read_operation,
             flags::explained,
             scope::{entry, note_parents},
         },
@@ -14,8 +16,9 @@ use crate::cli::{
     },
 };
 use clap::{Args, Subcommand};
+use file::PolicyFile;
 use ringfence_client::Error;
-use ringfence_core::{OperationRequest, PolicyEvaluator, Refusal, RequestKind, Requirements, Terms};
+use ringfence_core::{PolicyEvaluator, Refusal, Requirements, Terms};
 use ringfence_protocol::{
     Action, OperationId, ResourceId, Role,
     api::{
@@ -23,6 +26,11 @@ use ringfence_protocol::{
         WriteSetEntry,
     },
     name::BusinessKey,
+};
+use ringfence_protocol::{
+    api::Actions,
+    api::RuleCondition,
+    gateway::{GatewayClaim, WriteReach, WriteTarget},
 };
 use std::{path::PathBuf, process::ExitCode};
 
@@ -75,6 +83,9 @@ pub(crate) struct CheckArgs {
     /// The operation's business key.
     #[arg(long, requires = "operation")]
     business_key: Option<BusinessKey>,
+    /// Condition that holds for the operation: force, delete or conflict. May be repeated.
+    #[arg(long, value_name = "CONDITION", value_parser = condition, requires = "operation")]
+    when: Vec<RuleCondition>,
     /// ID of the operation that the evaluated one rolls back.
     #[arg(long, requires = "operation")]
     undoes: Option<OperationId>,
@@ -97,7 +108,9 @@ pub(crate) async fn run(
             Ok(done)
         }
         PolicyCommand::Put { file, if_match } => {
-            let policies: Policies = read(&file)?;
+            let file = PolicyFile::read(&file)?;
+            file.warn(&file::reported_upstreams(target).await.unwrap_or_default());
+            let policies = file.policies;
             note_parents(policies.rules.iter().map(|rule| &rule.scope));
             show(how, &target.client(Role::Admin)?.api().put_policies(&policies, &quoted(&if_match)).await?)
         }
@@ -118,15 +131,10 @@ fn refused(refusal: Refusal) -> Failure {
 }
 
 fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
-    let policies: Policies = read(&args.file)?;
-    let put = OperationRequest::PutPolicies { expected: 0, policies: Box::new(policies.clone()) };
-    RequestKind::Intent(Box::new(put)).check().map_err(refused)?;
+    let file = PolicyFile::read(&args.file)?;
+    file.warn(&file::Upstreams::new());
+    let policies = file.policies;
     let question = PolicyEvaluator(&policies);
-    for (rule, elder) in question.unreachable() {
-        output::note(&format!(
-            "rules[{rule}] is unreachable: rules[{elder}] comes first and matches all of its requests"
-        ));
-    }
     let request = args.operation_request()?;
     let resource = request.as_ref().map(|request| request.resource.scope());
     note_parents(
@@ -138,7 +146,7 @@ fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
             .chain(&resource),
     );
     if let Some(request) = request {
-        let demand = question.operation(&request).map_err(refused)?;
+        let demand = question.operation_reaching(&request, &args.reach(&request)).map_err(refused)?;
         print_result(how, &demand, || describe_operation(&policies, &demand))?;
     } else if args.entries.is_empty() {
         print_result(how, &policies, || columns(Policies::header(), policies.rows()))?;
@@ -152,7 +160,29 @@ fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
+fn condition(text: &str) -> Result<RuleCondition, serde_json::Error> {
+    serde_json::from_value(text.trim().to_ascii_lowercase().into())
+}
+
+/// Describes the rules that a gateway write would meet, or fails as the write would.
+pub(in crate::cli) fn describe_claim(policies: &Policies, claim: &GatewayClaim) -> Result<String, Failure> {
+    let demand = PolicyEvaluator(policies)
+        .operation_reaching(&ringfence_core::operation_request(claim.clone()), &claim.reach)
+        .map_err(refused)?;
+    let approval = if claim.needs_approval { ApprovalRule::PerOperation } else { demand.approval };
+    Ok(format!("{}; approval: {}", describe_rules(policies, &demand.rules), wire_name(&approval)))
+}
+
 impl CheckArgs {
+    fn reach(&self, request: &CreateOperation) -> WriteReach {
+        let actions = Actions::new(vec![request.action.clone()]).filter(|_| !self.when.is_empty());
+        let own = actions.map(|actions| WriteTarget {
+            conditions: self.when.clone(),
+            ..WriteTarget::new(request.resource.scope(), actions)
+        });
+        WriteReach { targets: Vec::from_iter(own), ..WriteReach::default() }
+    }
+
     fn operation_request(&self) -> Result<Option<CreateOperation>, Failure> {
         if let Some(file) = &self.request {
             return read_operation(file).map(Some);
@@ -173,8 +203,16 @@ fn describe_rules(policies: &Policies, places: &[usize]) -> String {
     let mut places = places.to_vec();
     places.sort_unstable();
     places.dedup();
-    let rules: Vec<_> =
-        places.iter().map(|place| format!("rules[{place}] ({})", policies.rules[*place].scope)).collect();
+    let rules: Vec<_> = places
+        .iter()
+        .map(|place| {
+            let PolicyRule { scope, approval_after, .. } = &policies.rules[*place];
+            format!(
+                "rules[{place}] ({scope}{})",
+                approval_after.map(|count| format!(", after {count} objects")).unwrap_or_default()
+            )
+        })
+        .collect();
     match rules.len() {
         0 => "no rule matches".to_owned(),
         1 => format!("{} decides", rules[0]),
@@ -245,7 +283,15 @@ fn row((at, rule): (usize, &PolicyRule)) -> Vec<String> {
     asks.extend(rule.reversible.map(reversible));
     asks.extend(rule.retention.as_ref().map(|class| format!("retention class {class}")));
     let asks = if asks.is_empty() { "-".to_owned() } else { asks.join(", ") };
-    let approval = optional(rule.approval.as_ref().map(wire_name).as_ref());
+    let mut approval = if rule.deny {
+        "denied".to_owned()
+    } else {
+        optional(rule.required_approval().as_ref().map(wire_name).as_ref())
+    };
+    approval.extend(rule.approval_after.map(|count| format!(" after {count}")));
+    let actions = rule.when.iter().fold(actions, |actions, when| {
+        format!("{actions} when {}", when.iter().map(wire_name).collect::<Vec<_>>().join(","))
+    });
     vec![at.to_string(), rule.scope.to_string(), actions, approval, wire_name(&rule.lease), asks]
 }
 

@@ -1,0 +1,95 @@
+//! `approval_after`: the objects that a run may write through the gateway before it needs approval.
+//!
+//! A write is compared with the budget and charged to it in the log entry that starts it, so parallel writes cannot exceed it.
+use super::{Requirements, stricter};
+use crate::state::{State, digest::Digest, gateway_calls::CallRecord};
+use alloc::vec::Vec;
+use ringfence_protocol::{
+    OperationId, RunId, Tenant,
+    api::{ApprovalRule, Operation, PolicyRule},
+};
+
+/// Identifies a rule's budget, whatever else changes in the policy.
+fn key_of(rule: &PolicyRule) -> Digest {
+    Digest::of(&(&rule.scope, &rule.actions, &rule.when))
+}
+
+impl State {
+    /// Applies the run's budgets to a gateway write, and the upstream's approval rule. `start` orders such writes, so
+    /// `one_at_a_time` is unused.
+    pub(crate) fn with_gateway_rules(
+        &self,
+        (tenant, run): (&Tenant, Option<RunId>),
+        call: Option<&CallRecord>,
+        mut requirements: Requirements,
+    ) -> Requirements {
+        let Some(call) = call else { return requirements };
+        requirements.alone.clear();
+        if let Some((policies, run)) = self.policies(tenant).zip(run) {
+            requirements.holds.retain(|hold| {
+                let rule = &policies.rules[hold.rule];
+                let Some((key, budget)) = rule.approval_after.map(|budget| (key_of(rule), budget)) else {
+                    return true;
+                };
+                let spent = self.budgets.get(&run).and_then(|all| all.get(&key)).copied().unwrap_or(0);
+                // A resend has been counted.
+                spent + u64::from(hold.objects) > u64::from(budget)
+                    && call.charges.iter().all(|(own, _)| *own != key)
+            });
+            requirements.approval =
+                requirements.holds.iter().map(|hold| hold.approval).fold(ApprovalRule::None, stricter);
+        }
+        if call.needs_approval {
+            requirements.approval = ApprovalRule::PerOperation;
+        }
+        requirements
+    }
+
+    fn charges_of(&self, operation: &Operation) -> Option<Vec<(Digest, u32)>> {
+        let rules = &self
+            .policies(&operation.tenant)
+            .filter(|it| it.rules.iter().any(|rule| rule.approval_after.is_some()))?
+            .rules;
+        let holds = self
+            .demand(&operation.tenant, &operation.into(), Some(&self.calls.get(operation.id)?.reach))
+            .ok()?
+            .holds;
+        let budgeted = holds.into_iter().filter(|hold| rules[hold.rule].approval_after.is_some());
+        Some(budgeted.map(|hold| (key_of(&rules[hold.rule]), hold.objects)).collect())
+            .filter(|all: &Vec<_>| !all.is_empty())
+    }
+
+    /// Whether a write that has not begun would start on the budget of a run other than `run`.
+    pub(crate) fn uses_other_runs_budget(&self, operation: &Operation, run: RunId) -> bool {
+        operation.run != Some(run)
+            && operation.approval.is_none()
+            && operation.has_not_begun()
+            && self.charges_of(operation).is_some()
+    }
+
+    /// Counts a write that starts. One that was approved counts too, so that a large batch leaves no budget behind.
+    pub(crate) fn charge_budgets(&mut self, operation: &Operation, run: RunId) {
+        let Some(charges) = self.charges_of(operation) else { return };
+        for (key, objects) in &charges {
+            *self.budgets.get_or_default(&run).get_or_default(key) += u64::from(*objects);
+        }
+        self.calls.update(operation.id, |call| call.charges = charges);
+    }
+
+    /// Whether the start of an unfinished write was counted against a budget.
+    #[must_use]
+    pub fn is_counted(&self, id: OperationId) -> bool {
+        self.calls.get(id).is_some_and(|call| !call.charges.is_empty())
+    }
+
+    /// Uncounts a write that had no effect, because its retry starts again.
+    pub(crate) fn refund_budgets(&mut self, id: OperationId, run: RunId) {
+        let mut charges = Vec::new();
+        self.calls.update(id, |call| charges = core::mem::take(&mut call.charges));
+        for (key, objects) in charges {
+            if let Some(spent) = self.budgets.get_mut(&run).and_then(|all| all.get_mut(&key)) {
+                *spent = spent.saturating_sub(objects.into());
+            }
+        }
+    }
+}

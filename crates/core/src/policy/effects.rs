@@ -1,0 +1,124 @@
+//! Rules follow the effect: a write gets the strictest requirement across everything that it can change.
+use super::{
+    PolicyInput, Requirements,
+    matching::{self, DELETE},
+    stricter,
+};
+use crate::{Refusal, stored::text};
+use alloc::{collections::BTreeMap, string::ToString, vec::Vec};
+use ringfence_protocol::{
+    Action, ResourceId, Scope,
+    api::Actions,
+    api::{ApprovalRule, Json, Policies, RuleCondition},
+    gateway::{MARKER, OperationKind, WriteReach, WriteTarget},
+    refusal::Violation,
+};
+
+/// A rule that requires approval, and the objects for which it does.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Hold {
+    pub(crate) rule: usize,
+    pub(crate) approval: ApprovalRule,
+    pub(crate) regions: Vec<Scope>,
+    /// The number of objects, which is the maximum for the contents of a container.
+    pub(crate) objects: u32,
+}
+
+/// The facts about a write by which `when` is decided.
+#[derive(Default)]
+pub(super) struct Conditions<'a> {
+    /// Those that hold for every object.
+    general: Vec<RuleCondition>,
+    stated: BTreeMap<&'a str, Vec<&'a WriteTarget>>,
+    is_delete_request: bool,
+    /// A gateway of 0.1.2 does not say what kind of push it has.
+    is_unexamined_push: bool,
+}
+
+impl<'a> Conditions<'a> {
+    pub(super) fn new(policies: &Policies, command: Option<&Json>, reach: &'a WriteReach) -> Self {
+        if policies.rules.iter().all(|rule| rule.when.is_none()) {
+            return Self::default();
+        }
+        let command = command
+            .filter(|_| OperationKind::of(command) == OperationKind::Gateway)
+            .map(Json::value)
+            .unwrap_or_default();
+        let (request, mut stated) =
+            (command[MARKER]["request"].as_str().unwrap_or_default(), BTreeMap::<_, Vec<_>>::new());
+        reach.targets.iter().for_each(|target| stated.entry(target.scope.as_str()).or_default().push(target));
+        Self {
+            general: Vec::from_iter(reach.follows_conflict.then_some(RuleCondition::Conflict)),
+            is_delete_request: request.starts_with("DELETE "),
+            is_unexamined_push: stated.is_empty() && request.contains("/git-receive-pack"),
+            stated,
+        }
+    }
+
+    /// Returns those that hold for certain for one of the write's own resources.
+    pub(super) fn of(&self, resource: &ResourceId, action: &Action) -> Vec<RuleCondition> {
+        let deletes = (self.is_delete_request || action.as_str().eq_ignore_ascii_case(DELETE))
+            .then_some(RuleCondition::Delete);
+        let stated =
+            self.stated.get(resource.as_str()).into_iter().flatten().flat_map(|target| &target.conditions);
+        stated.chain(&self.general).copied().chain(deletes).collect()
+    }
+}
+
+impl Requirements {
+    /// Applies a rule's `deny`, and returns its hold if it has one.
+    pub(super) fn meet(
+        &mut self,
+        policies: &Policies,
+        index: usize,
+        region: Scope,
+        is_named: bool,
+    ) -> Result<Option<&mut Hold>, Refusal> {
+        let rule = &policies.rules[index];
+        if rule.deny {
+            return Err(Refusal::Forbidden(
+                Violation::Denied(
+                    text::rule_name(index, &rule.scope),
+                    (!is_named).then(|| region.to_string()),
+                )
+                .into(),
+            ));
+        }
+        let Some(approval) = rule.required_approval().filter(|_| rule.holds_writes()) else {
+            return Ok(None);
+        };
+        if self.holds.iter().all(|hold| hold.rule != index) {
+            self.holds.push(Hold { rule: index, approval, regions: Vec::new(), objects: 0 });
+        }
+        Ok(self.holds.iter_mut().find(|hold| hold.rule == index).map(|hold| {
+            hold.regions.push(region);
+            hold
+        }))
+    }
+
+    /// Adds the rules of the further objects. Their other requirements concern a command that this write does not have.
+    pub(super) fn add_targets(
+        &mut self,
+        policies: &Policies,
+        input: &PolicyInput<'_>,
+        (reach, conditions): (&WriteReach, &Conditions<'_>),
+    ) -> Result<(), Refusal> {
+        let pushed = input.parts.iter().filter(|_| conditions.is_unexamined_push).filter_map(|part| {
+            let target =
+                WriteTarget::new(part.resource.scope(), Actions::new(Vec::from([part.action.clone()]))?);
+            Some(WriteTarget { possible: Vec::from([RuleCondition::Force, RuleCondition::Delete]), ..target })
+        });
+        for target in reach.targets.iter().chain(&pushed.collect::<Vec<_>>()) {
+            for found in matching::of_target(policies, target, &conditions.general) {
+                if let Some(hold) = self.meet(policies, found.index, found.region, false)? {
+                    hold.objects = if target.is_unbounded { u32::MAX } else { hold.objects.max(1) };
+                    self.approval = stricter(hold.approval, self.approval);
+                    if !self.rules.contains(&found.index) {
+                        self.rules.push(found.index);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}

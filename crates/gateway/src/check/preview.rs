@@ -1,0 +1,292 @@
+//! The change that an approver sees: a diff of text or JSON, without secrets and within a limit.
+use super::{Reader, digest, reader::is_missing};
+use crate::{
+    mask::Mask,
+    request::view::{UNSHOWN_BODY, shortened},
+};
+use bytes::Bytes;
+use http::{HeaderMap, Method};
+use ringfence_protocol::{
+    Problem,
+    gateway::{DETAILS, GatewayClaim, RequestView, WriteTarget},
+};
+use serde_json::{Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
+    sync::Arc,
+    time::Duration,
+};
+
+/// A larger object is not compared.
+const MAX_OBJECT_BYTES: usize = 1 << 20;
+const MAX_DIFF_BYTES: usize = 16 << 10;
+const MAX_LINE_BYTES: usize = 500;
+/// After this, the diff is still correct but no longer the shortest.
+const DIFF_TIMEOUT: Duration = Duration::from_millis(50);
+const CONTEXT_LINES: usize = 3;
+pub(super) const UNREADABLE: &str = "The gateway could not read the current object, so no diff is shown.";
+
+/// The findings of a gateway for policy and for an approver.
+#[derive(Default)]
+pub(crate) struct Review {
+    /// Replaces the targets that the request shows by itself.
+    pub(super) targets: Option<Vec<WriteTarget>>,
+    /// Replaces the summary, which the requester can read too.
+    pub(super) summary: Option<String>,
+    pub(super) diff: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    /// The digest of the state that the write would replace.
+    pub(super) state: Option<u64>,
+    /// Whether the diff stands in for a body that is not text.
+    pub(super) shows_body: bool,
+}
+
+/// An object before or after a write.
+pub(super) enum Content {
+    Missing,
+    Bytes(Bytes),
+    Unknown,
+}
+
+impl Content {
+    pub(super) fn of_request(reader: Reader<'_>) -> Self {
+        let call = reader.call();
+        let mut bytes = Vec::new();
+        match call.method {
+            Method::DELETE => Self::Missing,
+            _ if call.body.length() > MAX_OBJECT_BYTES as u64 => Self::Unknown,
+            _ => std::io::Read::read_to_end(&mut call.body.payload().reader(0), &mut bytes)
+                .map_or(Self::Unknown, |_| Self::Bytes(bytes.into())),
+        }
+    }
+
+    /// Also returns the response's `ETag`, which is empty if the object is missing.
+    pub(super) async fn read(
+        reader: Reader<'_>,
+        target: &str,
+        headers: HeaderMap,
+    ) -> Result<(Self, Option<String>), Problem> {
+        let mut bytes = Vec::new();
+        let collect = |chunk: &[u8]| {
+            bytes.extend(chunk);
+            if bytes.len() > MAX_OBJECT_BYTES { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        let response = reader.stream((Method::GET, target), headers, Bytes::new(), collect).await?;
+        let content = match response.status {
+            status if is_missing(status) => Self::Missing,
+            status if status.is_success() && bytes.len() <= MAX_OBJECT_BYTES => Self::Bytes(bytes.into()),
+            _ => Self::Unknown,
+        };
+        Ok((content, super::etag::tag_of(&response).map(str::to_owned)))
+    }
+
+    pub(super) fn text(&self) -> Option<&str> {
+        match self {
+            Self::Missing => Some(""),
+            Self::Bytes(bytes) => str::from_utf8(bytes).ok().filter(|text| !text.contains('\0')),
+            Self::Unknown => None,
+        }
+    }
+
+    pub(super) fn json(&self) -> Option<Value> {
+        if let Self::Missing = self {
+            return Some(Value::Null);
+        }
+        ringfence_protocol::json::value_from_slice(self.text()?.as_bytes())
+            .ok()
+            .filter(|it| it.is_object() || it.is_array())
+    }
+}
+
+/// Each value of a document by its path, and whether it is hidden.
+type Leaves<'a> = BTreeMap<String, (&'a Value, bool)>;
+
+/// The items of a list go by their names if each has its own, so that one new item does not shift the others.
+fn collect<'a>(
+    value: &'a Value,
+    (path, pointer): (String, &mut Vec<String>),
+    hides: &impl Fn(&[String]) -> bool,
+    leaves: &mut Leaves<'a>,
+) {
+    let is_plain =
+        |name: &str| !name.is_empty() && name.chars().all(|it| it.is_alphanumeric() || "-_".contains(it));
+    let item = |name: &str| {
+        if is_plain(name) { format!("{path}[{name}]") } else { format!("{path}[{}]", json!(name)) }
+    };
+    let member = |name: &str| {
+        if is_plain(name) { format!("{path}.{name}").trim_start_matches('.').to_owned() } else { item(name) }
+    };
+    let mut children: Vec<_> = value
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(name, child)| (member(name), name.clone(), child))
+        .collect();
+    if let Some(items) = value.as_array() {
+        let name = |(index, item): (usize, &'a Value)| {
+            item["name"]
+                .as_str()
+                .filter(|_| !hides(&[&pointer[..], &[index.to_string(), "name".into()]].concat()))
+        };
+        let names = items
+            .iter()
+            .enumerate()
+            .map(name)
+            .collect::<Option<Vec<_>>>()
+            .filter(|all| BTreeSet::from_iter(all).len() == all.len());
+        let label = |index: usize| {
+            names.as_ref().map_or_else(|| item(&index.to_string()), |names| item(names[index]))
+        };
+        children
+            .extend(items.iter().enumerate().map(|(index, child)| (label(index), index.to_string(), child)));
+    }
+    if children.is_empty() && !path.is_empty() {
+        leaves.insert(path, (value, hides(pointer)));
+    }
+    for (path, name, child) in children {
+        pointer.push(name);
+        collect(child, (path, pointer), hides, leaves);
+        pointer.pop();
+    }
+}
+
+fn text_diff(mask: &Arc<Mask>, before: &str, after: &str) -> Vec<String> {
+    let (before, after) = (mask.text(before), mask.text(after));
+    // The library would also end a line at a carriage return.
+    let [before, after] = [&before, &after].map(|text| text.split_inclusive('\n').collect::<Vec<_>>());
+    let diff = similar::TextDiff::configure().timeout(DIFF_TIMEOUT).diff_slices(&before, &after);
+    let mut lines = Vec::new();
+    for hunk in diff.unified_diff().context_radius(CONTEXT_LINES).iter_hunks() {
+        lines.push(hunk.header().to_string());
+        lines.extend(
+            hunk.iter_changes()
+                .map(|change| format!("{}{}", change.tag(), change.value().trim_end_matches('\n'))),
+        );
+    }
+    lines
+}
+
+impl Review {
+    pub(super) fn warning(text: impl Into<String>) -> Self {
+        Self { warnings: vec![text.into()], ..Self::default() }
+    }
+
+    pub(super) fn of_text(reader: Reader<'_>, before: &str, after: &str) -> Self {
+        let diff = text_diff(&reader.context.secrets.mask(), before, after);
+        Self { state: (!diff.is_empty()).then(|| digest(before)), diff, ..Self::default() }.or_unchanged()
+    }
+
+    /// The state covers the fields that the write would overwrite. A server may keep changing those that it leaves out.
+    pub(super) fn of_json(reader: Reader<'_>, before: &Value, after: &Value) -> Self {
+        let (mask, hides) = (reader.context.secrets.mask(), reader.call().concealment());
+        let [old, new] = [before, after].map(|value| {
+            let mut leaves = Leaves::new();
+            collect(value, (String::new(), &mut Vec::new()), &hides, &mut leaves);
+            leaves
+        });
+        let (mut diff, mut replaced) = (Vec::new(), Vec::new());
+        for path in BTreeSet::from_iter(old.keys().chain(new.keys()))
+            .into_iter()
+            .filter(|path| old.get(*path) != new.get(*path))
+        {
+            let sides = [old.get(path), new.get(path)];
+            replaced.extend(sides[1].and(sides[0]).map(|(value, _)| json!([path, value])));
+            let is_hidden = sides.iter().flatten().any(|(_, is_hidden)| *is_hidden);
+            if let [Some(old), Some(new)] =
+                sides.map(|side| side.map_or(Some(""), |(value, _)| value.as_str()))
+                && !is_hidden
+                && (old.contains('\n') || new.contains('\n'))
+            {
+                diff.extend(
+                    text_diff(&mask, old, new)
+                        .into_iter()
+                        .map(|line| if line.starts_with("@@") { format!("{line} {path}") } else { line }),
+                );
+                continue;
+            }
+            let shown = |value: &Value| if is_hidden { "(hidden)".to_owned() } else { value.to_string() };
+            diff.extend(
+                ['-', '+']
+                    .into_iter()
+                    .zip(sides)
+                    .filter_map(|(sign, side)| Some(format!("{sign}{path}: {}", shown(side?.0)))),
+            );
+        }
+        Self {
+            state: (!diff.is_empty()).then(|| digest(&json!(replaced).to_string())),
+            diff,
+            ..Self::default()
+        }
+        .or_unchanged()
+    }
+
+    /// Compares two whole objects, as JSON if both are that.
+    pub(super) fn of_content(reader: Reader<'_>, before: &Content, after: &Content) -> Self {
+        // Equal values can be different texts, such as two numbers that round alike.
+        let documents = before.json().zip(after.json()).filter(|(old, new)| old != new);
+        match (documents, before.text().zip(after.text()).filter(|_| !reader.call().restricts_view())) {
+            (Some((old, new)), _) => Self::of_json(reader, &old, &new),
+            (None, Some((old, new))) => Self::of_text(reader, old, new),
+            _ if matches!(before, Content::Missing) => Self::default(),
+            _ => Self::warning(
+                "No diff is shown, because one side is binary, confidential, unreadable or larger than 1 MiB.",
+            ),
+        }
+    }
+
+    fn or_unchanged(mut self) -> Self {
+        if self.diff.is_empty() {
+            self.diff.push("@@ no change".into());
+        }
+        self
+    }
+
+    /// Adds the findings to the claim of the request.
+    pub(crate) fn add_to(mut self, claim: &mut GatewayClaim, mask: &Arc<Mask>) {
+        let (mut view, mut bytes) = (RequestView::of(Some(&claim.command)).unwrap_or_default(), 0);
+        let mut is_shortened = false;
+        for line in self.diff.iter().map(|line| mask.text(line)) {
+            let short = shortened(&line, MAX_LINE_BYTES);
+            bytes += json!(short).to_string().len();
+            if bytes > MAX_DIFF_BYTES {
+                break;
+            }
+            is_shortened |= short != line;
+            view.diff.push(short);
+        }
+        let omitted = self.diff.len() - view.diff.len();
+        self.warnings.extend(
+            (omitted > 0)
+                .then(|| format!("The diff was cut at 16 KiB, and {omitted} more lines are not shown.")),
+        );
+        self.warnings.extend(is_shortened.then(|| "Lines of the diff that end in … were cut.".to_owned()));
+        if let Some(targets) = self.targets {
+            claim.reach.targets = targets;
+        }
+        let unbounded = claim.reach.targets.iter().find(|target| target.is_unbounded);
+        self.warnings.extend(unbounded.map(|target| {
+            format!(
+                "This can {} everything in {}.",
+                if target.conditions.is_empty() { "change" } else { "delete" },
+                target.scope
+            )
+        }));
+        view.warnings.retain(|warning| !(self.shows_body && warning == UNSHOWN_BODY));
+        view.warnings.splice(..0, self.warnings);
+        if let Some(summary) = self.summary {
+            view.summary = shortened(&summary, MAX_LINE_BYTES);
+        }
+        let mut command = claim.command.value();
+        command[DETAILS]["view"] = json!(view);
+        (claim.command, claim.reach.shown_state) = ((&command).into(), self.state);
+    }
+}
+
+/// Returns the members of `current` that a partial update names, so that the others do not seem to be deleted.
+pub(super) fn named_by(current: &Value, update: &Value) -> Value {
+    let (Some(current), Some(update)) = (current.as_object(), update.as_object()) else {
+        return current.clone();
+    };
+    update.iter().filter_map(|(name, new)| Some((name.clone(), named_by(current.get(name)?, new)))).collect()
+}

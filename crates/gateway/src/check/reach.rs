@@ -1,0 +1,134 @@
+//! The targets of a write: everything that it can change, as scopes for policy. Nothing here does I/O.
+use crate::{
+    preset::{
+        Preset,
+        effects::{ANY_SEGMENT, Effect, Values, path_of},
+    },
+    request::{Call, resource_id},
+};
+use ringfence_protocol::{Problem, Scope, api::Actions, api::RuleCondition, gateway::WriteTarget};
+use serde_json::{Value, json};
+
+/// The targets that a request shows by itself.
+#[derive(Default)]
+pub(crate) struct Reach {
+    pub(crate) targets: Vec<WriteTarget>,
+    /// Whether the upstream could narrow them.
+    pub(crate) needs_lookup: bool,
+}
+
+pub(super) fn actions(names: &[&str]) -> Actions {
+    Actions::new(names.iter().filter_map(|name| name.parse().ok()).collect()).unwrap_or(Actions::ANY)
+}
+
+/// Returns the start of the upstream's resources, which edited routes can change.
+pub(super) fn root<'a>(call: &'a Call<'_>) -> &'a str {
+    let of_route = |route: &'a crate::config::Route| {
+        ["/{object}", "/{bucket}", "/{repository}"].iter().find_map(|end| route.resource.strip_suffix(end))
+    };
+    call.upstream.routes.iter().find_map(of_route).unwrap_or(call.name)
+}
+
+/// Returns the scope of a name below `root`.
+pub(super) fn scope(root: &str, (name, is_subtree): (&str, bool)) -> Result<Scope, Problem> {
+    let id = resource_id(&format!("{root}/{name}"))?;
+    let segments = id.as_str().split('/').map(|segment| if segment == ANY_SEGMENT { "*" } else { segment });
+    Ok(Scope::pattern(&segments.chain(is_subtree.then_some("**")).collect::<Vec<_>>().join("/"))
+        .expect("a resource ID with wildcards is a pattern"))
+}
+
+/// Returns the members of the body and the query, and the action as a member of `$action`. One that has two values is `true`.
+fn input_of(call: &Call<'_>) -> Value {
+    let is_parsed = matches!(call.upstream.preset, Some(Preset::Github | Preset::Stripe));
+    let body = if is_parsed { &call.body.bytes[..] } else { &[] };
+    let is_json = body.trim_ascii_start().starts_with(b"{");
+    let mut input = if is_json {
+        ringfence_protocol::json::value_from_slice(body).unwrap_or_default()
+    } else {
+        json!({})
+    };
+    if !input.is_object()
+        || (is_parsed
+            && (call.body.spooled.is_some()
+                || call.headers.contains_key("content-encoding")
+                || body.starts_with(b"--")))
+    {
+        return true.into();
+    }
+    for (name, value) in form_urlencoded::parse(if is_json { &[] } else { body })
+        .chain(form_urlencoded::parse(call.query().as_bytes()))
+    {
+        // Only the presence of a nested field matters.
+        let first = name.split('[').next().unwrap_or_default();
+        input[first] = if input[first].is_null() && first == name { value.into() } else { true.into() };
+    }
+    input["$action"] = json!({call.action().as_str(): true});
+    input
+}
+
+/// Returns the targets of one row.
+pub(super) fn of_effect(
+    call: &Call<'_>,
+    effect: &Effect,
+    input: &Value,
+    values: &Values,
+) -> Result<Vec<WriteTarget>, Problem> {
+    let target = |(name, is_subtree): (String, bool)| {
+        let target = WriteTarget::new(scope(root(call), (&name, is_subtree))?, effect.actions.clone());
+        Ok(WriteTarget {
+            conditions: effect.conditions.clone(),
+            possible: effect.possible.clone(),
+            is_unbounded: effect.unbounded,
+            ..target
+        })
+    };
+    effect.names(input, values).into_iter().map(target).collect()
+}
+
+/// Returns the targets that the preset's table lists for a request. `found` has the values that were looked up.
+pub(super) fn of_table(call: &Call<'_>, preset: Preset, found: &Values) -> Result<Vec<WriteTarget>, Problem> {
+    let (path, input, mut targets) =
+        (path_of(preset, call.path()), std::cell::LazyCell::new(|| input_of(call)), Vec::new());
+    for effect in preset.effects() {
+        let Some(mut values) = effect.lists(call.method.as_str(), &path) else { continue };
+        values.extend(
+            ["object", "repository"]
+                .into_iter()
+                .filter_map(|name| Some((name.to_owned(), call.facts.get(name).first()?.clone()))),
+        );
+        values.extend(found.clone());
+        targets.extend(of_effect(call, effect, &input, &values)?);
+    }
+    Ok(targets)
+}
+
+/// Returns the children that a `WebDAV` request or a deletion takes along, if its resource has any.
+pub(super) fn of_children(call: &Call<'_>) -> Result<Vec<WriteTarget>, Problem> {
+    let (own, mut targets) = (call.resource()?, Vec::new());
+    for resource in [&own]
+        .into_iter()
+        .chain(call.further_resources().0)
+        .filter(|_| call.write_rules(false).covers_children)
+    {
+        let deletes = call.method == "DELETE" || (call.method == "MOVE" && *resource == own);
+        let conditions = Vec::from_iter(deletes.then_some(RuleCondition::Delete));
+        let target = WriteTarget {
+            conditions,
+            ..WriteTarget::new(resource.scope(), actions(&[call.action().as_str()]))
+        };
+        // A trailing slash marks a collection. Without one, only a rule for a child shows that there can be any.
+        let is_unbounded = deletes
+            && call.path().ends_with('/')
+            && call.upstream.routes.iter().any(|route| route.method == "PROPFIND");
+        let min_rule_segments =
+            if is_unbounded { 0 } else { u8::try_from(target.scope.segments() + 1).unwrap_or(u8::MAX) };
+        targets.extend(format!("{resource}/**").parse().map(|scope| WriteTarget {
+            scope,
+            is_unbounded,
+            min_rule_segments,
+            ..target.clone()
+        }));
+        targets.extend((deletes && call.method == "MOVE").then_some(target));
+    }
+    Ok(targets)
+}
