@@ -5,6 +5,7 @@ import { ErrorState } from "../components/states.js";
 import { Text } from "../components/text.js";
 import { Countdown } from "../components/time.js";
 import { gatewayCall } from "../gateway/call.js";
+import { ForcedBadge } from "../gateway/diff.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { hasRole } from "../lib/session.js";
@@ -55,6 +56,7 @@ export function ApprovalCard({ id, entry, list, next, takesFocus, onOpen, onClos
         <div class="row">
           <h2 id=${id} tabindex="-1" ref=${heading}><a href=${urls.approval(id)}><${Text} value=${approvalTitle(approval)} /></a></h2>
           ${gatewayCall(approval.command) && html`<${Badge}>Gateway call<//>`}
+          <${ForcedBadge} call=${gatewayCall(approval.command)} />
         </div>
         <div class="approval-status">
           ${

@@ -2,7 +2,7 @@
 
 import { ActionButton, ConfirmDialog } from "../components/dialog.js";
 import { DefinitionList } from "../components/layout.js";
-import { ResourceLink, RunLink } from "../components/links.js";
+import { ResourceLink } from "../components/links.js";
 import { NextLink } from "../components/split-list.js";
 import { Text } from "../components/text.js";
 import { gatewayCall } from "../gateway/call.js";
@@ -11,12 +11,13 @@ import { write } from "../lib/api.js";
 import { hasRole } from "../lib/session.js";
 import { html } from "../lib/ui.js";
 import { Command } from "../operations/command.js";
-import { isAdmission } from "./details.js";
+import { AllowanceDialog, offerOf } from "./allowance.js";
+import { isAdmission, requestingRun } from "./details.js";
 import { useFurtherResources } from "./resources.js";
 
 /**
  * `approval` is the copy that was displayed at the click. No refresh replaces it.
- * @typedef {{verb: "approve" | "deny", approval: any}} Decision
+ * @typedef {{verb: "approve" | "deny" | "allow", approval: any}} Decision
  */
 
 /** @param {{approval: any, disabled: boolean, onChoose: (decision: Decision) => void}} props */
@@ -24,6 +25,7 @@ export function DecisionButtons({ approval, disabled, onChoose }) {
   if (!hasRole("approver")) return null;
   return html`<div class="actions decision">
     <${ActionButton} tone="danger" disabled=${disabled} onClick=${() => onChoose({ verb: "deny", approval })}>Deny<//>
+    ${offerOf(approval) && html`<${ActionButton} disabled=${disabled} onClick=${() => onChoose({ verb: "allow", approval })}>Allow several<//>`}
     <${ActionButton} tone="primary" disabled=${disabled} onClick=${() => onChoose({ verb: "approve", approval })}>
       ${isAdmission(approval) ? "Admit" : "Approve"}
     <//>
@@ -56,14 +58,14 @@ export function Outcome({ approval }) {
 
 /** @param {{approval: any, further: unknown[], inFull: boolean}} props */
 function Subject({ approval, further, inFull }) {
-  const { command, steps, fingerprint, requested_by_run: runId } = approval;
+  const { command, steps, fingerprint } = approval;
   const effect = approval.effect ?? `${approval.action} ${approval.resource}`;
-  const run = ["Run", runId && html`<${RunLink} id=${runId} />`];
+  const run = ["Run", requestingRun(approval)];
   const call = gatewayCall(command);
   if (call) {
     return html`<${GatewayEffect} call=${call} effect=${effect} />
-      ${inFull && html`<${GatewayRequest} call=${call} />`}
       <${DefinitionList} items=${[run, ["Resource", html`<${ResourceLink} resource=${approval.resource} />`], ...further]} />
+      ${inFull && html`<${GatewayRequest} call=${call} />`}
       <${RawCommand} call=${call} fingerprint=${fingerprint} />`;
   }
   return html`<p class="effect"><${Text} value=${effect} /></p>
@@ -84,10 +86,12 @@ export function DecisionDialog({ decision: { verb, approval }, isPending, onDeci
     onDecided?.(decided.state);
   }
   const further = useFurtherResources(approval);
-  const isIncomplete = verb === "approve" && !further.isComplete;
+  const isIncomplete = verb !== "deny" && !further.isComplete;
   const blocked = isPending
     ? isIncomplete && "You can approve this request once all of its resources are shown."
     : "This approval is no longer pending.";
+  if (verb === "allow")
+    return html`<${AllowanceDialog} approval=${approval} blocked=${blocked} onClose=${onClose} />`;
   const options =
     verb === "approve"
       ? {
@@ -106,7 +110,7 @@ export function DecisionDialog({ decision: { verb, approval }, isPending, onDeci
           onConfirm: (/** @type {string} */ reason) => decide({ reason }),
         };
   return html`<${ConfirmDialog} ...${options} onClose=${onClose} blocked=${blocked}>
-    <${Subject} approval=${approval} further=${further.items} inFull=${verb === "approve"} />
     ${verb === "approve" && approval.reversible === false && html`<p class="irreversible">This action cannot be undone.</p>`}
+    <${Subject} approval=${approval} further=${further.items} inFull=${verb === "approve"} />
   <//>`;
 }

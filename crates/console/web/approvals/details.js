@@ -7,9 +7,9 @@ import { Text } from "../components/text.js";
 import { Time } from "../components/time.js";
 import { gatewayCall } from "../gateway/call.js";
 import { GatewayEffect, GatewayRequest, RawCommand } from "../gateway/request.js";
-import { formatActions } from "../lib/format.js";
 import { html } from "../lib/ui.js";
 import { Command } from "../operations/command.js";
+import { AllowanceTerms } from "./allowance.js";
 import { useFurtherResources } from "./resources.js";
 
 /**
@@ -97,21 +97,18 @@ function facts(approval, further) {
   ];
 }
 
-/** @param {{allowance: any}} props */
-const Allowance = ({ allowance }) =>
-  html`<${DefinitionList} items=${[
-    ["Run", html`<${RunLink} id=${allowance.run} />`],
-    ["Scopes", html`<${Text} mono value=${allowance.scopes.join(", ")} />`],
-    ["Actions", formatActions(allowance.actions)],
-    ["Operations left", allowance.left],
-  ]} />`;
+/**
+ * The request keeps the run's name after the run is evicted.
+ * @param {any} approval
+ */
+export const requestingRun = ({ requested_by_run: run, command }) =>
+  run && html`<${RunLink} id=${run} name=${gatewayCall(command)?.view?.run_name} />`;
 
 /** @param {{approval: any}} props */
 function Facts({ approval }) {
-  const run = approval.requested_by_run;
   const further = useFurtherResources(approval);
   return html`<${DefinitionList} items=${[
-    ["Run", run && html`<${RunLink} id=${run} />`],
+    ["Run", !gatewayCall(approval.command) && requestingRun(approval)],
     ["Requested by", html`<${Text} value=${approval.requested_by} />`],
     ["Requested at", html`<${Time} value=${approval.requested_at} />`],
     ...facts(approval, further.items),
@@ -120,6 +117,7 @@ function Facts({ approval }) {
 
 /** @param {{approval: any, call: import("../gateway/call.js").Call}} props */
 const GatewayApproval = ({ approval, call }) => html`<div class="stack">
+  <${DefinitionList} items=${[["Run", requestingRun(approval)]]} />
   <${GatewayEffect} call=${call} effect=${approval.effect} />
   <div class="review"><${GatewayRequest} call=${call} /><${Facts} approval=${approval} /></div>
   <${RawCommand} call=${call} fingerprint=${approval.fingerprint} />
@@ -127,7 +125,7 @@ const GatewayApproval = ({ approval, call }) => html`<div class="stack">
 
 /** @param {{approval: any}} props */
 export function ApprovalDetails({ approval }) {
-  if (approval.allowance) return html`<${Allowance} allowance=${approval.allowance} />`;
+  if (approval.allowance) return html`<${AllowanceTerms} ...${approval.allowance} />`;
   const call = gatewayCall(approval.command);
   if (call) return html`<${GatewayApproval} approval=${approval} call=${call} />`;
   return html`<div class="stack">

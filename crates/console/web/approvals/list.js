@@ -5,6 +5,8 @@ import { FilterInput } from "../components/filter.js";
 import { ListRow } from "../components/split-list.js";
 import { Text } from "../components/text.js";
 import { Countdown } from "../components/time.js";
+import { gatewayCall } from "../gateway/call.js";
+import { ForcedBadge } from "../gateway/diff.js";
 import { shortId } from "../lib/format.js";
 import { abridge } from "../lib/text.js";
 import { html } from "../lib/ui.js";
@@ -32,6 +34,7 @@ export function RequestRow({ approval, runName, state, href, isOpen, receivedAt 
     }`;
   return html`<${ListRow} id=${approval.id} href=${href} isOpen=${isOpen} isClosed=${!isPending} status=${status}
     title=${html`<${Text} ordered value=${abridge(effect)} />`} origin=${origin}>
+    <${ForcedBadge} call=${gatewayCall(approval.command)} />${" "}
     ${hasWarning(approval) && html`<${Badge} tone="warning">Warning<//>`}${" "}
     ${approval.reversible === false && html`<${Badge} tone="danger">Irreversible<//>`}
   <//>`;

@@ -89,12 +89,14 @@ export function ConfirmDialog(props) {
         </p>
       </div>`
       }
-      ${error && html`<${WriteError} error=${error} />`}
-      ${blocked && !busy && html`<${Notice} tone="warning" role="alert">${blocked}<//>`}
-      ${!live && html`<${Notice} tone="danger" role="alert">The cluster is unavailable. You can continue when it is back.<//>`}
-      <div class="actions end">
-        <button type="button" class="button" disabled=${busy} onClick=${() => dialog.current?.close()}>Cancel</button>
-        <button class="button solid ${tone}" disabled=${disabled} aria-disabled=${busy}>${confirmLabel}</button>
+      <div class="stack dialog-footer">
+        ${error && html`<${WriteError} error=${error} />`}
+        ${blocked && !busy && html`<${Notice} tone="warning" role="alert">${blocked}<//>`}
+        ${!live && html`<${Notice} tone="danger" role="alert">The cluster is unavailable. You can continue when it is back.<//>`}
+        <div class="actions end">
+          <button type="button" class="button" disabled=${busy} onClick=${() => dialog.current?.close()}>Cancel</button>
+          <button class="button solid ${tone}" disabled=${disabled} aria-disabled=${busy}>${confirmLabel}</button>
+        </div>
       </div>
     </form>
   </dialog>`;

@@ -2,6 +2,7 @@
 
 import { get, withQuery } from "../lib/api.js";
 import { usePoll } from "../lib/poll.js";
+import { hasRole } from "../lib/session.js";
 import { html, useMemo } from "../lib/ui.js";
 import { mergeRecords } from "./records.js";
 
@@ -69,6 +70,14 @@ export function useJournal(path, params, intervalMs = 5000) {
   }
   return { ...query, loadOlder };
 }
+
+/**
+ * Returns the path and filter of a run's records. Only the audit search still works after the run is evicted.
+ * @param {string} run
+ * @returns {[string, import("../lib/api.js").Params]}
+ */
+export const runJournal = (run) =>
+  hasRole("auditor") ? ["/v1/audit", { run }] : [`/v1/runs/${encodeURIComponent(run)}/journal`, {}];
 
 /** @param {{journal: Journal}} props */
 export const LoadOlderButton = ({ journal }) =>

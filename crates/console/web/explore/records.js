@@ -107,6 +107,7 @@ export const wasNotSent = (record) =>
 function describeStep(step) {
   const { event, stage, to_state: state } = step;
   if (wasNotSent(step)) return "Write rejected";
+  if (step.operation == null) return "Write needs a lookup at the upstream";
   if (state == null) return "Write waits for an identical request";
   if (event === "operation.create") return stage === "replayed" ? "Write retried" : "Write requested";
   if (step.fence != null) return "Write started";

@@ -14,8 +14,9 @@ import { urls } from "../lib/router.js";
 import { hasRole } from "../lib/session.js";
 import { html } from "../lib/ui.js";
 import { RevokeRunButton } from "./actions.js";
+import { RunChanges } from "./changes/index.js";
 import { DialogHost } from "./dialog-host.js";
-import { useJournal } from "./journal.js";
+import { runJournal, useJournal } from "./journal.js";
 import { useRun } from "./queries.js";
 import { JournalTable } from "./record-table.js";
 import { endReason } from "./records.js";
@@ -92,10 +93,7 @@ function RunObjects({ title, path, run, columns, empty }) {
 
 /** @param {{id: string}} props */
 function RunJournal({ id }) {
-  // Unlike the run's own route, the audit search also works after the run is evicted.
-  const [path, filter] = hasRole("auditor")
-    ? ["/v1/audit", { run: id }]
-    : [`/v1/runs/${encodeURIComponent(id)}/journal`, {}];
+  const [path, filter] = runJournal(id);
   const journal = useJournal(path, { ...filter, limit: 100 });
   return html`<${JournalTable} journal=${journal}>The journal retains no record of this run in your tenant.<//>`;
 }
@@ -116,6 +114,7 @@ export function RunPage({ id }) {
         : html`<div class="card"><${EmptyState} icon="search" title="This run is not available">
           It belongs to another tenant, or it ended and is no longer retained. The journal outlasts it.
         <//></div>`}<//>
+    ${run !== undefined && html`<${RunChanges} id=${id} isActive=${run?.state === "active"} />`}
     ${
       run &&
       html`<${RunObjects} title="Leases" path="/v1/leases" run=${id} columns=${LEASE_COLUMNS}

@@ -14,7 +14,8 @@ import { RECEIPT, writeOutcome } from "./records.js";
  */
 
 /** @param {AuditRecord} record */
-export const isClaim = (record) => record.event === "operation.create" && record.stage !== "rejected";
+export const isClaim = (record) =>
+  record.event === "operation.create" && record.stage !== "rejected" && record.operation != null;
 
 /** @param {AuditRecord} record */
 export const isApplied = (record) => record.event === RECEIPT && writeOutcome(record) === "accepted";
@@ -75,7 +76,7 @@ function matchReceipts(records) {
   for (const record of records) {
     const [key, command] = [keyOf(record), commandOf(record)];
     if (record.event !== RECEIPT) {
-      if (isClaim(record) && record.operation && !claims.has(record.operation)) {
+      if (isClaim(record) && !claims.has(record.operation)) {
         claims.set(record.operation, record);
         for (const name of [key, command]) if (name) latest.set(name, record);
       }

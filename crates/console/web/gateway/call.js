@@ -24,6 +24,9 @@ const MARKER = "$gateway";
  * @property {string[]} [hidden]
  * @property {string[]} [missing]
  * @property {string[]} [warnings]
+ * @property {string} [run_name]
+ * @property {string[]} [diff] The lines of a unified diff. Only approvers and auditors get it.
+ * @property {{scopes: string[], actions: string[], objects: number}} [allowance] One that would cover the request.
  */
 
 /**

@@ -6,6 +6,7 @@ import { JsonView, Text } from "../components/text.js";
 import { formatBytes, plural } from "../lib/format.js";
 import { html } from "../lib/ui.js";
 import { hasUnlistedSelection } from "./call.js";
+import { Diff } from "./diff.js";
 import { Folded, Line, Lines, Names, Pairs, Part } from "./parts.js";
 
 /** @typedef {import("./call.js").Call} Call */
@@ -93,9 +94,10 @@ export function GatewayRequest({ call }) {
     ([name, value]) => !(view.body_bytes && name === "content-type" && value === view.body_type),
   );
   return html`<div class="stack request">
+    ${view.diff && html`<${Diff} lines=${view.diff} />`}
     <${Destination} call=${call} />
     <${Pairs} label=${isHttp ? "Fields" : "Arguments"} pairs=${fields} />
-    ${view.text && html`<${Part} label="Body"><${Lines} value=${view.text} /><//>`}
+    ${view.text && html`<${view.diff ? Folded : Part} label="Body"><${Lines} value=${view.text} /><//>`}
     ${hasUnlistedSelection(call) && html`<${Part} label="Fields that the route selects"><${JsonView} value=${call.selected} /><//>`}
     ${hidden.length > 0 && html`<${Part} label="Hidden fields: sent, but not shown"><${Names} names=${hidden} /><//>`}
     ${isHttp && html`<${BodyFacts} view=${view} />`}

@@ -34,18 +34,26 @@ function Requirements({ rule }) {
 }
 
 /** @param {{rule: any}} props */
-function ApprovalRule({ rule: { approval, approve_within_ms: within } }) {
+function ApprovalRule({ rule }) {
+  if (rule.deny) return html`<${Badge} tone="danger">Denied<//>`;
+  const { approval_after: budget, approve_within_ms: within } = rule;
+  const approval = rule.approval ?? (budget == null ? null : "per_run");
   if (!approval || approval === "none")
     return html`<span class="muted">${approval ? "None" : "Rollbacks only"}</span>`;
   return html`<${Badge} tone="warning">${humanize(approval)}<//>
+    ${budget != null && html`<div class="small muted">after ${plural(budget, "object")} per run</div>`}
     ${within && html`<div class="small muted">within ${formatDuration(within)}</div>`}`;
 }
+
+/** @param {{rule: any}} props */
+const Actions = ({ rule: { actions, when } }) =>
+  html`${formatActions(actions)}${when && html`<div class="small">when <strong>${when.join(" or ")}</strong></div>`}`;
 
 /** @type {{label: string, class?: string, cell: (rule: any) => unknown}[]} */
 const COLUMNS = [
   { label: "Rule", class: "nowrap", cell: (rule) => rule.number },
   { label: "Scope", cell: (rule) => html`<${Text} mono value=${rule.scope} />` },
-  { label: "Actions", cell: (rule) => formatActions(rule.actions) },
+  { label: "Actions", cell: (rule) => html`<${Actions} rule=${rule} />` },
   { label: "Approval", cell: (rule) => html`<${ApprovalRule} rule=${rule} />` },
   { label: "Requirements", cell: (rule) => html`<${Requirements} rule=${rule} />` },
 ];
@@ -85,6 +93,6 @@ function Policies({ policies }) {
 export function PoliciesPage() {
   const query = useApi("/v1/policies");
   return html`<${PageHeader} title="Policies"
-      description=${html`The first rule that matches a resource and action applies. An admin changes them with <code>ringfence policy put</code>.`} />
+      description=${html`The first rule that matches a resource, action and condition applies. An admin changes them with <code>ringfence policy put</code>.`} />
     <${Loaded} query=${query}>${(/** @type {any} */ policies) => html`<${Policies} policies=${policies} />`}<//>`;
 }

@@ -11,7 +11,7 @@ import { RECEIPT, describe, endReason, facts, version, wasNotSent } from "../rec
  * @typedef {object} Explanation
  * @property {string} text
  * @property {{ run: string, record: AuditRecord, span?: Span }} [cause] The earlier write or grant that led to
- *   a rejection.
+ *   a rejection, or that was overwritten.
  */
 
 const LATE = "The receipt arrived later, so the journal does not show whether the lease was still held.";
@@ -103,16 +103,35 @@ function leaseConflict({ seq, run, resources }, { spans }, nameOf) {
 const CAUSES = { stale_fence: staleFence, stale_version: staleVersion, write_set_conflict: leaseConflict };
 
 /**
+ * @param {import("./evidence.js").UnseenChange} change
+ * @param {NameOf} nameOf
+ */
+function overwrite({ resource, origin, run, fields }, nameOf) {
+  const verb = origin === "run" || origin === "outside" ? "Overwrote" : "May have overwritten";
+  const author = run ? ` by ${nameOf(run)}` : origin === "outside" ? " from outside ringfence" : "";
+  const parts = fields.length > 0 ? ` (fields: ${fields.join(", ")})` : "";
+  return `${verb} a change of ${resource}${author} that this run had not seen${parts}. The upstream is set to warn only.`;
+}
+
+/**
  * @param {Mark} mark
  * @param {History} history
  * @param {NameOf} nameOf
  * @returns {Explanation}
  */
-export function explainMark({ kind, record, records }, history, nameOf) {
+export function explainMark({ kind, record, records, replaced, change }, history, nameOf) {
+  if (kind === "outside")
+    return { text: "Changed outside ringfence, at some time before the gateway noticed it here." };
+  if (kind === "read")
+    return { text: `Read ${record.resource} before the conflict (${record.method} ${record.route}).` };
+  if (replaced) return { text: overwrite(replaced, nameOf), cause: change };
   const times = records.length > 1 ? ` ${records.length} times` : "";
   const { error } = record;
   if (wasNotSent(record)) {
-    return { text: `Write rejected${times} (${record.method} ${record.route}): ${record.reason}.` };
+    return {
+      text: `Write rejected${times} (${record.method} ${record.route}): ${record.reason}.`,
+      cause: change,
+    };
   }
   if (error && (kind === "rejected" || kind === "conflict")) {
     const { text, cause } = Object.hasOwn(CAUSES, error)

@@ -1,9 +1,11 @@
 // Reconstructs the leases and writes of one resource from its audit records.
 
 import { RECEIPT, isWriteStep, writeIdentity, writeOutcome } from "../records.js";
+import { completeConflicts } from "./conflicts.js";
 import { placeReceipts } from "./late-receipts.js";
 
 /** @import { AuditRecord, Holder } from "../types.js" */
+/** @import { Evidence, UnseenChange } from "./evidence.js" */
 
 /**
  * The wait and the hold of one lease. A missing start precedes the loaded records.
@@ -20,12 +22,14 @@ import { placeReceipts } from "./late-receipts.js";
  */
 
 /**
- * One write or rejected lease request, or several consecutive ones that are alike.
+ * One write, read or rejected lease request, or several consecutive ones that are alike.
  * @typedef {object} Mark
- * @property {import("../records.js").WriteOutcome | "conflict"} kind
+ * @property {import("../records.js").WriteOutcome | "conflict" | "overwrite" | "outside" | "read"} kind
  * @property {string} run Empty if the record names no run.
  * @property {import("./late-receipts.js").PlacedRecord} record The last of `records`.
  * @property {AuditRecord[]} records
+ * @property {UnseenChange} [replaced] The change that an overwrite replaced.
+ * @property {Mark} [change] The mark of the change that a gateway write conflicted with.
  */
 
 /** @typedef {{ spans: Span[], marks: Mark[] }} History */
@@ -94,8 +98,9 @@ function coveredByReceipt(records) {
 /**
  * @param {AuditRecord[]} records
  * @param {Span[]} spans
+ * @param {Evidence} evidence
  */
-function findMarks(records, spans) {
+function findMarks(records, spans, evidence) {
   const boundaries = new Set(spans.flatMap((span) => [span.queued, span.granted, span.ended]));
   const isCovered = coveredByReceipt(records);
   const writes = new Set();
@@ -112,7 +117,9 @@ function findMarks(records, spans) {
     if (identity && writes.has(identity)) continue;
     writes.add(identity);
     const run = record.run ?? "";
+    const replaced = kind === "accepted" ? evidence.get(record.operation)?.replaced : undefined;
     const isAlike =
+      !replaced &&
       last?.record.error === record.error &&
       last?.record.fence === record.fence &&
       (!isWriteStep(record) || last?.record.reason === record.reason);
@@ -120,7 +127,7 @@ function findMarks(records, spans) {
       last.record = record;
       last.records.push(record);
     } else {
-      last = { kind, run, record, records: [record] };
+      last = { kind: replaced ? "overwrite" : kind, run, record, records: [record], replaced };
       marks.push(last);
     }
   }
@@ -130,9 +137,10 @@ function findMarks(records, spans) {
 /**
  * @param {AuditRecord[]} records Oldest first.
  * @param {Holder[]} earlierHolders Current holders, if older records exist that may contain their grants.
+ * @param {Evidence} evidence
  * @returns {History}
  */
-export function reconstruct(records, earlierHolders) {
+export function reconstruct(records, earlierHolders, evidence) {
   const byLease = findSpans(records);
   const firstFence = Math.min(...[...byLease.values()].flatMap((span) => (span.granted && span.fence) || []));
   /** @type {Span[]} */
@@ -140,5 +148,6 @@ export function reconstruct(records, earlierHolders) {
     .filter(({ lease, fence }) => !byLease.has(lease) && fence < firstFence)
     .map(({ lease, run, fence }) => ({ lease, run, fence, waited: false }));
   const spans = [...earlier, ...byLease.values()];
-  return { spans, marks: findMarks(placeReceipts(records, byLease), spans) };
+  const marks = findMarks(placeReceipts(records, byLease), spans, evidence);
+  return { spans, marks: completeConflicts(marks, records, evidence) };
 }

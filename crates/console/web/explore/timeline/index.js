@@ -1,7 +1,6 @@
-// The timeline of a resource: a picture, the explanations of its rejections, and an equivalent table.
+// The timeline of a resource: a picture, the explanations of its conflicts, and an equivalent table.
 
 import { Section } from "../../components/layout.js";
-import { RunLink } from "../../components/links.js";
 import { EmptyState, Loaded } from "../../components/states.js";
 import { Table } from "../../components/table.js";
 import { Text } from "../../components/text.js";
@@ -12,9 +11,11 @@ import { html, useMemo, useState } from "../../lib/ui.js";
 import { LoadOlderButton, useJournal } from "../journal.js";
 import { subtreeRoot } from "../queries.js";
 import { RecordLinks } from "../record-table.js";
+import { OUTSIDE } from "./conflicts.js";
+import { useEvidence } from "./evidence.js";
 import { explainMark, explainSpan } from "./explain.js";
 import { reconstruct } from "./history.js";
-import { Picture } from "./picture.js";
+import { LaneName, Picture } from "./picture.js";
 import { MarkIcon, SHAPES } from "./shapes.js";
 
 /** @import { AuditRecord, Holder } from "../types.js" */
@@ -34,7 +35,7 @@ import { MarkIcon, SHAPES } from "./shapes.js";
  */
 
 const PAGE_SIZE = 100;
-const MAX_REJECTIONS = 5;
+const MAX_CONFLICTS = 5;
 const OWN_TIMELINES = "Leases and writes on resources within this scope are on their own timelines.";
 
 /**
@@ -45,6 +46,7 @@ const OWN_TIMELINES = "Leases and writes on resources within this scope are on t
 function itemsOf(history, findName) {
   /** @param {string} run */
   function nameOf(run) {
+    if (run === OUTSIDE) return "an outside writer";
     const name = run && findName(run);
     return name ? `“${name}”` : shortId(run) || "an unnamed run";
   }
@@ -80,7 +82,7 @@ const Note = ({ item }) => html`
   <div>
     <${Text} value=${item.text} />
     <div class="record-links small muted">
-      ${item.run && html`<${RunLink} id=${item.run} />`}
+      ${item.run && html`<${LaneName} run=${item.run} />`}
       ${item.record && html`<${Time} millis value=${item.record.at} />`}
       <${ItemLinks} item=${item} />
     </div>
@@ -95,15 +97,17 @@ function Legend({ marks }) {
     ${[...new Set([...kinds, ...marks.map((mark) => mark.kind)])].map(
       (kind) => html`<li><${MarkIcon} kind=${kind} />${SHAPES[kind].label}</li>`,
     )}
-    <li><span class="swatch cause" />Cause of a rejection</li>
+    <li><span class="swatch cause" />Cause of a conflict</li>
   </ul>`;
 }
 
 /** @param {{history: History, items: Item[]}} props */
 function ExplainedPicture({ history, items }) {
   const [selectedId, select] = useState("");
-  const rejections = items.filter(({ mark }) => mark?.kind === "rejected" || mark?.kind === "conflict");
-  const shown = rejections.slice(-MAX_REJECTIONS);
+  const conflicts = items.filter(({ mark }) =>
+    ["rejected", "conflict", "overwrite"].includes(mark?.kind ?? ""),
+  );
+  const shown = conflicts.slice(-MAX_CONFLICTS);
   const selected = items.find(({ id }) => id === selectedId) ?? shown.at(-1) ?? items[items.length - 1];
   return html`
     <${Picture} history=${history} items=${items} selected=${selected} onSelect=${select} />
@@ -113,14 +117,14 @@ function ExplainedPicture({ history, items }) {
         (item) =>
           html`<li key=${item.id} class=${item === selected ? "selected" : null}><${Note} item=${item} /></li>`,
       )}
-      ${rejections.length > shown.length && html`<li class="muted">The table explains ${plural(rejections.length - shown.length, "earlier rejection")}.</li>`}
+      ${conflicts.length > shown.length && html`<li class="muted">The table explains ${plural(conflicts.length - shown.length, "earlier conflict")}.</li>`}
     </ul>`;
 }
 
 /** @type {{label: string, cell: (item: Item) => unknown}[]} */
 const COLUMNS = [
   { label: "Time", cell: ({ record }) => (record ? html`<${Time} millis value=${record.at} />` : "Earlier") },
-  { label: "Run", cell: ({ run }) => run && html`<${RunLink} id=${run} />` },
+  { label: "Run", cell: ({ run }) => run && html`<${LaneName} run=${run} />` },
   {
     label: "Event",
     cell: (item) =>
@@ -137,9 +141,10 @@ const COLUMNS = [
 function Content({ resource, excerpt: { records, olderCursor }, holders, asTable }) {
   const findName = useRunNames();
   const earlier = olderCursor ? holders : [];
+  const { evidence, hasFailed } = useEvidence(records);
   const history = useMemo(
-    () => reconstruct(records, earlier),
-    [records, earlier.map(({ lease }) => lease).join()],
+    () => reconstruct(records, earlier, evidence),
+    [records, evidence, earlier.map(({ lease }) => lease).join()],
   );
   const items = itemsOf(history, findName);
   if (items.length === 0 && !olderCursor && subtreeRoot(resource)) {
@@ -156,6 +161,7 @@ function Content({ resource, excerpt: { records, olderCursor }, holders, asTable
       ${olderCursor ? "The newest" : "All"} ${plural(records.length, "record")}, in journal order and not to scale.
       Receipts arrive late, so a write's time is that of its receipt and its position is approximate.
       Unreported writes are missing.
+      ${hasFailed && html`${" "}<strong>Overwrites and reads could not be loaded, so some may not be marked.</strong>`}
       ${subtreeRoot(resource) && ` ${OWN_TIMELINES}`}
     </p>
   </div>`;

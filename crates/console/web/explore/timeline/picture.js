@@ -3,6 +3,7 @@
 import { RunLink } from "../../components/links.js";
 import { formatDuration, formatTime } from "../../lib/format.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../../lib/ui.js";
+import { OUTSIDE } from "./conflicts.js";
 import { LANE_HEIGHT, barLabel, endCaption, layOut, markCaption, widthOf } from "./layout.js";
 import { Shape } from "./shapes.js";
 
@@ -21,6 +22,12 @@ const CAPTION_Y = 27;
  * @param {string} run
  */
 const yOf = (layout, run) => layout.lanes.indexOf(run) * LANE_HEIGHT + CENTER;
+
+/** @param {{run: string}} props */
+export const LaneName = ({ run }) =>
+  run && run !== OUTSIDE
+    ? html`<${RunLink} id=${run} />`
+    : html`<span class="muted">${run ? "Outside ringfence" : "No run named"}</span>`;
 
 /** @param {{layout: Layout}} props */
 function Axis({ layout: { width, ticks, gaps } }) {
@@ -154,7 +161,7 @@ export function Picture({ history, items, selected, onSelect }) {
     <ul class="plain-list timeline-lanes">
       ${layout.lanes.map(
         (run) => html`<li key=${run} style=${{ height: `${LANE_HEIGHT}px` }}>
-          ${run ? html`<${RunLink} id=${run} />` : html`<span class="muted">No run named</span>`}
+          <${LaneName} run=${run} />
         </li>`,
       )}
     </ul>

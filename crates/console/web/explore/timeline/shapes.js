@@ -13,6 +13,17 @@ export const SHAPES = {
   rejected: { label: "Rejected", outline: "M-8.5-8.5h17v17h-17z", symbol: "M-4-4l8 8M4-4l-8 8" },
   unknown: { label: "Outcome unknown", outline: "M0-11l11 20h-22z", symbol: "M0-3v4M0 5v.1" },
   conflict: { label: "Lease request rejected", outline: "M-5-9h10l5 9-5 9h-10l-5-9z", symbol: "M-4.5 0h9" },
+  read: {
+    label: "Read before a conflict",
+    outline: "M-11 0q11-15 22 0-11 15-22 0z",
+    symbol: "M0-1a1 1 0 1 0 .1 0",
+  },
+  outside: { label: "Outside change", outline: "M0 11l11-20h-22z", symbol: "M0-6v7M-3-2l3 3 3-3" },
+  overwrite: {
+    label: "Overwrite with a warning",
+    outline: "M0-10l10 7-4 12h-12l-4-12z",
+    symbol: "M0-4v4M0 4.5v.1",
+  },
 };
 
 /** @param {{kind: Kind}} props */

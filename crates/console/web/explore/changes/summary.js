@@ -1,0 +1,87 @@
+// Sums up a run's operations and audit records, by the rules of `ringfence run changes`.
+
+import { RECEIPT } from "../records.js";
+
+/** @import { AuditRecord } from "../types.js" */
+
+/** @typedef {{kind: string, resource: string, action: string | null, detail: string | null}} Use */
+/** @typedef {Use & {count: number}} Change */
+
+export const KINDS = ["changed", "unknown", "pending", "failed", "rejected", "leased", "read"];
+const ADMISSION_PREFIX = "ringfence/runs/";
+
+/** @type {Record<string, string>} */
+const KIND_BY_STATE = {
+  succeeded: "changed",
+  running: "unknown",
+  unknown: "unknown",
+  failed: "failed",
+  canceled: "rejected",
+  queued: "pending",
+  awaiting_approval: "pending",
+};
+
+/** @type {(kind: string, resources: string[], action?: string | null, detail?: string | null) => Use[]} */
+const uses = (kind, resources, action = null, detail = null) =>
+  resources
+    .filter((resource) => !resource.startsWith(ADMISSION_PREFIX))
+    .map((resource) => ({ kind, resource, action, detail }));
+
+/**
+ * @param {AuditRecord} record
+ * @param {boolean} isRetained Whether its operation was loaded, which has more details.
+ */
+function kindOf({ stage, event, error, to_state: state }, isRetained) {
+  if (stage === "replayed") return null;
+  if (stage === "rejected") return "rejected";
+  if (event === "gateway.read") return "read";
+  if (event === "lease.acquire") return "leased";
+  const isApplied = state === "succeeded" || (stage === "completed" && event === RECEIPT && !error);
+  return isApplied && !isRetained ? "changed" : null;
+}
+
+/**
+ * @param {any} operation
+ * @param {boolean} hasRejection Whether an audit record already shows it as rejected.
+ */
+function usesOf(operation, hasRejection) {
+  const { state, resource, action, other_resources: others = [], sources = [] } = operation;
+  if (hasRejection && ["canceled", "queued"].includes(state)) return [];
+  const kind = KIND_BY_STATE[state];
+  const steps = (operation.steps ?? []).map((/** @type {{resource: string}} */ step) => step.resource);
+  const detail = operation.check?.unseen_change ? "replaced an unseen change" : operation.cancel_reason;
+  return [
+    ...uses(kind, [resource, ...steps, ...others], action, detail),
+    ...uses("read", kind === "rejected" ? [] : sources),
+  ];
+}
+
+/** @param {Use[]} all */
+function count(all) {
+  /** @type {Map<string, Change>} */
+  const changes = new Map();
+  for (const use of all) {
+    const key = [KINDS.indexOf(use.kind), use.resource, use.action, use.detail].join("\0");
+    changes.set(key, { ...use, count: (changes.get(key)?.count ?? 0) + 1 });
+  }
+  return [...changes].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, change]) => change);
+}
+
+/**
+ * @param {any[]} operations
+ * @param {AuditRecord[]} records Oldest first.
+ * @returns {Change[]}
+ */
+export function summarize(operations, records) {
+  const retained = new Set(operations.map(({ id }) => id));
+  const recorded = new Set();
+  const ofRecords = records.flatMap((record) => {
+    const { operation, resource, resources, action, error } = record;
+    const kind = kindOf(record, retained.has(operation));
+    if (!kind || (operation && recorded.has(`${kind} ${operation}`))) return [];
+    recorded.add(`${kind} ${operation}`);
+    return uses(kind, resources?.length ? resources : resource ? [resource] : [], action, error);
+  });
+  const ofOperations = operations.flatMap((each) => usesOf(each, recorded.has(`rejected ${each.id}`)));
+  return count([...ofRecords, ...ofOperations]);
+}
