@@ -5,6 +5,7 @@ from contextlib import closing
 
 import pytest
 
+from guard.support import claims_of, set_rules
 from harness import wait_until
 
 from .levels import wait_level_raised
@@ -107,6 +108,18 @@ def test_the_guard_accepts_an_approval_statement(cluster, workload, old, make_se
     assert_statement_admits_write(
         service, **approve_release(workload.api("holder"), workload.api("approver"))
     )
+
+
+def test_the_guard_is_bound_by_deny_and_patterns(make_cluster, old, make_service):
+    cluster, policy = make_cluster(1), {"destinations": [], "severity": "low"}
+    rules = [{"scope": "*/*/*", "approval": "none"}, {"scope": "*/*", "when": ["delete"], "deny": True}]
+    set_rules(cluster, *rules)
+    service, path = make_service("notification-policy", cluster, binaries=old), "/v1/notification-policies/a"
+    grant = cluster.run().acquire("notification-policy/a/**")["grant"]
+    assert "p" in claims_of(grant)["rules"][0]
+    assert service.write("PUT", path, grant, policy, {"If-None-Match": "*"}).is_success
+    deletion = service.write("DELETE", path, grant, None, {"If-Match": '"1"'})
+    assert deletion.json()["error"] == "approval_required"
 
 
 @pytest.mark.parametrize("store", TARGETS)

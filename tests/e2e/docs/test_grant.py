@@ -48,7 +48,7 @@ def entries(claims):
 
 
 def covers(scope, resource):
-    return f"{resource}/".startswith(scope[:-2]) if scope.endswith("/**") else scope == resource
+    return re.fullmatch(re.escape(scope).replace(r"/\*\*", "(/.+)?").replace(r"\*", "[^/]+"), resource)
 
 
 def overlap(first, second):
@@ -64,7 +64,7 @@ def needs_approval(claims, entry, resource, action):
     if not matches(entry.get("apr", []), action, ignore_case=True):
         return False
     for rule in claims.get("rules", []):
-        if covers(rule["s"], resource) and matches(rule.get("a", ["*"]), action, rule["apr"]):
+        if covers(rule.get("p", rule["s"]), resource) and matches(rule.get("a", ["*"]), action, rule["apr"]):
             return rule["apr"]
     return "rules" not in claims
 
@@ -105,7 +105,8 @@ def test_signature(cluster):
 def test_scope_action_and_approval(cluster):
     install(
         cluster,
-        {"scope": "site/a/prod/tmp", "approval": "none"},
+        {"scope": "site/*/*/tmp", "approval": "none"},
+        {"scope": "site/a/*", "when": ["delete"], "deny": True},
         {"scope": "site/a/prod/**", "actions": ["put"], "approval": "per_operation"},
     )
     write_set = [

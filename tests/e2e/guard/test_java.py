@@ -12,7 +12,7 @@ from sdk_guard.support import CURRENT, approve, revoke, temporary_database
 
 from .java import SOURCES, javac, serve
 from .proxies import nginx
-from .support import COMMAND, CREATE, PREVIEW, claims_of, error_of, migrations
+from .support import COMMAND, CREATE, PREVIEW, claims_of, error_of, migrations, set_rules
 
 ROUTES = (REPOSITORY / "examples/collide/releases.yaml").read_text()
 REQUIRED = "follows_revocations: true"
@@ -147,6 +147,13 @@ def test_approval_admits_only_its_command(releases, cluster, run, name):
     assert error_of(releases.put(name, grant, CREATE)) == (409, "approval_required")
     assert error_of(releases.put(name, grant, headers, {"artifact": "1.0.0"})) == (409, "approval_mismatch")
     assert releases.put(name, grant, headers).status_code == 200
+
+
+def test_a_pattern_denies_only_the_resources_that_it_matches(releases, cluster, name):
+    for scope, expected in ((f"*/{name}", (409, "approval_required")), (f"*/{name}/*", (200, None))):
+        set_rules(cluster, {"scope": scope, "deny": True})
+        grant = cluster.run().acquire(f"release/{name}/**", "optimistic")["grant"]
+        assert error_of(releases.put(name, grant, CREATE)) == expected
 
 
 def test_withdrawn_approval_is_rejected(releases, cluster, run, name):
