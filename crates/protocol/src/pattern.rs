@@ -85,7 +85,8 @@ impl Scope {
     }
 
     /// Returns the smallest scope without `*` that includes a pattern whose first segment is a name.
-    pub(crate) fn hull(&self) -> Self {
+    #[must_use]
+    pub fn hull(&self) -> Self {
         let named: Vec<_> = self.resource().split('/').take_while(|segment| *segment != ANY).collect();
         with_suffix(&named, self.is_subtree() || self.has_wildcard())
     }

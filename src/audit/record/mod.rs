@@ -19,6 +19,10 @@ use ringfence_protocol::{
     format::level_9_text,
     refusal::Cause,
 };
+use ringfence_protocol::{
+    api::ChangeOrigin,
+    refusal::{OperationRefusal, WriteCause},
+};
 use std::sync::Arc;
 
 /// An applied log entry and its results, queued for the journal.
@@ -245,6 +249,12 @@ pub(super) fn records(
 
 /// Returns the cause to store with the record of a rejected write. Below level 10, the record gets a sentence instead.
 fn store_rejection(record: &mut AuditRecord, refusal: Refusal, level: u32) -> Option<Cause> {
+    if let Refusal::Intent(of_operation) = &refusal
+        && let OperationRefusal::Write(write) = &**of_operation
+        && matches!(&write.cause, WriteCause::Unseen(change) if change.origin == ChangeOrigin::Outside)
+    {
+        record.from_state = Some("changed_outside".to_owned());
+    }
     record.reason = (level < level::CAUSES).then(|| level_9_text::of_refusal(&refusal));
     record.reason.is_none().then(|| Cause::of(refusal))
 }

@@ -1,24 +1,21 @@
 //! Allowances: advance approval of a limited number of versioned or gateway writes by one run, under a per-run
 //! approval rule.
 use super::{GrantedApproval, check_approver};
-use crate::limits;
-use crate::policy::Requirements;
 use crate::{
     auth::RequestContext,
+    command::validation::check_min_segments,
+    limits,
     outcome::{ObjectKind, Refusal},
+    policy::Requirements,
     state::{
         ApplyContext, State,
         operation_tables::{ApprovalIndex, ApprovalRecord, ApprovalSubject, Decision},
     },
 };
-use alloc::collections::BTreeSet;
-use alloc::vec::Vec;
+use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{
-    ApprovalId, OperationState, RunId, Scope,
+    ApprovalId, OperationState, RunId, Scope, Tenant,
     api::{Actions, ApprovalRule, ApprovalState, Operation, RunAllowance, RunState},
-};
-use ringfence_protocol::{
-    Tenant,
     gateway::{AllowanceOffer, GatewayClaim},
 };
 
@@ -41,6 +38,19 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<ApprovalId, Refusal> {
         let tenant = context.subject.tenant()?;
+        // The objects of an upstream can lie directly below its name.
+        let rules = || {
+            self.policies(tenant)
+                .filter(|_| self.checks_objects())
+                .into_iter()
+                .flat_map(|policies| &policies.rules)
+        };
+        let is_of_rule = |scope: &&Scope| {
+            rules().any(|rule| {
+                rule.required_approval() == Some(ApprovalRule::PerRun) && rule.scope.hull() == **scope
+            })
+        };
+        request.scopes.iter().filter(|scope| !is_of_rule(scope)).try_for_each(check_min_segments)?;
         let run = self.runs.get(&request.run).filter(|run| run.tenant == *tenant);
         let run = run.ok_or(Refusal::NotFound(ObjectKind::Run))?;
         let by = check_approver(context, &run.created_by)?;
@@ -83,15 +93,14 @@ impl State {
         for hold in &requirements.holds {
             let rule = &rules[hold.rule];
             for region in &hold.regions {
-                let top: Vec<_> =
-                    region.resource().split('/').take(limits::MIN_SEGMENTS).chain(["**"]).collect();
-                let wide = rule.scope.intersection(&top.join("/").parse().ok()?)?;
-                scopes.insert(
-                    [&wide, region]
-                        .into_iter()
-                        .find(|scope| !scope.has_wildcard() && scope.segments() >= limits::MIN_SEGMENTS)?
-                        .clone(),
-                );
+                let depth = if region.segments() > limits::MIN_SEGMENTS { limits::MIN_SEGMENTS } else { 1 };
+                let top: Vec<_> = region.resource().split('/').take(depth).chain(["**"]).collect();
+                let wide = rule.scope.intersection(&top.join("/").parse().ok()?)?.hull();
+                scopes.insert(if wide.segments() >= limits::MIN_SEGMENTS || wide == rule.scope.hull() {
+                    wide
+                } else {
+                    region.hull()
+                });
             }
             match rule.actions.list() {
                 Some(listed) => actions.iter_mut().for_each(|all| all.extend(listed.iter().cloned())),

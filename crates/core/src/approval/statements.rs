@@ -47,6 +47,12 @@ impl State {
                 operation.run.or(reader)
             }
             (ApprovalState::Consumed, OperationState::Running | OperationState::Unknown) => {
+                // The steps of an operation must still be able to finish, or be compensated.
+                if operation.steps.is_empty()
+                    && matches!(self.requirements_of(operation), Err(crate::Refusal::Forbidden(_)))
+                {
+                    return None;
+                }
                 Some(operation.executor?.run)
             }
             _ => return None,

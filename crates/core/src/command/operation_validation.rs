@@ -30,7 +30,8 @@ impl OperationRequest {
                 check_range("valid_for_ms", *valid_for_ms, &limits::APPROVAL_MS)?;
                 check_range("count", u64::from(*operations), &(1..=limits::MAX_OPERATIONS_PER_ALLOWANCE))?;
                 check_count("scopes", scopes.len(), 1..=limits::MAX_ALLOW)?;
-                scopes.iter().try_for_each(check_min_segments)
+                // `allow` checks the subtrees, for which it needs the policy.
+                scopes.iter().filter(|scope| !scope.is_subtree()).try_for_each(check_min_segments)
             }
             Self::Start { .. }
             | Self::Complete { .. }
@@ -108,6 +109,10 @@ fn check_combination(rule: &PolicyRule, path: &str) -> Result<(), Refusal> {
         ("deny", "a denied write cannot be approved; remove `deny`, or `approval` and `approval_after`")
     } else if rule.approval_after.is_some() && !rule.holds_writes() {
         ("approval_after", "`approval: none` would lift the limit; remove one of the two")
+    } else if rule.when.is_some()
+        && rule.scope.as_str().starts_with(ringfence_protocol::gateway::ADMISSION_PREFIX)
+    {
+        ("when", "no condition holds for the admission of a run; remove `when`")
     } else if rule.when.is_some() && (is_for_leases || rule.retention.is_some()) {
         (
             "when",

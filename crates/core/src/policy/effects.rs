@@ -5,7 +5,11 @@ use super::{
     stricter,
 };
 use crate::{Refusal, stored::text};
-use alloc::{collections::BTreeMap, string::ToString, vec::Vec};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::ToString,
+    vec::Vec,
+};
 use ringfence_protocol::{
     Action, ResourceId, Scope,
     api::Actions,
@@ -57,8 +61,10 @@ impl<'a> Conditions<'a> {
 
     /// Returns those that hold for certain for one of the write's own resources.
     pub(super) fn of(&self, resource: &ResourceId, action: &Action) -> Vec<RuleCondition> {
-        let deletes = (self.is_delete_request || action.as_str().eq_ignore_ascii_case(DELETE))
-            .then_some(RuleCondition::Delete);
+        // A target knows better: the deletion of a file names its branch too.
+        let deletes = (!self.stated.contains_key(resource.as_str())
+            && (self.is_delete_request || action.as_str().eq_ignore_ascii_case(DELETE)))
+        .then_some(RuleCondition::Delete);
         let stated =
             self.stated.get(resource.as_str()).into_iter().flatten().flat_map(|target| &target.conditions);
         stated.chain(&self.general).copied().chain(deletes).collect()
@@ -108,10 +114,18 @@ impl Requirements {
                 WriteTarget::new(part.resource.scope(), Actions::new(Vec::from([part.action.clone()]))?);
             Some(WriteTarget { possible: Vec::from([RuleCondition::Force, RuleCondition::Delete]), ..target })
         });
-        for target in reach.targets.iter().chain(&pushed.collect::<Vec<_>>()) {
+        let pushed: Vec<_> = pushed.collect();
+        // Targets with different actions, or with wildcards, can be other names for one change.
+        let mut alike = BTreeMap::<_, BTreeSet<_>>::new();
+        for target in reach.targets.iter().chain(&pushed) {
             for found in matching::of_target(policies, target, &conditions.general) {
                 if let Some(hold) = self.meet(policies, found.index, found.region, false)? {
-                    hold.objects = if target.is_unbounded { u32::MAX } else { hold.objects.max(1) };
+                    let named = alike.entry((found.index, target.actions.list())).or_default();
+                    named.extend(
+                        Some(&target.scope).filter(|scope| !scope.is_subtree() && !scope.has_wildcard()),
+                    );
+                    let objects = u32::try_from(named.len().max(1)).ok().filter(|_| !target.is_unbounded);
+                    hold.objects = hold.objects.max(objects.unwrap_or(u32::MAX));
                     self.approval = stricter(hold.approval, self.approval);
                     if !self.rules.contains(&found.index) {
                         self.rules.push(found.index);

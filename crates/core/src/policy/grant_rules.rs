@@ -1,12 +1,15 @@
 //! Agreement between the cluster and its targets on which writes need approval.
 use crate::{command::validation::invalid, outcome::Refusal, state::State, stored::text};
-use alloc::vec::Vec;
+use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{
     Action, ResourceId, Scope, Tenant,
     api::{Policies, PolicyRule, WriteSetEntry},
     claims::GrantRule,
     refusal::Violation,
 };
+
+/// Beyond this, a rule keeps its wildcards, so that the grant stays small.
+const MAX_FORMS: usize = 8;
 
 /// Returns the forms of a rule for the parts of `scopes` that it reaches.
 fn grant_forms<'a>(rule: &PolicyRule, scopes: impl Iterator<Item = &'a Scope>) -> Vec<GrantRule> {
@@ -15,8 +18,18 @@ fn grant_forms<'a>(rule: &PolicyRule, scopes: impl Iterator<Item = &'a Scope>) -
     let regions = scopes
         .filter_map(|scope| rule.scope.intersection(scope))
         .map(|region| if rule.scope.has_wildcard() { region } else { rule.scope.clone() });
-    let regions = alloc::collections::BTreeSet::from_iter(regions).into_iter();
-    regions.map(|region| GrantRule::of_pattern(region, actions.clone(), rule.holds_writes())).collect()
+    // No resource is in a region whose name is too long.
+    let mut regions: BTreeSet<_> = regions.filter(|region| Scope::pattern(region.as_str()).is_ok()).collect();
+    if regions.len() > MAX_FORMS {
+        regions = regions
+            .iter()
+            .filter_map(|region| rule.scope.intersection(&region.covering_subtrees().next()?.parse().ok()?))
+            .collect();
+    }
+    regions
+        .into_iter()
+        .map(|region| GrantRule::of_pattern(region, actions.clone(), rule.holds_writes()))
+        .collect()
 }
 
 /// Returns the rules that a grant has to carry, or none if its per-scope `apr` lists are exact.

@@ -1,7 +1,7 @@
 //! Finds the rules that apply to a set of resources and actions.
 use alloc::vec::Vec;
 use ringfence_protocol::{
-    Scope,
+    Action, Scope,
     api::Actions,
     api::{Policies, PolicyRule, RuleCondition, WriteSetEntry},
     gateway::WriteTarget,
@@ -29,9 +29,11 @@ pub(super) fn guarded_actions(rule: &PolicyRule) -> Option<Actions> {
     if rule.when.is_none() {
         return Some(rule.actions.clone());
     }
-    let deletes = Actions::new(Vec::from([DELETE.parse().ok()?]))
-        .filter(|_| holds_under(rule, &[RuleCondition::Delete]))?;
-    common(&rule.actions, &deletes)
+    let usual =
+        [DELETE, "Delete", "DELETE"].into_iter().filter_map(|spelling| spelling.parse::<Action>().ok());
+    let named = rule.actions.list().map_or_else(|| usual.collect(), <[Action]>::to_vec);
+    let deletes = named.into_iter().filter(|action| action.as_str().eq_ignore_ascii_case(DELETE));
+    Actions::new(deletes.collect()).filter(|_| holds_under(rule, &[RuleCondition::Delete]))
 }
 
 /// `applies` returns the actions of a rule that can apply, and whether it does for certain.
@@ -55,8 +57,19 @@ fn matches(
     found
 }
 
-/// Returns the rules that apply to any part of an entry, each with the actions that it governs.
-pub(crate) fn applicable_rules<'a>(
+/// Returns the rules that limit the lease of an entry and set its retention, which no rule with `when` does.
+pub(super) fn applicable_rules<'a>(
+    policies: &'a Policies,
+    entry: &WriteSetEntry,
+) -> impl Iterator<Item = (&'a PolicyRule, Actions)> + use<'a> {
+    let found = matches(policies, (&entry.scope, &entry.actions), |rule| {
+        rule.when.is_none().then(|| (rule.actions.clone(), true))
+    });
+    found.into_iter().map(|found| (&policies.rules[found.index], found.actions))
+}
+
+/// Returns the rules that bind a guard on any part of an entry, each with the actions that it governs.
+pub(super) fn guarding_rules<'a>(
     policies: &'a Policies,
     entry: &WriteSetEntry,
 ) -> impl Iterator<Item = (&'a PolicyRule, Actions)> + use<'a> {

@@ -219,7 +219,7 @@ impl PolicyEvaluator<'_> {
         write_set.iter().try_for_each(|entry| check_entry(self.0, entry, terms, true))?;
         let deciding: Vec<_> = write_set
             .iter()
-            .flat_map(|entry| applicable_rules(self.0, entry))
+            .flat_map(|entry| applicable_rules(self.0, entry).chain(matching::guarding_rules(self.0, entry)))
             .map(|(rule, _)| rule)
             .collect();
         let is_met = |rule: &PolicyRule| deciding.iter().any(|met| core::ptr::eq(*met, rule));
@@ -339,7 +339,7 @@ impl State {
 /// Returns the actions of an entry that require approval.
 fn actions_requiring_approval(policies: &Policies, entry: &WriteSetEntry) -> Vec<Action> {
     let mut wanted: Vec<Action> = Vec::new();
-    for (rule, actions) in applicable_rules(policies, entry) {
+    for (rule, actions) in matching::guarding_rules(policies, entry) {
         // No approval is ever given for a denied write, so every release of the guard rejects it.
         if !rule.holds_writes() || !entry.mode.may_write() {
             continue;

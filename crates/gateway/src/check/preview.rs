@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method};
 use ringfence_protocol::{
     Problem,
-    gateway::{DETAILS, GatewayClaim, RequestView, WriteTarget},
+    gateway::{DETAILS, GatewayClaim, RequestView, WriteReach, WriteTarget},
 };
 use serde_json::{Value, json};
 use std::{
@@ -174,10 +174,11 @@ impl Review {
 
     pub(super) fn of_text(reader: Reader<'_>, before: &str, after: &str) -> Self {
         let diff = text_diff(&reader.context.secrets.mask(), before, after);
-        Self { state: (!diff.is_empty()).then(|| digest(before)), diff, ..Self::default() }.or_unchanged()
+        Self { state: Some(digest(before)), diff, ..Self::default() }.or_unchanged()
     }
 
-    /// The state covers the fields that the write would overwrite. A server may keep changing those that it leaves out.
+    /// The state covers the fields that the write would overwrite. Of those that it leaves out, it covers only the
+    /// names, because a server may keep changing their values.
     pub(super) fn of_json(reader: Reader<'_>, before: &Value, after: &Value) -> Self {
         let (mask, hides) = (reader.context.secrets.mask(), reader.call().concealment());
         let [old, new] = [before, after].map(|value| {
@@ -191,7 +192,7 @@ impl Review {
             .filter(|path| old.get(*path) != new.get(*path))
         {
             let sides = [old.get(path), new.get(path)];
-            replaced.extend(sides[1].and(sides[0]).map(|(value, _)| json!([path, value])));
+            replaced.extend(sides[0].map(|(value, _)| json!([path, sides[1].map(|_| value)])));
             let is_hidden = sides.iter().flatten().any(|(_, is_hidden)| *is_hidden);
             if let [Some(old), Some(new)] =
                 sides.map(|side| side.map_or(Some(""), |(value, _)| value.as_str()))
@@ -213,12 +214,7 @@ impl Review {
                     .filter_map(|(sign, side)| Some(format!("{sign}{path}: {}", shown(side?.0)))),
             );
         }
-        Self {
-            state: (!diff.is_empty()).then(|| digest(&json!(replaced).to_string())),
-            diff,
-            ..Self::default()
-        }
-        .or_unchanged()
+        Self { state: Some(digest(&json!(replaced).to_string())), diff, ..Self::default() }.or_unchanged()
     }
 
     /// Compares two whole objects, as JSON if both are that.
@@ -235,9 +231,15 @@ impl Review {
         }
     }
 
+    /// Prefers a more exact digest of the object, unless the write would not change it.
+    pub(super) fn bound_to(self, state: Option<u64>) -> Self {
+        Self { state: state.filter(|_| self.state != Some(WriteReach::UNCHANGED)).or(self.state), ..self }
+    }
+
     fn or_unchanged(mut self) -> Self {
         if self.diff.is_empty() {
             self.diff.push("@@ no change".into());
+            self.state = Some(WriteReach::UNCHANGED);
         }
         self
     }

@@ -58,9 +58,14 @@ fn input_of(call: &Call<'_>) -> Value {
     for (name, value) in form_urlencoded::parse(if is_json { &[] } else { body })
         .chain(form_urlencoded::parse(call.query().as_bytes()))
     {
-        // Only the presence of a nested field matters.
+        // Only the presence of a nested field, or of an S3 subresource, matters.
         let first = name.split('[').next().unwrap_or_default();
-        input[first] = if input[first].is_null() && first == name { value.into() } else { true.into() };
+        input[first] = if call.upstream.preset != Some(Preset::S3) && input[first].is_null() && first == name
+        {
+            value.into()
+        } else {
+            true.into()
+        };
     }
     input["$action"] = json!({call.action().as_str(): true});
     input
@@ -79,6 +84,10 @@ pub(super) fn of_effect(
             conditions: effect.conditions.clone(),
             possible: effect.possible.clone(),
             is_unbounded: effect.unbounded,
+            min_rule_segments: effect
+                .min_rule_segments
+                .and_then(|below| (root(call).split('/').count() + below).try_into().ok())
+                .unwrap_or(0),
             ..target
         })
     };

@@ -165,9 +165,11 @@ pub(super) async fn preview(reader: Reader<'_>) -> Result<Review, Problem> {
     {
         return Ok(Review::default());
     }
-    let (before, _) = Content::read(reader, read_target(call), selecting_headers(call)).await?;
+    let (before, tag) = Content::read(reader, read_target(call), selecting_headers(call)).await?;
     Ok(match (before.json(), after.json().filter(serde_json::Value::is_object)) {
-        _ if call.method != Method::PATCH => Review::of_content(reader, &before, &after),
+        _ if call.method != Method::PATCH => {
+            Review::of_content(reader, &before, &after).bound_to(tag.as_deref().map(super::digest))
+        }
         (Some(current), Some(update)) => Review::of_json(reader, &named_by(&current, &update), &update),
         _ => Review::default(),
     })

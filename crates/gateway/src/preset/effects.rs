@@ -26,6 +26,11 @@ pub(crate) struct Effect {
     /// Pointers into the body or the query, of which one must be set.
     #[serde(default)]
     if_set: Vec<String>,
+    /// Equations `A=B` of templates. The row does not apply if one is known to hold.
+    #[serde(default)]
+    unless: Vec<String>,
+    /// The number of segments below the upstream that a rule needs to apply. A wider one was not meant for this effect.
+    pub(crate) min_rule_segments: Option<usize>,
     /// Templates of scopes below the upstream. `{a|b}` is the first of several values, each a name or a pointer.
     #[serde(default)]
     scopes: Vec<String>,
@@ -90,6 +95,7 @@ fn value_of(names: &str, input: &Value, values: &Values) -> Option<String> {
         let text = match name.starts_with('/').then(|| member(input, name)) {
             None => values.get(name).map_or("", String::as_str),
             Some(Value::Null) => "",
+            Some(Value::Bool(false)) => "false",
             Some(value) => value.as_str()?,
         };
         if !text.is_empty() {
@@ -115,10 +121,18 @@ impl Effect {
             })
     }
 
+    /// Whether a looked-up value could exempt a request.
+    pub(crate) const fn has_exceptions(&self) -> bool {
+        !self.unless.is_empty()
+    }
+
     /// Returns the name of each scope, and whether it is a subtree. A value that is not known could be any.
     pub(crate) fn names(&self, input: &Value, values: &Values) -> Vec<(String, bool)> {
         let is_set = |pointer: &String| {
-            !matches!(member(input, pointer).to_string().trim_matches('"'), "null" | "false" | "0")
+            !matches!(
+                member(input, pointer).to_string().to_lowercase().trim_matches('"'),
+                "" | "null" | "false" | "0"
+            )
         };
         let name = |template: &String| {
             let plain = template.trim_end_matches("**").replace('*', ANY_SEGMENT);
@@ -140,7 +154,13 @@ impl Effect {
                 |(start, _)| (start.to_owned(), true),
             )
         };
-        let applies = self.if_set.is_empty() || self.if_set.iter().any(is_set);
+        let known = |template| expand(template, |names| value_of(names, input, values).ok_or(())).ok();
+        let is_exempt = self
+            .unless
+            .iter()
+            .filter_map(|it| it.split_once('='))
+            .any(|(left, right)| known(left).is_some() && known(left) == known(right));
+        let applies = !is_exempt && (self.if_set.is_empty() || self.if_set.iter().any(is_set));
         self.scopes.iter().filter(|_| applies).map(name).collect()
     }
 }

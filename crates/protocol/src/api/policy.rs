@@ -221,7 +221,7 @@ pub enum RequiredBound {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum RuleCondition {
-    /// The write drops commits from a ref.
+    /// The write drops commits from a ref, or moves a tag.
     Force,
     /// The write deletes the object.
     Delete,

@@ -51,7 +51,15 @@ impl api::Policies {
         let Self { rules, registered, retention_days, .. } = self;
         let at_start =
             (0..rules.len()).filter(|index| rules[*index].statement == StatementRule::AtStart).collect();
-        let rules = rules.into_iter().map(Into::into).collect();
+        // The old form has no denial and no budget, and must not turn them into exemptions.
+        let downgrade = |rule: api::PolicyRule| {
+            api::PolicyRule {
+                approval: rule.deny.then_some(api::ApprovalRule::PerOperation).or(rule.required_approval()),
+                ..rule
+            }
+            .into()
+        };
+        let rules = rules.into_iter().map(downgrade).collect();
         (v0_1_0::Policies { rules, registered, retention_days }, at_start)
     }
 }

@@ -23,6 +23,9 @@ pub struct WriteReach {
 }
 
 impl WriteReach {
+    /// The state of an object that the write would leave as it is.
+    pub const UNCHANGED: u64 = 0;
+
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
     }

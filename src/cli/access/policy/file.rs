@@ -81,6 +81,11 @@ impl PolicyFile {
                     .iter()
                     .map(|text| format!("if `{name}` has the preset `{preset}`, {text}"))
                     .collect(),
+                (None, None, None) if rule.when.is_some() && rule.holds_writes() && !known.is_empty() => {
+                    vec![format!(
+                        "no upstream is named `{name}`, and a guarded service knows only `when: [delete]`, by an action of that name"
+                    )]
+                }
                 (None, None, None) => Vec::new(),
             };
             for warning in warnings {

@@ -16,7 +16,7 @@ pub(super) fn print(grant: &str, approved: Option<&Operation>) {
             .map(|action| if action.is_any() { "any action" } else { action.as_str() })
             .collect();
         output::note(&format!(
-            "warning: policy requires approval for {} on {}, but `lease exec` runs the command without asking for it; \
+            "warning: policy requires approval for {} on {} or denies it, but `lease exec` runs the command without asking for it; \
              only writes to a guarded service or through the gateway are held back, or a command under `exec --once`",
             actions.join(", "),
             entry.s

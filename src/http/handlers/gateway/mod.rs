@@ -98,8 +98,13 @@ async fn prepare_claim(
         }
         claim.command = (&command).into();
     }
-    claim.reach.shown_state =
-        claim.reach.shown_state.map(|state| call.app.consensus.journal().field_key().digest(state));
+    claim.reach.shown_state = claim.reach.shown_state.map(|state| {
+        if state == ringfence_protocol::gateway::WriteReach::UNCHANGED {
+            state
+        } else {
+            call.app.consensus.journal().field_key().digest(state)
+        }
+    });
     Ok(fingerprint)
 }
 

@@ -105,7 +105,9 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<(), Refusal> {
         let states = self.shown_state(operation).zip(step.write.claim.reach.shown_state);
-        if !operation.has_not_begun() || states.is_none_or(|(shown, current)| shown == current) {
+        if !operation.has_not_begun()
+            || states.is_none_or(|(shown, current)| [shown, WriteReach::UNCHANGED].contains(&current))
+        {
             return Ok(());
         }
         self.require_reapproval(&Arc::new(operation.clone()), None, apply);

@@ -92,6 +92,7 @@ async fn describe(reader: Reader<'_>, update: &Update, is_forced: bool) -> Resul
             .await?,
     );
     let kind = match dropped.len() {
+        0 if is_forced && name.starts_with("refs/tags/") => "FORCED".to_owned(),
         0 if is_forced => "FORCED, and the commits that it drops are unknown".to_owned(),
         0 => if old.is_empty() { "new ref" } else { "fast-forward" }.to_owned(),
         count => format!("FORCED, {count} dropped"),
@@ -121,8 +122,12 @@ pub(super) async fn of(reader: Reader<'_>, depth: ReviewDepth) -> Result<Review,
             },
         )
         .await?;
-    let (forced, others): (Vec<_>, Vec<_>) = (0..all.len())
-        .partition(|position| is_move(&all[*position]) && found[*position].object.altered.is_none());
+    let (forced, others): (Vec<_>, Vec<_>) = (0..all.len()).partition(|position| {
+        let update = &all[*position];
+        // Git moves a tag only with `--force`.
+        is_move(update)
+            && (found[*position].object.altered.is_none() || update.name.starts_with("refs/tags/"))
+    });
     let mut review = Review { targets: Some(targets(call, Some(&forced))?), ..Review::default() };
     if depth == ReviewDepth::Preview {
         for position in forced.iter().chain(&others).take(MAX_SHOWN_REFS) {

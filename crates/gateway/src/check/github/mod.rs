@@ -220,7 +220,7 @@ impl Model for Github {
 
     fn reach(&self, call: &Call<'_>) -> Result<super::Reach, Problem> {
         let targets = review::targets(call, &[])?;
-        Ok(super::Reach { needs_lookup: review::is_open(&targets), targets })
+        Ok(super::Reach { needs_lookup: review::is_open(call, &targets), targets })
     }
 
     async fn review(&self, reader: Reader<'_>, depth: super::ReviewDepth) -> Result<super::Review, Problem> {

@@ -27,10 +27,15 @@ use std::collections::BTreeSet;
 
 const QUERY: &str = include_str!("review.graphql");
 /// The values of a table, each with the places at which a GraphQL node or a REST object has it.
-const LOOKUPS: [(&str, &str); 11] = [
-    ("repository", "/nameWithOwner /repository/nameWithOwner /of/nameWithOwner"),
+const LOOKUPS: [(&str, &str); 13] = [
+    (
+        "repository",
+        "/nameWithOwner /repository/nameWithOwner /of/nameWithOwner /in/repository/nameWithOwner /discussion/repository/nameWithOwner",
+    ),
     ("default", "/defaultBranchRef/name /default_branch"),
-    ("number", "/number"),
+    ("number", "/number /in/number /discussion/number"),
+    ("comment", "/databaseId"),
+    ("full_name", "/full_name /nameWithOwner"),
     ("title", "/title"),
     ("base", "/baseRefName /base/ref"),
     ("head", "/headRefName /head/ref"),
@@ -73,6 +78,8 @@ fn values_of(objects: &[&Value]) -> Values {
     if let Some((prefix, name)) = values.remove("prefix").zip(values.remove("name")) {
         values.insert("ref".into(), prefix + &name);
     }
+    let name = values.remove("full_name").and_then(|full| Some(full.rsplit_once('/')?.1.to_owned()));
+    values.extend(name.map(|name| ("repository_name".to_owned(), name)));
     values.retain(|name, value| name != "pattern" || !value.contains(['*', '?', '[', '\\']));
     values
 }
@@ -138,9 +145,21 @@ async fn look_up(reader: Reader<'_>) -> Result<Vec<Values>, Problem> {
             })
             .collect());
     }
-    let object = match &path_of(Preset::Github, call.path())[..] {
+    let path = path_of(Preset::Github, call.path());
+    let object = match &path[..] {
         [_, owner, name, kind, number, ..] if kind.eq_ignore_ascii_case("pulls") => {
             format!("{owner}/{name}/pulls/{number}")
+        }
+        [_, owner, name, _, kind, workflow, ..]
+            if kind.eq_ignore_ascii_case("workflows") && path[3].eq_ignore_ascii_case("actions") =>
+        {
+            let found = get(reader, &format!("{owner}/{name}/actions/workflows/{workflow}")).await?;
+            let file = found["path"].as_str().and_then(|path| path.rsplit('/').next()).map(str::to_lowercase);
+            let names =
+                [("workflow_id", found["id"].as_u64().map(|id| id.to_string())), ("workflow_file", file)];
+            return Ok(vec![
+                names.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect(),
+            ]);
         }
         [_, owner, name, ..] => format!("{owner}/{name}"),
         _ => return Ok(Vec::new()),
@@ -149,8 +168,13 @@ async fn look_up(reader: Reader<'_>) -> Result<Vec<Values>, Problem> {
 }
 
 /// Whether a lookup could narrow some targets.
-pub(super) fn is_open(targets: &[WriteTarget]) -> bool {
-    targets.iter().any(|target| target.scope.is_subtree() || target.scope.has_wildcard())
+pub(super) fn is_open(call: &Call<'_>, targets: &[WriteTarget]) -> bool {
+    let path = path_of(Preset::Github, call.path());
+    Preset::Github
+        .effects()
+        .iter()
+        .any(|effect| effect.has_exceptions() && effect.lists(call.method.as_str(), &path).is_some())
+        || targets.iter().any(|target| target.scope.is_subtree() || target.scope.has_wildcard())
 }
 
 /// The approval of a merge is for one base and one head commit.
@@ -283,8 +307,11 @@ async fn preview(reader: Reader<'_>, found: &[Values], is_merge: bool) -> Result
 pub(super) async fn of(reader: Reader<'_>, depth: ReviewDepth) -> Result<Review, Problem> {
     let call = reader.call();
 
-    let found =
-        if is_graphql(call) || is_open(&targets(call, &[])?) { look_up(reader).await? } else { Vec::new() };
+    let found = if is_graphql(call) || is_open(call, &targets(call, &[])?) {
+        look_up(reader).await?
+    } else {
+        Vec::new()
+    };
     let targets = targets(call, &found)?;
     let is_merge = targets
         .iter()

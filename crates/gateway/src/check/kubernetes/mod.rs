@@ -168,8 +168,13 @@ impl Model for Kubernetes {
         Ok(vec![found])
     }
 
-    async fn review(&self, reader: Reader<'_>, _depth: super::ReviewDepth) -> Result<super::Review, Problem> {
-        preview::of(reader).await
+    fn reach(&self, call: &Call<'_>) -> Result<super::Reach, Problem> {
+        let needs_lookup = preview::may_create(call);
+        Ok(super::Reach { targets: preview::targets(call, needs_lookup)?, needs_lookup })
+    }
+
+    async fn review(&self, reader: Reader<'_>, depth: super::ReviewDepth) -> Result<super::Review, Problem> {
+        preview::of(reader, depth).await
     }
 
     fn pinned<'a>(&self, call: &Call<'a>, pin: &str) -> Option<Call<'a>> {

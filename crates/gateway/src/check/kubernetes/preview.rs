@@ -5,8 +5,16 @@ use crate::check::{
     preview::{Review, UNREADABLE},
     reader::{accept_json, is_missing, json_of},
 };
+use crate::{
+    check::reach,
+    preset::{Preset, effects::Values},
+    request::Call,
+};
 use http::Method;
-use ringfence_protocol::Problem;
+use ringfence_protocol::{
+    Problem,
+    gateway::{ReviewDepth, WriteTarget},
+};
 use serde_json::{Value, json};
 
 /// The members that change by themselves, or that repeat the rest.
@@ -43,7 +51,33 @@ fn replaced(before: &Value, after: &Value) -> Option<u64> {
     ))
 }
 
-pub(super) async fn of(reader: Reader<'_>) -> Result<Review, Problem> {
+/// Whether a write would create its object if that were missing.
+pub(super) fn may_create(call: &Call<'_>) -> bool {
+    let applies = call
+        .headers
+        .get("content-type")
+        .and_then(|it| it.to_str().ok())
+        .is_some_and(|it| it.contains("apply-patch"));
+    call.facts.target.is_some() && subresource(call).is_none() && (call.method == Method::PUT || applies)
+}
+
+pub(super) fn targets(call: &Call<'_>, creates: bool) -> Result<Vec<WriteTarget>, Problem> {
+    let mut targets = reach::of_table(call, Preset::Kubernetes, &Values::new())?;
+    if creates {
+        targets.push(WriteTarget::new(call.resource()?.scope(), reach::actions(&["create"])));
+    }
+    Ok(targets)
+}
+
+pub(super) async fn of(reader: Reader<'_>, depth: ReviewDepth) -> Result<Review, Problem> {
+    let call = reader.call();
+    let creates =
+        may_create(call) && !reader.read(Method::GET, call.path(), accept_json()).await?.status.is_success();
+    let review = if depth == ReviewDepth::Preview { diff(reader).await? } else { Review::default() };
+    Ok(Review { targets: Some(targets(call, creates)?), ..review })
+}
+
+async fn diff(reader: Reader<'_>) -> Result<Review, Problem> {
     let (call, deletes) = (reader.call(), reader.call().method == Method::DELETE);
     // The handler of another subresource may ignore a dry run.
     let is_safe =
@@ -76,7 +110,7 @@ pub(super) async fn of(reader: Reader<'_>) -> Result<Review, Problem> {
     }
     let [old, new] =
         [&before, &after].map(|object| without_noise(object, subresource(call) == Some("status")));
-    let review = Review::of_json(reader, &old, &new);
+    let review = Review::of_json(reader, &old, &new).bound_to(replaced(&before, &after));
     let verb = if deletes {
         "Delete"
     } else if before.is_null() {
@@ -85,10 +119,5 @@ pub(super) async fn of(reader: Reader<'_>) -> Result<Review, Problem> {
         "Change"
     };
     let summary = Some(format!("{verb} {}", call.resource()?));
-    Ok(Review {
-        state: review.state.map(|own| replaced(&before, &after).unwrap_or(own)),
-        summary,
-        shows_body: true,
-        ..review
-    })
+    Ok(Review { summary, shows_body: true, ..review })
 }
