@@ -84,13 +84,16 @@ def test_readme(tmp_path, binaries, up, run):
     assert run(guarded) == blocks("../README.md", "text")[1]
 
 
-def test_exec_guide(up, run):
-    start, *commands = blocks("guides/exec.md", "sh")
+@pytest.mark.parametrize("page", ["guides/exec.md", "guides/rules.md"])
+def test_guide_on_the_sample_store(tmp_path, up, run, page):
+    start, *commands = blocks(page, "sh")
+    if page == "guides/rules.md":
+        (tmp_path / "policy.yaml").write_text(blocks(page, "yaml")[0])
     up(start)
     # A reader sees the link before approving.
     link = 'until tail -n 1 output | grep -q "waiting for approval"; do sleep 0.05; done\n'
     output = run("".join(block + link if block.endswith("&\n") else block for block in commands))
-    assert re.fullmatch(pattern("".join(blocks("guides/exec.md", "text"))), output), output
+    assert re.fullmatch(pattern("".join(blocks(page, "text"))), output), output
 
 
 def test_git_preset_and_coding_agent_guides(tmp_path, up, run, shell):

@@ -7,7 +7,8 @@ import pytest
 
 from approvals.tenant import Run
 from gateway.http_support import APPROVAL, FORM, SECRET, TICKETS, Agent, claim_without_digest, tracker_config
-from harness.gateway import Gateway, MockUpstream
+from gateway.policy.support import HELD, Writer, store_config
+from harness.gateway import Gateway, MockUpstream, Reply
 
 from .test_slack import ESCAPED, INVISIBLE, MARKUP, MAX_BLOCKS, MAX_TEXT_CHARACTERS, texts
 
@@ -87,3 +88,37 @@ def test_a_large_request_fits_with_a_notice(connect, message):
 def test_a_body_that_was_not_recorded_causes_a_warning(connect, message):
     shown = plain(message(claim_without_digest(connect(), "k")["approval"]))
     assert f"POST {TICKETS}" in shown and "not recorded" in shown
+
+
+@pytest.fixture
+def overwrite(cluster, tenant, tmp_path, cleanup):
+    """Ask to replace a text, and return the approval's ID."""
+
+    def request(before, after):
+        upstream = cleanup.enter_context(closing(MockUpstream()))
+        upstream.default = Reply(200, before.encode())
+        gateway = Gateway(
+            tmp_path / "gateway", cluster, store_config(upstream.url), {"secret": SECRET}, tenant.name
+        )
+        cleanup.callback(gateway.kill)
+        tenant.set_rules(HELD)
+        writer = Writer.at(tenant, gateway.start())
+        return writer.approval(writer.put("team/a", after.encode()))["id"]
+
+    return request
+
+
+def test_a_diff_is_inert_and_reaches_only_webhooks_with_details(overwrite, message, receivers):
+    approval = overwrite(f"earlier {MARKUP}{INVISIBLE}\x1b\r{SECRET}\n", "later\n")
+    shown = plain(message(approval))
+    assert re.search(rf"\n-earlier {re.escape(ESCAPED)}.+\n\+later\n", shown) and "Run: editor" in shown
+    assert not set(shown) & set("<>\x1b\r" + INVISIBLE) and SECRET not in shown
+    assert b"earlier" in receivers["all"].wait_accepted(approval).body
+    assert b"earlier" not in receivers["brief"].wait_accepted(approval).body
+
+
+@pytest.mark.matrix
+def test_a_large_diff_fits_with_a_notice(overwrite, message):
+    sections = texts(message(overwrite("&\u202e\n" * 500, "later\n"))["blocks"], "plain_text")
+    [diff] = (text for text in sections if text.startswith("Diff"))
+    assert len(diff) <= MAX_TEXT_CHARACTERS and re.search("(?i)shortened", diff)
