@@ -114,6 +114,16 @@ def test_patterns_do_not_outgrow_a_compact_grant(cluster, tenant):
     assert len(HTTP.post(f"{cluster.urls[0]}/v1/leases", headers=headers, json=body).json()["grant"]) < 8000
 
 
+def test_a_pattern_binds_a_lease_with_many_entries(tenant, schemas):
+    tenant.set_rules({"scope": "*/*/prod", "deny": True})
+    run, sites = Run(tenant), [f"{kind}/{number}" for kind in "ab" for number in range(10)]
+    write_set = [{"scope": f"{site}/**", "mode": "exclusive"} for site in sites]
+    run.lease = run.api.call("POST", "/v1/leases", {"write_set": write_set})
+    for site in sites:
+        assert all(is_held(database, run, f"{site}/prod", "write") for database in schemas)
+        assert not is_held(schemas[0], run, f"{site}/dev", "write")
+
+
 def test_a_policy_that_is_read_and_put_back_keeps_its_rules(cluster, tenant, tmp_path):
     rules = [DENY | {"when": ["delete"]}, {"scope": "file/*/prod/**", "approval_after": 0}]
     tenant.set_rules(*rules)
