@@ -1,0 +1,1 @@
+"""Rules, budgets, diffs and starter policies, with the real clients of the presets."""

@@ -1,0 +1,1 @@
+from ..presets.conftest import launch as launch
