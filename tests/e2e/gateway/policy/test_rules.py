@@ -88,13 +88,16 @@ def test_a_change_that_was_read_in_time_is_not_a_conflict(under):
     assert result(writer.put("team/a")) == 200
 
 
-def test_the_new_fields_are_rejected_below_feature_level_10(make_cluster, under, upstream):
+@pytest.mark.parametrize(
+    "rule",
+    first_in_ci({"scope": "docs/**", "deny": True}, CONFLICT, budget(0), {**HELD, "scope": "docs/*/a"}),
+)
+def test_the_new_fields_are_rejected_below_feature_level_10(make_cluster, under, upstream, rule):
     tenant = Tenant(make_cluster(1, config={"cluster.max_feature_level": 9}))
     writer = under(HELD, tenant=tenant)
     before = tenant.admin.call("GET", "/v1/policies")
-    for rule in (CONFLICT, budget(0), {"scope": "docs/**", "deny": True}, {**HELD, "scope": "docs/*/a"}):
-        response = tenant.try_set_rules(rule)
-        assert response.is_error and "level 10" in response.text, (rule, response.text)
+    response = tenant.try_set_rules(rule)
+    assert response.is_error and "level 10" in response.text
     assert tenant.admin.call("GET", "/v1/policies") == before
     writer.approve(writer.put("team/a"))
     assert result(writer.put("team/a")) == 200 and len(upstream.requests) == 1
