@@ -108,6 +108,12 @@ def find_node(repositories: Repositories, node_id: str) -> Node | NotFound:
             return comment_node(by_id[key], int(number))
         case ["LA", key, name] if key in by_id:
             return label_node(by_id[key], name)
+        case ["REF", key, kind, name] if key in by_id:
+            return child_node(by_id[key], "Ref", node_id, prefix=f"refs/{kind}/", name=name)
+        case ["BPR", key, pattern] if key in by_id:
+            return child_node(by_id[key], "BranchProtectionRule", node_id, pattern=pattern)
+        case ["RRS", key] if key in by_id:
+            return child_node(by_id[key], "RepositoryRuleset", node_id, source=repository_node(by_id[key]))
     return NotFound(f"Could not resolve to a node with the global id of '{node_id}'")
 
 
@@ -194,7 +200,8 @@ def issue_node(repository: Repository, number: int) -> Node:
         assignedActors=connection(map(user_node, issue.assignees)),
         comments=connection(comment_node(repository, each) for each in comments),
         headRefName=issue.head,
-        headRefOid=FIRST_COMMIT,
+        headRefOid=repository.head_commit(number),
+        baseRef={"compare": {"behindBy": 1}},
         headRepository=repository_node(repository),
         headRepositoryOwner=repository_node(repository)["owner"],
         baseRefName=issue.base,

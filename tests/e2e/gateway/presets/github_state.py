@@ -107,7 +107,11 @@ class Repository:
             merged=number in self.merged,
         )
         pull["head"]["ref"], pull["base"]["ref"] = stored.head, stored.base
+        pull["head"]["sha"], pull["head"]["repo"]["full_name"] = self.head_commit(number), self.name
         return pull
+
+    def head_commit(self, number: int) -> str:
+        return self.refs.get(f"heads/{self.find(number).head}", FIRST_COMMIT)
 
     def _common_fields(self, number: int) -> dict[str, Any]:
         issue = self.find(number)

@@ -1,0 +1,1 @@
+"""Rules, approval views and starter policies for repositories, with real `git` and `gh`."""
