@@ -64,7 +64,7 @@ enum Command {
     #[command(hide = true)]
     DemoTarget(demo::target::TargetArgs),
     #[command(hide = true)]
-    Supervise(exec::supervisor::SuperviseArgs),
+    Supervise(ringfence_exec::process::supervisor::SuperviseArgs),
     Exec(exec::args::ExecArgs),
     #[command(subcommand)]
     Run(run::RunCommand),
@@ -132,6 +132,9 @@ pub fn main() -> ExitCode {
     };
     let retry_mode = cli.command.retry_mode();
     let code = execute(cli).unwrap_or_else(|failure| failure.report(retry_mode));
+    if shared::signals::was_asked_to_end() {
+        crate::stderr::shorten_exit();
+    }
     crate::stderr::flush();
     shared::signals::repeat_interrupt();
     code
@@ -167,7 +170,7 @@ fn dispatch(cli: Cli) -> Result<ExitCode, Failure> {
         Command::DemoFleet(args) => block_on(demo::fleet::run(args, &target)),
         Command::DemoTarget(args) => block_on(demo::target::run(args, &target)),
         Command::DemoAgent(args) => block_on(demo::agent(args, &target)),
-        Command::Supervise(args) => block_on(exec::supervisor::run(args, &target)),
+        Command::Supervise(args) => block_on(exec::supervise(args, &target)),
         Command::Exec(args) => {
             let target = exec::args::with_default_cluster(target);
             block_on(exec::run(args.into_job(&target)?, &target))

@@ -4,8 +4,8 @@ use crate::testbed::OPERATOR;
 use anyhow::{Context, Result, ensure};
 use ringfence_client::{Call, Client, fresh_key};
 use ringfence_protocol::{
-    IdempotencyKey,
     body::{CreateOperation, Operation},
+    idempotency::IdempotencyKey,
 };
 use serde_json::json;
 use std::{fs, process::Command};

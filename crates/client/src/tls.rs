@@ -80,9 +80,19 @@ mod tests {
     #[test]
     fn invalid_certificate_error_names_the_input() {
         let error = |settings: TlsSettings| settings.config().unwrap_err().to_string();
-        let ca = TlsSettings { ca: Some(b"nonsense".to_vec()), identity: None };
+        let ca = TlsSettings {
+            ca_file: None,
+            identity_files: None,
+            ca: Some(b"nonsense".to_vec()),
+            identity: None,
+        };
         assert!(error(ca).contains("the CA certificate"));
-        let identity = TlsSettings { ca: None, identity: Some((Vec::new(), b"hunter2".to_vec())) };
+        let identity = TlsSettings {
+            ca_file: None,
+            identity_files: None,
+            ca: None,
+            identity: Some((Vec::new(), b"hunter2".to_vec())),
+        };
         assert!(!format!("{identity:?}").contains("hunter2"));
         assert!(error(identity).contains("the client certificate's key"));
         assert!(TlsSettings::default().config().is_ok());

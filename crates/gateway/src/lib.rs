@@ -1,8 +1,7 @@
 //! The gateway: leases, duplicate suppression, approvals and audit for HTTP APIs, SSH hosts and MCP servers.
 //!
 //! It holds the upstream credentials and keeps no data. All state is in the cluster, which it reaches through the
-//! public API only, so any number of replicas can run. The crate also has the proxy through which `ringfence exec`
-//! sends a command's requests there, and the relay of `ringfence mcp`. It is internal and has no stable API.
+//! public API only, so any number of replicas can run. It is internal and has no stable API.
 //!
 //! `docs/internals/gateway.md` draws the path of a request through these modules.
 mod check;
@@ -14,26 +13,23 @@ mod explain;
 pub mod fuzzing;
 mod mask;
 mod preset;
-mod proxy;
 mod read;
-mod relay;
 mod request;
 mod response;
 mod server;
-mod spool;
-mod syntax;
 #[cfg(test)]
 mod testing;
 mod tools;
 mod upstream;
 mod write;
 
+use ringfence_syntax::{self as syntax, spool};
+
 pub use config::{Config, ConfigError, SecretError};
 pub use draft::{DraftOptions, draft, mcp::McpDraftOptions};
 pub use explain::{explain, explain_claim};
 pub use preset::Preset;
-pub use proxy::{Gateway, GatewayError, PLACEHOLDER, Proxy, ProxyOptions, withdraw_approvals};
-pub use relay::{RelayOptions, relay};
+pub use ringfence_exec::{Gateway, GatewayError, Proxy, ProxyOptions, RelayOptions, relay};
 pub use server::{
     Server, StartError, check,
     condition::{Announcement, ClusterAccess, Condition},

@@ -23,7 +23,12 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
         Err(error) if literal(text).trim_end_matches(SUBTREE_SUFFIX).contains('*') => {
             Err(alloc::format!("{error}; in a rule, `*` must be a whole segment"))
         }
-        Err(_) => crate::escape::parse_explained(&literal(text)).map_err(|error| alloc::format!("{error}")),
+        Err(_) => {
+            const STAND_IN: &str = "-any-";
+            let named: Vec<_> =
+                text.split('/').map(|segment| if segment == ANY { STAND_IN } else { segment }).collect();
+            crate::escape::parse_explained(&named.join("/")).map_err(|error| error.replace(STAND_IN, ANY))
+        }
     })
 }
 

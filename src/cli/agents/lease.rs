@@ -149,7 +149,7 @@ async fn acquire(
     key: IdempotencyKey,
     how: Output,
 ) -> Result<ExitCode, Failure> {
-    let mut signals = Signals::listen()?;
+    let mut signals = crate::cli::shared::signals::listen()?;
     let api = client.api();
     let signal = tokio::select! {
         signal = signals.next() => signal,

@@ -12,7 +12,7 @@ use ringfence_client::{
     Client, OperationFilter,
     agent::{Agent, IntentStore},
 };
-use ringfence_gateway::{Gateway, RelayOptions, relay};
+use ringfence_exec::{Gateway, RelayOptions, relay};
 use ringfence_protocol::{OperationState, Reason, Role, Scope, api::Run, gateway::OperationKind};
 use std::{path::PathBuf, process::ExitCode};
 use tokio::io::{stdin, stdout};
@@ -91,7 +91,7 @@ pub(crate) async fn run(mut args: McpArgs, target: &ConnectionArgs) -> Result<Ex
         let credential = run_file::credential(&caller, file, name, &args.allow).await?;
         return serve(args, target, &caller, &credential).await;
     }
-    let mut signals = Signals::listen()?;
+    let mut signals = crate::cli::shared::signals::listen()?;
     let run = own_run::create(&caller, name, &args.allow).await?;
     let code = tokio::select! {
         code = serve(args, target, &caller, run.token.as_deref().unwrap_or_default()) => code,

@@ -4,7 +4,7 @@ use super::{
     show::{columns, optional},
 };
 use ringfence_client::{Error, Lost};
-use ringfence_gateway::GatewayError;
+use ringfence_exec::GatewayError;
 use ringfence_protocol::{
     ErrorCode, Fence, LeaseId, OperationId, Problem,
     api::{Conflict, LeaseState},
@@ -82,6 +82,15 @@ impl From<ringfence_gateway::ConfigError> for Failure {
 impl From<ringfence_gateway::StartError> for Failure {
     fn from(error: ringfence_gateway::StartError) -> Self {
         Self::Local(error.to_string())
+    }
+}
+
+impl From<ringfence_exec::Error> for Failure {
+    fn from(error: ringfence_exec::Error) -> Self {
+        match error {
+            ringfence_exec::Error::Usage(text) => Self::Usage(text),
+            ringfence_exec::Error::System(..) => Self::Local(error.to_string()),
+        }
     }
 }
 

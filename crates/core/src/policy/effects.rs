@@ -96,10 +96,11 @@ impl Requirements {
         if self.holds.iter().all(|hold| hold.rule != index) {
             self.holds.push(Hold { rule: index, approval, regions: Vec::new(), objects: 0 });
         }
-        Ok(self.holds.iter_mut().find(|hold| hold.rule == index).map(|hold| {
+        let mut hold = self.holds.iter_mut().find(|hold| hold.rule == index);
+        if let Some(hold) = &mut hold {
             hold.regions.push(region);
-            hold
-        }))
+        }
+        Ok(hold)
     }
 
     /// Adds the rules of the further objects. Their other requirements concern a command that this write does not have.

@@ -1,6 +1,5 @@
 //! S3: the folder of a listing, the steps of a multipart upload, and the keys of a batch delete.
 use super::{Facts, Request, segments, unsupported};
-use crate::syntax::{headers::is_listed, query::name_of};
 use http::Method;
 use ringfence_protocol::Problem;
 
@@ -63,15 +62,4 @@ fn deleted_keys(body: &[u8]) -> Result<Vec<String>, Problem> {
     };
     let keys: Vec<_> = elements.map(key).collect::<Result<_, _>>()?;
     if keys.is_empty() { Err(invalid(&"it has no key")) } else { Ok(keys) }
-}
-
-/// Returns the credential of a presigned URL, and its query without the signature.
-pub(crate) fn split_signature(query: &str) -> Option<(&str, String)> {
-    const PARAMETERS: &str = "AWSAccessKeyId Expires Signature X-Amz-Algorithm X-Amz-Content-Sha256 X-Amz-Credential \
-        X-Amz-Date X-Amz-Expires X-Amz-Security-Token X-Amz-Signature X-Amz-SignedHeaders";
-    let credential = query
-        .split('&')
-        .find_map(|pair| pair.strip_prefix("X-Amz-Credential=").or(pair.strip_prefix("AWSAccessKeyId=")))?;
-    let rest: Vec<_> = query.split('&').filter(|pair| !is_listed(PARAMETERS, &name_of(pair))).collect();
-    Some((credential, rest.join("&")))
 }

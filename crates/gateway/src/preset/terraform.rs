@@ -1,8 +1,7 @@
 //! The HTTP state backend of Terraform and `OpenTofu`: the lock that a request belongs to.
 use super::{Facts, Request};
-use http::Method;
 use ringfence_protocol::{Problem, Reason};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 pub(super) const FACTS: &[&str] = &["lock_id"];
 /// The action of the routes that the gateway serves itself.
@@ -22,11 +21,6 @@ pub(super) fn inspect(request: Request<'_>) -> Result<Facts, Problem> {
     Ok(facts)
 }
 
-/// Whether a request asks for a lock, in the default spelling or in GitLab's.
-pub(crate) fn is_lock(method: &Method, path: &str) -> bool {
-    method == "LOCK" || (matches!(*method, Method::POST | Method::PUT) && path.ends_with("/lock"))
-}
-
 /// Returns the purpose of the lease for the lock that a client describes.
 pub(crate) fn purpose(info: &Value) -> Result<Reason, Problem> {
     let text = |name: &str| info[name].as_str().unwrap_or_default();
@@ -41,23 +35,4 @@ pub(crate) fn purpose(info: &Value) -> Result<Reason, Problem> {
 /// Returns the ID of the lock that a lease stands for.
 pub(crate) fn lock_id(purpose: Option<&Reason>) -> Option<&str> {
     purpose?.as_str().strip_prefix(PURPOSE)?.split(' ').next()
-}
-
-/// Describes a rejection as the lock that is in the way, which is the only error that clients print in full.
-pub(crate) fn lock_info(problem: &Problem) -> Value {
-    let conflict = problem.conflicts.iter().flatten().next();
-    let lease = conflict.map(|conflict| conflict.lease).or(problem.lease);
-    // With `-lock-timeout`, a client retries a lock that has an ID, which would ask the approver again.
-    let code = if problem.error == ringfence_protocol::ErrorCode::ApprovalDenied {
-        ""
-    } else {
-        problem.error.as_str()
-    };
-    json!({
-        "ID": lease.map_or_else(|| code.to_owned(), |lease| lease.to_string()),
-        "Who": conflict.map(|conflict| conflict.run),
-        "Created": conflict.map(|conflict| conflict.held_since),
-        "Path": problem.resource,
-        "Info": format!("{}: {}", problem.error, problem.detail),
-    })
 }

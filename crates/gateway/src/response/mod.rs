@@ -1,10 +1,13 @@
 //! Responses to agents: the gateway's errors, and the headers of an upstream that are passed on.
 mod buffered;
-mod client_format;
+
 pub(crate) mod errors;
 
+pub(crate) use crate::syntax::{
+    client_format::ClientFormat,
+    response::{advise_on_retry, problem, problem_with, unavailable},
+};
 pub(crate) use buffered::Buffered;
-pub(crate) use client_format::ClientFormat;
 
 use crate::{
     config::Auth,
@@ -15,11 +18,10 @@ use crate::{
         headers::{is_listed, set, tokens},
     },
 };
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use ringfence_protocol::{ErrorCode, Problem, problem::Applied};
-use serde_json::{Value, json};
+use ringfence_protocol::{ErrorCode, Problem};
 use std::sync::Arc;
 
 /// Marks a response in which a secret was replaced.
@@ -32,12 +34,6 @@ const DROPPED_HEADERS: &str = "alt-svc authentication-info authorization connect
 
 pub(crate) fn set_etag(headers: &mut HeaderMap, version: &str) {
     set(headers, "etag", &format!("\"{version}\""));
-}
-
-pub(crate) fn unavailable(detail: impl Into<String>) -> Problem {
-    let mut problem = Problem::new(ErrorCode::Busy, detail).with_applied(Applied::No);
-    problem.title = "The upstream is unavailable".into();
-    problem
 }
 
 /// The title of the one 403 that is an outage.
@@ -68,58 +64,6 @@ pub(crate) fn check_credential(call: &Call<'_>, response: &Buffered) -> Result<(
         problem.title = WRONG_CREDENTIAL.into();
         problem
     })
-}
-
-pub(crate) fn problem(problem: &Problem) -> Response {
-    problem_with(problem, [])
-}
-
-/// `Ringfence-Error` distinguishes the gateway's errors from the upstream's. Many clients print only `message`.
-pub(crate) fn problem_with(
-    problem: &Problem,
-    members: impl IntoIterator<Item = (&'static str, Value)>,
-) -> Response {
-    let mut body = json!(problem);
-    members.into_iter().for_each(|(name, value)| body[name] = value);
-    body["message"] = problem.detail.clone().into();
-    let mut response = (
-        StatusCode::from_u16(problem.status).unwrap_or(StatusCode::BAD_GATEWAY),
-        [("content-type", "application/problem+json"), ("ringfence-error", problem.error.as_str())],
-        body.to_string(),
-    )
-        .into_response();
-    response.extensions_mut().insert(problem.clone());
-    if let Some(wait_ms) = problem.retry_after_ms {
-        set(response.headers_mut(), "retry-after", &wait_ms.div_ceil(1000));
-    }
-    // Only the endpoint of an MCP upstream has this error.
-    if problem.error == ErrorCode::MethodNotAllowed {
-        set(response.headers_mut(), "allow", "GET, POST");
-    }
-    if problem.status == 401 {
-        set(
-            response.headers_mut(),
-            "www-authenticate",
-            "Basic realm=\"ringfence\", Bearer realm=\"ringfence\"",
-        );
-    }
-    response
-}
-
-/// Gives an error of the gateway the status and headers with which a client retries it only if that can help.
-pub(crate) fn advise_on_retry(response: &mut Response) {
-    let Some(mut problem) = response.extensions_mut().remove::<Problem>() else { return };
-    if matches!(problem.error, ErrorCode::WriteSetConflict | ErrorCode::OperationInProgress) {
-        (problem.status, problem.retry_after_ms) = (503, Some(1000));
-        let (head, body) = self::problem(&problem).into_parts();
-        response.headers_mut().extend(head.headers);
-        (*response.status_mut(), *response.body_mut()) = (head.status, body);
-    }
-    // Some libraries retry a 409 unless one of these forbids it.
-    for name in ["stripe-should-retry", "x-should-retry"] {
-        set(response.headers_mut(), name, &matches!(problem.status, 429 | 503));
-    }
-    response.extensions_mut().insert(problem);
 }
 
 fn set_text(headers: &mut HeaderMap, name: &'static str, text: &str) {

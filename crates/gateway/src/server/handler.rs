@@ -64,7 +64,9 @@ pub(super) async fn handle(
     let mut format = match address.map(|address| address.upstream) {
         // The proxy has replaced the signature by which a client of S3 is recognized.
         Some(upstream) if proxied.is_some() && upstream.is_s3() => Some(ClientFormat::S3),
-        upstream => ClientFormat::of_request(upstream.and_then(|upstream| upstream.preset), &head),
+        upstream => {
+            ClientFormat::of_request(upstream.and_then(|upstream| upstream.preset).map(Preset::name), &head)
+        }
     };
     let is_foreign = proxied.and(address).is_some_and(|address| is_foreign(address, &head));
     let result = match (address, head.uri.path()) {

@@ -2,18 +2,9 @@
 mod approval_warning;
 pub(crate) mod args;
 mod assignment;
-mod environment;
-mod forwarding;
-mod java;
-mod job;
-mod kubeconfig;
 mod once;
 mod once_keys;
-mod process_tree;
 mod supervision;
-pub(crate) mod supervisor;
-mod witness;
-mod workspace;
 
 use super::{own_run, terms::Terms};
 use crate::cli::shared::{
@@ -25,9 +16,14 @@ use crate::cli::shared::{
 };
 use args::Job;
 use futures_util::FutureExt;
-use process_tree::Variable;
 use ringfence_client::{Client, Error, HeldLease, Hold, KeepAlive, LeaseView, TakenAssignment};
-use ringfence_gateway::{Gateway, Proxy, ProxyOptions, withdraw_approvals};
+use ringfence_exec::{
+    Gateway, Proxy, ProxyOptions,
+    environment::{self, Variable},
+    process::supervisor::{self, SuperviseArgs},
+    withdraw_approvals,
+    workspace::{GRANT, PROGRESS, Workspace},
+};
 use ringfence_protocol::{
     ErrorCode, OperationState, Role, RunId,
     api::{Json, Operation},
@@ -36,7 +32,6 @@ use ringfence_protocol::{
 use std::{convert::Infallible, mem, ops::ControlFlow, process::ExitCode, time::Duration};
 use supervision::margin;
 use tokio::time::sleep;
-use workspace::{GRANT, PROGRESS, Workspace};
 
 /// Delay before reporting that the request is waiting for the lease.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
@@ -70,7 +65,7 @@ struct Ready {
 /// # Errors
 /// Returns [`Failure::Lost`] if the lease is lost, or the API error if it cannot be acquired.
 pub(crate) async fn run(job: Job, target: &ConnectionArgs) -> Result<ExitCode, Failure> {
-    let mut signals = Signals::listen_as_job()?;
+    let mut signals = crate::cli::shared::signals::listen_as_job()?;
     let caller = target.client(Role::Orchestrator)?;
     if let Some(id) = job.assignment {
         return Box::pin(assignment::run(id, &job, target, &caller, signals)).await;
@@ -108,6 +103,10 @@ pub(crate) async fn run(job: Job, target: &ConnectionArgs) -> Result<ExitCode, F
         }
     }
     code
+}
+
+pub(crate) async fn supervise(args: SuperviseArgs, target: &ConnectionArgs) -> Result<ExitCode, Failure> {
+    Ok(supervisor::run(args, || target.client(Role::Orchestrator).ok()).await?)
 }
 
 fn keep_alive(job: &Job) -> KeepAlive {
@@ -211,7 +210,7 @@ impl Session<'_> {
         signals: &mut Signals,
     ) -> Result<ExitCode, Failure> {
         let Self { job, holder, .. } = *self;
-        let (workspace, mut variables) = (Workspace::create()?, self.cluster_variables()?);
+        let (workspace, mut variables) = (Workspace::create(output::note)?, self.cluster_variables()?);
         if let Some(lease) = lease {
             let approved =
                 operation.as_ref().map(|(operation, _)| operation).filter(|it| it.approval.is_some());

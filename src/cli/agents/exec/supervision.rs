@@ -6,19 +6,18 @@
 //!
 //! After a revocation, or if this process is killed, the grace period is at most 500 ms. If this process is
 //! suspended (SIGSTOP), only fencing at the target rejects late writes.
-use super::{
-    Job,
-    job::{RunningJob, describe},
-    process_tree::{ProcessTree, Variable},
-    supervisor,
-    workspace::{GRANT, Workspace},
-};
+use super::Job;
 use crate::cli::shared::{
     failure::Failure,
     output,
     signals::{self, Signals},
 };
 use ringfence_client::{BootInstant, Clock as _, LeaseView, Lost, SystemClock};
+use ringfence_exec::{
+    environment::Variable,
+    process::{ProcessTree, RunningJob, describe, supervisor},
+    workspace::{GRANT, Workspace},
+};
 use ringfence_protocol::RunId;
 use std::{
     future::pending,
@@ -75,7 +74,7 @@ pub(super) async fn run(
     variables: &[Variable],
     signals: &mut Signals,
 ) -> Result<Ended, Failure> {
-    let mut tree = match ProcessTree::start(&job.command, variables, workspace.directory(), own_run).await {
+    let mut tree = match ProcessTree::start(&job.command, variables, workspace, own_run).await {
         Ok(tree) => tree,
         Err(source) => {
             let failure = Failure::Command { command: job.command[0].to_string_lossy().into_owned(), source };
@@ -93,7 +92,7 @@ pub(super) async fn run(
             Err(error) => Termination::Failed(Failure::local("failed to wait for the command", error)),
         },
     };
-    let ended = Ended { termination, was_interrupted: running.interrupt.is_some() };
+    let ended = Ended { termination, was_interrupted: running.was_interrupted() };
     if matches!(ended.termination, Termination::ByItself(_))
         && !tree.exits_within(lease.map_or(LINGER, |it| it.remaining().min(LINGER))).await
         && let left @ [_, ..] = &tree.processes()[..]

@@ -135,7 +135,7 @@ async fn serve(file: &Path, connection: &ConnectionArgs) -> Result<(), Failure> 
     crate::service::begin().map_err(|error| Failure::local("failed to install signal handlers", error))?;
     let load = || Ok((ringfence_gateway::check(file)?.load_proxy()?, client(connection)?));
     let (proxy, client) = load().map_err(Failure::permanent)?;
-    let mut signals = Signals::listen()?;
+    let mut signals = crate::cli::shared::signals::listen()?;
     let _traces = ringfence_trace::init("ringfence-gateway", proxy.as_ref()).map_err(Failure::Usage)?;
     let access = ringfence_gateway::ClusterAccess { urls: connection.urls()?, ca_file: connection.ca_path() };
     let server = Server::bind(file, client).await?.reporting(access);

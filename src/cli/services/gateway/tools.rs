@@ -12,7 +12,7 @@ use std::path::Path;
 pub(super) async fn until_signal<T>(
     listing: impl Future<Output = Result<T, SurveyError>>,
 ) -> Result<T, Failure> {
-    let mut signals = Signals::listen()?;
+    let mut signals = crate::cli::shared::signals::listen()?;
     tokio::select! {
         result = listing => result.map_err(|error| match error {
             SurveyError::Config(error) => error.into(),

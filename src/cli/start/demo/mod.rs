@@ -102,7 +102,7 @@ impl Verdict {
 /// Returns [`Failure::Demo`] if a scenario fails, or another failure if the demo cannot run.
 pub(crate) async fn run(args: DemoArgs) -> Result<ExitCode, Failure> {
     wire::set_verbose(args.verbose);
-    let mut signals = Signals::listen()?;
+    let mut signals = crate::cli::shared::signals::listen()?;
     let mut testbed = Testbed::prepare(&args)?;
     let result = tokio::select! {
         // Cancel safe: `testbed` owns the started processes and stops them below.

@@ -91,7 +91,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<ExitCode, Failure> {
     let configs = layout
         .write_configs(&dir)
         .map_err(|error| Failure::local("failed to write the node configuration files", error))?;
-    let mut signals = Signals::listen()?;
+    let mut signals = crate::cli::shared::signals::listen()?;
     let known = if dir.join(crate::cli::shared::local::CLUSTER_FILE).exists() {
         Some(ClusterFile::read(&dir)?)
     } else {

@@ -1,7 +1,7 @@
 //! MCP upstreams: a child process or an HTTP endpoint, whose tools the gateway calls.
-mod body;
+
 mod child;
-mod error;
+
 mod inbox;
 mod outcome;
 mod output;
@@ -11,7 +11,7 @@ mod runs;
 mod server;
 mod session;
 
-pub(crate) use body::Messages;
+use crate::syntax::mcp::{body, error};
 pub(crate) use error::McpError;
 pub(crate) use inbox::{Listener, Notification};
 pub(crate) use outcome::{is_complete, is_result, stored_reply};

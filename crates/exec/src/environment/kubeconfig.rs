@@ -1,0 +1,128 @@
+//! The kubeconfig that sends `kubectl` and Helm to the proxy.
+//!
+//! It is the merge of the user's own files, because several libraries cannot read a list. The user's contexts keep their
+//! names and namespaces, and those of other clusters are untouched.
+use super::{host_of, inherited, prepend};
+use crate::{Error, proxy::PLACEHOLDER, workspace::Workspace};
+use ringfence_input::{file::read_config, yaml};
+use ringfence_syntax::exec::Entrance;
+use serde_json::{Value, json};
+use std::{collections::BTreeMap, env, ffi::OsString, io, path::Path};
+
+const UNREADABLE: &str = "ringfence-unreadable";
+const COMMAND: &str = "/user/exec/command";
+/// The members of an entry that are relative to its file.
+const PATHS: [&str; 5] = [
+    "/cluster/certificate-authority",
+    "/user/client-certificate",
+    "/user/client-key",
+    "/user/tokenFile",
+    COMMAND,
+];
+
+fn with_absolute_paths(mut config: Value, file: &Path) -> Value {
+    let file = std::path::absolute(file).unwrap_or_default();
+    for entry in config
+        .as_object_mut()
+        .into_iter()
+        .flat_map(|lists| lists.values_mut())
+        .filter_map(Value::as_array_mut)
+        .flatten()
+    {
+        for pointer in PATHS {
+            if let Some(Value::String(path)) = entry.pointer_mut(pointer)
+                && !path.is_empty()
+                && (pointer != COMMAND || path.contains('/'))
+            {
+                *path = file.with_file_name(&path).to_string_lossy().into_owned();
+            }
+        }
+    }
+    config
+}
+
+/// Adds what the user's files have under other names. Returns `None` if they must stay in use themselves.
+fn merged(own: &Value, files: &[Value]) -> Option<Value> {
+    // A client writes the tokens that a provider refreshes back to their file.
+    if files.iter().any(|file| file[UNREADABLE] == true)
+        || entries(files, "user").values().any(|user| user["auth-provider"].is_object())
+    {
+        return None;
+    }
+    let (mut config, all) = (own.clone(), [std::slice::from_ref(own), files].concat());
+    for kind in ["cluster", "context", "extension", "user"] {
+        config[format!("{kind}s")] =
+            entries(&all, kind).into_iter().map(|(name, entry)| json!({"name": name, kind: entry})).collect();
+    }
+    config["current-context"] = all
+        .iter()
+        .filter_map(|file| file["current-context"].as_str())
+        .find(|name| !name.is_empty())
+        .unwrap_or_default()
+        .into();
+    Some(config)
+}
+
+/// A file that cannot be read must not keep other tools from running. `kubectl` then reports it too.
+fn read(file: &Path, notify: fn(&str)) -> Value {
+    let parsed = match read_config(file) {
+        Ok(text) if !text.trim().is_empty() => {
+            yaml::lenient(&text).map(|config| with_absolute_paths(config, file))
+        }
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
+        Ok(_) | Err(_) => Ok(Value::Null),
+    };
+    parsed.unwrap_or_else(|error| {
+        // Further lines quote the file, which has credentials.
+        let cause = error.lines().next().unwrap_or_default();
+        notify(&format!("note: failed to read the kubeconfig {}: {cause}", file.display()));
+        // It may select another cluster, which an upstream must not replace.
+        json!({"current-context": "unknown", UNREADABLE: true})
+    })
+}
+
+/// Returns the first entry of each name, such as the `cluster` of each of the `clusters`.
+fn entries<'a>(files: &'a [Value], kind: &str) -> BTreeMap<&'a str, &'a Value> {
+    let all = files.iter().rev().filter_map(|file| file[format!("{kind}s")].as_array()).flatten();
+    all.filter_map(|entry| Some((entry["name"].as_str()?, &entry[kind]))).collect()
+}
+
+/// Writes the file, and returns the value of `KUBECONFIG`.
+pub(super) fn write(upstreams: &[&Entrance], ca: &str, workspace: &Workspace) -> Result<OsString, Error> {
+    let default = || Some(Path::new(&inherited("HOME")?).join(".kube/config").into_os_string());
+    let own = inherited("KUBECONFIG").or_else(default);
+    let files = own.iter().flat_map(env::split_paths).filter(|file| !file.as_os_str().is_empty());
+    let files: Vec<_> = files.map(|file| read(&file, workspace.notify)).collect();
+    let (ca_file, own_contexts) = (workspace.write("kubernetes-ca.pem", ca)?, entries(&files, "context"));
+    let cluster = |name: &str, upstream: &Entrance| json!({"name": name, "cluster": {"server": upstream.url, "certificate-authority": ca_file.to_string_lossy()}});
+    let (mut clusters, mut contexts) = (Vec::new(), Vec::new());
+    for (name, settings) in entries(&files, "cluster") {
+        let server = settings["server"].as_str().unwrap_or_default();
+        let Some(upstream) = upstreams.iter().find(|upstream| upstream.has_host(host_of(server))) else {
+            continue;
+        };
+        clusters.push(cluster(name, upstream));
+        for (context_name, context) in own_contexts.iter().filter(|(_, context)| context["cluster"] == name) {
+            let mut context = (*context).clone();
+            context["user"] = PLACEHOLDER.into();
+            contexts.push(json!({"name": context_name, "context": context}));
+        }
+    }
+    let added: Vec<_> = upstreams.iter().filter(|it| !own_contexts.contains_key(it.name.as_str())).collect();
+    for upstream in &added {
+        let name = format!("ringfence-{}", upstream.name);
+        clusters.push(cluster(&name, upstream));
+        contexts.push(json!({"name": upstream.name, "context": {"cluster": name, "user": PLACEHOLDER}}));
+    }
+    let has_current =
+        files.iter().any(|file| file["current-context"].as_str().is_some_and(|it| !it.is_empty()));
+    let current =
+        added.first().filter(|_| !has_current && upstreams.len() == 1).map_or("", |it| it.name.as_str());
+    let config = json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": current, "clusters": clusters, "contexts": contexts,
+        "users": [{"name": PLACEHOLDER, "user": {"token": PLACEHOLDER}}],
+    });
+    // Of two entries with one name in a list of files, `kubectl` uses the first.
+    let (config, further) = merged(&config, &files).map_or((config, own), |merged| (merged, None));
+    Ok(prepend(&workspace.write("kubeconfig", config.to_string())?, further.as_ref()))
+}

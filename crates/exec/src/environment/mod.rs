@@ -1,0 +1,263 @@
+//! The variables and files that send a command's tools to the proxy.
+mod java;
+mod kubeconfig;
+
+use crate::{
+    Error, Proxy,
+    proxy::PLACEHOLDER,
+    workspace::{NODE_HOOK, WGETRC, Workspace},
+};
+use ringfence_syntax::exec::Entrance;
+use serde_json::json;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env,
+    ffi::{OsStr, OsString},
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
+
+/// An environment variable for the command. A value of `None` unsets it.
+pub type Variable = (&'static str, Option<OsString>);
+
+/// Variables whose file replaces the system's CAs.
+const CA_BUNDLES: [&str; 6] =
+    ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "AWS_CA_BUNDLE", "GIT_SSL_CAINFO", "PIP_CERT"];
+/// Variables whose file adds to them.
+const FURTHER_CAS: [&str; 2] = ["NODE_EXTRA_CA_CERTS", "DENO_CERT"];
+/// A refused connection cannot pass through a proxy, so clients reach these directly.
+const LOOPBACK: &str = "localhost,127.0.0.1,::1,0.0.0.0";
+
+pub(super) fn inherited(name: &str) -> Option<OsString> {
+    env::var_os(name).filter(|value| !value.is_empty())
+}
+
+fn set(name: &'static str, value: impl Into<OsString>) -> Variable {
+    (name, Some(value.into()))
+}
+
+/// Sets variables unless the user has set one of `unless`.
+fn defaults(names: &[&'static str], value: &str, unless: &[&str]) -> Vec<Variable> {
+    let is_free = names.iter().chain(unless).all(|name| inherited(name).is_none());
+    names.iter().filter(|_| is_free).map(|name| set(name, value)).collect()
+}
+
+/// Puts a path in front of a list of paths.
+pub(super) fn prepend(path: &Path, list: Option<&OsString>) -> OsString {
+    let mut joined = path.as_os_str().to_owned();
+    list.into_iter().for_each(|rest| joined.extend([OsStr::new(":"), rest]));
+    joined
+}
+
+pub(super) fn has_own_proxy() -> bool {
+    ["http_proxy", "https_proxy", "all_proxy"]
+        .iter()
+        .any(|name| inherited(name).or_else(|| inherited(&name.to_uppercase())).is_some())
+}
+
+pub(super) fn host_of(url: &str) -> &str {
+    url.split_once("://").map_or(url, |(_, rest)| rest).split('/').next().unwrap_or_default()
+}
+
+/// Writes the files, and returns the variables.
+pub fn for_proxy(proxy: &Proxy, workspace: &Workspace) -> Result<Vec<Variable>, Error> {
+    let upstreams = proxy.gateway().upstreams();
+    let mut variables = vec![set("RINGFENCE_GATEWAY_URL", proxy.gateway().url())];
+    variables.extend(
+        ["HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"].map(|name| set(name, proxy.url())),
+    );
+    for (name, other) in [("NO_PROXY", "no_proxy"), ("no_proxy", "NO_PROXY")] {
+        let own =
+            inherited(name).or_else(|| inherited(other)).unwrap_or_default().to_string_lossy().into_owned();
+        let list = if has_own_proxy() && own.trim() != "*" { own } else { format!("{own},{LOOPBACK}") };
+        variables.push(set(name, without_upstreams(&list, upstreams)));
+    }
+    // Git would otherwise store the proxy's password with those of its user.
+    let mut settings = OsString::from(format!("'credential.http://127.0.0.1:{}.helper='", proxy.port()));
+    inherited("GIT_CONFIG_PARAMETERS").iter().for_each(|rest| settings.extend([OsStr::new(" "), rest]));
+    variables.push(set("GIT_CONFIG_PARAMETERS", settings));
+    variables.extend(trust(proxy.ca_certificate(), workspace)?);
+    variables.push(wget(proxy.ca_certificate(), workspace)?);
+    variables.extend(java::options(proxy, workspace)?.map(|options| set(java::OPTIONS, options)));
+    variables.extend(hooks(proxy, workspace)?);
+    let mut by_preset = BTreeMap::<_, Vec<_>>::new();
+    upstreams
+        .iter()
+        .for_each(|upstream| by_preset.entry(upstream.preset.as_deref()).or_default().push(upstream));
+    for (name, upstreams) in by_preset {
+        match name {
+            Some("s3") => variables.extend(aws(&upstreams, proxy.endpoint())),
+            Some("kubernetes") => {
+                variables.push(set(
+                    "KUBECONFIG",
+                    kubeconfig::write(&upstreams, proxy.ca_certificate(), workspace)?,
+                ));
+            }
+            Some("terraform") => variables.extend(terraform(&upstreams)),
+            Some("github") => variables.extend(github(&upstreams)),
+            Some("stripe") => {
+                variables.extend(
+                    ["STRIPE_API_KEY", "STRIPE_SECRET_KEY"].map(|name| set(name, "sk_ringfence_placeholder")),
+                );
+            }
+            Some(_) | None => {}
+        }
+    }
+    Ok(variables)
+}
+
+/// Removes the entries of `NO_PROXY` that could cover an upstream. The proxy still applies them to other hosts.
+fn without_upstreams(list: &str, upstreams: &[Entrance]) -> String {
+    let covers = |entry: &str, name: &str| {
+        let (entry, name) = (entry.to_ascii_lowercase(), name.to_ascii_lowercase());
+        let entry =
+            entry.rsplit_once(':').filter(|(host, _)| !host.contains(':')).map_or(&*entry, |(host, _)| host);
+        let suffix = entry.trim_start_matches(['*', '.']).trim_matches(['[', ']']);
+        let is_address = name.parse::<IpAddr>().is_ok();
+        // Clients disagree on whether a suffix must start at a dot.
+        name.ends_with(suffix)
+            || suffix.ends_with(&format!(".{name}"))
+            || (is_address && entry.contains(['/', '*']))
+    };
+    let entries = list.split([',', ' ']).filter(|entry| !entry.is_empty());
+    let mut seen = BTreeSet::new();
+    let kept = entries.filter(|entry| {
+        seen.insert(*entry) && !upstreams.iter().flat_map(Entrance::names).any(|name| covers(entry, name))
+    });
+    kept.collect::<Vec<_>>().join(",")
+}
+
+/// Adds the proxy's CA to the certificates that each variable named before.
+fn trust(ca: &str, workspace: &Workspace) -> Result<Vec<Variable>, Error> {
+    let (system, mut bundles) = (ringfence_connect::system_ca_file(), BTreeMap::<_, PathBuf>::new());
+    let mut variables = Vec::new();
+    for name in CA_BUNDLES.into_iter().chain(FURTHER_CAS) {
+        let default = || {
+            // These clients fall back to another variable before the system's file.
+            let fallbacks: &[&str] = match name {
+                "AWS_CA_BUNDLE" | "PIP_CERT" => &["REQUESTS_CA_BUNDLE", "SSL_CERT_FILE"],
+                "REQUESTS_CA_BUNDLE" => &["CURL_CA_BUNDLE"],
+                _ => &[],
+            };
+            fallbacks.iter().find_map(|name| inherited(name)).or_else(|| system.clone().map(Into::into))
+        };
+        let base = inherited(name).or_else(|| CA_BUNDLES.contains(&name).then(default).flatten());
+        if !bundles.contains_key(&base) {
+            let read = |file: &OsString| match std::fs::read(file) {
+                Ok(content) => content,
+                Err(error) => {
+                    (workspace.notify)(&format!("note: failed to read {name} ({}): {error}", file.display()));
+                    Vec::new()
+                }
+            };
+            let content = [&base.as_ref().map(read).unwrap_or_default()[..], b"\n", ca.as_bytes()].concat();
+            bundles.insert(base.clone(), workspace.write(&format!("ca-{}.pem", bundles.len()), content)?);
+        }
+        variables.push(set(name, &bundles[&base]));
+    }
+    Ok(variables)
+}
+
+/// Copies the user's settings for wget, which reads no CA variable.
+fn wget(ca: &str, workspace: &Workspace) -> Result<Variable, Error> {
+    let home = PathBuf::from(inherited("HOME").unwrap_or_default());
+    let read = |file: PathBuf| std::fs::read(file).unwrap_or_default();
+    let own = read(inherited("WGETRC").map_or_else(|| home.join(".wgetrc"), PathBuf::from));
+    let all = [read(inherited("SYSTEM_WGETRC").unwrap_or_else(|| "/etc/wgetrc".into()).into()), own.clone()]
+        .join(&b'\n');
+    let named = String::from_utf8_lossy(&all).lines().rev().find_map(|line| {
+        let (_, file) = line
+            .split_once('=')
+            .filter(|(name, _)| name.trim().replace(['-', '_'], "").eq_ignore_ascii_case("cacertificate"))?;
+        Some(file.trim().strip_prefix("~/").map_or_else(|| file.trim().into(), |rest| home.join(rest)))
+    });
+    // wget adds this file to the system's CAs.
+    let bundle = workspace
+        .write("wget-ca.pem", [&named.map(read).unwrap_or_default()[..], b"\n", ca.as_bytes()].concat())?;
+    Ok(set(
+        "WGETRC",
+        workspace
+            .write(WGETRC, [own, format!("\nca_certificate = {}\n", bundle.display()).into()].concat())?,
+    ))
+}
+
+/// Installs the modules that Python and Node.js load first, for their libraries that ignore the proxy variables.
+fn hooks(proxy: &Proxy, workspace: &Workspace) -> Result<Vec<Variable>, Error> {
+    let socket = workspace.directory().join("n");
+    let hosts = proxy.gateway().upstreams().iter().flat_map(|upstream| {
+        upstream.names().zip(&upstream.hosts).map(|(name, entry)| {
+            let port = entry.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+            json!({"name": name.to_ascii_lowercase(), "port": port, "hasBuckets": upstream.preset.as_deref() == Some("s3")})
+        })
+    });
+    let settings =
+        json!({"socket": socket.to_string_lossy(), "proxy": proxy.url(), "hosts": hosts.collect::<Vec<_>>()});
+    workspace.write("node.json", settings.to_string())?;
+    workspace.write("sitecustomize.py", include_str!("hooks/sitecustomize.py"))?;
+    let python = set("PYTHONPATH", prepend(workspace.directory(), inherited("PYTHONPATH").as_ref()));
+    if let Err(error) = proxy.listen_at(&socket) {
+        (workspace.notify)(&format!(
+            "note: Node.js programs may not reach the gateway ({error}); set a shorter TMPDIR"
+        ));
+        return Ok(vec![python]);
+    }
+    let hook = workspace.write(NODE_HOOK, include_str!("hooks/node.cjs"))?;
+    let mut options = OsString::from(format!("--require {}", json!(hook.to_string_lossy())));
+    inherited("NODE_OPTIONS").iter().for_each(|rest| options.extend([OsStr::new(" "), rest]));
+    Ok(vec![python, set("NODE_OPTIONS", options)])
+}
+
+/// Returns the URL at which the command's S3 clients are to reach an upstream, unless the user has named another store.
+pub fn s3_url(upstreams: &[Entrance]) -> Option<String> {
+    let stores: Vec<_> =
+        upstreams.iter().filter(|upstream| upstream.preset.as_deref() == Some("s3")).collect();
+    match (inherited("AWS_ENDPOINT_URL_S3").or_else(|| inherited("AWS_ENDPOINT_URL")), &stores[..]) {
+        (Some(url), _) => {
+            url.into_string().ok().filter(|url| stores.iter().any(|store| store.has_host(host_of(url))))
+        }
+        (None, [store]) => Some(store.url.clone()),
+        (None, _) => None,
+    }
+}
+
+fn aws(stores: &[&Entrance], endpoint: Option<&str>) -> Vec<Variable> {
+    let mut variables =
+        vec![set("AWS_ACCESS_KEY_ID", PLACEHOLDER), set("AWS_SECRET_ACCESS_KEY", PLACEHOLDER)];
+    variables.extend([("AWS_SESSION_TOKEN", None), ("AWS_SECURITY_TOKEN", None)]);
+    if let [store] = stores {
+        variables.extend(defaults(&["AWS_ENDPOINT_URL_S3"], &store.url, &["AWS_ENDPOINT_URL"]));
+        variables.extend(
+            store.region.iter().flat_map(|it| defaults(&["AWS_REGION", "AWS_DEFAULT_REGION"], it, &[])),
+        );
+    }
+    variables.extend(endpoint.map(|url| set("AWS_ENDPOINT_URL_S3", url)));
+    variables
+}
+
+fn terraform(stores: &[&Entrance]) -> Vec<Variable> {
+    let address = env::var("TF_HTTP_ADDRESS").unwrap_or_default();
+    if !address.is_empty() && stores.iter().all(|store| !store.has_host(host_of(&address))) {
+        return Vec::new();
+    }
+    let credentials =
+        ["TF_HTTP_USERNAME", "TF_HTTP_PASSWORD"].into_iter().filter(|name| inherited(name).is_some());
+    let mut variables: Vec<_> = credentials.map(|name| set(name, PLACEHOLDER)).collect();
+    // At the state's own address, a backend that locks with POST and DELETE would overwrite the state and delete it.
+    let (state, query) = address.split_at(address.find('?').unwrap_or(address.len()));
+    if !address.is_empty() {
+        let lock = format!("{}/lock{query}", state.trim_end_matches('/'));
+        variables.extend(defaults(&["TF_HTTP_LOCK_ADDRESS", "TF_HTTP_UNLOCK_ADDRESS"], &lock, &[]));
+    }
+    variables
+}
+
+fn github(servers: &[&Entrance]) -> Vec<Variable> {
+    let tokens = ["GH_TOKEN", "GITHUB_TOKEN", "GH_ENTERPRISE_TOKEN", "GITHUB_ENTERPRISE_TOKEN"];
+    let mut variables = Vec::from(tokens.map(|name| set(name, PLACEHOLDER)));
+    if let [server] = servers
+        && !server.has_host("api.github.com")
+    {
+        variables.extend(defaults(&["GH_HOST"], host_of(&server.url), &[]));
+    }
+    variables
+}

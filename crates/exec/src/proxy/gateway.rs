@@ -1,0 +1,139 @@
+//! The connection to the gateway, and its list of upstreams.
+use axum::body::Body;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, header::AUTHORIZATION};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper_util::{
+    client::legacy::Client,
+    rt::{TokioExecutor, TokioTimer},
+};
+use ringfence_connect::Connector;
+use ringfence_protocol::Problem;
+use ringfence_syntax::exec::{Entrance, Entrances, UPSTREAMS_PATH};
+use serde::de::DeserializeOwned;
+use std::path::Path;
+use std::{error::Error, time::Duration};
+
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Well below the time after which the gateway closes an idle connection.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_LIST_BYTES: usize = 1 << 20;
+
+/// A gateway, as one run uses it.
+pub struct Gateway {
+    url: String,
+    pub(super) authorization: HeaderValue,
+    pub(super) pool: Client<Connector, Body>,
+    upstreams: Vec<Entrance>,
+}
+
+/// The reason that a gateway cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum GatewayError {
+    /// The URL, the CA file or the credential is invalid.
+    #[error("cannot use the gateway at {0}: {1}")]
+    Invalid(String, String),
+    /// No response arrived.
+    #[error(
+        "failed to reach the gateway at {0}: {1}; start it, or correct --gateway or RINGFENCE_GATEWAY_URL"
+    )]
+    Unreachable(String, String),
+    /// The gateway rejected the run.
+    #[error(transparent)]
+    Rejected(Box<Problem>),
+}
+
+/// Returns an error with its causes.
+pub(crate) fn describe(error: &(dyn Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |error| (*error).source());
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
+
+impl Gateway {
+    /// Sends nothing. The gateway's certificate must come from `ca_file` or from a CA of the system.
+    ///
+    /// # Errors
+    /// If the URL, the CA certificates or the credential are invalid.
+    pub fn new(url: &str, credential: &str, ca_file: Option<&Path>) -> Result<Self, GatewayError> {
+        let url = url.trim().trim_end_matches('/').to_owned();
+        let invalid = |why: &str| GatewayError::Invalid(url.clone(), why.to_owned());
+        let parsed = url.parse::<Uri>().ok().filter(|parsed| parsed.query().is_none());
+        let connector = match parsed.as_ref().and_then(Uri::scheme_str) {
+            Some("http") => ringfence_connect::plain_connector(),
+            Some("https") => {
+                ringfence_connect::following_connector(ca_file, ringfence_connect::SystemCas::Trusted, None)
+            }
+            _ => return Err(invalid("give its URL as http(s)://host[:port]")),
+        };
+        let connector = connector.map_err(|error| invalid(&error.to_string()))?;
+        let mut authorization = HeaderValue::try_from(format!("Bearer {credential}"))
+            .map_err(|_| invalid("the run credential is not one line of text"))?;
+        authorization.set_sensitive(true);
+        let mut builder = Client::builder(TokioExecutor::new());
+        let pool = builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT).build(connector);
+        Ok(Self { url, authorization, pool, upstreams: Vec::new() })
+    }
+
+    /// Like [`Self::new`], and asks the gateway for its upstreams.
+    ///
+    /// # Errors
+    /// If the gateway cannot be reached, rejects the credential, or has no upstream with a host name.
+    pub async fn discover(url: &str, credential: &str, ca_file: Option<&Path>) -> Result<Self, GatewayError> {
+        let gateway = Self::new(url, credential, ca_file)?;
+        let Entrances { upstreams } = gateway.list(UPSTREAMS_PATH).await?;
+        if upstreams.is_empty() {
+            return Err(
+                gateway.invalid("none of its upstreams has a host name; give one a `preset` or `hosts`")
+            );
+        }
+        Ok(Self { upstreams, ..gateway })
+    }
+
+    pub(crate) fn invalid(&self, why: &str) -> GatewayError {
+        GatewayError::Invalid(self.url.clone(), why.to_owned())
+    }
+
+    /// Fetches one of the lists below `/_ringfence`.
+    pub(crate) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<T, GatewayError> {
+        let exchange = async {
+            let body = self.send(Method::GET, path, HeaderMap::new(), Body::empty()).await?.into_body();
+            Ok::<_, super::Failure>(Limited::new(body, MAX_LIST_BYTES).collect().await?.to_bytes())
+        };
+        let body =
+            tokio::time::timeout(DISCOVERY_TIMEOUT, exchange).await.unwrap_or_else(|late| Err(late.into()));
+        let body = body.map_err(|error| GatewayError::Unreachable(self.url.clone(), describe(&*error)))?;
+        match (serde_json::from_slice(&body), serde_json::from_slice::<Problem>(&body)) {
+            (Ok(list), _) => Ok(list),
+            (_, Ok(problem)) if problem.status != 404 => Err(GatewayError::Rejected(Box::new(problem))),
+            _ => Err(self.invalid(
+                "it does not list its upstreams; use the main listener of a gateway of 0.1.2 or later",
+            )),
+        }
+    }
+
+    /// Sends a request once, with the run's credential.
+    pub(crate) async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        mut headers: HeaderMap,
+        body: Body,
+    ) -> Result<Response<Incoming>, super::Failure> {
+        let mut request = Request::builder().method(method).uri(format!("{}{path}", self.url)).body(body)?;
+        headers.insert(AUTHORIZATION, self.authorization.clone());
+        *request.headers_mut() = headers;
+        Ok(self.pool.request(request).await?)
+    }
+
+    /// Returns its URL.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Returns the upstreams that a host name selects.
+    #[must_use]
+    pub fn upstreams(&self) -> &[Entrance] {
+        &self.upstreams
+    }
+}

@@ -1,0 +1,101 @@
+//! The files that are shared with the command: its grant, its progress, and the settings of its tools.
+use tempfile::NamedTempFile;
+
+use crate::Error;
+use std::{
+    fs::{self, DirBuilder},
+    io::{self, Write},
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+/// The start of the directory's name.
+pub(super) const PREFIX: &str = "ringfence-";
+/// The file with the latest grant.
+pub const GRANT: &str = "grant";
+/// The file with the command's progress counter.
+pub const PROGRESS: &str = "progress";
+pub(super) const NODE_HOOK: &str = "node.cjs";
+pub(super) const WGETRC: &str = "wgetrc";
+
+/// A private temporary directory. Removed on drop, except for what a daemon needs.
+pub struct Workspace {
+    directory: PathBuf,
+    has_daemons: AtomicBool,
+    pub(crate) notify: fn(&str),
+}
+
+impl Workspace {
+    /// Creates the directory. `notify` prints a line for the person who started the command.
+    pub fn create(notify: fn(&str)) -> Result<Self, Error> {
+        let directory = std::env::temp_dir().join(format!("{PREFIX}{:032x}", rand::random::<u128>()));
+        let created = std::path::absolute(&directory).and_then(|directory| {
+            DirBuilder::new().mode(0o700).create(&directory).map(|()| Self {
+                directory,
+                has_daemons: AtomicBool::new(false),
+                notify,
+            })
+        });
+        created.map_err(|error| {
+            Error::system(
+                &format!("failed to create {} for the grant file and others", directory.display()),
+                error,
+            )
+        })
+    }
+
+    /// Returns its path.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Keeps the files that processes need which outlive the command.
+    pub fn keep_for_daemons(&self) {
+        self.has_daemons.store(true, Ordering::Relaxed);
+    }
+
+    /// A daemon's variables still name the files, and Node.js, wget and some TLS libraries fail if theirs is missing.
+    fn remove_all_but_required(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.directory)?.collect::<io::Result<Vec<_>>>()? {
+            let path = entry.path();
+            if path.ends_with(NODE_HOOK) || path.ends_with(WGETRC) {
+                fs::write(path, "")?;
+            } else if entry.file_type()?.is_dir() {
+                fs::remove_dir_all(path)?;
+            } else if path.extension().is_none_or(|it| it != "pem" && it != "jks") {
+                fs::remove_file(path)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the command's progress counter. Returns `None` if it is missing or invalid.
+    pub fn progress(&self) -> Option<u64> {
+        ringfence_input::file::read_config(self.directory.join(PROGRESS)).ok()?.trim().parse().ok()
+    }
+
+    /// Replaces a file atomically, and returns its path.
+    pub fn write(&self, name: &str, content: impl AsRef<[u8]>) -> Result<PathBuf, Error> {
+        let file = self.directory.join(name);
+        let replace = |mut new: NamedTempFile| {
+            new.write_all(content.as_ref())?;
+            Ok(new.persist(&file)?)
+        };
+        NamedTempFile::new_in(&self.directory)
+            .and_then(replace)
+            .map_err(|error| Error::system(&format!("failed to write the {name} file"), error))?;
+        Ok(file)
+    }
+}
+
+impl Drop for Workspace {
+    fn drop(&mut self) {
+        let is_needed = *self.has_daemons.get_mut() && self.directory.join(WGETRC).exists();
+        let removed =
+            if is_needed { self.remove_all_but_required() } else { fs::remove_dir_all(&self.directory) };
+        if let Err(error) = removed {
+            tracing::warn!(directory = %self.directory.display(), %error, "failed to remove a temporary directory");
+        }
+    }
+}
