@@ -15,6 +15,7 @@ use agents::mcp;
 use agents::{exec, lease, op, plan, resource, run, watch};
 use clap::{CommandFactory, Parser, Subcommand};
 use operate::{cluster, doctor, health, manual, serve};
+use ringfence_exec::confine::init;
 use services::{adoption, collide, gateway};
 use shared::{
     connection::ConnectionArgs,
@@ -124,6 +125,14 @@ pub fn main() -> ExitCode {
     // Parsing the arguments would already touch several huge pages.
     if std::env::args_os().nth(1).is_some_and(|command| command == "serve" || command == "gateway") {
         crate::node::defer_huge_pages();
+    }
+    if let [_, command, workspace] = &Vec::from_iter(std::env::args_os())[..]
+        && command == init::COMMAND
+    {
+        return init::run(workspace.as_ref()).map_or_else(
+            |error| Failure::local("failed to confine the command", error).report(RetryMode::AsTyped),
+            |()| ExitCode::SUCCESS,
+        );
     }
     init_log();
     let cli = match input::flags::parse::<Cli>(definition()) {

@@ -2,6 +2,7 @@
 //!
 //! This code runs as the agent's user, so neither the gateway nor the cluster trusts it. It has only a run's credential. It is
 //! internal and has no stable API.
+pub mod confine;
 pub mod environment;
 pub mod process;
 mod proxy;

@@ -1,8 +1,11 @@
 //! The files that are shared with the command: its grant, its progress, and the settings of its tools.
 use tempfile::NamedTempFile;
 
-use crate::Error;
+use crate::{Error, confine::Confinement};
+use rustix::fs::{Mode, OFlags};
 use std::{
+    collections::BTreeMap,
+    ffi::OsString,
     fs::{self, DirBuilder},
     io::{self, Write},
     os::unix::fs::DirBuilderExt,
@@ -15,7 +18,9 @@ pub(super) const PREFIX: &str = "ringfence-";
 /// The file with the latest grant.
 pub const GRANT: &str = "grant";
 /// The file with the command's progress counter.
-pub const PROGRESS: &str = "progress";
+pub const PROGRESS: &str = "writable/progress";
+/// The only directory that a confined command can change. Nothing is written there once it runs.
+pub(super) const WRITABLE: &str = "writable";
 pub(super) const NODE_HOOK: &str = "node.cjs";
 pub(super) const WGETRC: &str = "wgetrc";
 
@@ -24,17 +29,23 @@ pub struct Workspace {
     directory: PathBuf,
     has_daemons: AtomicBool,
     pub(crate) notify: fn(&str),
+    /// The variables that a confined command keeps.
+    kept: Option<BTreeMap<String, OsString>>,
 }
 
 impl Workspace {
     /// Creates the directory. `notify` prints a line for the person who started the command.
-    pub fn create(notify: fn(&str)) -> Result<Self, Error> {
+    pub fn create(notify: fn(&str), confinement: Option<&Confinement>) -> Result<Self, Error> {
         let directory = std::env::temp_dir().join(format!("{PREFIX}{:032x}", rand::random::<u128>()));
         let created = std::path::absolute(&directory).and_then(|directory| {
-            DirBuilder::new().mode(0o700).create(&directory).map(|()| Self {
+            DirBuilder::new().mode(0o700).create(&directory)?;
+            fs::create_dir(directory.join(WRITABLE))?;
+            let directory = if confinement.is_some() { directory.canonicalize()? } else { directory };
+            Ok(Self {
                 directory,
                 has_daemons: AtomicBool::new(false),
                 notify,
+                kept: confinement.map(|it| it.environment.clone()),
             })
         });
         created.map_err(|error| {
@@ -43,6 +54,18 @@ impl Workspace {
                 error,
             )
         })
+    }
+
+    pub(crate) const fn is_confined(&self) -> bool {
+        self.kept.is_some()
+    }
+
+    /// Returns a variable that the command would get from its caller, unless it is empty.
+    pub(crate) fn inherited(&self, name: &str) -> Option<OsString> {
+        self.kept
+            .as_ref()
+            .map_or_else(|| std::env::var_os(name), |kept| kept.get(name).cloned())
+            .filter(|value| !value.is_empty())
     }
 
     /// Returns its path.
@@ -72,7 +95,19 @@ impl Workspace {
 
     /// Reads the command's progress counter. Returns `None` if it is missing or invalid.
     pub fn progress(&self) -> Option<u64> {
-        ringfence_input::file::read_config(self.directory.join(PROGRESS)).ok()?.trim().parse().ok()
+        // A pipe would block this process, and a link could lead out of a confinement.
+        let links = if self.is_confined() { OFlags::NOFOLLOW } else { OFlags::empty() };
+        let file = rustix::fs::open(
+            self.directory.join(PROGRESS),
+            OFlags::NONBLOCK | OFlags::CLOEXEC | links,
+            Mode::empty(),
+        )
+        .ok()?;
+        ringfence_input::file::read_text(fs::File::from(file), ringfence_input::file::MAX_CONFIG_BYTES)
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
     }
 
     /// Replaces a file atomically, and returns its path.

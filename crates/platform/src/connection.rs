@@ -9,6 +9,8 @@ pub struct Peer {
     pub client: SocketAddrV4,
     /// The server's address.
     pub server: SocketAddrV4,
+    /// The ID of a process in the network namespace of both ends, if this user has made one for them.
+    pub network: Option<i32>,
 }
 
 /// Whether the system can tell who has a connection open. Only Linux can.
@@ -27,11 +29,15 @@ fn spelled(octets: &[u8], port: u16) -> String {
 impl Peer {
     /// Returns the user and the inode of the socket.
     fn socket(self) -> Option<(u32, String)> {
+        let process = self.network.map_or_else(|| "self".to_owned(), |pid| pid.to_string());
         let ends = [self.client, self.server];
         // Java connects to IPv4 addresses from IPv6 sockets.
         let tables = [
-            ("/proc/net/tcp", ends.map(|end| spelled(&end.ip().octets(), end.port()))),
-            ("/proc/net/tcp6", ends.map(|end| spelled(&end.ip().to_ipv6_mapped().octets(), end.port()))),
+            (format!("/proc/{process}/net/tcp"), ends.map(|end| spelled(&end.ip().octets(), end.port()))),
+            (
+                format!("/proc/{process}/net/tcp6"),
+                ends.map(|end| spelled(&end.ip().to_ipv6_mapped().octets(), end.port())),
+            ),
         ];
         // A table that changes while it is read can skip a row.
         tables.iter().cycle().take(if is_portable() { 0 } else { 3 * tables.len() }).find_map(
@@ -52,7 +58,8 @@ impl Peer {
     /// Whether this end is known to belong to the user of this process.
     #[must_use]
     pub fn is_same_user(self) -> bool {
-        self.socket().is_some_and(|(user, _)| user == rustix::process::geteuid().as_raw())
+        self.network.is_some()
+            || self.socket().is_some_and(|(user, _)| user == rustix::process::geteuid().as_raw())
     }
 
     /// Returns the process that has this end open, if it is one of this user's.

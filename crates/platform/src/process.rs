@@ -136,6 +136,19 @@ impl Process {
         signal_mask(self.pid, "SigCgt:").is_none_or(|mask| mask >> (signal.as_raw() - 1) & 1 == 1)
     }
 
+    /// Returns the ID that the process has in its own namespace. Only Linux can tell.
+    #[must_use]
+    pub fn inner_id(&self) -> Option<i32> {
+        let status = fs::read(format!("/proc/{}/status", self.pid)).ok()?;
+        String::from_utf8_lossy(&status)
+            .lines()
+            .find_map(|line| line.strip_prefix("NSpid:"))?
+            .split_whitespace()
+            .last()?
+            .parse()
+            .ok()
+    }
+
     /// Returns the name of the program, if the system can tell.
     #[must_use]
     pub fn name(&self) -> Option<String> {

@@ -3,6 +3,8 @@ use serde::{Deserialize, Serialize};
 
 /// The path that lists the upstreams, as [`Entrances`].
 pub const UPSTREAMS_PATH: &str = "/_ringfence/upstreams";
+/// The query that also asks for their origins.
+pub const WITH_ORIGINS: &str = "origins";
 /// The request header with the scheme and the host that the command used.
 pub const ORIGIN: &str = "ringfence-origin";
 /// The request header with the TTL of a Terraform lock, which the proxy will renew.
@@ -23,6 +25,9 @@ pub const WARNING: &str = "ringfence-warning";
 #[derive(Serialize, Deserialize)]
 pub struct Entrances {
     pub upstreams: Vec<Entrance>,
+    /// The scheme, host and port at which the gateway reaches each upstream.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub origins: Vec<String>,
 }
 
 /// An upstream as its clients see it.

@@ -1,5 +1,5 @@
 //! The options that send Java's HTTP clients to the proxy. They read neither proxy variables nor PEM files.
-use super::{has_own_proxy, inherited};
+use super::has_own_proxy;
 use crate::{Error, Proxy, workspace::Workspace};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use ringfence_syntax::exec::Entrance;
@@ -10,12 +10,12 @@ pub(super) const OPTIONS: &str = "JAVA_TOOL_OPTIONS";
 const TRUST_STORE: &str = "-Djavax.net.ssl.trustStore";
 
 /// Returns the trust store of the JDK that the command would run.
-fn default_store() -> Option<PathBuf> {
+fn default_store(workspace: &Workspace) -> Option<PathBuf> {
     let on_path = || {
-        env::split_paths(&inherited("PATH")?)
+        env::split_paths(&workspace.inherited("PATH")?)
             .find_map(|it| Some(it.join("java").canonicalize().ok()?.parent()?.parent()?.to_owned()))
     };
-    let home = inherited("JAVA_HOME").map(PathBuf::from).or_else(on_path)?;
+    let home = workspace.inherited("JAVA_HOME").map(PathBuf::from).or_else(on_path)?;
     let files = ["lib/security/jssecacerts", "lib/security/cacerts", "jre/lib/security/cacerts"]
         .map(|file| home.join(file));
     files.into_iter().chain(["/etc/ssl/certs/java/cacerts".into()]).find(|file| file.exists())
@@ -67,7 +67,7 @@ fn jks(certificates: &[&[u8]], password: &str) -> Vec<u8> {
 
 /// Returns the value of [`OPTIONS`], or `None` if Java is missing, or if its other traffic would break.
 pub(super) fn options(proxy: &Proxy, workspace: &Workspace) -> Result<Option<String>, Error> {
-    let mut options = env::var(OPTIONS).unwrap_or_default();
+    let mut options = workspace.inherited(OPTIONS).unwrap_or_default().into_string().unwrap_or_default();
     let property = |suffix: &str| {
         let (before, value) = options.rsplit_once(&format!("{TRUST_STORE}{suffix}="))?;
         let is_quoted = before.ends_with(['"', '\'']) || value.starts_with(['"', '\'']);
@@ -76,9 +76,9 @@ pub(super) fn options(proxy: &Proxy, workspace: &Workspace) -> Result<Option<Str
     };
     let (own, password, kind) = (property(""), property("Password"), property("Type"));
     // Java sends no password to a proxy, and this one can pass its traffic only to a proxy that the environment names.
-    let is_usable =
-        ringfence_platform::connection::knows_peers() && (has_own_proxy() || !options.contains("proxyHost"));
-    let Some(file) = own.map(PathBuf::from).or_else(default_store).filter(|_| is_usable) else {
+    let is_usable = ringfence_platform::connection::knows_peers()
+        && (has_own_proxy(workspace) || !options.contains("proxyHost"));
+    let Some(file) = own.map(PathBuf::from).or_else(|| default_store(workspace)).filter(|_| is_usable) else {
         return Ok(None);
     };
     for scheme in ["http", "https"] {

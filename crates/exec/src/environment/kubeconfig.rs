@@ -2,8 +2,12 @@
 //!
 //! It is the merge of the user's own files, because several libraries cannot read a list. The user's contexts keep their
 //! names and namespaces, and those of other clusters are untouched.
-use super::{host_of, inherited, prepend};
-use crate::{Error, proxy::PLACEHOLDER, workspace::Workspace};
+use super::{callers, host_of, prepend};
+use crate::{
+    Error,
+    proxy::PLACEHOLDER,
+    workspace::{WRITABLE, Workspace},
+};
 use ringfence_input::{file::read_config, yaml};
 use ringfence_syntax::exec::Entrance;
 use serde_json::{Value, json};
@@ -89,8 +93,8 @@ fn entries<'a>(files: &'a [Value], kind: &str) -> BTreeMap<&'a str, &'a Value> {
 
 /// Writes the file, and returns the value of `KUBECONFIG`.
 pub(super) fn write(upstreams: &[&Entrance], ca: &str, workspace: &Workspace) -> Result<OsString, Error> {
-    let default = || Some(Path::new(&inherited("HOME")?).join(".kube/config").into_os_string());
-    let own = inherited("KUBECONFIG").or_else(default);
+    let default = || Some(Path::new(&callers("HOME")?).join(".kube/config").into_os_string());
+    let own = workspace.inherited("KUBECONFIG").or_else(|| callers("KUBECONFIG")).or_else(default);
     let files = own.iter().flat_map(env::split_paths).filter(|file| !file.as_os_str().is_empty());
     let files: Vec<_> = files.map(|file| read(&file, workspace.notify)).collect();
     let (ca_file, own_contexts) = (workspace.write("kubernetes-ca.pem", ca)?, entries(&files, "context"));
@@ -118,10 +122,19 @@ pub(super) fn write(upstreams: &[&Entrance], ca: &str, workspace: &Workspace) ->
         files.iter().any(|file| file["current-context"].as_str().is_some_and(|it| !it.is_empty()));
     let current =
         added.first().filter(|_| !has_current && upstreams.len() == 1).map_or("", |it| it.name.as_str());
+    // A confined command gets no entry of another cluster, and so none of the user's credentials.
+    let selected =
+        files.iter().filter_map(|file| file["current-context"].as_str()).find(|name| !name.is_empty());
+    let current = selected
+        .filter(|name| workspace.is_confined() && contexts.iter().any(|it| it["name"] == *name))
+        .unwrap_or(current);
     let config = json!({
         "apiVersion": "v1", "kind": "Config", "current-context": current, "clusters": clusters, "contexts": contexts,
         "users": [{"name": PLACEHOLDER, "user": {"token": PLACEHOLDER}}],
     });
+    if workspace.is_confined() {
+        return Ok(workspace.write(&format!("{WRITABLE}/kubeconfig"), config.to_string())?.into());
+    }
     // Of two entries with one name in a list of files, `kubectl` uses the first.
     let (config, further) = merged(&config, &files).map_or((config, own), |merged| (merged, None));
     Ok(prepend(&workspace.write("kubeconfig", config.to_string())?, further.as_ref()))

@@ -28,7 +28,8 @@ const FURTHER_CAS: [&str; 2] = ["NODE_EXTRA_CA_CERTS", "DENO_CERT"];
 /// A refused connection cannot pass through a proxy, so clients reach these directly.
 const LOOPBACK: &str = "localhost,127.0.0.1,::1,0.0.0.0";
 
-pub(super) fn inherited(name: &str) -> Option<OsString> {
+/// Returns a variable of this process, even if the command does not get it.
+fn callers(name: &str) -> Option<OsString> {
     env::var_os(name).filter(|value| !value.is_empty())
 }
 
@@ -37,8 +38,8 @@ fn set(name: &'static str, value: impl Into<OsString>) -> Variable {
 }
 
 /// Sets variables unless the user has set one of `unless`.
-fn defaults(names: &[&'static str], value: &str, unless: &[&str]) -> Vec<Variable> {
-    let is_free = names.iter().chain(unless).all(|name| inherited(name).is_none());
+fn defaults(workspace: &Workspace, names: &[&'static str], value: &str, unless: &[&str]) -> Vec<Variable> {
+    let is_free = names.iter().chain(unless).all(|name| workspace.inherited(name).is_none());
     names.iter().filter(|_| is_free).map(|name| set(name, value)).collect()
 }
 
@@ -49,10 +50,10 @@ pub(super) fn prepend(path: &Path, list: Option<&OsString>) -> OsString {
     joined
 }
 
-pub(super) fn has_own_proxy() -> bool {
+pub(super) fn has_own_proxy(workspace: &Workspace) -> bool {
     ["http_proxy", "https_proxy", "all_proxy"]
         .iter()
-        .any(|name| inherited(name).or_else(|| inherited(&name.to_uppercase())).is_some())
+        .any(|name| workspace.inherited(name).or_else(|| workspace.inherited(&name.to_uppercase())).is_some())
 }
 
 pub(super) fn host_of(url: &str) -> &str {
@@ -62,19 +63,30 @@ pub(super) fn host_of(url: &str) -> &str {
 /// Writes the files, and returns the variables.
 pub fn for_proxy(proxy: &Proxy, workspace: &Workspace) -> Result<Vec<Variable>, Error> {
     let upstreams = proxy.gateway().upstreams();
-    let mut variables = vec![set("RINGFENCE_GATEWAY_URL", proxy.gateway().url())];
+    let mut variables = vec![(
+        "RINGFENCE_GATEWAY_URL",
+        Some(OsString::from(proxy.gateway().url())).filter(|url| !url.is_empty()),
+    )];
     variables.extend(
         ["HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"].map(|name| set(name, proxy.url())),
     );
     for (name, other) in [("NO_PROXY", "no_proxy"), ("no_proxy", "NO_PROXY")] {
-        let own =
-            inherited(name).or_else(|| inherited(other)).unwrap_or_default().to_string_lossy().into_owned();
-        let list = if has_own_proxy() && own.trim() != "*" { own } else { format!("{own},{LOOPBACK}") };
+        let own = workspace
+            .inherited(name)
+            .or_else(|| workspace.inherited(other))
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+        let list =
+            if has_own_proxy(workspace) && own.trim() != "*" { own } else { format!("{own},{LOOPBACK}") };
         variables.push(set(name, without_upstreams(&list, upstreams)));
     }
     // Git would otherwise store the proxy's password with those of its user.
     let mut settings = OsString::from(format!("'credential.http://127.0.0.1:{}.helper='", proxy.port()));
-    inherited("GIT_CONFIG_PARAMETERS").iter().for_each(|rest| settings.extend([OsStr::new(" "), rest]));
+    workspace
+        .inherited("GIT_CONFIG_PARAMETERS")
+        .iter()
+        .for_each(|rest| settings.extend([OsStr::new(" "), rest]));
     variables.push(set("GIT_CONFIG_PARAMETERS", settings));
     variables.extend(trust(proxy.ca_certificate(), workspace)?);
     variables.push(wget(proxy.ca_certificate(), workspace)?);
@@ -86,15 +98,15 @@ pub fn for_proxy(proxy: &Proxy, workspace: &Workspace) -> Result<Vec<Variable>, 
         .for_each(|upstream| by_preset.entry(upstream.preset.as_deref()).or_default().push(upstream));
     for (name, upstreams) in by_preset {
         match name {
-            Some("s3") => variables.extend(aws(&upstreams, proxy.endpoint())),
+            Some("s3") => variables.extend(aws(workspace, &upstreams, proxy.endpoint())),
             Some("kubernetes") => {
                 variables.push(set(
                     "KUBECONFIG",
                     kubeconfig::write(&upstreams, proxy.ca_certificate(), workspace)?,
                 ));
             }
-            Some("terraform") => variables.extend(terraform(&upstreams)),
-            Some("github") => variables.extend(github(&upstreams)),
+            Some("terraform") => variables.extend(terraform(workspace, &upstreams)),
+            Some("github") => variables.extend(github(workspace, &upstreams)),
             Some("stripe") => {
                 variables.extend(
                     ["STRIPE_API_KEY", "STRIPE_SECRET_KEY"].map(|name| set(name, "sk_ringfence_placeholder")),
@@ -127,6 +139,20 @@ fn without_upstreams(list: &str, upstreams: &[Entrance]) -> String {
     kept.collect::<Vec<_>>().join(",")
 }
 
+/// Returns a PEM file without its keys and other text, for a command that cannot read the file itself.
+pub(crate) fn certificates_of(pem: &[u8]) -> String {
+    let (text, mut is_inside, mut kept) = (String::from_utf8_lossy(pem), false, String::new());
+    for line in text.lines().map(|line| line.trim_start_matches('\u{feff}').trim_ascii()) {
+        is_inside =
+            if line.starts_with("-----BEGIN") { line.ends_with("CERTIFICATE-----") } else { is_inside };
+        if is_inside {
+            kept.extend([line, "\n"]);
+        }
+        is_inside &= !line.starts_with("-----END");
+    }
+    kept
+}
+
 /// Adds the proxy's CA to the certificates that each variable named before.
 fn trust(ca: &str, workspace: &Workspace) -> Result<Vec<Variable>, Error> {
     let (system, mut bundles) = (ringfence_connect::system_ca_file(), BTreeMap::<_, PathBuf>::new());
@@ -139,11 +165,18 @@ fn trust(ca: &str, workspace: &Workspace) -> Result<Vec<Variable>, Error> {
                 "REQUESTS_CA_BUNDLE" => &["CURL_CA_BUNDLE"],
                 _ => &[],
             };
-            fallbacks.iter().find_map(|name| inherited(name)).or_else(|| system.clone().map(Into::into))
+            fallbacks
+                .iter()
+                .find_map(|name| workspace.inherited(name).or_else(|| callers(name)))
+                .or_else(|| system.clone().map(Into::into))
         };
-        let base = inherited(name).or_else(|| CA_BUNDLES.contains(&name).then(default).flatten());
+        let base = workspace
+            .inherited(name)
+            .or_else(|| callers(name))
+            .or_else(|| CA_BUNDLES.contains(&name).then(default).flatten());
         if !bundles.contains_key(&base) {
             let read = |file: &OsString| match std::fs::read(file) {
+                Ok(content) if workspace.is_confined() => certificates_of(&content).into(),
                 Ok(content) => content,
                 Err(error) => {
                     (workspace.notify)(&format!("note: failed to read {name} ({}): {error}", file.display()));
@@ -160,11 +193,17 @@ fn trust(ca: &str, workspace: &Workspace) -> Result<Vec<Variable>, Error> {
 
 /// Copies the user's settings for wget, which reads no CA variable.
 fn wget(ca: &str, workspace: &Workspace) -> Result<Variable, Error> {
-    let home = PathBuf::from(inherited("HOME").unwrap_or_default());
-    let read = |file: PathBuf| std::fs::read(file).unwrap_or_default();
-    let own = read(inherited("WGETRC").map_or_else(|| home.join(".wgetrc"), PathBuf::from));
-    let all = [read(inherited("SYSTEM_WGETRC").unwrap_or_else(|| "/etc/wgetrc".into()).into()), own.clone()]
-        .join(&b'\n');
+    let home = PathBuf::from(workspace.inherited("HOME").unwrap_or_default());
+    // The settings can have passwords.
+    let read = |file: PathBuf| {
+        if workspace.is_confined() { Vec::new() } else { std::fs::read(file).unwrap_or_default() }
+    };
+    let own = read(workspace.inherited("WGETRC").map_or_else(|| home.join(".wgetrc"), PathBuf::from));
+    let all = [
+        read(workspace.inherited("SYSTEM_WGETRC").unwrap_or_else(|| "/etc/wgetrc".into()).into()),
+        own.clone(),
+    ]
+    .join(&b'\n');
     let named = String::from_utf8_lossy(&all).lines().rev().find_map(|line| {
         let (_, file) = line
             .split_once('=')
@@ -194,7 +233,8 @@ fn hooks(proxy: &Proxy, workspace: &Workspace) -> Result<Vec<Variable>, Error> {
         json!({"socket": socket.to_string_lossy(), "proxy": proxy.url(), "hosts": hosts.collect::<Vec<_>>()});
     workspace.write("node.json", settings.to_string())?;
     workspace.write("sitecustomize.py", include_str!("hooks/sitecustomize.py"))?;
-    let python = set("PYTHONPATH", prepend(workspace.directory(), inherited("PYTHONPATH").as_ref()));
+    let python =
+        set("PYTHONPATH", prepend(workspace.directory(), workspace.inherited("PYTHONPATH").as_ref()));
     if let Err(error) = proxy.listen_at(&socket) {
         (workspace.notify)(&format!(
             "note: Node.js programs may not reach the gateway ({error}); set a shorter TMPDIR"
@@ -203,15 +243,18 @@ fn hooks(proxy: &Proxy, workspace: &Workspace) -> Result<Vec<Variable>, Error> {
     }
     let hook = workspace.write(NODE_HOOK, include_str!("hooks/node.cjs"))?;
     let mut options = OsString::from(format!("--require {}", json!(hook.to_string_lossy())));
-    inherited("NODE_OPTIONS").iter().for_each(|rest| options.extend([OsStr::new(" "), rest]));
+    workspace.inherited("NODE_OPTIONS").iter().for_each(|rest| options.extend([OsStr::new(" "), rest]));
     Ok(vec![python, set("NODE_OPTIONS", options)])
 }
 
 /// Returns the URL at which the command's S3 clients are to reach an upstream, unless the user has named another store.
-pub fn s3_url(upstreams: &[Entrance]) -> Option<String> {
+pub fn s3_url(workspace: &Workspace, upstreams: &[Entrance]) -> Option<String> {
     let stores: Vec<_> =
         upstreams.iter().filter(|upstream| upstream.preset.as_deref() == Some("s3")).collect();
-    match (inherited("AWS_ENDPOINT_URL_S3").or_else(|| inherited("AWS_ENDPOINT_URL")), &stores[..]) {
+    match (
+        workspace.inherited("AWS_ENDPOINT_URL_S3").or_else(|| workspace.inherited("AWS_ENDPOINT_URL")),
+        &stores[..],
+    ) {
         (Some(url), _) => {
             url.into_string().ok().filter(|url| stores.iter().any(|store| store.has_host(host_of(url))))
         }
@@ -220,44 +263,54 @@ pub fn s3_url(upstreams: &[Entrance]) -> Option<String> {
     }
 }
 
-fn aws(stores: &[&Entrance], endpoint: Option<&str>) -> Vec<Variable> {
+fn aws(workspace: &Workspace, stores: &[&Entrance], endpoint: Option<&str>) -> Vec<Variable> {
     let mut variables =
         vec![set("AWS_ACCESS_KEY_ID", PLACEHOLDER), set("AWS_SECRET_ACCESS_KEY", PLACEHOLDER)];
     variables.extend([("AWS_SESSION_TOKEN", None), ("AWS_SECURITY_TOKEN", None)]);
     if let [store] = stores {
-        variables.extend(defaults(&["AWS_ENDPOINT_URL_S3"], &store.url, &["AWS_ENDPOINT_URL"]));
+        variables.extend(defaults(workspace, &["AWS_ENDPOINT_URL_S3"], &store.url, &["AWS_ENDPOINT_URL"]));
         variables.extend(
-            store.region.iter().flat_map(|it| defaults(&["AWS_REGION", "AWS_DEFAULT_REGION"], it, &[])),
+            store
+                .region
+                .iter()
+                .flat_map(|it| defaults(workspace, &["AWS_REGION", "AWS_DEFAULT_REGION"], it, &[])),
         );
     }
     variables.extend(endpoint.map(|url| set("AWS_ENDPOINT_URL_S3", url)));
     variables
 }
 
-fn terraform(stores: &[&Entrance]) -> Vec<Variable> {
-    let address = env::var("TF_HTTP_ADDRESS").unwrap_or_default();
+fn terraform(workspace: &Workspace, stores: &[&Entrance]) -> Vec<Variable> {
+    let address =
+        workspace.inherited("TF_HTTP_ADDRESS").unwrap_or_default().into_string().unwrap_or_default();
     if !address.is_empty() && stores.iter().all(|store| !store.has_host(host_of(&address))) {
         return Vec::new();
     }
-    let credentials =
-        ["TF_HTTP_USERNAME", "TF_HTTP_PASSWORD"].into_iter().filter(|name| inherited(name).is_some());
+    let credentials = ["TF_HTTP_USERNAME", "TF_HTTP_PASSWORD"]
+        .into_iter()
+        .filter(|name| workspace.inherited(name).is_some());
     let mut variables: Vec<_> = credentials.map(|name| set(name, PLACEHOLDER)).collect();
     // At the state's own address, a backend that locks with POST and DELETE would overwrite the state and delete it.
     let (state, query) = address.split_at(address.find('?').unwrap_or(address.len()));
     if !address.is_empty() {
         let lock = format!("{}/lock{query}", state.trim_end_matches('/'));
-        variables.extend(defaults(&["TF_HTTP_LOCK_ADDRESS", "TF_HTTP_UNLOCK_ADDRESS"], &lock, &[]));
+        variables.extend(defaults(
+            workspace,
+            &["TF_HTTP_LOCK_ADDRESS", "TF_HTTP_UNLOCK_ADDRESS"],
+            &lock,
+            &[],
+        ));
     }
     variables
 }
 
-fn github(servers: &[&Entrance]) -> Vec<Variable> {
+fn github(workspace: &Workspace, servers: &[&Entrance]) -> Vec<Variable> {
     let tokens = ["GH_TOKEN", "GITHUB_TOKEN", "GH_ENTERPRISE_TOKEN", "GITHUB_ENTERPRISE_TOKEN"];
     let mut variables = Vec::from(tokens.map(|name| set(name, PLACEHOLDER)));
     if let [server] = servers
         && !server.has_host("api.github.com")
     {
-        variables.extend(defaults(&["GH_HOST"], host_of(&server.url), &[]));
+        variables.extend(defaults(workspace, &["GH_HOST"], host_of(&server.url), &[]));
     }
     variables
 }

@@ -5,6 +5,7 @@
 //! file means that `lease exec` is gone.
 use crate::{Error, signals::Signals, withdraw_approvals, workspace::PREFIX};
 use clap::Args;
+use nix::sys::signal::{SigSet, SigmaskHow};
 use ringfence_client::Client;
 use ringfence_platform::process::{Descendants, adopt_orphans, socket_address};
 use ringfence_protocol::{Reason, RunId};
@@ -77,6 +78,9 @@ pub struct SuperviseArgs {
     /// Run that was created for the command.
     #[arg(long)]
     own_run: Option<RunId>,
+    /// The command is bubblewrap.
+    #[arg(long)]
+    confined: bool,
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
 }
@@ -105,18 +109,37 @@ pub async fn run(args: SuperviseArgs, connect: impl FnOnce() -> Option<Client>) 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Starts the command. As in a shell, an executable text file without `#!` is run by `/bin/sh`.
-fn spawn(args: &SuperviseArgs) -> io::Result<std::process::Child> {
-    let (program, arguments) = (&args.command[0], &args.command[1..]);
-    match Command::new(program).args(arguments).process_group(args.group).spawn() {
+/// Starts a command, and returns its PID or a negated errno. As in a shell, `/bin/sh` runs an executable text without `#!`.
+pub(crate) fn spawn(words: &[OsString], configure: impl Fn(&mut Command)) -> i32 {
+    let start = |command: &mut Command| {
+        configure(command);
+        command.spawn()
+    };
+    let started = match start(Command::new(&words[0]).args(&words[1..])) {
         // The shell repeats the search of `PATH`, and refuses a binary file.
-        Err(error) if error.raw_os_error() == Some(Errno::NOEXEC.raw_os_error()) => Command::new("/bin/sh")
-            .args(["-c", r#"exec "$0" "$@""#])
-            .args(&args.command)
-            .process_group(args.group)
-            .spawn(),
+        Err(error) if error.raw_os_error() == Some(Errno::NOEXEC.raw_os_error()) => {
+            start(Command::new("/bin/sh").args(["-c", r#"exec "$0" "$@""#]).args(words))
+        }
         started => started,
-    }
+    };
+    started.map_or_else(
+        |error| -error.raw_os_error().unwrap_or(Errno::INVAL.raw_os_error()),
+        |child| child.id().cast_signed(),
+    )
+}
+
+fn start(args: &SuperviseArgs) -> io::Result<i32> {
+    // Bubblewrap is in the job's process group, and would otherwise end at a signal that the command handles.
+    let mask = if args.confined { SigSet::all() } else { SigSet::empty() }
+        .thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+    let started = spawn(&args.command, |command| {
+        command.process_group(args.group);
+        if args.confined {
+            command.env_clear();
+        }
+    });
+    mask.thread_set_mask()?;
+    Ok(started)
 }
 
 /// Returns `Ok` once no descendant is left.
@@ -128,12 +151,10 @@ async fn supervise(
     descendants: &mut Descendants,
 ) -> io::Result<()> {
     let (parent, mut exits) = (getppid(), signal(SignalKind::child())?);
-    let command = match spawn(args) {
-        Ok(child) => child.id().cast_signed(),
-        Err(error) => {
-            return socket.write_i32(-error.raw_os_error().unwrap_or(Errno::INVAL.raw_os_error())).await;
-        }
-    };
+    let command = start(args)?;
+    if command < 0 {
+        return socket.write_i32(command).await;
+    }
     *descendants = Descendants::new((args.group == 0).then_some(command));
     socket.write_i32(command).await?;
     let tell_parent =

@@ -9,7 +9,7 @@ use super::{
     forwarding::{Audience, Witnesses},
     supervisor::Order,
 };
-use crate::{environment::Variable, workspace::Workspace};
+use crate::{confine::Sandbox, environment::Variable, workspace::Workspace};
 use ringfence_platform::{
     job_control,
     process::{Descendants, Process, adopt_orphans, own_executable, processes, socket_address},
@@ -45,6 +45,8 @@ pub struct ProcessTree {
     /// Reports from the supervisor. Closing it stops the command.
     reports: UnixStream,
     status: Vec<u8>,
+    /// The reports about a confined command, and the IDs of the first process inside and of bubblewrap.
+    confined: Option<(UnixStream, [Option<Pid>; 2])>,
     pid: Option<Pid>,
     /// They all belong to the command, except for the supervisor and the witnesses.
     descendants: Descendants,
@@ -60,6 +62,62 @@ impl ProcessTree {
         variables: &[Variable],
         workspace: &Workspace,
         own_run: Option<RunId>,
+        sandbox: Option<&Sandbox<'_>>,
+    ) -> io::Result<Self> {
+        let Some(sandbox) = sandbox else {
+            return Self::supervised(words, variables, workspace, own_run, false).await;
+        };
+        let mut tree = Self::supervised(&sandbox.words(), variables, workspace, own_run, true).await?;
+        if let Err(error) = tree.enter(sandbox, words, variables).await {
+            // The supervisor would otherwise take this process for dead, and end its run.
+            tree.stop(Duration::ZERO).await;
+            return Err(error);
+        }
+        Ok(tree)
+    }
+
+    /// Starts the command inside bubblewrap, and follows it in place of that.
+    async fn enter(
+        &mut self,
+        sandbox: &Sandbox<'_>,
+        words: &[OsString],
+        variables: &[Variable],
+    ) -> io::Result<()> {
+        let launch = sandbox.launch(words, variables, self.shares_terminal).map_err(io::Error::other)?;
+        let (init, mut reports) = tokio::select! {
+            connected = sandbox.connect() => connected?,
+            _ = self.next_status() => return Err(Sandbox::remedy()),
+        };
+        Sandbox::start(&mut reports, &launch).await?;
+        // Without a report, the command may have started. The wait for its status then fails.
+        let inner = reports.read_i32().await.unwrap_or(0);
+        if inner < 0 {
+            return Err(sandbox.explain(&words[0], io::Error::from_raw_os_error(-inner)));
+        }
+        self.confined = Some((reports, [Pid::from_raw(init), self.pid]));
+        let command = processes()
+            .into_iter()
+            .flatten()
+            .find(|process| process.parent == init && process.inner_id() == Some(inner));
+        self.pid = command.and_then(|process| Pid::from_raw(process.pid));
+        Ok(())
+    }
+
+    /// Kills every process of a confined command at once.
+    pub fn kill_confined(&mut self) {
+        if let Some((_, [Some(init), _])) = self.confined
+            && self.supervisor.try_wait().is_ok_and(|status| status.is_none())
+        {
+            kill_process(init, Signal::KILL).ok();
+        }
+    }
+
+    async fn supervised(
+        words: &[OsString],
+        variables: &[Variable],
+        workspace: &Workspace,
+        own_run: Option<RunId>,
+        is_confined: bool,
     ) -> io::Result<Self> {
         adopt_orphans()?;
         let directory = workspace.directory();
@@ -72,6 +130,7 @@ impl ProcessTree {
             .args(["supervise", &group.to_string()])
             .arg(directory)
             .args(own_run.map(|run| format!("--own-run={run}")))
+            .args(is_confined.then_some("--confined"))
             .arg("--")
             .args(words);
         for (name, value) in variables {
@@ -105,6 +164,7 @@ impl ProcessTree {
                 supervisor,
                 reports,
                 status: Vec::new(),
+                confined: None,
                 notify: workspace.notify,
                 pid: Pid::from_raw(pid),
                 descendants: Descendants::new((!shares_terminal).then_some(pid)),
@@ -121,7 +181,8 @@ impl ProcessTree {
                 self.status.drain(..status.len());
                 return Ok(ExitStatus::from_raw(i32::from_be_bytes(status)));
             }
-            if self.reports.read_buf(&mut self.status).await? == 0 {
+            let reports = self.confined.as_mut().map_or(&mut self.reports, |(inside, _)| inside);
+            if reports.read_buf(&mut self.status).await? == 0 {
                 return Err(io::Error::other("the supervisor process was killed"));
             }
         }
@@ -174,7 +235,9 @@ impl ProcessTree {
     }
 
     fn is_helper(&self, pid: Pid) -> bool {
-        self.is_supervisor(pid) || self.witnesses.ids().contains(&pid.as_raw_pid())
+        self.is_supervisor(pid)
+            || self.confined.iter().any(|(_, helpers)| helpers.contains(&Some(pid)))
+            || self.witnesses.ids().contains(&pid.as_raw_pid())
     }
 
     /// Returns the live processes of the command, and reaps its orphans.
@@ -217,6 +280,7 @@ impl ProcessTree {
         if self.exits_within(grace).await {
             return true;
         }
+        self.kill_confined();
         let started = Instant::now();
         while !self.has_exited() && started.elapsed() < KILL_TIMEOUT {
             // Repeat, because a process may have forked since the last scan.

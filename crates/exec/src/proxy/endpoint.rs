@@ -7,7 +7,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 pub(super) struct Endpoint {
     pub(super) url: String,
-    address: String,
+    pub(super) address: String,
     upstream_host: String,
 }
 

@@ -9,7 +9,7 @@ use hyper_util::{
 };
 use ringfence_connect::Connector;
 use ringfence_protocol::Problem;
-use ringfence_syntax::exec::{Entrance, Entrances, UPSTREAMS_PATH};
+use ringfence_syntax::exec::{Entrance, Entrances, UPSTREAMS_PATH, WITH_ORIGINS};
 use serde::de::DeserializeOwned;
 use std::path::Path;
 use std::{error::Error, time::Duration};
@@ -25,6 +25,7 @@ pub struct Gateway {
     pub(super) authorization: HeaderValue,
     pub(super) pool: Client<Connector, Body>,
     upstreams: Vec<Entrance>,
+    pub(super) origins: Vec<String>,
 }
 
 /// The reason that a gateway cannot be used.
@@ -71,7 +72,7 @@ impl Gateway {
         authorization.set_sensitive(true);
         let mut builder = Client::builder(TokioExecutor::new());
         let pool = builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT).build(connector);
-        Ok(Self { url, authorization, pool, upstreams: Vec::new() })
+        Ok(Self { url, authorization, pool, upstreams: Vec::new(), origins: Vec::new() })
     }
 
     /// Like [`Self::new`], and asks the gateway for its upstreams.
@@ -80,13 +81,32 @@ impl Gateway {
     /// If the gateway cannot be reached, rejects the credential, or has no upstream with a host name.
     pub async fn discover(url: &str, credential: &str, ca_file: Option<&Path>) -> Result<Self, GatewayError> {
         let gateway = Self::new(url, credential, ca_file)?;
-        let Entrances { upstreams } = gateway.list(UPSTREAMS_PATH).await?;
+        let Entrances { upstreams, .. } = gateway.list(UPSTREAMS_PATH).await?;
         if upstreams.is_empty() {
             return Err(
                 gateway.invalid("none of its upstreams has a host name; give one a `preset` or `hosts`")
             );
         }
         Ok(Self { upstreams, ..gateway })
+    }
+
+    /// Like [`Self::discover`], with the addresses that a confined command must not reach. Such a command needs the proxy even
+    /// without an upstream or a gateway.
+    ///
+    /// # Errors
+    /// If the gateway cannot be reached, or rejects the credential.
+    pub async fn for_confinement(
+        url: Option<&str>,
+        credential: &str,
+        ca_file: Option<&Path>,
+    ) -> Result<Self, GatewayError> {
+        let Some(url) = url else {
+            return Ok(Self { url: String::new(), ..Self::new("http://gateway.invalid", credential, None)? });
+        };
+        let gateway = Self::new(url, credential, ca_file)?;
+        let Entrances { upstreams, origins } =
+            gateway.list(&format!("{UPSTREAMS_PATH}?{WITH_ORIGINS}")).await?;
+        Ok(Self { upstreams, origins, ..gateway })
     }
 
     pub(crate) fn invalid(&self, why: &str) -> GatewayError {

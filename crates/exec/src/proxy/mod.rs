@@ -3,17 +3,22 @@
 //! It decrypts only connections to an upstream's hosts. Everything else passes as it would without the proxy.
 mod approvals;
 mod authority;
+mod egress;
 mod endpoint;
 mod forward;
 mod gateway;
+mod host;
+mod inside;
 mod locks;
 mod passage;
 mod pushes;
 mod unserved;
 
 pub use approvals::withdraw_approvals;
+pub(crate) use egress::Egress;
 pub(crate) use gateway::describe;
 pub use gateway::{Gateway, GatewayError};
+pub(crate) use host::Host;
 
 use authority::Authority;
 use axum::{
@@ -121,8 +126,10 @@ impl Proxy {
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
         });
-        shared.accept(listener, Shared::serve_proxy);
-        endpoint_listener.into_iter().for_each(|listener| shared.accept(listener, Shared::serve_endpoint));
+        shared.accept(listener, None, Shared::serve_proxy);
+        endpoint_listener
+            .into_iter()
+            .for_each(|listener| shared.accept(listener, None, Shared::serve_endpoint));
         Ok(Self {
             url: format!("http://{user}@{address}"),
             port: address.port(),
@@ -192,6 +199,7 @@ impl Shared {
     fn accept<F: Future<Output: Send> + Send + 'static>(
         self: &Arc<Self>,
         listener: TcpListener,
+        network: Option<i32>,
         serve: fn(Arc<Self>, TcpStream, Peer) -> F,
     ) {
         self.spawn(|shared| async move {
@@ -199,7 +207,7 @@ impl Shared {
                 match (listener.accept().await, listener.local_addr()) {
                     (Ok((stream, SocketAddr::V4(client))), Ok(SocketAddr::V4(server))) => {
                         stream.set_nodelay(true).ok();
-                        shared.spawn(|shared| serve(shared, stream, Peer { client, server }));
+                        shared.spawn(|shared| serve(shared, stream, Peer { client, server, network }));
                     }
                     _ => sleep(ACCEPT_PAUSE).await,
                 }
@@ -223,6 +231,10 @@ impl Shared {
         let mut builder = http1::Builder::new();
         builder.preserve_header_case(true).auto_date_header(false);
         builder.serve_connection(TokioIo::new(stream), service).with_upgrades().boxed().await
+    }
+
+    fn is_upstream(&self, host: &str) -> bool {
+        self.gateway.upstreams().iter().any(|it| it.has_host(self.upstream_host(host)))
     }
 
     fn has_password(&self, request: &Request<Incoming>) -> bool {
@@ -257,8 +269,7 @@ impl Shared {
                     "this is a proxy; send CONNECT or an absolute URL",
                 ));
             };
-            let is_upstream =
-                self.gateway.upstreams().iter().any(|it| it.has_host(self.upstream_host(authority.as_str())));
+            let is_upstream = self.is_upstream(authority.as_str());
             match (request.method() == Method::CONNECT, is_upstream) {
                 (true, true) => self.spawn(|shared| async move {
                     shared.intercept(TokioIo::new(hyper::upgrade::on(request).await?), Some(peer)).await

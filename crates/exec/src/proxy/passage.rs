@@ -1,5 +1,11 @@
 //! Traffic to hosts that are not upstreams, which goes through the user's own proxy if there is one.
-use super::{Failure, Shared, Stream, gateway::describe, plain};
+use super::{
+    Failure, Host, Shared, Stream,
+    egress::{Egress, Refused},
+    gateway::describe,
+    plain,
+};
+use crate::confine::network::Network;
 use axum::{body::Body, response::Response};
 use futures_util::FutureExt;
 use http::{Request, StatusCode, Uri, uri::Authority};
@@ -13,12 +19,17 @@ use hyper_util::{
 };
 use ringfence_connect::Connector;
 use ringfence_protocol::Problem;
-use std::sync::Arc;
-use tokio::io::copy_bidirectional;
+use std::sync::{Arc, OnceLock};
+use tokio::{io::copy_bidirectional, net::TcpStream};
 use tokio_rustls::TlsConnector;
 use tower::ServiceExt;
 
-pub(super) struct Passage(Matcher);
+const ATTEMPT_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
+
+pub(super) struct Passage {
+    proxies: Matcher,
+    pub(super) confinement: OnceLock<(Arc<Egress>, Network)>,
+}
 
 /// Loading the system's CAs takes time, so only a connection that needs them does it.
 fn connector(target: &Uri) -> std::io::Result<Connector> {
@@ -31,6 +42,24 @@ fn connector(target: &Uri) -> std::io::Result<Connector> {
 
 async fn connect(target: Uri) -> Result<Box<dyn Stream>, Failure> {
     Ok(Box::new(TokioIo::new(connector(&target)?.oneshot(target).boxed().await?)))
+}
+
+/// Prepares a request and a TCP connection to the host of its URL for each other.
+async fn address(
+    request: &mut Request<Body>,
+    target: &Uri,
+    stream: Box<dyn Stream>,
+) -> Result<Box<dyn Stream>, Failure> {
+    *request.uri_mut() = target.path_and_query().map_or("/", |path| path.as_str()).parse()?;
+    if target.scheme_str() != Some("https") {
+        return Ok(stream);
+    }
+    let name = target.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+    Ok(Box::new(
+        TlsConnector::from(Arc::new(ringfence_connect::system_tls()?))
+            .connect(name.try_into()?, stream)
+            .await?,
+    ))
 }
 
 fn is_http(proxy: &Intercept) -> bool {
@@ -57,17 +86,57 @@ impl Passage {
         let exclusions = ["NO_PROXY", "no_proxy"].into_iter().find_map(|name| std::env::var(name).ok());
         // The matcher applies `*` to names only.
         let excludes_all = exclusions.is_some_and(|list| list.split(',').any(|entry| entry.trim() == "*"));
-        Self(if excludes_all { Matcher::builder().build() } else { Matcher::from_env() })
+        Self {
+            proxies: if excludes_all { Matcher::builder().build() } else { Matcher::from_env() },
+            confinement: OnceLock::new(),
+        }
     }
 
     fn uses_proxy(&self, host: &Authority) -> bool {
-        format!("https://{host}").parse().is_ok_and(|target| self.0.intercept(&target).is_some())
+        format!("https://{host}").parse().is_ok_and(|target| self.proxies.intercept(&target).is_some())
+    }
+
+    /// Checks the connection of a confined command, and opens it unless the user's proxy is to.
+    async fn open_confined(&self, target: &Uri) -> Result<Option<Box<dyn Stream>>, Failure> {
+        let Some((egress, network)) = self.confinement.get() else { return Ok(None) };
+        let host = Host::of_url(&target.to_string()).ok_or("the host is invalid")?;
+        let loopback = host.address().filter(|address| address.ip().is_loopback());
+        // If an upstream is on loopback, `NO_PROXY` cannot exempt the command's own servers.
+        if let Some(address) = loopback.filter(|_| !egress.is_named(&host))
+            && let Ok(stream) = network.connect(address).await
+        {
+            return Ok(Some(Box::new(stream)));
+        }
+        let addresses = egress.resolve(&host).await?;
+        if loopback.is_none() && !egress.own.contains(&host) && self.proxies.intercept(target).is_some() {
+            return Ok(None);
+        }
+        // An address that does not respond must not hold up the next.
+        let attempts: Vec<_> = (0..)
+            .zip(addresses)
+            .map(|(rank, address)| {
+                tokio::time::sleep(ATTEMPT_DELAY * rank).then(move |()| TcpStream::connect(address)).boxed()
+            })
+            .collect();
+        if attempts.is_empty() {
+            return Err("the name cannot be resolved".into());
+        }
+        let (stream, _) = futures_util::future::select_ok(attempts).await?;
+        stream.set_nodelay(true)?;
+        Ok(Some(Box::new(stream)))
     }
 
     /// Opens a TCP connection for a CONNECT request.
     pub(super) async fn tunnel(&self, host: &Authority) -> Result<Box<dyn Stream>, Failure> {
+        match self.open_confined(&format!("https://{host}").parse()?).await? {
+            Some(stream) => Ok(stream),
+            None => self.tunnel_unchecked(host).await,
+        }
+    }
+
+    async fn tunnel_unchecked(&self, host: &Authority) -> Result<Box<dyn Stream>, Failure> {
         let target: Uri = format!("https://{host}").parse()?;
-        match self.0.intercept(&target) {
+        match self.proxies.intercept(&target) {
             None => connect(format!("http://{host}").parse()?).await,
             Some(proxy) if is_http(&proxy) => {
                 let mut tunnel = Tunnel::new(proxy.uri().clone(), connector(proxy.uri())?);
@@ -87,7 +156,18 @@ impl Passage {
             Some(rest) => format!("http{rest}").parse()?,
             None => request.uri().clone(),
         };
-        let proxy = self.0.intercept(&target);
+        let Some(stream) = self.open_confined(&target).await? else {
+            return self.open_unchecked(request, target).await;
+        };
+        address(request, &target, stream).await
+    }
+
+    async fn open_unchecked(
+        &self,
+        request: &mut Request<Body>,
+        target: Uri,
+    ) -> Result<Box<dyn Stream>, Failure> {
+        let proxy = self.proxies.intercept(&target);
         if let Some(proxy) = proxy.as_ref().filter(|proxy| is_http(proxy)) {
             let credential =
                 proxy.basic_auth().map(|value| (http::header::PROXY_AUTHORIZATION, value.clone()));
@@ -113,6 +193,9 @@ impl Shared {
         host: &Authority,
         error: &(dyn std::error::Error + 'static),
     ) -> Response {
+        if error.is::<Refused>() {
+            return plain(StatusCode::FORBIDDEN, error);
+        }
         let cause = describe(error);
         // Clients drop the body of this response, and would blame the wrong proxy.
         if self.passage.uses_proxy(host) {
@@ -135,12 +218,14 @@ impl Shared {
         match self.passage.open(&mut request).await {
             Ok(stream) => self.exchange(stream, request).await,
             Err(error) => {
+                // A server of the command that has not started yet must not seem to respond.
+                let is_refused = error.is::<Refused>() && !ringfence_syntax::hosts::is_loopback(host.host());
                 // wget retries a closed connection for minutes, and fails on an error status as it does on a refusal.
                 let is_wget = request
                     .headers()
                     .get("user-agent")
                     .is_some_and(|agent| agent.as_bytes().starts_with(b"Wget/"));
-                Some(self.unreachable(host, &*error)).filter(|_| is_wget).ok_or(error)
+                Some(self.unreachable(host, &*error)).filter(|_| is_wget || is_refused).ok_or(error)
             }
         }
     }
@@ -151,16 +236,20 @@ impl Shared {
         mut request: Request<Body>,
     ) -> Result<Response, Failure> {
         let target = request.uri().clone();
-        if target.scheme_str() != Some("https") {
-            return self.exchange(self.passage.open(&mut request).await?, request).await;
+        let host = Host::of_url(&target.to_string()).ok_or("the host is invalid")?;
+        // This is a read, so it may go to an upstream's own address if the user has named that.
+        if let Some((egress, _)) = self.passage.confinement.get()
+            && !egress.is_named(&host)
+        {
+            return Ok(plain(StatusCode::FORBIDDEN, egress.refuse_unnamed(&host)));
         }
-        let host = target.host().unwrap_or_default();
-        let stream =
-            self.passage.tunnel(&format!("{host}:{}", target.port_u16().unwrap_or(443)).parse()?).await?;
-        let tls = TlsConnector::from(Arc::new(ringfence_connect::system_tls()?));
-        let stream = tls.connect(host.trim_matches(['[', ']']).to_owned().try_into()?, stream).await?;
-        *request.uri_mut() = target.path_and_query().map_or("/", |path| path.as_str()).parse()?;
-        self.exchange(Box::new(stream), request).await
+        let stream = if target.scheme_str() == Some("https") {
+            let tunnel = self.passage.tunnel_unchecked(&host.authority().parse()?).await?;
+            address(&mut request, &target, tunnel).await?
+        } else {
+            self.passage.open_unchecked(&mut request, target).await?
+        };
+        self.exchange(stream, request).await
     }
 
     async fn exchange(

@@ -61,7 +61,7 @@ pub(crate) async fn list_routes(cluster: &Cluster<'_>, config: &Config) -> Resul
 }
 
 /// Lists the upstreams that a host name selects.
-pub(crate) fn list_upstreams(config: &Config) -> Response {
+pub(crate) fn list_upstreams(config: &Config, query: Option<&str>) -> Response {
     let entrance = |(name, upstream): (&String, &Upstream)| {
         Some(Entrance {
             name: name.clone(),
@@ -75,7 +75,19 @@ pub(crate) fn list_upstreams(config: &Config) -> Response {
             },
         })
     };
-    Json(Entrances { upstreams: config.upstreams.iter().filter_map(entrance).collect() }).into_response()
+    let origin = |upstream: &Upstream| {
+        let url: http::Uri =
+            upstream.mcp.as_ref().map_or(Some(&upstream.url), |mcp| mcp.url.as_ref())?.parse().ok()?;
+        Some(format!("{}://{}", url.scheme()?, url.authority()?.as_str().rsplit('@').next()?))
+    };
+    let origins = config
+        .upstreams
+        .values()
+        .filter(|_| query == Some(crate::syntax::exec::WITH_ORIGINS))
+        .filter_map(origin)
+        .collect();
+    Json(Entrances { origins, upstreams: config.upstreams.iter().filter_map(entrance).collect() })
+        .into_response()
 }
 
 fn may_cover(scope: &Scope, template: &str, has_wildcard: bool) -> bool {

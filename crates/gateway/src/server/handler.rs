@@ -199,7 +199,7 @@ impl Exchange<'_> {
             "/_ringfence/routes" => return read::list_routes(&cluster, &active.config).await,
             UPSTREAMS_PATH if address.is_none() => {
                 shared.credentials.check(&cluster).await?;
-                return Ok(read::list_upstreams(&active.config));
+                return Ok(read::list_upstreams(&active.config, self.head.uri.query()));
             }
             DIRECTORY_PATH if address.is_none() => {
                 shared.credentials.check(&cluster).await?;

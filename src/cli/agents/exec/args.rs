@@ -6,6 +6,7 @@ use crate::cli::{
     start::up::{DEFAULT_DIR, gateway::URL_FILE},
 };
 use clap::Args;
+use ringfence_exec::confine::{ConfineOptions, Confinement, Surroundings};
 use ringfence_protocol::{Action, Reason, RunId, Scope, api::WriteSetEntry, idempotency::IdempotencyKey};
 use std::{
     ffi::OsString,
@@ -30,14 +31,15 @@ pub(crate) struct Job {
     pub(super) terms: Terms,
     pub(super) gateway: Option<String>,
     pub(super) once: Option<Once>,
+    pub(super) confinement: Option<Confinement>,
     pub(super) command: Vec<OsString>,
 }
 
 /// Run a command with its requests to the gateway's upstreams protected.
 ///
 /// Creates a run, or joins the one in RINGFENCE_TOKEN, and sets the command's proxy and CA variables. Requests to an
-/// upstream go through the gateway, and others are passed on unread. A request that needs approval waits for it. This
-/// is not a sandbox: keep the upstreams' credentials from the command.
+/// upstream go through the gateway, and others are passed on unread. A request that needs approval waits for it.
+/// Without --confine, the command can go around the gateway with any credential that it finds.
 ///
 /// With --scope, a lease is held as by `lease exec`. With --once, the command is also an operation, which waits for
 /// approval if policy requires that, and runs at most once. The exit code is the command's.
@@ -47,6 +49,7 @@ pub(crate) struct Job {
 #[command(after_help = "Examples:
   ringfence exec --allow 'files/reports/**' -- aws s3 sync out s3://reports
   ringfence exec --allow 'code/acme/app/refs/heads/agent/**' -- git push origin agent/fix
+  ringfence exec --confine --host api.model.example --env MODEL_API_KEY -- my-agent
   ringfence exec --join fix-checkout -- kubectl apply -f web.yaml
   ringfence exec --scope release/prod=deploy --once deploy-a1b2c3 --file deploy.sh -- ./deploy.sh")]
 pub(crate) struct ExecArgs {
@@ -80,6 +83,8 @@ pub(crate) struct ExecArgs {
     /// File whose SHA-256 digest the approver sees, and which must not change before the start; may be repeated.
     #[arg(long = "file", value_name = "FILE", requires = "once")]
     files: Vec<PathBuf>,
+    #[command(flatten)]
+    confine: ConfineOptions,
     /// The command and its arguments, after `--`.
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -150,6 +155,7 @@ impl From<LeaseExecArgs> for Job {
             terms,
             gateway: None,
             once: None,
+            confinement: None,
             command,
         }
     }
@@ -183,10 +189,20 @@ pub(in crate::cli::agents) fn gateway_url(
     }
 }
 
+fn surroundings(target: &ConnectionArgs, gateway: Option<String>) -> Result<Surroundings, Failure> {
+    Ok(Surroundings {
+        cluster_dir: target.dir.clone(),
+        ca_file: target.ca_path(),
+        client_key_file: target.client_key_file.clone(),
+        urls: target.urls()?.into_iter().chain(gateway).collect(),
+    })
+}
+
 impl ExecArgs {
     /// Checks that the options fit together.
     pub(crate) fn into_job(self, target: &ConnectionArgs) -> Result<Job, Failure> {
-        let Self { mut allow, scopes, terms, name, join, assignment, gateway, once, files, command } = self;
+        let Self { mut allow, scopes, terms, name, join, assignment, gateway, once, files, confine, command } =
+            self;
         let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
         if target.has_run_credential() && !(allow.is_empty() && name.is_none()) {
             return usage("--allow and --name describe a new run; remove them, or use an orchestrator token");
@@ -239,6 +255,7 @@ impl ExecArgs {
             passes_credential: true,
             scopes,
             terms,
+            confinement: Confinement::plan(confine, &surroundings(target, gateway.clone())?, output::note)?,
             gateway,
             once,
             command,

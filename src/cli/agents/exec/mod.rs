@@ -19,6 +19,7 @@ use futures_util::FutureExt;
 use ringfence_client::{Client, Error, HeldLease, Hold, KeepAlive, LeaseView, TakenAssignment};
 use ringfence_exec::{
     Gateway, Proxy, ProxyOptions,
+    confine::Sandbox,
     environment::{self, Variable},
     process::supervisor::{self, SuperviseArgs},
     withdraw_approvals,
@@ -180,7 +181,11 @@ impl Session<'_> {
             operation = Some((claimed, command));
         }
         let mut gateway = None;
-        if let Some((url, credential)) = job.gateway.as_ref().zip(self.credential) {
+        if job.confinement.is_some() {
+            let (credential, ca) = (self.credential.unwrap_or_default(), self.target.ca_path());
+            gateway =
+                Some(Gateway::for_confinement(job.gateway.as_deref(), credential, ca.as_deref()).await?);
+        } else if let Some((url, credential)) = job.gateway.as_ref().zip(self.credential) {
             let ca = self.target.ca_path();
             gateway = Some(Gateway::discover(url, credential, ca.as_deref()).await?);
         }
@@ -210,7 +215,8 @@ impl Session<'_> {
         signals: &mut Signals,
     ) -> Result<ExitCode, Failure> {
         let Self { job, holder, .. } = *self;
-        let (workspace, mut variables) = (Workspace::create(output::note)?, self.cluster_variables()?);
+        let (workspace, mut variables) =
+            (Workspace::create(output::note, job.confinement.as_ref())?, self.cluster_variables()?);
         if let Some(lease) = lease {
             let approved =
                 operation.as_ref().map(|(operation, _)| operation).filter(|it| it.approval.is_some());
@@ -221,7 +227,7 @@ impl Session<'_> {
             let (client, console, lock_ttl) =
                 (holder.clone(), self.target.console_url().await?, job.terms.ttl());
             let (directory, endpoint_for) =
-                (workspace.directory().to_owned(), environment::s3_url(gateway.upstreams()));
+                (workspace.directory().to_owned(), environment::s3_url(&workspace, gateway.upstreams()));
             let started = Proxy::start(
                 gateway,
                 ProxyOptions { client, console, lock_ttl, notify: output::note, directory, endpoint_for },
@@ -230,6 +236,12 @@ impl Session<'_> {
             let started = started.map_err(|error| Failure::local("failed to start the proxy", error))?;
             variables.extend(environment::for_proxy(proxy.insert(started), &workspace)?);
         }
+        let sandbox = job
+            .confinement
+            .as_ref()
+            .zip(proxy.as_ref())
+            .map(|(confinement, proxy)| Sandbox::new(confinement, proxy, &workspace))
+            .transpose()?;
         let mut attempt = None;
         if let (Some(once), Some((operation, command)), Some(lease)) = (&job.once, operation, lease) {
             once.check_files(&job.command, &command, operation.id)?;
@@ -250,7 +262,8 @@ impl Session<'_> {
             once.warn_of_unknown(holder).await.ok();
             attempt = Some((operation.id, lease.id()));
         }
-        let ended = supervision::run(job, self.own_run, lease, &workspace, &variables, signals).await;
+        let ended =
+            supervision::run(job, self.own_run, lease, &workspace, &variables, sandbox, signals).await;
         drop(proxy);
         if let Some(run) = self.own_run {
             withdraw_approvals(holder, run, workspace.directory()).await;

@@ -14,6 +14,7 @@ use crate::cli::shared::{
 };
 use ringfence_client::{BootInstant, Clock as _, LeaseView, Lost, SystemClock};
 use ringfence_exec::{
+    confine::Sandbox,
     environment::Variable,
     process::{ProcessTree, RunningJob, describe, supervisor},
     workspace::{GRANT, Workspace},
@@ -72,9 +73,13 @@ pub(super) async fn run(
     lease: Option<&LeaseView>,
     workspace: &Workspace,
     variables: &[Variable],
+    sandbox: Option<Sandbox<'_>>,
     signals: &mut Signals,
 ) -> Result<Ended, Failure> {
-    let mut tree = match ProcessTree::start(&job.command, variables, workspace, own_run).await {
+    assert_eq!(job.confinement.is_some(), sandbox.is_some(), "a confined command has a proxy");
+    let mut tree = match ProcessTree::start(&job.command, variables, workspace, own_run, sandbox.as_ref())
+        .await
+    {
         Ok(tree) => tree,
         Err(source) => {
             let failure = Failure::Command { command: job.command[0].to_string_lossy().into_owned(), source };
@@ -87,17 +92,21 @@ pub(super) async fn run(
         // The lease comes first, so that an exit caused by its loss is reported as that.
         biased;
         lost = keep(lease, workspace, &mut deadline) => Termination::Failed(lost),
+        exposed = exposure(sandbox.as_ref()) => Termination::Failed(exposed),
         status = running.run() => match status {
             Ok(status) => Termination::ByItself(status),
             Err(error) => Termination::Failed(Failure::local("failed to wait for the command", error)),
         },
     };
     let ended = Ended { termination, was_interrupted: running.was_interrupted() };
+    if matches!(ended.termination, Termination::Failed(Failure::Local(_))) {
+        tree.kill_confined();
+    }
     if matches!(ended.termination, Termination::ByItself(_))
         && !tree.exits_within(lease.map_or(LINGER, |it| it.remaining().min(LINGER))).await
         && let left @ [_, ..] = &tree.processes()[..]
     {
-        if lease.is_none() {
+        if lease.is_none() && sandbox.is_none() {
             output::note(&format!(
                 "note: still running, but without the run and its proxy: {}",
                 describe(left)
@@ -106,7 +115,8 @@ pub(super) async fn run(
             tree.detach().await;
             return Ok(ended);
         }
-        output::note(&format!("note: stopping {}, because no process may outlive the lease", describe(left)));
+        let limit = if lease.is_some() { "the lease" } else { "a confined command" };
+        output::note(&format!("note: stopping {}, because no process may outlive {limit}", describe(left)));
     }
     let mut grace = margin(job.terms.min_lifetime()) / 2;
     // After a revoke, a successor may already be running.
@@ -126,6 +136,14 @@ pub(super) async fn run(
         (true, _) => {}
     }
     Ok(ended)
+}
+
+async fn exposure(sandbox: Option<&Sandbox<'_>>) -> Failure {
+    let Some(sandbox) = sandbox else { return pending().await };
+    let path = sandbox.exposure().await.display();
+    Failure::Local(format!(
+        "{path} was replaced and is no longer protected from the command, which was killed; check it, and keep it out of the command's directories"
+    ))
 }
 
 /// Returns the local expiry of the lease, on a clock that advances during system suspend.

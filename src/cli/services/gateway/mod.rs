@@ -9,7 +9,6 @@ use crate::cli::{
         failure::Failure,
         output,
         show::{Output, print_result},
-        signals::Signals,
     },
     start::up::gateway::TOKEN_FILE,
 };

@@ -3,7 +3,6 @@ use crate::cli::shared::{
     failure::Failure,
     output::escape,
     show::{Output, print_result},
-    signals::Signals,
 };
 use ringfence_gateway::{SurveyError, ToolReport, ToolState, survey};
 use std::path::Path;

@@ -47,6 +47,11 @@ impl LocalGateway {
                 let server = Server::bind(config, client?).await?;
                 write_private(&url_file, format!("{}\n", server.public_url()).as_bytes())
                     .map_err(|error| Failure::local(&url_file.display().to_string(), error))?;
+                // `exec --confine` protects the configuration and its secrets.
+                let path_file = dir.join(ringfence_exec::confine::GATEWAY_PATH_FILE);
+                std::path::absolute(config)
+                    .and_then(|path| write_private(&path_file, path.as_os_str().as_encoded_bytes()))
+                    .map_err(|error| Failure::local(&path_file.display().to_string(), error))?;
                 Ok(Some(server))
             }
             (client, None) => {
