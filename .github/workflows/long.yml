@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [basic, rust, e2e, simulation, instructions, chaos, features, api, upgrade]
+        suite: [basic, rust, e2e, alerts, systemd, simulation, instructions, chaos, features, api, upgrade]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:
@@ -28,6 +28,8 @@ jobs:
       - run: rustup toolchain install
       - run: sudo apt-get update && sudo apt-get install --yes valgrind
         if: matrix.suite == 'instructions'
+      - run: sudo apt-get update && sudo apt-get install --yes debian-archive-keyring
+        if: matrix.suite == 'systemd'
       # Some faults and packages need root.
       - run: sudo --preserve-env env "PATH=$PATH" scripts/test-long ${{ matrix.suite }}
         env:

@@ -20,6 +20,7 @@ LONGEST_FIRST = [
     "conformance",
     "replication",
     "deploy",
+    "maintenance",
     "gateway",
     "capacity",
     "docs/guides",
