@@ -84,7 +84,7 @@ def test_readme(tmp_path, binaries, up, run):
     assert run(guarded) == blocks("../README.md", "text")[1]
 
 
-@pytest.mark.parametrize("page", ["guides/exec.md", "guides/rules.md"])
+@pytest.mark.parametrize("page", ["guides/exec.md", "guides/confine.md", "guides/rules.md"])
 def test_guide_on_the_sample_store(tmp_path, up, run, page):
     start, *commands = blocks(page, "sh")
     if page == "guides/rules.md":
@@ -123,8 +123,9 @@ def test_git_preset_and_coding_agent_guides(tmp_path, up, run, shell):
         # A script that pushes stands in for the agent.
         page = "guides/coding-agent.md"
         (tmp_path / "policy.yaml").write_text(blocks(page, "yaml")[0])
-        pushes = "for to in agent/fix-login other main; do git -C app push origin HEAD:refs/heads/$to; done"
-        agent = shell("".join(blocks(page, "sh")).replace("my-agent", f"sh -c '{pushes}'"))
+        pushes = "for to in agent/fix-login other main; do git push origin HEAD:refs/heads/$to; done"
+        policy, command = blocks(page, "sh")
+        agent = shell(f"{policy}cd app\n{command}".replace("my-agent", f"sh -c '{pushes}'"))
         log = tmp_path / "output"
         wait_until("the push waits", lambda: "waiting for approval" in log.read_text() or not agent.running)
         assert agent.running and "other (outside_allowance" in log.read_text(), log.read_text()
