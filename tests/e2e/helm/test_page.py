@@ -48,12 +48,12 @@ def install(operator):
     assert operator.kubelet.probe(operator.kubelet.pods["ringfence-0"], "livenessProbe")
 
 
-def add_gateway(operator, cleanup):
+def add_gateway(operator, cleanup, config=GATEWAY_CONFIG):
     bridge = operator.kubelet.network.bridge
     upstream = cleanup.enter_context(bridge.call(lambda: HTTPServer((bridge.address, 0), Upstream)))
     threading.Thread(target=upstream.serve_forever, daemon=True).start()
     cleanup.callback(upstream.shutdown)
-    (operator.directory / "gateway.toml").write_text(GATEWAY_CONFIG.format(*upstream.server_address))
+    (operator.directory / "gateway.toml").write_text(config.format(*upstream.server_address))
     (operator.directory / "billing.token").write_text(UPSTREAM_TOKEN)
     operator.run(
         """ringfence cluster certs --dir agents --name agents --node 1=ringfence-gateway.ringfence.svc
