@@ -37,7 +37,7 @@ def paths(source):
 def imports(root):
     """Map each top-level module to the others that its non-test code names, with one such file for each."""
     modules = {entry.stem: entry.stem for entry in root.iterdir()}
-    reexports = paths(code(root / "lib.rs").replace("crate::", ""))
+    reexports = paths(re.sub(r"crate::|\w+ as ", "", code(root / "lib.rs")))
     owners = {path[-1]: path[0] for path in reexports} | modules
     graph = defaultdict(dict)
     for file in root.rglob("*.rs"):

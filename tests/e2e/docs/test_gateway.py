@@ -124,8 +124,6 @@ def test_every_action_and_fact_of_a_preset_is_listed(preset):
     [("Forwarded", "STANDARD"), ("Ignored", "IGNORED"), ("Never forwarded", "NEVER_FORWARDED")],
 )
 def test_header_lists_of_transparent_mode_are_exact(row, constant):
-    [names] = re.findall(
-        rf'const {constant}: &str =\s+"([^"]+)"', rust.read("crates/gateway/src/**/headers.rs")
-    )
+    [names] = re.findall(rf'const {constant}: &str =\s+"([^"]+)"', rust.read("crates/*/src/**/headers.rs"))
     [listed] = re.findall(rf"(?m)^\| {row} \| (.*) \|$", read("reference/gateway.md"))
     assert re.findall(r"`([^`]+)`", listed) == names.replace("\\", "").split()
