@@ -363,7 +363,7 @@ pub(crate) static ROUTES: &[Route] = &[
     write("POST", "/v1/gateway/freeze", Permission::Freeze).for_sessions().errors(&[InvalidTransition]),
     read("/v1/gateway/freeze", Permission::ReadTenant).for_sessions(),
     write("POST", "/v1/gateways", Permission::UseGateway),
-    read("/v1/gateways", Permission::ReadAudit).for_sessions(),
+    read("/v1/gateways", Permission::ListGateways).for_sessions(),
     read("/v1/revocations", Permission::ReadTenant),
     read("/v1/watch", Permission::ReadTenant)
         .query(&["scope", "after"])

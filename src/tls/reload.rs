@@ -155,8 +155,7 @@ fn fingerprint(source: &impl Source) -> Fingerprint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::fs;
-    use std::path::PathBuf;
+    use std::{fs, path::PathBuf};
     use tokio_util::sync::CancellationToken;
 
     /// A source whose file is valid if it contains a number.
@@ -195,7 +194,7 @@ mod tests {
         fs::write(&file, "1").unwrap();
         let live = Reloader::start(Number(file.clone()), &tasks).unwrap();
         fs::write(&file, "broken").unwrap();
-        live.reload();
+        assert!(!live.reload(false));
         assert_eq!(*live.get(), 1);
         fs::write(&file, "2").unwrap();
         until(&live, 2).await;

@@ -80,7 +80,7 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("POST /v1/gateway/freeze", "admin approver"),
         ("GET /v1/gateway/freeze", TENANT),
         ("POST /v1/gateways", "gateway"),
-        ("GET /v1/gateways", "auditor"),
+        ("GET /v1/gateways", "admin auditor"),
         ("GET /v1/revocations", TENANT),
         ("GET /v1/cluster/audit/export", "operator"),
         ("GET /v1/watch", TENANT),

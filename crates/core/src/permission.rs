@@ -95,6 +95,8 @@ pub enum Permission {
     Freeze,
     /// Create, read and end sessions.
     SignIn,
+    /// List the tenant's gateway replicas. Only an auditor sees their rejections.
+    ListGateways,
 }
 
 impl Permission {
@@ -129,6 +131,7 @@ impl Permission {
             Self::ReadAudit => matches!(caller, Of(Role::Auditor)),
             Self::ReadRunJournal => matches!(caller, Run | Of(Role::Orchestrator | Role::Auditor)),
             Self::ReadCluster => true,
+            Self::ListGateways => matches!(caller, Of(Role::Admin | Role::Auditor)),
             Self::SignIn => matches!(caller, Of(_)),
             Self::UseGateway => matches!(caller, Caller::Gateway),
             Self::Freeze => matches!(caller, Of(Role::Admin | Role::Approver)),

@@ -9,7 +9,7 @@ use crate::cli::shared::{
     input::scope::entry,
     options::{Key, Paging, fence},
     show::{Output, show},
-    signals::{ signal_exit_code},
+    signals::signal_exit_code,
 };
 use clap::Subcommand;
 use ringfence_client::{Client, Error, LeaseFilter, fresh_key};

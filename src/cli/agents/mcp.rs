@@ -5,7 +5,7 @@ use crate::cli::shared::{
     failure::Failure,
     input::flags,
     output,
-    signals::{ signal_exit_code},
+    signals::signal_exit_code,
 };
 use clap::Args;
 use ringfence_client::{

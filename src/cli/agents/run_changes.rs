@@ -1,6 +1,6 @@
 //! `ringfence run changes`: what a run read, changed and had rejected, from its operations and its audit records.
 use crate::cli::{
-    access::audit::records::{RECEIPT, for_each_record},
+    access::audit::records::{PAGE_SIZE, RECEIPT},
     shared::{
         connection::ConnectionArgs,
         failure::Failure,
@@ -9,7 +9,7 @@ use crate::cli::{
     },
 };
 use clap::{Args, ValueEnum};
-use ringfence_client::{AuditFilter, Client, OperationFilter};
+use ringfence_client::{Client, OperationFilter, PageOf};
 use ringfence_core::limits::{MAX_ALLOW, MIN_SEGMENTS};
 use ringfence_protocol::{
     Action, OperationId, OperationState, Role, RunId, Scope,
@@ -114,7 +114,6 @@ impl Changes {
     fn add_operation(&mut self, operation: &Operation) {
         let kind = match operation.state {
             OperationState::Succeeded => Kind::Changed,
-
             OperationState::Failed => Kind::Failed,
             OperationState::Canceled | OperationState::Queued
                 if self.recorded.contains(&(Kind::Rejected, operation.id)) =>
@@ -212,11 +211,14 @@ pub(super) async fn run(
     let (client, run) =
         (target.client(target.available_role(&[Role::Auditor, Role::Orchestrator]))?, args.run);
     let (operations, mut changes, mut records) = (operations(&client, run).await?, Changes::default(), 0);
-    for_each_record(&client, AuditFilter { run: Some(run), ..AuditFilter::default() }, |record| {
-        records += 1;
-        changes.add_record(&record, &operations);
-    })
-    .await?;
+    let mut position = PageOf { limit: Some(PAGE_SIZE), ..PageOf::default() };
+    loop {
+        let page = client.run_journal(run, &position).await?.body;
+        records += page.items.len();
+        page.items.iter().for_each(|record| changes.add_record(record, &operations));
+        let Some(cursor) = page.next_cursor else { break };
+        position.cursor = Some(cursor);
+    }
     if records == 0 {
         client.api().run(run).await?;
         output::note(
@@ -227,19 +229,27 @@ pub(super) async fn run(
     let scopes = if args.form.is_some() { changes.scopes() } else { BTreeMap::new() };
     match args.form {
         None => {
-            let items = changes.counts.iter().map(|(item, count)| { let mut item = json!(item); item["count"] = json!(count); item });
+            let items = changes.counts.iter().map(|(item, count)| {
+                let mut item = json!(item);
+                item["count"] = json!(count);
+                item
+            });
             print_result(how, &json!({"run": run, "items": items.collect::<Vec<_>>()}), || changes.table())
         }
-        Some(Form::Allow) if scopes.is_empty() => Err(Failure::Local(format!("{run} used no scope, and a run without --allow may use any"))),
+        Some(Form::Allow) if scopes.is_empty() => {
+            Err(Failure::Local(format!("{run} used no scope, and a run without --allow may use any")))
+        }
         Some(Form::Allow) => {
             // With `=`, a shell leaves `/**` as it is even in a command substitution.
             let options: Vec<_> = scopes.keys().map(|scope| format!("--allow={scope}")).collect();
             print_result(how, &json!({"allow": Vec::from_iter(scopes.keys())}), || options.join(" "))
         }
         Some(Form::Job) => {
-            let entries = scopes.iter().map(|(scope, writes)| json!({"scope": scope, "mode": if *writes { "exclusive" } else { "shared" }}));
+            let mode = |writes| if writes { "exclusive" } else { "shared" };
+            let entries = scopes.iter().map(|(scope, writes)| json!({"scope": scope, "mode": mode(*writes)}));
             let plan = json!({"jobs": [{"name": run, "write_set": entries.collect::<Vec<_>>()}]});
             print_result(how, &plan, || format!("{plan:#}"))
         }
-    }.map(|()| ExitCode::SUCCESS)
+    }?;
+    Ok(ExitCode::SUCCESS)
 }

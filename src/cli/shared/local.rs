@@ -75,16 +75,10 @@ impl ClusterFile {
 /// # Errors
 /// Fails if the directory is not writable.
 pub(crate) fn write_private(file: &Path, content: &[u8]) -> io::Result<()> {
-    replace_private(file, content, ringfence_platform::sync_all)
-}
-
-/// Replaces a private file without fsync, so that a busy disk does not delay data that need not outlive this
-/// process.
-///
-/// # Errors
-/// Same as [`write_private`].
-pub(crate) fn write_unsynced(file: &Path, content: &[u8]) -> io::Result<()> {
-    replace_private(file, content, |_| Ok(()))
+    let mut new = AtomicFile::begin(file)?;
+    new.file.write_all(content)?;
+    ringfence_platform::sync_all(&new.file)?;
+    new.commit()
 }
 
 /// Checks that an output path is a regular file or does not exist. Otherwise `-` would create a file of that
@@ -110,17 +104,6 @@ pub(crate) fn temporary_path(file: &Path) -> PathBuf {
     let mut name = file.file_name().unwrap_or_default().to_owned();
     name.push(".tmp");
     file.with_file_name(name)
-}
-
-fn replace_private(
-    file: &Path,
-    content: &[u8],
-    sync: impl FnOnce(&File) -> io::Result<()>,
-) -> io::Result<()> {
-    let mut new = AtomicFile::begin(file)?;
-    new.file.write_all(content)?;
-    sync(&new.file)?;
-    new.commit()
 }
 
 /// A private temporary file that is renamed into place when complete, or removed if dropped earlier.

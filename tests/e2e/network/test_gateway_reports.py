@@ -54,17 +54,18 @@ def test_rejections_are_listed_newest_first_and_counted(make_agent, upstream, te
     assert {each["upstream"] for each in found} == {"tracker"}
     assert found[0]["detail"] == refused.json()["detail"]
     assert [each["at"] for each in found] == sorted((each["at"] for each in found), reverse=True)
+    assert [each.get("rejections", []) for each in replicas(tenant.admin)] == [[]]
     shown = json.dumps(replicas(tenant.auditor))
     private = ("canary", SECRET, agent.run.api.token, unleased.run.api.token, agent.gateway.api.token)
     assert [text for text in private if text in shown] == []
     assert upstream.requests == []
 
 
-def test_only_the_tenants_auditors_read_and_only_its_gateways_report(make_agent, tenant, cluster):
+def test_only_the_tenants_auditors_and_admins_read_and_only_its_gateways_report(make_agent, tenant, cluster):
     agent, other = make_agent(), Tenant(cluster)
     [replica] = wait_until("the replica reports", lambda: replicas(tenant.auditor), 8)
     assert replicas(other.auditor) == []
-    readers = [tenant.admin, tenant.approver, tenant.orchestrator, tenant.target, cluster.operator]
+    readers = [tenant.approver, tenant.orchestrator, tenant.target, cluster.operator]
     for reader in (*readers, agent.run.api, agent.gateway.api):
         statuses = (reader.send("GET", path).status_code for path in ("/v1/gateways", "/v1/audit"))
         assert len(set(statuses)) == 1

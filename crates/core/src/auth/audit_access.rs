@@ -17,6 +17,15 @@ impl State {
         subject.tenant().cloned()
     }
 
+    /// Authorizes a list of gateway replicas. Returns their tenant, and whether their rejections may be shown.
+    ///
+    /// # Errors
+    /// [`Refusal::Forbidden`] unless the subject is an admin or an auditor.
+    pub fn list_gateways(&self, subject: &Subject) -> Result<(Tenant, bool), Refusal> {
+        subject.require_permission(Permission::ListGateways)?;
+        Ok((subject.tenant()?.clone(), self.read_audit(subject).is_ok()))
+    }
+
     /// Authorizes an export of the cluster's audit journal. An unencrypted journal (`is_open`) can be
     /// exported only if there is no other tenant.
     ///

@@ -12,8 +12,7 @@ use alloc::{
 };
 use ringfence_protocol::{
     Action, ResourceId, Scope,
-    api::Actions,
-    api::{ApprovalRule, Json, Policies, RuleCondition},
+    api::{Actions, ApprovalRule, Json, Policies, RuleCondition},
     gateway::{MARKER, OperationKind, WriteReach, WriteTarget},
     refusal::Violation,
 };
@@ -41,7 +40,7 @@ pub(super) struct Conditions<'a> {
 
 impl<'a> Conditions<'a> {
     pub(super) fn new(policies: &Policies, command: Option<&Json>, reach: &'a WriteReach) -> Self {
-        if policies.rules.iter().all(|rule| rule.when.is_none()) {
+        if policies.rules.iter().all(|rule| rule.when.is_none() && !rule.holds_writes()) {
             return Self::default();
         }
         let command = command
@@ -57,6 +56,17 @@ impl<'a> Conditions<'a> {
             is_unexamined_push: stated.is_empty() && request.contains("/git-receive-pack"),
             stated,
         }
+    }
+
+    /// Whether a resource only stands for the default branch, which is a target.
+    fn is_placeholder(&self, resource: &str) -> bool {
+        !self.stated.is_empty() && resource.ends_with("/refs/heads")
+    }
+
+    /// Whether a resource is a branch that is counted among the targets, so that a commit of one file counts once.
+    pub(super) fn is_target(&self, resource: &ResourceId) -> bool {
+        let name = resource.as_str();
+        (name.contains("/refs/heads/") && self.stated.contains_key(name)) || self.is_placeholder(name)
     }
 
     /// Returns those that hold for certain for one of the write's own resources.
@@ -122,9 +132,11 @@ impl Requirements {
             for found in matching::of_target(policies, target, &conditions.general) {
                 if let Some(hold) = self.meet(policies, found.index, found.region, false)? {
                     let named = alike.entry((found.index, target.actions.list())).or_default();
-                    named.extend(
-                        Some(&target.scope).filter(|scope| !scope.is_subtree() && !scope.has_wildcard()),
-                    );
+                    named.extend(Some(&target.scope).filter(|scope| {
+                        !scope.is_subtree()
+                            && !scope.has_wildcard()
+                            && !conditions.is_placeholder(scope.as_str())
+                    }));
                     let objects = u32::try_from(named.len().max(1)).ok().filter(|_| !target.is_unbounded);
                     hold.objects = hold.objects.max(objects.unwrap_or(u32::MAX));
                     self.approval = stricter(hold.approval, self.approval);

@@ -2,8 +2,7 @@
 use alloc::vec::Vec;
 use ringfence_protocol::{
     Action, Scope,
-    api::Actions,
-    api::{Policies, PolicyRule, RuleCondition, WriteSetEntry},
+    api::{Actions, Policies, PolicyRule, RuleCondition, WriteSetEntry},
     gateway::WriteTarget,
 };
 
@@ -80,12 +79,16 @@ pub(super) fn guarding_rules<'a>(
 
 /// Returns every rule that a gateway write could meet at one of its targets. `general` holds for all of them.
 pub(super) fn of_target(policies: &Policies, target: &WriteTarget, general: &[RuleCondition]) -> Vec<Match> {
-    matches(policies, (&target.scope, &target.actions), |rule| {
+    let is_meant = |rule: &PolicyRule| rule.scope.segments() >= target.min_rule_segments.into();
+    let mut found = matches(policies, (&target.scope, &target.actions), |rule| {
         let is_certain = holds_under(rule, &target.conditions) || holds_under(rule, general);
-        let counts = rule.scope.segments() >= target.min_rule_segments.into()
-            && (is_certain || holds_under(rule, &target.possible));
+        // A wider rule still exempts the target from later ones.
+        let counts =
+            (is_meant(rule) || !rule.holds_writes()) && (is_certain || holds_under(rule, &target.possible));
         counts.then(|| (rule.actions.clone(), is_certain))
-    })
+    });
+    found.retain(|found| is_meant(&policies.rules[found.index]));
+    found
 }
 
 pub(super) fn common(a: &Actions, b: &Actions) -> Option<Actions> {

@@ -34,13 +34,13 @@ use alloc::{
 use effects::Conditions;
 use grant_rules::check_spelling;
 use matching::{applicable_rules, covers, holds_under};
-use ringfence_protocol::gateway::WriteReach;
 use ringfence_protocol::{
     Action, Mode, ResourceId, Scope, Tenant,
     api::{
         ApprovalRule, BusinessKeyRule, CreateOperation, Json, LeaseRule, Operation, Policies, PolicyRule,
         RequiredBound, Step, WriteSetEntry,
     },
+    gateway::WriteReach,
     refusal::{Detail, Violation},
 };
 use serde::Serialize;
@@ -443,14 +443,15 @@ fn apply_rule<'a>(
     is_strict: bool,
     demand: &mut Requirements,
 ) -> Result<Option<&'a PolicyRule>, Refusal> {
+    // An alias is another name of an object that may have been counted.
+    let is_counted = input.aliases.contains(resource) || conditions.is_target(resource);
     let (scope, conditions) = (resource.scope(), conditions.of(resource, action));
     let matches = |rule: &PolicyRule| {
         rule.scope.includes(&scope) && rule.actions.allows(action) && holds_under(rule, &conditions)
     };
     let Some(index) = policies.rules.iter().position(matches) else { return Ok(None) };
     if let Some(hold) = demand.meet(policies, index, scope, true)? {
-        // An alias is another name of an object that may have been counted.
-        hold.objects = (hold.objects + u32::from(!input.aliases.contains(resource))).max(1);
+        hold.objects = (hold.objects + u32::from(!is_counted)).max(1);
     }
     let rule = &policies.rules[index];
     let named = name_rule(policies, rule, is_strict);

@@ -133,7 +133,7 @@ impl Git {
                 pointer if pointer.is_file() => found.push(pointer),
                 own if own.is_dir() => collect_directories(own, MAX_DEPTH, &mut found),
                 _ if directory.join("HEAD").is_file() => {
-                    collect_directories(directory, MAX_DEPTH, &mut found)
+                    collect_directories(directory, MAX_DEPTH, &mut found);
                 }
                 _ => {}
             }

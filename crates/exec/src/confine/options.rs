@@ -116,7 +116,7 @@ impl ConfineOptions {
             match value.map(OsString::from).or_else(|| env::var_os(name)) {
                 Some(value) => drop(kept.insert(name.to_owned(), value)),
                 None => {
-                    notify(&format!("note: --env {name} passes nothing, because the variable is not set"))
+                    notify(&format!("note: --env {name} passes nothing, because the variable is not set"));
                 }
             }
         }

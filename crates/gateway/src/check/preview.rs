@@ -178,7 +178,7 @@ impl Review {
     }
 
     /// The state covers the fields that the write would overwrite. Of those that it leaves out, it covers only the
-    /// names, because a server may keep changing their values.
+    /// names, because a server may keep changing their values. For a deletion, it covers everything.
     pub(super) fn of_json(reader: Reader<'_>, before: &Value, after: &Value) -> Self {
         let (mask, hides) = (reader.context.secrets.mask(), reader.call().concealment());
         let [old, new] = [before, after].map(|value| {
@@ -192,7 +192,11 @@ impl Review {
             .filter(|path| old.get(*path) != new.get(*path))
         {
             let sides = [old.get(path), new.get(path)];
-            replaced.extend(sides[0].map(|(value, _)| json!([path, sides[1].map(|_| value)])));
+            replaced.extend(
+                sides[0].map(|(value, _)| {
+                    json!([path, (sides[1].is_some() || after.is_null()).then_some(value)])
+                }),
+            );
             let is_hidden = sides.iter().flatten().any(|(_, is_hidden)| *is_hidden);
             if let [Some(old), Some(new)] =
                 sides.map(|side| side.map_or(Some(""), |(value, _)| value.as_str()))
@@ -225,9 +229,13 @@ impl Review {
             (Some((old, new)), _) => Self::of_json(reader, &old, &new),
             (None, Some((old, new))) => Self::of_text(reader, old, new),
             _ if matches!(before, Content::Missing) => Self::default(),
-            _ => Self::warning(
-                "No diff is shown, because one side is binary, confidential, unreadable or larger than 1 MiB.",
-            ),
+            _ => Self {
+                // This differs from the state of any diff that was shown earlier.
+                state: Some(digest(before.text().unwrap_or("\0"))),
+                ..Self::warning(
+                    "No diff is shown, because one side is binary, confidential, unreadable or larger than 1 MiB.",
+                )
+            },
         }
     }
 

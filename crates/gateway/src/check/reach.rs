@@ -5,8 +5,13 @@ use crate::{
         effects::{ANY_SEGMENT, Effect, Values, path_of},
     },
     request::{Call, resource_id},
+    syntax::headers::is_listed,
 };
-use ringfence_protocol::{Problem, Scope, api::Actions, api::RuleCondition, gateway::WriteTarget};
+use ringfence_protocol::{
+    Problem, Scope,
+    api::{Actions, RuleCondition},
+    gateway::WriteTarget,
+};
 use serde_json::{Value, json};
 
 /// The targets that a request shows by itself.
@@ -62,7 +67,10 @@ fn input_of(call: &Call<'_>) -> Value {
         let first = name.split('[').next().unwrap_or_default();
         input[first] = if call.upstream.preset != Some(Preset::S3) && input[first].is_null() && first == name
         {
-            value.into()
+            // A form has no types. For GitHub, these words can be names.
+            let is_off = call.upstream.preset == Some(Preset::Stripe)
+                && is_listed("0 false null", &value.to_lowercase());
+            if is_off { false.into() } else { value.into() }
         } else {
             true.into()
         };

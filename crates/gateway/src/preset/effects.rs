@@ -4,7 +4,7 @@ use crate::syntax::{
     headers::is_listed,
     template::{expand, split_parameter},
 };
-use ringfence_protocol::{api::Actions, api::RuleCondition};
+use ringfence_protocol::api::{Actions, RuleCondition};
 use serde::Deserialize;
 use serde_json::Value;
 use std::{collections::BTreeMap, convert::Infallible, sync::OnceLock};
@@ -129,10 +129,8 @@ impl Effect {
     /// Returns the name of each scope, and whether it is a subtree. A value that is not known could be any.
     pub(crate) fn names(&self, input: &Value, values: &Values) -> Vec<(String, bool)> {
         let is_set = |pointer: &String| {
-            !matches!(
-                member(input, pointer).to_string().to_lowercase().trim_matches('"'),
-                "" | "null" | "false" | "0"
-            )
+            let value = member(input, pointer);
+            !(value.is_null() || *value == false || *value == 0 || *value == "")
         };
         let name = |template: &String| {
             let plain = template.trim_end_matches("**").replace('*', ANY_SEGMENT);

@@ -65,6 +65,7 @@ impl Preset {
         let names =
             |list| rule.actions.list().into_iter().flatten().any(|action| is_listed(list, action.as_str()));
         match (self, path) {
+            (Self::Github, ["_graphql", _]) => false,
             (_, [])
             | (Self::Git | Self::Github, [.., "refs"] | [.., "refs", "heads" | "tags"] | [_])
             | (Self::Kubernetes, [_, _]) => true,
@@ -91,6 +92,11 @@ impl Preset {
             (Self::Git | Self::Github, _) if repository.iter().any(|part| part.ends_with(".git")) => {
                 "the name of a repository has no `.git` here; remove it"
             }
+            (Self::Git | Self::Github, ["*", "refs", ..])
+            | (Self::Github, [_, "refs", "heads" | "tags", ..]) => {
+                "`*` is one segment, so write `*/*` for every `OWNER/NAME`"
+            }
+            (Self::Git, [_, "refs", "heads" | "tags", ..]) => return None,
             (
                 Self::Git | Self::Github,
                 [_, _, "branches" | "heads" | "main" | "master", ..]
@@ -106,6 +112,19 @@ impl Preset {
             (Self::Kubernetes, ["namespaces", ..] | ["_cluster", "namespaces", _, ..]) => {
                 "a namespace is the segment after the upstream's name"
             }
+            (Self::Kubernetes, [namespace, "nodes" | "persistentvolumes", ..])
+                if !is_listed("* _cluster", namespace) =>
+            {
+                "this kind has no namespace; write `_cluster` in its place"
+            }
+            (
+                Self::Stripe,
+                [
+                    "charge" | "customer" | "invoice" | "payment_intent" | "payout" | "refund"
+                    | "subscription" | "transfer",
+                    ..,
+                ],
+            ) => "a resource is its plural, such as `refunds`",
             (Self::Kubernetes, [_, kind, ..])
                 if has_capitals(&[kind]) || !(kind.contains(['.', '*']) || is_listed(CORE_KINDS, kind)) =>
             {

@@ -10,10 +10,10 @@ use ringfence_protocol::{
 pub(in crate::cli) const RECEIPT: &str = "target.receipt";
 
 /// Maximum number of records per page.
-const PAGE_SIZE: usize = 1000;
+pub(in crate::cli) const PAGE_SIZE: usize = 1000;
 
 /// Calls `take` for each matching record, oldest first.
-pub(in crate::cli) async fn for_each_record(
+pub(super) async fn for_each_record(
     client: &Client,
     mut filter: AuditFilter,
     mut take: impl FnMut(AuditRecord),

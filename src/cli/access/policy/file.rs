@@ -19,10 +19,10 @@ pub(in crate::cli) struct PolicyFile {
     text: String,
 }
 
-/// Returns the upstreams that gateways have reported, which only an auditor can read.
+/// Returns the upstreams that gateways have reported.
 pub(super) async fn reported_upstreams(target: &ConnectionArgs) -> Option<Upstreams> {
     let replicas: GatewayReplicas = target
-        .client(Role::Auditor)
+        .client(Role::Admin)
         .ok()?
         .ask(Call::get("/v1/gateways").within(Duration::from_secs(2)))
         .await

@@ -22,15 +22,11 @@ use ringfence_core::{PolicyEvaluator, Refusal, Requirements, Terms};
 use ringfence_protocol::{
     Action, OperationId, ResourceId, Role,
     api::{
-        ApprovalRule, BusinessKeyRule, CreateOperation, Json, Policies, PolicyRule, StatementRule,
-        WriteSetEntry,
+        Actions, ApprovalRule, BusinessKeyRule, CreateOperation, Json, Policies, PolicyRule, RuleCondition,
+        StatementRule, WriteSetEntry,
     },
-    name::BusinessKey,
-};
-use ringfence_protocol::{
-    api::Actions,
-    api::RuleCondition,
     gateway::{GatewayClaim, WriteReach, WriteTarget},
+    name::BusinessKey,
 };
 use std::{path::PathBuf, process::ExitCode};
 
@@ -111,11 +107,20 @@ pub(crate) async fn run(
             let file = PolicyFile::read(&file)?;
             file.warn(&file::reported_upstreams(target).await.unwrap_or_default());
             let policies = file.policies;
-            note_parents(policies.rules.iter().map(|rule| &rule.scope));
+            note_parents(general_scopes(&policies));
             show(how, &target.client(Role::Admin)?.api().put_policies(&policies, &quoted(&if_match)).await?)
         }
         PolicyCommand::Check(args) => check(&args, how),
     }
+}
+
+/// Leaves out a rule for particular writes of one object, which may mean only that object.
+fn general_scopes(policies: &Policies) -> impl Iterator<Item = &ringfence_protocol::Scope> {
+    policies
+        .rules
+        .iter()
+        .filter(|rule| rule.scope.is_subtree() || (rule.actions.list().is_none() && rule.when.is_none()))
+        .map(|rule| &rule.scope)
 }
 
 /// Restores the ETag quotes that a shell strips: `7` becomes `"7"`.
@@ -138,12 +143,7 @@ fn check(args: &CheckArgs, how: Output) -> Result<ExitCode, Failure> {
     let request = args.operation_request()?;
     let resource = request.as_ref().map(|request| request.resource.scope());
     note_parents(
-        policies
-            .rules
-            .iter()
-            .map(|rule| &rule.scope)
-            .chain(args.entries.iter().map(|entry| &entry.scope))
-            .chain(&resource),
+        general_scopes(&policies).chain(args.entries.iter().map(|entry| &entry.scope)).chain(&resource),
     );
     if let Some(request) = request {
         let demand = question.operation_reaching(&request, &args.reach(&request)).map_err(refused)?;

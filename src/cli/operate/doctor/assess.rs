@@ -286,7 +286,7 @@ mod tests {
         let problems = cluster(&health, NOW).into_iter().filter(|finding| finding.status != Status::Ok);
         problems
             .inspect(|finding| assert!(finding.next.is_some()))
-            .map(|finding| (finding.check, finding.status))
+            .map(|finding| (&*finding.check.leak(), finding.status))
             .collect()
     }
 

@@ -13,7 +13,7 @@ pub(crate) mod target;
 mod testbed;
 mod wire;
 
-use crate::cli::shared::{connection::ConnectionArgs, failure::Failure,};
+use crate::cli::shared::{connection::ConnectionArgs, failure::Failure};
 use clap::Args;
 use context::DemoContext;
 use std::{path::PathBuf, process::ExitCode};

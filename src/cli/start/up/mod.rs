@@ -9,7 +9,7 @@ mod sample;
 pub(in crate::cli) use restore::ClusterDirectory;
 
 use crate::{
-    cli::shared::{failure::Failure, local::ClusterFile, output,},
+    cli::shared::{failure::Failure, local::ClusterFile, output},
     clock,
     storage::lock::{DirectoryLock, LockError},
 };

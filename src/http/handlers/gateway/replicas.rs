@@ -44,7 +44,9 @@ pub(crate) async fn announce(call: Call, Json(report): Json<Announcement>) -> Re
 #[utoipa::path(get, path = "/v1/gateways", operation_id = "list_gateways", tag = "gateway",
     responses((status = 200, body = GatewayReplicas, description = "The replicas that reported to a reachable node.")))]
 pub(crate) async fn list(call: Call) -> Result<ApiResponse<GatewayReplicas>, ApiError> {
-    let read = call.read(Consistency::Linearizable, |state, subject, _| state.read_audit(subject));
-    let (tenant, index) = read.await?;
-    Ok(ApiResponse::ok(GatewayReplicas { items: call.app.consensus.gateways(&tenant).await }, index))
+    let read = call.read(Consistency::Linearizable, |state, subject, _| state.list_gateways(subject));
+    let ((tenant, shows_rejections), index) = read.await?;
+    let mut items = call.app.consensus.gateways(&tenant).await;
+    items.iter_mut().filter(|_| !shows_rejections).for_each(|replica| replica.rejections.clear());
+    Ok(ApiResponse::ok(GatewayReplicas { items }, index))
 }

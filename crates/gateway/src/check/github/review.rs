@@ -18,8 +18,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use http::Method;
 use ringfence_protocol::{
     Problem, Scope,
-    api::Actions,
-    api::RuleCondition,
+    api::{Actions, RuleCondition},
     gateway::{ReviewDepth, WriteTarget},
 };
 use serde_json::{Value, json};
@@ -215,7 +214,7 @@ async fn of_file(reader: Reader<'_>, body: &Value) -> Result<Review, Problem> {
     let after = if call.method == Method::DELETE { Content::Missing } else { content(body) };
     let texts = before.text().zip(after.text()).filter(|_| !call.concealment()(&["content".to_owned()]));
     Ok(texts.map_or_else(
-        || Review::of_content(reader, &Content::Unknown, &after),
+        || Review { state: None, ..Review::of_content(reader, &Content::Unknown, &after) },
         |(old, new)| Review { state: None, ..Review::of_text(reader, old, new) },
     ))
 }
@@ -265,6 +264,16 @@ async fn preview(reader: Reader<'_>, found: &[Values], is_merge: bool) -> Result
     }
     if call.facts.has("versioned") {
         return of_file(reader, &body).await;
+    }
+    if let [_, owner, name, git, refs, branch @ ..] = &path_of(Preset::Github, call.path())[..]
+        && call.method == Method::PATCH
+        && format!("{git}/{refs}").eq_ignore_ascii_case("git/refs")
+    {
+        let current = get(reader, &format!("{owner}/{name}/git/ref/{}", branch.join("/"))).await?;
+        return Ok(current.pointer("/object/sha").map_or_else(
+            || Review::warning(UNREADABLE),
+            |sha| Review::of_json(reader, &json!({"sha": sha}), &json!({"sha": body["sha"]})),
+        ));
     }
     let mut review = match &edits(call)[..] {
         _ if call.route.stale_check == Some(false) => Review::default(),
