@@ -10,7 +10,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from gateway.presets.seaweedfs import HOST, SeaweedFS, aws_program
@@ -23,6 +23,7 @@ BUCKET = "bench"
 FILE_BYTES = 1024
 TIMEOUT_S = 900
 MAX_ADDED_START_MS = 100
+MAX_ADDED_CONFINED_MS = 50
 MAX_SYNC_RATIO = 1.5
 MAX_DOWNLOAD_RATIO = 2
 
@@ -34,13 +35,14 @@ class Side:
     prefix: list[str]
     env: dict[str, str]
     home: Path
+    subdirectory: str = "."
 
     def run(self, *command: object) -> str:
         words = [*self.prefix, *map(str, command)]
         env = {"HOME": str(self.home), "PATH": os.defpath, "AWS_EC2_METADATA_DISABLED": "true", **self.env}
         finished = subprocess.run(
             words,
-            cwd=self.home,
+            cwd=self.home / self.subdirectory,
             env=env,
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -71,6 +73,10 @@ class Load:
     exec_s: list[float] = field(default_factory=list)
 
     @property
+    def times(self) -> list[str]:
+        return [f"{1000 * statistics.median(each):,.1f} ms" for each in (self.direct_s, self.exec_s)]
+
+    @property
     def added_ms(self) -> float:
         return 1000 * (statistics.median(self.exec_s) - statistics.median(self.direct_s))
 
@@ -82,6 +88,13 @@ class Load:
 def time_to_start(side: Side) -> float:
     launched = time.time()
     return float(side.run("date", "+%s.%N")) - launched
+
+
+def start_loads(starts: int) -> list[Load]:
+    return [
+        Load("Launch until `date` runs", time_to_start, starts),
+        Load("Launch until `true` has ended", lambda side: side.time("true"), starts),
+    ]
 
 
 def sync_load(server: SeaweedFS, home: Path, files: int) -> Load:
@@ -132,12 +145,32 @@ def interleave(loads: list[Load], direct: Side, under_exec: Side, rounds: int) -
                 results.append(statistics.median(load.measure(side) for _ in range(load.samples)))
 
 
+def measure_confinement(under_exec: Side, rounds: int, starts: int) -> list[Load]:
+    """Plain `exec` is the baseline. Both sides run in a repository, which confinement has to inspect."""
+    under_exec.run("git", "init", "project")
+    plain = replace(under_exec, subdirectory="project")
+    loads = start_loads(starts)
+    interleave(loads, plain, replace(plain, prefix=[*plain.prefix[:-1], "--confine", "--"]), rounds)
+    return loads
+
+
+def report_confinement(loads: list[Load]) -> None:
+    heading("Load", "Under `exec`", "With `--confine`", "Added", f"Under {MAX_ADDED_CONFINED_MS} ms")
+    for load in loads:
+        is_met = load.added_ms < MAX_ADDED_CONFINED_MS
+        row(load.name, *load.times, f"{load.added_ms:.1f} ms", "Yes" if is_met else "No")
+
+
 def report(loads: list[Load]) -> None:
     heading("Load", "Direct", "Under `exec`", "Ratio", "Range of rounds")
     for load in loads:
-        times = (f"{1000 * statistics.median(each):,.1f} ms" for each in (load.direct_s, load.exec_s))
         ratios = load.ratios
-        row(load.name, *times, f"{statistics.median(ratios):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}")
+        row(
+            load.name,
+            *load.times,
+            f"{statistics.median(ratios):.2f}",
+            f"{min(ratios):.2f} to {max(ratios):.2f}",
+        )
 
     start, _, sync, download = loads
     heading("Measure", "Result", "Goal", "Met")
@@ -153,7 +186,7 @@ def report(loads: list[Load]) -> None:
         )
 
 
-def benchmark(rounds: int, starts: int, files: int, download_mib: int) -> None:
+def benchmark(rounds: int, starts: int, files: int, download_mib: int, only_confine: bool) -> None:
     binaries = Binaries.from_environment()
     with ExitStack() as cleanup:
         directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="ringfence-bench-")))
@@ -170,17 +203,17 @@ def benchmark(rounds: int, starts: int, files: int, download_mib: int) -> None:
         env = {"RINGFENCE_GATEWAY_URL": gateway.url, "AWS_ENDPOINT_URL_S3": f"https://{HOST}"}
         env |= cluster.cli_env(cluster.role("orchestrator").token)
         under_exec = Side([str(binaries.ringfence), "exec", "--"], env, home)
-        loads = [
-            Load("Launch until `date` runs", time_to_start, starts),
-            Load("Launch until `true` has ended", lambda side: side.time("true"), starts),
-            sync_load(server, home, files),
-            download_load(server, direct, download_mib),
-        ]
-        interleave(loads, direct, under_exec, rounds)
+        confined, loads = measure_confinement(under_exec, rounds, starts), []
+        if not only_confine:
+            loads = start_loads(starts)
+            loads += [sync_load(server, home, files), download_load(server, direct, download_mib)]
+            interleave(loads, direct, under_exec, rounds)
         if cluster.leader() is not leader:
             raise BenchmarkError("the leader changed during the run; retry on an idle machine")
     print(f"`{binaries.ringfence}`, {len(os.sched_getaffinity(0))} cores, medians of {rounds} rounds")
-    report(loads)
+    if loads:
+        report(loads)
+    report_confinement(confined)
 
 
 def main() -> None:
@@ -192,13 +225,14 @@ def main() -> None:
         ("--download-mib", 1024, "Size of the download in MiB"),
     ):
         parser.add_argument(flag, type=int, default=default, help=f"{meaning}. Default: {default}.")
+    parser.add_argument("--only-confine", action="store_true", help="Measure only what --confine adds.")
     args = parser.parse_args()
-    if min(vars(args).values()) <= 0:
+    if min(args.rounds, args.starts, args.files, args.download_mib) <= 0:
         parser.error("--rounds, --starts, --files and --download-mib must be positive")
     # The servers have their own process groups, so only unwinding stops them.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        benchmark(args.rounds, args.starts, args.files, args.download_mib)
+        benchmark(args.rounds, args.starts, args.files, args.download_mib, args.only_confine)
     except BenchmarkError as error:
         raise SystemExit(f"benchmark failed: {error}") from None
 
