@@ -27,6 +27,8 @@ jobs:
           node-version: 22
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install
+      # Ubuntu 24.04 restricts the user namespaces that the tests of `exec --confine` need.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .github/fetch-vectors "$RUNNER_TEMP/vectors"
       - run: .ci/run
         env:

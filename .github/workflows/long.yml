@@ -26,6 +26,8 @@ jobs:
           node-version: 22
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install
+      # Ubuntu 24.04 restricts the user namespaces that the tests of `exec --confine` need.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: sudo apt-get update && sudo apt-get install --yes valgrind
         if: matrix.suite == 'instructions'
       - run: sudo apt-get update && sudo apt-get install --yes debian-archive-keyring
