@@ -33,6 +33,7 @@ LONGEST_FIRST = [
     "webhooks",
     "docs",
     "network",
+    "confine",
     "guard",
     "sdk_guard",
     "openapi_clients",

@@ -80,6 +80,15 @@ class Site:
         token = Run(self.tenant, name=name).api.token
         return self._connect(Endpoint(f"{self.gateway.url}/{upstream}/mcp", token), cleanup)
 
+    def confined(self, upstream: str, name: str, cleanup: ExitStack) -> Host:
+        """Return the host of a new run, whose server is `ringfence mcp` under `exec --confine`."""
+        cluster, directory = self.tenant.cluster, self._directory / f"work-{uuid4()}"
+        directory.mkdir()
+        command = ["env", "-C", str(directory), str(cluster.binaries.ringfence), "exec", "--confine"]
+        command += ["--gateway", self.gateway.url, "--", "ringfence", "mcp", "--upstream", upstream]
+        env = cluster.cli_env(Run(self.tenant, name=name).api.token)
+        return self._connect(Endpoint(command=command, env=env), cleanup)
+
     def _connect(self, endpoint: Endpoint, cleanup: ExitStack) -> Host:
         host = cleanup.enter_context(closing(PythonHost(self._directory / f"host-{uuid4()}", "legacy")))
         host.connect(endpoint)

@@ -8,7 +8,7 @@ A test module declares `TITLE`, `INTRODUCTION` and `ROWS`, and has one test for 
 """
 
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from dataclasses import KW_ONLY, dataclass
 from enum import StrEnum
 from subprocess import CompletedProcess
@@ -81,14 +81,17 @@ class Row:
         return {Case.DIRECT: self.direct, Case.RUN: self.run, Case.OUTSIDE: self.outside}.get(case, SAFE)
 
 
-def cases(rows: Iterable[Row]) -> list[object]:
-    """Return the parameters `row` and `case`."""
+def cases(rows: Collection[Row]) -> list[object]:
+    """Return the parameters `row` and `case`. Each row runs `Case.RUN` again with both runs confined."""
 
-    def parameter(row: Row, case: Case) -> object:
+    def parameter(row: Row, case: Case, name: str, is_in_ci: bool, *marks: pytest.MarkDecorator) -> object:
         words = re.findall(r"[a-z0-9]+", f"{row.first} {row.meanwhile} {row.then}".lower())
-        mark = pytest.mark.long if row.is_slow else pytest.mark.matrix
-        return pytest.param(
-            row, case, id=f"{'_'.join(words)}-{case}", marks=[] if case in row.in_ci else [mark]
-        )
+        if not is_in_ci:
+            marks += (pytest.mark.long if row.is_slow else pytest.mark.matrix,)
+        return pytest.param(row, case, id=f"{'_'.join(words)}-{name}", marks=marks)
 
-    return [parameter(row, case) for row in rows for case in Case]
+    first = next(row for row in rows if Case.RUN in row.in_ci)
+    return [
+        *(parameter(row, case, case, case in row.in_ci) for row in rows for case in Case),
+        *(parameter(row, Case.RUN, "confined", row is first, pytest.mark.confined) for row in rows),
+    ]

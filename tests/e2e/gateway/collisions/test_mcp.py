@@ -17,12 +17,13 @@ INTRODUCTION = """
 
 
 class Agents:
-    def __init__(self, site, upstream, case, cleanup):
+    def __init__(self, site, upstream, case, cleanup, is_confined=False):
         site.reset()
+        fenced = site.confined if is_confined else site.fenced
         self.state = self.writes_sent = site.state
-        self.agent = site.direct(upstream) if case.is_direct else site.fenced(upstream, "agent", cleanup)
+        self.agent = site.direct(upstream) if case.is_direct else fenced(upstream, "agent", cleanup)
         if case.has_rival:
-            self.rival = site.fenced(upstream, RIVAL, cleanup) if case == Case.RUN else site.direct(upstream)
+            self.rival = fenced(upstream, RIVAL, cleanup) if case == Case.RUN else site.direct(upstream)
 
     def prepare(self, steps):
         self.has_read = any(step in READS for step in steps)
@@ -185,8 +186,9 @@ def site(tmp_path_factory, cluster):
 
 
 @pytest.mark.parametrize(("row", "case"), cases(ROWS))
-def test_collision(row, case, site, cleanup):
-    check(row, case, Agents(site, "db" if row in SQLITE_ROWS else "notes", case, cleanup))
+def test_collision(row, case, site, cleanup, request):
+    is_confined = bool(request.node.get_closest_marker("confined"))
+    check(row, case, Agents(site, "db" if row in SQLITE_ROWS else "notes", case, cleanup, is_confined))
 
 
 def test_a_draft_without_a_read_tool_gets_a_warning(site, binaries, tmp_path):

@@ -10,14 +10,16 @@ from approvals.tenant import Tenant
 from harness import Binaries, Process
 from harness.gateway import Gateway
 
-from ..real.support import TOOLS
+from ..real.support import TOOLS, confine_options
 
 
 @pytest.fixture
-def launch(tenant: Tenant, binaries: Binaries, tmp_path: Path, cleanup: ExitStack) -> Callable[..., Process]:
+def launch(
+    request: pytest.FixtureRequest, tenant: Tenant, binaries: Binaries, tmp_path: Path, cleanup: ExitStack
+) -> Callable[..., Process]:
     """Start `ringfence exec OPTIONS -- COMMAND` in `home`, with none of the developer's settings.
 
-    Each call is a new run, unless `token` is a run's credential.
+    Each call is a new run, unless `token` is a run's credential. The marker `confined` adds `--confine`.
     """
     numbers = itertools.count(1)
 
@@ -40,6 +42,10 @@ def launch(tenant: Tenant, binaries: Binaries, tmp_path: Path, cleanup: ExitStac
             **({"RINGFENCE_GATEWAY_URL": gateway.url} if gateway else {}),
             **(env or {}),
         }
+        if request.node.get_closest_marker("confined"):
+            # A confined command cannot work in its user's home.
+            variables |= {"HOME": tmp_path, "GIT_CONFIG_GLOBAL": home / ".gitconfig"}
+            options = (*confine_options(*variables), *options)
         clean = ["env", "-i", "-C", home, *(f"{name}={value}" for name, value in variables.items())]
         words = [*clean, binaries.ringfence, "exec", *options, "--", *command]
         process = Process(words, tmp_path / f"exec-{next(numbers)}")

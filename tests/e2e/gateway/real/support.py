@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -20,6 +21,16 @@ def program(name: str, tool: str) -> str:
     path = shutil.which(name, path=f"{TOOLS}/bin:{os.environ['PATH']}:/usr/sbin")
     assert path, f"{name} is missing; run `scripts/setup {tool}`"
     return path
+
+
+def confine_options(*variables: str) -> list[str]:
+    """Return the options that confine a command, but leave it the test tools and these variables."""
+    reserved = ("HOME", "HTTP_PROXY", "HTTPS_PROXY", "RINGFENCE_")
+    return [
+        "--confine",
+        *(f"--read={path}" for path in (TOOLS, sys.prefix, sys.base_prefix)),
+        *(f"--env={name}" for name in variables if not name.startswith(reserved)),
+    ]
 
 
 def wait_ready(server: Process, probe: Callable[[], object]) -> None:

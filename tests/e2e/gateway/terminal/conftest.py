@@ -15,10 +15,10 @@ from harness.gateway import Gateway, MockUpstream
 
 from ..presets.conftest import launch as launch
 from ..presets.exec_support import api_config
-from ..real.support import TOOLS
+from ..real.support import TOOLS, confine_options
 from ..transparent.support import FILES
 from .shell import Shell
-from .testbed import Testbed
+from .testbed import CONFINED, RECORDER, Testbed
 
 
 @pytest.fixture(scope="package")
@@ -36,7 +36,7 @@ def shared_env(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> It
         }
 
 
-@pytest.fixture(params=["bare", "exec", "lease exec"])
+@pytest.fixture(params=["bare", "exec", "lease exec", CONFINED])
 def wrapper(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
@@ -49,6 +49,7 @@ def testbed(
     wrap = {
         "bare": "",
         "exec": "ringfence exec --",
+        "confined": f"ringfence exec {' '.join(confine_options())} --read={RECORDER} --",
         "lease exec": f"ringfence lease exec --scope {scope} --ttl 60s --",
     }[wrapper]
     path = f"{binaries.ringfence.parent}:{TOOLS}/bin:{os.environ['PATH']}"

@@ -9,7 +9,7 @@ from harness import holds_for, wait_until
 
 from ..presets.exec_support import is_alive
 from .shell import CTRL_C
-from .testbed import under
+from .testbed import CONFINED, under
 
 DAEMON = "./record daemon >/dev/null 2>&1 & until [ -s daemon.pid ]; do sleep 0.02; done; echo started"
 sessions = pytest.mark.parametrize("prefix", ["setsid", ""], ids=["own session", "same group"])
@@ -40,7 +40,7 @@ def test_a_daemon_does_not_delay_the_prompt_after_ctrl_c(testbed, shell, wrapper
     shell.expect("running")
     daemon = testbed.pid("daemon")
     shell.press(CTRL_C)
-    assert (shell.status(), is_alive(daemon)) == (130, wrapper != "lease exec")
+    assert (shell.status(), is_alive(daemon)) == (130, wrapper in ("bare", "exec"))
 
 
 @under("bare")
@@ -67,7 +67,7 @@ def test_a_script_that_relays_a_signal_and_exits_is_its_child_s_only_source(test
     assert process.wait() == 9
 
 
-@under("exec")
+@under("exec", CONFINED)
 def test_a_further_signal_reaches_the_child_and_ends_the_wait(testbed):
     process = testbed.start("sh", "-c", "./record child; echo next")
     testbed.pid("child")

@@ -10,7 +10,7 @@ from harness.selection import first_in_ci
 
 from ..presets.exec_support import FILE, is_alive
 from .shell import CTRL_Z
-from .testbed import is_stopped, under
+from .testbed import CONFINED, is_stopped, under
 
 PROMPT = "sh -c 'echo $$ >command.pid; read word </dev/tty; echo \"got $word\"'"
 
@@ -84,7 +84,7 @@ def test_ctrl_z_has_no_effect_if_no_shell_could_resume_the_command(testbed, shel
 
 
 def test_an_interactive_shell_as_the_command_controls_its_own_jobs(testbed, shell):
-    shell.run("$WRAP bash --norc --noediting")
+    shell.run('$WRAP env "PS1=$PS1" bash --norc --noediting')
     shell.enter("./record command")
     testbed.pid("command")
     suspend(shell)
@@ -92,9 +92,9 @@ def test_an_interactive_shell_as_the_command_controls_its_own_jobs(testbed, shel
     assert [shell.run(line)[0] for line in ("fg", "exit 9", "true")] == [7, 9, 0]
 
 
-@under("exec")
+@under("exec", CONFINED)
 def test_ctrl_z_suspends_two_nested_wrappers(testbed, shell):
-    shell.enter("$WRAP $WRAP ./record command")
+    shell.enter("$WRAP ringfence exec -- ./record command")
     testbed.pid("command")
     suspend(shell)
     testbed.finish()
@@ -118,7 +118,7 @@ def test_a_command_that_another_process_pauses_and_resumes_finishes(testbed):
     assert process.wait() == 7
 
 
-@under("exec")
+@under("exec", CONFINED)
 def test_a_resumed_command_reaches_the_gateway(testbed, shell):
     shell.enter(f"$WRAP sh -c './record command; curl -sSf -X PUT {FILE}'")
     testbed.pid("command")

@@ -10,7 +10,7 @@ from harness.selection import first_in_ci, in_ci
 
 from ..presets.exec_support import is_alive
 from .shell import CTRL_BACKSLASH, CTRL_C
-from .testbed import under
+from .testbed import CONFINED, under
 
 NAMES = ["TERM", "INT", "HUP", "QUIT", "USR1", "USR2", "ALRM", "WINCH"]
 
@@ -73,10 +73,10 @@ def test_a_script_that_relays_a_signal_is_its_child_s_only_source(testbed):
     assert process.wait() == 7
 
 
-@under("exec")
+@under("exec", CONFINED)
 @pytest.mark.parametrize("kill", [os.kill, os.killpg])
 def test_a_nested_exec_adds_no_signal(testbed, shell, kill):
-    shell.enter("$WRAP $WRAP ./record command")
+    shell.enter("$WRAP ringfence exec -- ./record command")
     testbed.pid("command")
     kill(shell.foreground, signal.SIGTERM)
     assert testbed.settled_signals("command", shell.foreground) == ["TERM"]

@@ -1,6 +1,7 @@
 """A directory in which commands run bare or under a wrapper, with or without a terminal."""
 
 import os
+import re
 import signal
 import sys
 from collections.abc import Mapping, Sequence
@@ -14,10 +15,11 @@ from harness import Process, wait_until
 from .shell import TIMEOUT_S, Shell
 
 RECORDER = Path(__file__).with_name("recorder.py")
+CONFINED = pytest.param("confined", marks=pytest.mark.matrix)
 
 
-def under(*wrappers: str) -> pytest.MarkDecorator:
-    """Limit a test to some of "bare", "exec" and "lease exec"."""
+def under(*wrappers: object) -> pytest.MarkDecorator:
+    """Limit a test to some of "bare", "exec", "lease exec" and CONFINED."""
     return pytest.mark.parametrize("wrapper", wrappers)
 
 
@@ -32,6 +34,16 @@ def kill_session(leader: int) -> None:
                 os.kill(pid, signal.SIGKILL)
 
 
+def outer_pid(pid: int, directory: Path) -> int:
+    """Find the process in a working directory that has this ID in its own namespace."""
+    for entry in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            is_here = (entry / "cwd").samefile(directory)
+            if is_here and re.search(rf"(?m)^NSpid:.*\t{pid}$", (entry / "status").read_text()):
+                return int(entry.name)
+    raise AssertionError(f"no process in {directory} has the ID {pid}")
+
+
 class Testbed:
     """Commands find the wrapper's words in `$WRAP`, and `recorder.py` as `./record`."""
 
@@ -39,7 +51,10 @@ class Testbed:
 
     def __init__(self, home: Path, wrap: Sequence[str], env: Mapping[str, str], cleanup: ExitStack) -> None:
         self.home, self._wrap, self._cleanup = home, wrap, cleanup
-        self.env = {**env, "HOME": str(home), "TERM": "xterm", "WRAP": " ".join(wrap)}
+        self._is_confined = "--confine" in wrap
+        # A confined command cannot work in its user's home.
+        user_home = home.parent if self._is_confined else home
+        self.env = {**env, "HOME": str(user_home), "TERM": "xterm", "WRAP": " ".join(wrap)}
         home.mkdir()
         (home / "record").write_text(f'#!/bin/sh\nexec "{sys.executable}" -IS "{RECORDER}" "$@"\n')
         (home / "record").chmod(0o755)
@@ -65,7 +80,8 @@ class Testbed:
     def pid(self, name: str) -> int:
         """Wait until a process has written its ID to NAME.pid."""
         file = self.home / f"{name}.pid"
-        return int(wait_until(f"{name} has started", lambda: file.exists() and file.read_text(), TIMEOUT_S))
+        pid = int(wait_until(f"{name} has started", lambda: file.exists() and file.read_text(), TIMEOUT_S))
+        return outer_pid(pid, self.home) if self._is_confined else pid
 
     def signals(self, name: str) -> list[str]:
         return (self.home / f"{name}.signals").read_text().split()
