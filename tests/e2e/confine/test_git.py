@@ -64,3 +64,24 @@ def test_a_note_names_the_option_that_reveals_the_repository(account, prepare):
     account.run(
         f"cd part; {confined('git commit --allow-empty -m second', note.partition(', add ')[2].strip())}"
     )
+
+
+def test_git_keeps_other_worktrees_and_the_global_ignore_file(account):
+    account.run("git worktree add -q ~/other; mkdir -p ~/.config/git; echo .env >~/.config/git/ignore")
+    account.run("touch .env new ~/other/private")
+    assert account.run(confined("git worktree prune; git add -An; ls ~/other")) == "add 'new'"
+    account.run("git -C ~/other status")
+
+
+@pytest.mark.matrix
+def test_a_setting_of_the_repository_reveals_no_file(account):
+    account.run("echo canary >~/secret; git config core.excludesFile ~/secret; git worktree add -q ~/other")
+    account.run("echo ~/secret >.git/worktrees/other/gitdir")
+    assert account.run(confined("cat ~/secret ~/.config/git/ignore || true")) == ""
+
+
+@pytest.mark.matrix
+def test_hooks_outside_are_not_skipped_silently(account):
+    account.run("mkdir ~/own; ln -s /bin/false ~/own/pre-commit; git config --global core.hooksPath ~/own")
+    option = account.attempt(confined("true")).stderr.partition(", add ")[2].strip()
+    assert account.attempt(confined("git commit --allow-empty -m second", option)).returncode == 1
