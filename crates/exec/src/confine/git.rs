@@ -1,12 +1,14 @@
 //! The code that a confined command could leave for git to run later. Hooks are read-only. The configuration must stay
 //! writable for `push -u`, so its new settings are reported.
+use ringfence_input::file::resolve;
+
 use super::{
-    layout::{Layout, entries, subdirectories},
+    layout::{Layout, Mount, entries, subdirectories},
     secrets::text_of,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    env, fs,
     io::{Seek, Write},
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -25,7 +27,7 @@ pub(super) type Snapshot = BTreeMap<PathBuf, Option<String>>;
 pub(super) struct Git {
     program: Option<PathBuf>,
     roots: Vec<PathBuf>,
-    /// The user's name and address as a configuration file, without which nothing can be committed.
+    /// The user's name, address and directory of hooks, as a configuration file.
     pub(super) identity: String,
 }
 
@@ -61,26 +63,35 @@ fn collect_directories(directory: PathBuf, depth: u8, found: &mut Vec<PathBuf>) 
 }
 
 impl Git {
-    pub(super) fn protect(layout: &mut Layout, notify: fn(&str)) -> Self {
+    pub(super) fn protect(layout: &mut Layout, home: &Path, notify: fn(&str)) -> Self {
         let roots = layout.roots.iter().filter(|root| layout.is_writable(root)).cloned().collect();
-        let mut git = Self { program: layout.trusted_program("git"), roots, identity: "[user]\n".to_owned() };
+        let mut git = Self { program: layout.trusted_program("git"), roots, identity: String::new() };
         for path in git.repositories() {
             if path.join("objects").is_dir()
                 && path.canonicalize().is_ok_and(|real| layout.is_writable(&real))
             {
                 fs::create_dir(path.join("hooks")).ok();
             }
+            keep_worktree(layout, &path);
             layout.make_read_only(&if path.is_file() { path } else { path.join("hooks") });
         }
         for (name, value) in git
             .settings(&["--get-regexp", r"^(user\.name|user\.email|core\.hookspath)$"], Stdio::null())
             .unwrap_or_default()
         {
-            match name.strip_prefix("user.") {
-                Some(name) => git.identity += &format!("{name} = {}\n", serde_json::json!(value)),
-                None => layout.make_read_only(value.as_ref()),
+            let (section, key) = name.split_once('.').unwrap_or_default();
+            git.identity += &format!("[{section}]\n{key} = {}\n", serde_json::json!(value));
+            if let Some(hooks) = real_path(&value).filter(|hooks| section == "core" && hooks.is_dir()) {
+                layout.make_read_only(&hooks);
+                if !layout.is_visible(&hooks) {
+                    notify(&format!(
+                        "note: git will skip your hooks; to run them, add --read {}",
+                        hooks.display()
+                    ));
+                }
             }
         }
+        git.pass_ignored_names(layout, home);
         if let Some(directory) =
             own_directory(&layout.roots[0]).filter(|directory| !layout.is_visible(directory))
         {
@@ -90,6 +101,25 @@ impl Git {
             ));
         }
         git
+    }
+
+    /// Without the user's global list, `git add` would stage files such as `.env`. The repository's setting is not read,
+    /// because an earlier command could have pointed it at a secret.
+    fn pass_ignored_names(&self, layout: &mut Layout, home: &Path) {
+        let options = ["--global", "--includes", "--get-regexp", r"^core\.excludesfile$"];
+        let named = self.settings(&options, Stdio::null()).and_then(|mut all| all.pop());
+        let usual = home.join(".config/git/ignore");
+        let moved = env::var_os("XDG_CONFIG_HOME")
+            .filter(|it| !it.is_empty())
+            .map(|it| Path::new(&it).join("git/ignore"));
+        let file = named
+            .and_then(|(_, path)| resolve(Path::new(""), path.as_ref()).ok())
+            .or(moved)
+            .unwrap_or_else(|| usual.clone());
+        let is_free = usual.ancestors().take(3).all(|path| !layout.mounts.contains_key(path));
+        if is_free && file.is_file() && layout.check_links(&file).is_ok() {
+            layout.mounts.insert(usual, Mount::From(file));
+        }
     }
 
     fn settings(&self, options: &[&str], input: Stdio) -> Option<Vec<(String, String)>> {
@@ -195,4 +225,18 @@ fn own_directory(working: &Path) -> Option<PathBuf> {
         target_of(&top.join(".git"))
             .map_or_else(|| top.to_owned(), |own| target_of(&own.join("commondir")).unwrap_or(own)),
     )
+}
+
+fn real_path(setting: &str) -> Option<PathBuf> {
+    resolve(Path::new(""), setting.as_ref()).ok()?.canonicalize().ok()
+}
+
+/// Shows the `.git` file of a linked worktree elsewhere. `git gc` would otherwise take it for deleted, and prune its index.
+fn keep_worktree(layout: &mut Layout, directory: &Path) {
+    let is_its_own = |file: &PathBuf| file.ends_with(".git") && target_of(file).as_deref() == Some(directory);
+    if let Some(file) = target_of(&directory.join("gitdir")).filter(is_its_own)
+        && !layout.is_visible(&file)
+    {
+        layout.mounts.insert(file, Mount::Read);
+    }
 }

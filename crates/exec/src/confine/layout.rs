@@ -13,7 +13,7 @@ const SYSTEM: &str =
     "/usr /bin /sbin /lib /lib32 /lib64 /libx32 /nix/store /sys/devices/system/cpu /sys/fs/cgroup";
 /// The rest of `/etc` has credentials, which root can read without any capability.
 const SETTINGS: &str = "alternatives bash.bashrc ca-certificates crypto-policies debian_version fonts group inputrc ld.so.cache \
-    ld-musl-x86_64.path locale.alias localtime mime.types os-release passwd perl php pki/ca-trust pki/java pki/tls/cert.pem pki/tls/certs \
+    ld-musl-x86_64.path locale.alias localtime manpath.config mime.types os-release passwd perl php pki/ca-trust pki/java pki/tls/cert.pem pki/tls/certs \
     pki/tls/openssl.cnf protocols R services shells ssl/cert.pem ssl/certs ssl/openssl.cnf terminfo timezone vim";
 const VERSIONED_SETTINGS: [&str; 2] = ["java", "python"];
 

@@ -15,6 +15,7 @@ pub(crate) mod network;
 mod options;
 mod sandbox;
 mod secrets;
+mod sockets;
 
 pub use options::ConfineOptions;
 pub use sandbox::Sandbox;
@@ -98,9 +99,9 @@ impl Confinement {
             Error::Usage("--confine needs `bwrap` on PATH, outside the command's writable directories; install bubblewrap 0.8 or later, for example with `sudo apt install bubblewrap`".to_owned())
         })?;
         let mut environment = options.environment(notify)?;
-        environment.insert("HOME".to_owned(), home.into());
+        environment.insert("HOME".to_owned(), home.clone().into());
         let (git, own_hosts) = (
-            git::Git::protect(&mut layout, notify),
+            git::Git::protect(&mut layout, &home, notify),
             known.urls.iter().filter_map(|url| Host::of_url(url)).collect(),
         );
         Ok(Some(Self { bubblewrap, layout, environment, hosts: options.hosts, own_hosts, git }))

@@ -64,7 +64,14 @@ impl ConfineOptions {
                 .filter(|byte| *byte == b'\n')
                 .count()
                 + 1;
-            format!("line {line}: {}", error.message().trim().replace('\n', "; "))
+            let message = match error.message().trim() {
+                "" => "this is not valid TOML; check its quotes and line ends",
+                quoting if quoting.starts_with("invalid type") => {
+                    "write a list of strings, as in env = [\"NAME\"]"
+                }
+                other => other,
+            };
+            format!("line {line}: {}", message.replace('\n', "; "))
         };
         toml::from_str::<Self>(&text).map_err(describe)?.resolved(file.parent().unwrap_or(file))
     }

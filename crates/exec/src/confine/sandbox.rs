@@ -9,6 +9,7 @@ use super::{
 use crate::{
     Error, Proxy,
     environment::{Variable, certificates_of},
+    process::own_group,
     proxy::Egress,
     workspace::{WRITABLE, Workspace},
 };
@@ -33,6 +34,7 @@ use tokio::{
 
 /// In a user namespace of its own, the command could detach a cover, and then replace the file below it.
 const ISOLATION: &str = "--unshare-all --unshare-user --disable-userns --cap-drop ALL --die-with-parent --as-pid-1 --proc /proc --dev /dev";
+const GIT_CONFIG: &str = "/etc/gitconfig";
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The mounts, the network and the files of a confined command. When it is dropped, it reports what the command left for git.
@@ -52,6 +54,16 @@ pub struct Sandbox<'a> {
 
 fn inode(path: &Path) -> Option<u64> {
     Some(path.symlink_metadata().ok()?.ino())
+}
+
+/// Returns the files that a program's name stands for outside, in the order of `PATH`.
+fn candidates(program: &OsStr) -> Vec<PathBuf> {
+    let path = if program.as_encoded_bytes().contains(&b'/') {
+        ".".into()
+    } else {
+        env::var_os("PATH").unwrap_or_default()
+    };
+    env::split_paths(&path).map(|directory| directory.join(program)).filter(|file| file.is_file()).collect()
 }
 
 impl<'a> Sandbox<'a> {
@@ -85,10 +97,17 @@ impl<'a> Sandbox<'a> {
         for (name, content) in egress.resolver_files() {
             layout.mounts.insert(Path::new("/etc").join(name), Mount::From(workspace.write(name, content)?));
         }
+        // libgit2 ignores `GIT_CONFIG_SYSTEM`, and some builds of git have another default.
+        let identity = workspace.write("gitconfig", &confinement.git.identity)?;
+        if !layout.is_visible(Path::new(GIT_CONFIG)) {
+            layout.mounts.insert(GIT_CONFIG.into(), Mount::From(identity));
+        }
         let listener = init::at_socket(directory, UnixListener::bind).map_err(failed)?;
         let open = |path: &Path| (path.is_file() || path.is_dir()).then(|| File::open(path).ok())?;
         let covered = layout.covers.iter().map(|path| (path.clone(), inode(path), open(path))).collect();
-        let terminal = File::open("/dev/tty").ok().filter(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()));
+        let terminal = File::open("/dev/tty")
+            .ok()
+            .filter(|terminal| own_group().is_some_and(|own| tcgetpgrp(terminal) == Ok(own)));
         Ok(Self {
             confinement,
             proxy,
@@ -145,8 +164,9 @@ impl<'a> Sandbox<'a> {
             .extend([OsStr::new(":"), workspace.directory().join("bin").as_os_str()]);
         environment
             .entry("GIT_CONFIG_SYSTEM".to_owned())
-            .or_insert(workspace.write("gitconfig", &self.confinement.git.identity)?.into());
+            .or_insert_with(|| workspace.directory().join("gitconfig").into());
         environment.insert("PWD".to_owned(), self.layout.roots[0].clone().into());
+        command.iter().take(1).for_each(|program| self.note_other_program(program));
         Ok(Launch { command: command.to_vec(), environment, shares_group })
     }
 
@@ -182,25 +202,37 @@ impl<'a> Sandbox<'a> {
         io::Error::other(format!("bubblewrap could not confine it, so nothing was run; {remedy}"))
     }
 
+    /// Returns the options that would make a program visible.
+    fn options_for(&self, file: &Path) -> Vec<String> {
+        let place = |file: &Path| {
+            let directory = file.parent()?.canonicalize().ok()?;
+            let environment = directory.parent().filter(|it| it.join("pyvenv.cfg").exists());
+            Some(environment.unwrap_or(&directory).to_owned())
+                .filter(|_| !self.layout.is_visible(&directory.join(file.file_name().unwrap_or_default())))
+        };
+        let places = [place(file), place(&file.canonicalize().unwrap_or_default())];
+        let mut options: Vec<_> =
+            places.iter().flatten().map(|it| format!("--read {}", it.display())).collect();
+        options.dedup();
+        options
+    }
+
+    /// Reports that `PATH` leads to another program inside, such as the system's Python for that of a virtual environment.
+    fn note_other_program(&self, program: &OsStr) {
+        let files = candidates(program);
+        if let Some(other) =
+            files.iter().find(|file| self.options_for(file).is_empty()).filter(|file| **file != files[0])
+        {
+            let (own, options) = (files[0].display(), self.options_for(&files[0]).join(" "));
+            (self.workspace.notify)(&format!("note: running {}; for {own}, add {options}", other.display()));
+        }
+    }
+
     /// Adds the option that would make a missing program visible.
     pub(crate) fn explain(&self, program: &OsStr, error: io::Error) -> io::Error {
-        let path = if program.as_encoded_bytes().contains(&b'/') {
-            ".".into()
-        } else {
-            env::var_os("PATH").unwrap_or_default()
-        };
-        let found =
-            env::split_paths(&path).map(|directory| directory.join(program)).find(|file| file.is_file());
+        let found = candidates(program).into_iter().next();
         let Some(file) = found.filter(|_| error.kind() == io::ErrorKind::NotFound) else { return error };
-        let places = [file.clone(), file.canonicalize().unwrap_or_default()]
-            .map(|it| it.parent().and_then(|parent| parent.canonicalize().ok()));
-        let mut options: Vec<_> = places
-            .iter()
-            .flatten()
-            .filter(|it| !self.layout.is_visible(it))
-            .map(|it| format!("--read {}", it.display()))
-            .collect();
-        options.dedup();
+        let options = self.options_for(&file);
         let advice = if options.is_empty() {
             "--read with the directory of its interpreter".to_owned()
         } else {

@@ -6,8 +6,7 @@ use super::{
 use crate::Error;
 use ringfence_input::file::{read_config, resolve};
 use std::{
-    env, fs,
-    os::unix::fs::FileTypeExt,
+    env,
     path::{Path, PathBuf},
 };
 use toml::Value;
@@ -165,25 +164,5 @@ impl Layout {
             }
         }
         Ok(())
-    }
-
-    /// Covers the Unix sockets of running servers, which connect even on a read-only mount, unless the user has named them.
-    pub(super) fn cover_sockets(&mut self) {
-        let table = fs::read("/proc/net/unix").unwrap_or_default();
-        // See proc_net(5). The path follows the inode, and only that column is padded.
-        for line in String::from_utf8_lossy(&table).lines() {
-            let path = line
-                .splitn(7, ' ')
-                .last()
-                .and_then(|rest| fs::canonicalize(rest.trim_start().split_once(' ')?.1).ok());
-            let is_exposed = |path: &PathBuf| {
-                self.is_visible(path)
-                    && !self.roots.contains(path)
-                    && path.metadata().is_ok_and(|it| it.file_type().is_socket())
-            };
-            if let Some(path) = path.filter(is_exposed) {
-                self.mounts.insert(path, Mount::From("/dev/null".into()));
-            }
-        }
     }
 }

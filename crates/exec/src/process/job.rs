@@ -1,12 +1,14 @@
 //! The command as a job of its caller: its signals, its suspension, and the processes that an interrupt leaves behind.
 use super::{
     forwarding::{Audience, INTERRUPTS},
+    own_group,
     tree::ProcessTree,
 };
 use crate::signals::{self, ReceivedSignal, Signals};
+use nix::unistd::{getpgrp, getsid};
 use ringfence_client::LeaseView;
 use ringfence_platform::{job_control::STOP_SIGNALS, process::Process};
-use rustix::process::{Pid, Signal, getpgrp, getsid, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, kill_current_process_group, kill_process};
 use std::{
     collections::BTreeSet,
     io,
@@ -121,10 +123,10 @@ impl<'a> RunningJob<'a> {
         if !self.tree.is_suspended() {
             return;
         }
-        let is_orphaned = self.tree.shares_terminal && getsid(None) == Ok(getpgrp());
+        let is_orphaned = self.tree.shares_terminal && own_group().is_some() && getsid(None) == Ok(getpgrp());
         // No shell controls this job, so the system would have ignored the signal but for the supervisor.
         if is_orphaned && by != Signal::STOP {
-            return kill_process_group(getpgrp(), Signal::CONT).unwrap_or(());
+            return kill_current_process_group(Signal::CONT).unwrap_or(());
         }
         if is_orphaned || !(was_asked || self.tree.shares_terminal) {
             if self.lease.is_some() {

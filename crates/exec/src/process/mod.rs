@@ -7,3 +7,4 @@ mod witness;
 
 pub use job::{RunningJob, describe};
 pub use tree::ProcessTree;
+pub(crate) use tree::own_group;

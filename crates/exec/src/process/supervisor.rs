@@ -71,8 +71,9 @@ impl Order {
 /// The arguments of the hidden command `supervise`.
 #[derive(Debug, Args)]
 pub struct SuperviseArgs {
-    /// Process group for the command, or 0 for a new one.
-    group: i32,
+    /// Process group for the command, or 0 for a new one. Default: the one in which this process has started.
+    #[arg(long)]
+    group: Option<i32>,
     /// Directory of the files that are shared with the command.
     directory: PathBuf,
     /// Run that was created for the command.
@@ -133,12 +134,15 @@ fn start(args: &SuperviseArgs) -> io::Result<i32> {
     let mask = if args.confined { SigSet::all() } else { SigSet::empty() }
         .thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
     let started = spawn(&args.command, |command| {
-        command.process_group(args.group);
+        if let Some(group) = args.group {
+            command.process_group(group);
+        }
         if args.confined {
             command.env_clear();
         }
     });
     mask.thread_set_mask()?;
+    rustix::process::setpgid(None, None)?;
     Ok(started)
 }
 
@@ -155,7 +159,7 @@ async fn supervise(
     if command < 0 {
         return socket.write_i32(command).await;
     }
-    *descendants = Descendants::new((args.group == 0).then_some(command));
+    *descendants = Descendants::new((args.group == Some(0)).then_some(command));
     socket.write_i32(command).await?;
     let tell_parent =
         |signal| parent.filter(|_| parent == getppid()).map(|parent| kill_process(parent, signal));

@@ -17,9 +17,7 @@ use ringfence_platform::{
 use ringfence_protocol::RunId;
 use rustix::{
     io::Errno,
-    process::{
-        Pid, Signal, WaitOptions, getpgid, getpgrp, getpid, kill_process, kill_process_group, waitpid,
-    },
+    process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, waitpid},
 };
 use std::{
     ffi::OsString,
@@ -124,10 +122,11 @@ impl ProcessTree {
         let listener = UnixListener::bind(socket_address(directory))?;
         let shares_terminal = std::fs::File::open("/dev/tty").is_ok();
         let witnesses = Witnesses::start(shares_terminal).await;
-        let group = if shares_terminal { getpgrp().as_raw_pid() } else { 0 };
+        let group = if shares_terminal { own_group().map(Pid::as_raw_pid) } else { Some(0) };
         let mut command = Command::new(own_executable()?);
         command
-            .args(["supervise", &group.to_string()])
+            .arg("supervise")
+            .args(group.map(|group| format!("--group={group}")))
             .arg(directory)
             .args(own_run.map(|run| format!("--own-run={run}")))
             .args(is_confined.then_some("--confined"))
@@ -139,7 +138,10 @@ impl ProcessTree {
                 None => command.env_remove(name),
             };
         }
-        let mut supervisor = job_control::unblocked(|| command.process_group(0).spawn())?;
+        if group.is_some() {
+            command.process_group(0);
+        }
+        let mut supervisor = job_control::unblocked(|| command.spawn())?;
         let expected = supervisor.id().map(u32::cast_signed);
         let mut reports = loop {
             // The supervisor may connect, report and exit before this process runs again.
@@ -190,7 +192,7 @@ impl ProcessTree {
 
     /// Returns the process group in which the command has started.
     fn group(&self) -> Option<Pid> {
-        if self.shares_terminal { Some(getpgrp()) } else { self.pid }
+        if self.shares_terminal { own_group() } else { self.pid }
     }
 
     /// Passes on a signal to those of its audience that have not received it.
@@ -199,7 +201,7 @@ impl ProcessTree {
         let send = |signal| match audience {
             Audience::Process => kill_process(command, signal),
             // A command such as `timeout` makes a group of its own, which would have been that of the job.
-            Audience::Group if !self.shares_terminal || getpgid(Some(command)) == Ok(command) => {
+            Audience::Group if !self.shares_terminal || leads_group(command) => {
                 kill_process_group(command, signal)
             }
             Audience::Group | Audience::Everyone => Ok(()),
@@ -318,4 +320,14 @@ impl ProcessTree {
             kill_process(pid, Signal::CONT).ok();
         }
     }
+}
+
+/// Returns `None` if the group's leader is outside the PID namespace, as under confinement. `rustix` cannot express that.
+pub(crate) fn own_group() -> Option<Pid> {
+    Pid::from_raw(nix::unistd::getpgrp().as_raw())
+}
+
+fn leads_group(process: Pid) -> bool {
+    let process = nix::unistd::Pid::from_raw(process.as_raw_pid());
+    nix::unistd::getpgid(Some(process)) == Ok(process)
 }

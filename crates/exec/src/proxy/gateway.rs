@@ -11,8 +11,7 @@ use ringfence_connect::Connector;
 use ringfence_protocol::Problem;
 use ringfence_syntax::exec::{Entrance, Entrances, UPSTREAMS_PATH, WITH_ORIGINS};
 use serde::de::DeserializeOwned;
-use std::path::Path;
-use std::{error::Error, time::Duration};
+use std::{error::Error, path::Path, time::Duration};
 
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Well below the time after which the gateway closes an idle connection.
@@ -36,7 +35,7 @@ pub enum GatewayError {
     Invalid(String, String),
     /// No response arrived.
     #[error(
-        "failed to reach the gateway at {0}: {1}; start it, or correct --gateway or RINGFENCE_GATEWAY_URL"
+        "failed to reach the gateway at {0}: {1}; {advice}", advice = advice(.1)
     )]
     Unreachable(String, String),
     /// The gateway rejected the run.
@@ -155,5 +154,13 @@ impl Gateway {
     #[must_use]
     pub fn upstreams(&self) -> &[Entrance] {
         &self.upstreams
+    }
+}
+
+fn advice(cause: &str) -> &'static str {
+    if cause.contains("UnknownIssuer") {
+        "add the CA of its certificate to the file of --ca-file, or to SSL_CERT_FILE"
+    } else {
+        "start it, or correct --gateway or RINGFENCE_GATEWAY_URL"
     }
 }
