@@ -1,5 +1,5 @@
 //! The checks of a start that need no lock or port, so that they can run beside the node.
-use super::{NodeError, api_url, peer_source, read_audit_key, settings, webhooks};
+use super::{MembershipRecord, NodeError, api_url, peer_source, read_audit_key, settings, webhooks};
 use crate::{
     config::{Config, ConfigError},
     raft::StartError,
@@ -7,7 +7,7 @@ use crate::{
     tls::{ApiSource, Source},
 };
 use rustix::fs::Access;
-use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
+use std::{fs, io, net::UdpSocket, os::unix::fs::MetadataExt, path::Path};
 
 /// Checks the files that a configuration names, and its data directory. Writes nothing.
 pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
@@ -90,4 +90,28 @@ fn is_only_for_root(file: &Path) -> bool {
         && file
             .metadata()
             .is_ok_and(|it| it.uid() == 0 && it.mode() & if it.gid() == 0 { 0o004 } else { 0o044 } == 0)
+}
+
+/// Checks what a start accepts or retries, but is probably a mistake before a restart. Returns warnings.
+pub(crate) fn check_restart(config: &Config, record: &MembershipRecord) -> Result<Vec<String>, String> {
+    for (key, address) in [("api.listen", config.api.listen), ("peer.listen", config.peer.listen)] {
+        if UdpSocket::bind((address.ip(), 0))
+            .is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+        {
+            return Err(format!("{key}: {} is not an address of this host; correct it", address.ip()));
+        }
+    }
+    let (directory, mut warnings) = (&config.node.data_dir, Vec::new());
+    if matches!(Identity::load(directory), Ok(None)) {
+        record.loss(directory).map_or(Ok(()), Err)?;
+        warnings.push(format!(
+            "{} has no data; unless the node is new, correct node.data_dir",
+            directory.display()
+        ));
+    }
+    let (advertised, port) = (config.advertised_peer(), config.peer.listen.port());
+    if !advertised.ends_with(&format!(":{port}")) {
+        warnings.push(format!("peers connect to {advertised}, but peer.listen has port {port}; unless that is forwarded, correct it"));
+    }
+    Ok(warnings)
 }

@@ -108,7 +108,7 @@ impl MembershipRecord {
     pub(super) fn loss(&self, directory: &Path) -> Option<String> {
         let (file, Record { node, cluster, .. }) = self.read().next()?;
         Some(format!(
-            "{} is empty, but node {node} belonged to cluster {cluster} (see {}); check that its volume is mounted. After a \
+            "{} is empty, but node {node} belonged to cluster {cluster} (see {}); check node.data_dir, and that its volume is mounted. After a \
              restore, run `ringfence cluster add`. If the data is lost, replace the node under a new ID or restore a backup",
             directory.display(),
             file.display()

@@ -9,7 +9,7 @@ mod huge_pages;
 mod membership_record;
 mod secrets;
 
-pub(crate) use check::check;
+pub(crate) use check::{check, check_restart};
 pub(crate) use huge_pages::defer_huge_pages;
 pub(crate) use membership_record::MembershipRecord;
 pub(crate) use secrets::{read_audit_key, read_key, read_token};
@@ -24,10 +24,10 @@ use crate::{
     webhooks::Destination,
 };
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
-use std::path::Path;
 use std::{
     io,
     net::SocketAddr,
+    path::Path,
     sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };

@@ -109,7 +109,7 @@ impl State {
         self.retired = OrdSet::default();
         // A session may have ended after the backup, and the new incarnation starts a new audit journal.
         (self.sessions, self.webhook_cursors) = Default::default();
-        self.end_everything(restore.wall);
+        self.keeping_run_names(|state| state.end_everything(restore.wall));
         if !restore.keep_tokens {
             self.revoke_all_tokens();
         }

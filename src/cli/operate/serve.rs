@@ -80,7 +80,12 @@ pub(crate) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
     #[cfg(feature = "planted")]
     inject_bug()?;
     if args.check {
-        node::check(&args.configuration()?).map_err(|error| Failure::Usage(error.to_string()))?;
+        let config = args.configuration()?;
+        node::check(&config).map_err(|error| Failure::Usage(error.to_string()))?;
+        let record = node::MembershipRecord::of(&args.config, &config);
+        for warning in node::check_restart(&config, &record).map_err(Failure::Usage)? {
+            crate::cli::shared::output::note(&format!("warning: {warning}"));
+        }
         crate::cli::shared::output::line(&format!("{} is valid", args.config.display())).ok();
         return Ok(ExitCode::SUCCESS);
     }

@@ -403,13 +403,14 @@ mod tests {
     fn every_metric_is_described_and_documented_for_operators() {
         let described = Described::default();
         metrics::with_local_recorder(&described, describe);
+        metrics::with_local_recorder(&described, crate::service::export_metrics);
         let described = described.0.into_inner().unwrap();
         let mut names = BTreeSet::new();
         used(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut names);
         assert_eq!(names, described);
-        let manual = include_str!("../../../docs/operating/runbook.md");
+        let manual = include_str!("../../../docs/reference/metrics.md");
         let missing: Vec<_> = names.iter().filter(|name| !manual.contains(&format!("`{name}`"))).collect();
-        assert!(missing.is_empty(), "docs/operating/runbook.md does not name {missing:?}");
+        assert!(missing.is_empty(), "docs/reference/metrics.md does not name {missing:?}");
     }
 
     #[test]

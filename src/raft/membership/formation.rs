@@ -67,7 +67,7 @@ impl Consensus {
         {
             return Err(format!(
                 "node {node} already belongs to a cluster, so this empty node will not form one; if node {} was a member, \
-                 its data was lost: replace it under a new ID (`ringfence cluster issue`, `remove` and `add`); after a \
+                 check node.data_dir and its mount; if its data was lost, replace it under a new ID (`ringfence cluster issue`, `remove` and `add`); after a \
                  restore, run `ringfence cluster add`",
                 local.node
             ));

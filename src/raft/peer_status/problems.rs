@@ -155,8 +155,13 @@ impl<'a> Survey<'a> {
             let next = "find them with `ringfence op list --state unknown`, check each target, and run `ringfence op resolve`";
             HealthProblem { tenant: Some(tenant.clone()), ..failure("operations", message, next) }
         });
+        let frozen = state.frozen_tenants().map(|tenant| {
+            let message = format!("the gateway calls of tenant `{tenant}` are frozen");
+            let next = "see `ringfence gateway status`, then run `ringfence gateway unfreeze`";
+            HealthProblem { tenant: Some(tenant.clone()), ..warning("gateways", message, next) }
+        });
         let of_nodes = self.reports.iter().flat_map(|(node, report)| self.of_node(*node, report));
-        of_nodes.chain(self.of_gateways()).chain(unknown).chain(self.backup(state)).collect()
+        of_nodes.chain(self.of_gateways()).chain(frozen).chain(unknown).chain(self.backup(state)).collect()
     }
 
     fn of_node(&self, node: u64, report: &HealthReport) -> Vec<HealthProblem> {

@@ -154,3 +154,25 @@ def test_a_file_of_root_among_those_of_the_service_fails_the_check(node, pattern
     file.chmod(0o600)
     checked = check(node)
     assert checked.returncode == 2 and file.name in checked.stderr, checked.stderr
+
+
+@pytest.mark.parametrize(
+    ("option", "code", "text"),
+    [
+        ("--data-dir=typo", 0, "node.data_dir"),
+        ("--api-listen=192.0.2.99:7101", 2, "not an address of this host"),
+        ("--peer-listen=127.0.0.1:1", 0, "peer.listen has port 1"),
+    ],
+)
+def test_a_valid_value_that_would_take_the_node_out_is_reported(node, binaries, option, code, text):
+    checked = binaries.cli("serve", "--config", node.config_file, "--check", option, check=False)
+    assert checked.returncode == code and text in checked.stderr, checked.stderr
+
+
+def test_a_member_whose_data_directory_is_empty_fails_the_check(node):
+    edit("auto_bootstrap = false", "auto_bootstrap = true")(node)
+    node.start().wait_ready()
+    wait_until("the node has noted its cluster", (node.directory / "node.toml.cluster").exists)
+    edit('"data"', '"typo"')(node)
+    checked = check(node)
+    assert checked.returncode == 2 and "node.data_dir" in checked.stderr, checked.stderr

@@ -8,6 +8,7 @@ import pytest
 from approvals.tenant import Run, Tenant
 from gateway.http_support import is_replay, result
 
+from .doctor import Doctor
 from .restores import restore
 
 
@@ -23,6 +24,7 @@ def test_freeze_holds_every_tenants_retries_until_it_is_lifted(own, make_agent, 
     assert [agent.create("lost").status_code for agent in (first, second)] == [403, 403]
     assert len(upstream.writes) == 1
     assert "restore" in own.cli("gateway", "status", token=first.tenant.admin.token).stdout
+    Doctor.of(own).wait("gateways", "warn", "frozen", first.tenant.name)
     own.cli("gateway", "unfreeze", token=first.tenant.admin.token)
     assert [agent.create("new").status_code for agent in (first, second)] == [201, 403]
 
@@ -76,3 +78,21 @@ def test_reconcile_ignores_replays_from_before_the_backup(own, make_agent, upstr
 
     report = own.cli("audit", "reconcile", "--output", "json", token=tenant.auditor.token, check=False)
     assert [each["operation"] for each in json.loads(report.stdout)["differ"]] == [after]
+
+
+def test_a_shared_run_does_not_silently_start_again(own, make_gateway, upstream, backup):
+    tenant = Tenant(own.start())
+    config = f'[upstreams.code]\npreset = "git"\nurl = "{upstream.url}"\nhosts = ["git.test"]'
+    gateway = make_gateway(config, tenant=tenant)
+
+    def join(name):
+        options = ["--gateway", gateway.url, "--join", name]
+        return own.cli("exec", *options, "--", "true", token=tenant.orchestrator.token, check=False)
+
+    assert join("old").returncode == 0
+    own.cli("cluster", "backup", backup)
+    restore(own, backup, "--keep-tokens")
+
+    first = join("old")
+    assert first.returncode != 0 and "read again" in first.stderr, first.stderr
+    assert [join(name).returncode for name in ("old", "new")] == [0, 0]

@@ -187,17 +187,17 @@ async fn second_restore_of_a_backup_has_a_new_incarnation_and_higher_fences() {
     let fence = |options: usize| incarnations[options].1.unwrap().get();
     assert!(fence(1) >= fence(0) + (1 << 20));
 
-    // A clock that is behind the backup could cause fences to be issued twice.
+    // The date of a backup can be wrong.
     let (mut head, state) = backup::read(Path::new(&file)).unwrap();
     head.taken_unix_ms += 86_400_000;
     let ahead = cluster.root().join("ahead.backup");
     fs::write(&ahead, head.file(state.into()).unwrap().flatten().collect::<Vec<u8>>()).unwrap();
     fs::rename(cluster.data_dir(1), cluster.root().join("aside")).unwrap();
-    let refused = restore(&cluster, &[&path(&ahead), "--config", &config]).await;
-    assert!(text(&refused).contains("the system clock ("), "{}", text(&refused));
-    assert!(!cluster.data_dir(1).exists());
     let fences = restore(&cluster, &[&file, "--config", &config, "--fence-above", "9007199254740991"]).await;
     assert!(text(&fences).contains("exceeds the maximum"), "{}", text(&fences));
+    assert!(!cluster.data_dir(1).exists());
+    let warned = restore(&cluster, &[&path(&ahead), "--config", &config]).await;
+    assert!(warned.status.success() && text(&warned).contains("but the clock says"), "{}", text(&warned));
 }
 
 #[tokio::test]

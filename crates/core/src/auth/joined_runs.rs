@@ -30,6 +30,14 @@ impl State {
         let principal = context.subject.principal.as_ref().ok_or(Refusal::Unauthenticated)?;
         let key = Digest::of(&(context.subject.tenant()?, principal, &name));
         let run = if let Some(&(run, _)) = self.joined_runs.get(&key) {
+            // A new run has seen nothing, so it would let the agent's stale write pass.
+            if self.runs.get(&run).is_none_or(|record| record.state != RunState::Active) {
+                self.joined_runs.remove(&key);
+                let detail = format!(
+                    "a restore has ended the shared run {run}; the next command starts one that has seen nothing, so read again before you write"
+                );
+                return Err(Refusal::Forbidden(detail.into()));
+            }
             let own = self.runs.get(&run).and_then(|record| record.allow.as_ref());
             let is_wider = |scope: &&Scope| own.is_some_and(|own| own.iter().all(|it| !it.contains(scope)));
             if let Some(scope) = allow.iter().flatten().find(is_wider) {
@@ -59,6 +67,15 @@ impl State {
         }
         self.deadlines.insert((idle_at_ms, Timer::EndIdleRun(run)));
         self.run_reply(run).map(done).expect("the run is active")
+    }
+
+    /// Ends runs by `end`, but keeps the shared names, so that the next command of each learns of it.
+    pub(crate) fn keeping_run_names(&mut self, end: impl FnOnce(&mut Self)) {
+        let names = self.joined_runs.clone();
+        end(self);
+        for (key, entry) in names.iter().filter(|(key, (run, _))| **key != Digest::of(run)) {
+            self.joined_runs.insert(*key, *entry);
+        }
     }
 
     /// Frees the name of a run that has ended.

@@ -130,6 +130,11 @@ impl State {
         self.freezes.get(tenant)
     }
 
+    /// Returns the tenants whose gateway calls are frozen.
+    pub fn frozen_tenants(&self) -> impl Iterator<Item = &Tenant> {
+        self.freezes.iter().map(|(tenant, _)| tenant)
+    }
+
     /// Whether an operation belongs to a gateway and has not finished.
     #[must_use]
     pub fn is_gateway_call(&self, id: OperationId) -> bool {
