@@ -135,7 +135,7 @@ codes! {
     CredentialRevoked = "credential_revoked", 401, Unauthorized, Human, false, "The credential was revoked",
         "Stop using this credential and ask an admin why it was revoked.";
     Forbidden = "forbidden", 403, Forbidden, Human, false, "The credential lacks permission for this request",
-        "Use a token with the required role, or the run's own credential.";
+        "If a role is missing, use a token that has it, or the run's own credential.";
     OutsideAllowance = "outside_allowance", 403, Forbidden, Human, false, "The scope is outside the allow list of the run",
         "Request scopes within the run's `allow` list, or have the orchestrator create a run that \
          allows them.";

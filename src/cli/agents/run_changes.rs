@@ -237,6 +237,8 @@ pub(super) async fn run(
             print_result(how, &json!({"run": run, "items": items.collect::<Vec<_>>()}), || changes.table())
         }
         Some(Form::Allow) if scopes.is_empty() => {
+            // A shell ignores the failure of `$(…)`, so the command that gets this option must fail too.
+            output::line("--allow=/no-scope-was-used/").ok();
             Err(Failure::Local(format!("{run} used no scope, and a run without --allow may use any")))
         }
         Some(Form::Allow) => {

@@ -33,13 +33,18 @@ impl Preset {
         let unknown = named.iter().filter(|action| !known.contains(**action));
         let mut warnings: Vec<_> = unknown
             .map(|action| {
+                if is_listed("force conflict", action) {
+                    return format!("`{action}` is a condition; write `when: [{action}]`");
+                }
                 format!(
                     "the preset has no write `{action}`; choose among {}",
                     Vec::from_iter(known.clone()).join(", ")
                 )
             })
             .collect();
-        let is_narrow = !rule.scope.is_subtree() && self.is_container(&path, rule);
+        let is_narrow = !rule.scope.is_subtree()
+            && self.is_container(&path, rule)
+            && !matches!(path[..], [_, _, "main" | "master"]);
         warnings.extend(is_narrow.then(|| format!("it covers nothing below it; write `{}/**`", rule.scope)));
         warnings.extend(self.misspelling(&path).map(str::to_owned));
         if rule.when.as_deref() == Some(&[RuleCondition::Force]) && !matches!(self, Self::Git | Self::Github)
@@ -101,7 +106,8 @@ impl Preset {
                 Self::Git | Self::Github,
                 [_, _, "branches" | "heads" | "main" | "master", ..]
                 | [_, _, "git", "refs", ..]
-                | [.., "refs", "main" | "master"],
+                | [.., "refs", "main" | "master"]
+                | [.., "refs", "head", _],
             ) => "a branch is `refs/heads/NAME`",
             (Self::Github, [_, _, "pulls", number, ..])
                 if *number == "*" || number.parse::<u64>().is_ok() =>
@@ -113,7 +119,7 @@ impl Preset {
                 "a namespace is the segment after the upstream's name"
             }
             (Self::Kubernetes, [namespace, "nodes" | "persistentvolumes", ..])
-                if !is_listed("* _cluster", namespace) =>
+                if !matches!(*namespace, "*" | "_cluster") =>
             {
                 "this kind has no namespace; write `_cluster` in its place"
             }

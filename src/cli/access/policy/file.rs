@@ -68,7 +68,7 @@ impl PolicyFile {
             let name = rule.scope.resource().split('/').next().unwrap_or_default();
             let usual = Preset::ALL.into_iter().find(|preset| preset.default_name() == name);
             let is_meant = |(own, preset): &(&String, &Option<Preset>)| {
-                own.eq_ignore_ascii_case(name)
+                own.trim_end_matches('s').eq_ignore_ascii_case(name.trim_end_matches('s'))
                     || preset.is_some_and(|it| it.name() == name || Some(it) == usual)
             };
             let warnings = match (known.get(name), known.iter().find(is_meant), usual) {
@@ -88,7 +88,9 @@ impl PolicyFile {
                 }
                 (None, None, None) => Vec::new(),
             };
-            for warning in warnings {
+            let is_unstated = rule.when.is_some() && rule.approval.is_none() && !rule.holds_writes();
+            let exemption = "it exempts these writes from later rules; add `deny: true` or `approval`";
+            for warning in warnings.into_iter().chain(is_unstated.then(|| exemption.to_owned())) {
                 let line = line_of(&self.text, &format!("rules[{index}]"))
                     .map(|line| format!(", line {line}"))
                     .unwrap_or_default();

@@ -2,8 +2,8 @@
 mod init;
 mod tools;
 
-use crate::cli::access::policy;
 use crate::cli::{
+    access::policy,
     shared::{
         connection::ConnectionArgs,
         failure::Failure,
@@ -63,7 +63,7 @@ enum GatewayCommand {
     Status,
 }
 
-/// Validate the configuration, and optionally explain how a request would be handled. Sends nothing.
+/// Validate the configuration, and optionally explain how a request would be handled, without sending it.
 ///
 /// Without a request, it also starts the program of each MCP upstream, and warns if that fails.
 #[derive(Debug, Args)]

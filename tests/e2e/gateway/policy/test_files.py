@@ -26,6 +26,11 @@ MISTAKES = [
     ("k8s/dev/**, actions: [patch]", "list both", "k8s/dev/**, actions: [patch, update]"),
     ("files/reports", "files/reports/**", "files/reports/Q1.csv"),
     ("files/logs/**, when: [force]", "git ref", "files/logs/**, when: [delete]"),
+    ("code/acme/db/refs/head/main", "refs/heads/NAME", "code/db/refs/heads/main"),
+    ("code/acme/ci/**, actions: [force]", "when: [force]", "code/acme/ci/**, when: [force]"),
+    ("github/*/refs/heads/main", "`*/*`", "github/*/*/refs/heads/main"),
+    ("k8s/prod/nodes/**", "_cluster", "k8s/_cluster/nodes/**"),
+    ("stripe/payout", "plural", "stripe/payouts"),
     ("stripe/v1/refunds", "`v1`", "stripe/refunds"),
 ]
 
@@ -178,3 +183,8 @@ def test_a_file_that_cannot_be_extended_is_left_alone(binaries, tmp_path, text):
     (file := tmp_path / "policy.yaml").write_text(text)
     refused = binaries.cli("gateway", "init", "--preset", "s3", "--policy", file, check=False)
     assert refused.returncode and str(file) in refused.stderr and file.read_text() == text
+
+
+def test_a_condition_without_a_consequence_gets_a_warning(policy, binaries):
+    file = policy("a/b, when: [delete]", "a/c, when: [delete], approval: none")
+    assert re.findall(r"rules\[(\d)\].*exempts", binaries.cli("policy", "check", file).stderr) == ["0"]

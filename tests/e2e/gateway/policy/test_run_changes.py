@@ -83,6 +83,8 @@ def test_a_run_that_used_nothing_yields_no_list_because_an_empty_one_allows_ever
     finish(writer)
     refused = changes(writer, "--as", "allow", check=False)
     assert refused.returncode and "used no scope" in refused.stderr
+    real = writer.cli(writer.tenant.orchestrator, "exec", *refused.stdout.split(), "--", "true", check=False)
+    assert real.returncode == 2 and "no-scope-was-used" in real.stderr
 
 
 @pytest.mark.matrix
