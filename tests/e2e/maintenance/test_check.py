@@ -169,8 +169,8 @@ def test_a_valid_value_that_would_take_the_node_out_is_reported(node, binaries, 
     assert checked.returncode == code and text in checked.stderr, checked.stderr
 
 
-def test_a_member_whose_data_directory_is_empty_fails_the_check(node):
-    edit("auto_bootstrap = false", "auto_bootstrap = true")(node)
+def test_a_member_whose_data_directory_is_empty_fails_the_check(node, monkeypatch):
+    monkeypatch.setattr(node, "env", {"STATE_DIRECTORY": str(node.directory)})
     node.start().wait_ready()
     wait_until("the node has noted its cluster", (node.directory / "node.toml.cluster").exists)
     edit('"data"', '"typo"')(node)
