@@ -26,7 +26,13 @@ ACCEPTED_0_1_0 = {
         "The response repeats the request's rules, and omits the field unless the request set it."
     ),
 }
-ACCEPTED = {"0.1.0": ACCEPTED_0_1_0}
+ACCEPTED_0_1_2 = {
+    f"* /v1/policies 200 * .rules items .{change}": (
+        "Sent only to a tenant that uses it. Hiding it would let an old client remove a restriction."
+    )
+    for change in ("approval_after: added*", "deny: added*", "when: added*")
+}
+ACCEPTED = {"0.1.0": ACCEPTED_0_1_0 | ACCEPTED_0_1_2, "0.1.1": ACCEPTED_0_1_2, "0.1.2": ACCEPTED_0_1_2}
 
 
 def baseline():

@@ -3,7 +3,10 @@ use super::{Shared, reload::Active};
 use crate::upstream::mcp::MAX_LIST_AGE;
 use futures_util::future::join_all;
 use ringfence_connect::CertificateFacts;
-use ringfence_protocol::{Reason, Timestamp, gateway::GatewayReplica};
+use ringfence_protocol::{
+    Name, Reason, Timestamp,
+    gateway::{GatewayRejection, GatewayReplica, GatewayUpstream},
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -17,12 +20,32 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The body of `POST /v1/gateways`.
 #[derive(Debug, Serialize, Deserialize)]
+#[serde(from = "FlatAnnouncement")]
 pub struct Announcement {
     /// The part that the console shows.
     #[serde(flatten)]
     pub replica: GatewayReplica,
     /// Absent from a replica of 0.1.2.
     pub condition: Option<Condition>,
+}
+
+/// Decoding with `flatten` would lose the name of an invalid field.
+#[derive(Deserialize)]
+struct FlatAnnouncement {
+    id: Name,
+    version: Name,
+    reported_at: Timestamp,
+    upstreams: Vec<GatewayUpstream>,
+    #[serde(default)]
+    rejections: Vec<GatewayRejection>,
+    condition: Option<Condition>,
+}
+
+impl From<FlatAnnouncement> for Announcement {
+    fn from(flat: FlatAnnouncement) -> Self {
+        let FlatAnnouncement { id, version, reported_at, upstreams, rejections, condition } = flat;
+        Self { replica: GatewayReplica { id, version, reported_at, upstreams, rejections }, condition }
+    }
 }
 
 /// The facts on which a replica must agree with the cluster, and its own faults.

@@ -20,10 +20,12 @@ const RANGES: &[(&str, &str, RangeInclusive<u64>)] = &[
     ("CreateRun", "lifetime_ms", limits::LIFETIME_MS),
     ("ForRun_GatewayWrite", "request/properties/timeout_ms", limits::GATEWAY_ATTEMPT_MS),
     ("InspectedObject", "position", 0..=u16::MAX as u64),
+    ("WriteTarget", "min_rule_segments", 0..=u8::MAX as u64),
     ("WriteRules", "settle_ms", limits::SETTLE_MS),
     ("ForRun_GatewayStart", "request/properties/timeout_ms", limits::GATEWAY_ATTEMPT_MS),
     ("Policies", "retention_days/additionalProperties", limits::CLASS_DAYS),
     ("PolicyRule", "approve_within_ms", limits::APPROVE_WITHIN_MS),
+    ("PolicyRule", "approval_after", 0..=limits::MAX_APPROVAL_AFTER),
     ("PolicyRule", "max_ttl_ms", limits::TTL_MS),
     ("PolicyRule", "min_segments", 1..=scope::MAX_SEGMENTS as u64),
     ("TakeAssignment", "ttl_ms", limits::TTL_MS),
@@ -45,6 +47,7 @@ const COUNTS: &[(&str, &str, RangeInclusive<usize>)] = &[
     ("Plan", "jobs", 0..=api::MAX_JOBS),
     ("Policies", "rules", 0..=api::MAX_RULES),
     ("Policies", "registered", 0..=api::MAX_REGISTERED),
+    ("PolicyRule", "when", 1..=3),
     ("RenewLeases", "leases", 1..=api::MAX_RENEWALS),
 ];
 
@@ -55,6 +58,9 @@ const KEY: &str = "^[ -~]{1,255}$";
 const KEY_HEADER: &str = r#"^([A-Za-z0-9._:-]+|"([ !#-\[\]-~]|\\["\\])+")$"#;
 const LINE: &str = r"^[^\x00-\x1f\x7f-\x9f]{1,256}$";
 const POINTER: &str = "^(/([^/~]|~[01])*)+$";
+/// A scope in which a segment can be `*`.
+const SCOPE_PATTERN: &str =
+    r"^([A-Za-z0-9._~:@+-]{1,128}|\*)(/([A-Za-z0-9._~:@+-]{1,128}|\*)){0,15}(/\*\*)?$";
 const PATTERNS: &[(&str, &str)] = &[
     ("Action", ACTION),
     ("Actions/items", ACTION),
@@ -97,6 +103,10 @@ pub(super) fn apply(document: &mut Value) {
         set(path, "pattern", json!(pattern));
     }
     set("DefaultsRead", "additionalProperties", json!(false));
+    for name in ["PolicyRule", "WriteTarget"] {
+        let scope = &mut schemas[name]["properties"]["scope"];
+        *scope = json!({"type": "string", "pattern": SCOPE_PATTERN, "description": scope["description"]});
+    }
     flatten_watch_event(schemas);
     for name in ["AttemptEffect", "CheckStatus", "LockChange", "ObjectState", "ReadKind"] {
         close_variants(schemas, name);
