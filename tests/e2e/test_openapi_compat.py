@@ -31,7 +31,7 @@ ACCEPTED_0_1_2 = {
         "Sent only to a tenant that uses it. Hiding it would let an old client remove a restriction."
     )
     for change in ("approval_after: added*", "deny: added*", "when: added*")
-}
+} | {"* /v1/policies * .rules items .scope: pattern changed*": "It also permits `*`, for those who use it."}
 ACCEPTED = {"0.1.0": ACCEPTED_0_1_0 | ACCEPTED_0_1_2, "0.1.1": ACCEPTED_0_1_2, "0.1.2": ACCEPTED_0_1_2}
 
 
