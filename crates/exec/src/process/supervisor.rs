@@ -1,7 +1,7 @@
 //! The process between `lease exec` and its command, which stops the command if `lease exec` is killed.
 //!
 //! It has its own process group and, on Linux, is the subreaper of the command's descendants. Over a socket it reports
-//! integers: the command's PID (or a negated errno), then each of its wait statuses. It receives [`Order`]s, and end of
+//! integers: the command's PID (or a negated errno), then each of its wait statuses. It receives orders, and end of
 //! file means that `lease exec` is gone.
 use crate::{Error, signals::Signals, withdraw_approvals, workspace::PREFIX};
 use clap::Args;
