@@ -21,7 +21,8 @@ async fn succeed(command: Command) -> Result<()> {
 
 /// Returns the fence of a new lease.
 async fn next_fence(run: &Client) -> Result<u64> {
-    let request = json!({"write_set": [{"scope": format!("final/{}", fresh_key().as_str().to_lowercase())}], "ttl_ms": 60_000});
+    let scope = format!("final/{}", fresh_key().as_str().to_lowercase());
+    let request = json!({"write_set": [{"scope": scope, "mode": "exclusive"}], "ttl_ms": 60_000});
     let lease = run.ask::<serde_json::Value>(Call::post("/v1/leases", &request)).await?.body;
     lease["fence"].as_u64().context("the lease has no fence")
 }
