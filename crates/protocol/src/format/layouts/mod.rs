@@ -88,7 +88,7 @@ fn stored_scope(rule: &PolicyRule) -> crate::Scope {
 }
 
 #[cfg(feature = "json")]
-fn stored_pattern(rule: &PolicyRule) -> String {
+fn stored_pattern(rule: &PolicyRule) -> alloc::string::String {
     if rule.scope.has_wildcard() { rule.scope.as_str() } else { "" }.into()
 }
 
