@@ -75,10 +75,11 @@ impl Git {
             keep_worktree(layout, &path);
             layout.make_read_only(&if path.is_file() { path } else { path.join("hooks") });
         }
-        for (name, value) in git
-            .settings(&["--get-regexp", r"^(user\.name|user\.email|core\.hookspath)$"], Stdio::null())
-            .unwrap_or_default()
-        {
+        let names = r"^(user\.name|user\.email|core\.hookspath|core\.excludesfile)$";
+        let settings = git.settings(&["--get-regexp", names], Stdio::null()).unwrap_or_default();
+        let (ignore_files, settings): (Vec<_>, Vec<_>) =
+            settings.into_iter().partition(|(name, _)| name == "core.excludesfile");
+        for (name, value) in settings {
             let (section, key) = name.split_once('.').unwrap_or_default();
             git.identity += &format!("[{section}]\n{key} = {}\n", serde_json::json!(value));
             if let Some(hooks) = real_path(&value).filter(|hooks| section == "core" && hooks.is_dir()) {
@@ -91,7 +92,7 @@ impl Git {
                 }
             }
         }
-        git.pass_ignored_names(layout, home);
+        git.pass_ignored_names(layout, home, !ignore_files.is_empty());
         if let Some(directory) =
             own_directory(&layout.roots[0]).filter(|directory| !layout.is_visible(directory))
         {
@@ -105,9 +106,9 @@ impl Git {
 
     /// Without the user's global list, `git add` would stage files such as `.env`. The repository's setting is not read,
     /// because an earlier command could have pointed it at a secret.
-    fn pass_ignored_names(&self, layout: &mut Layout, home: &Path) {
+    fn pass_ignored_names(&self, layout: &mut Layout, home: &Path, is_named: bool) {
         let options = ["--global", "--includes", "--get-regexp", r"^core\.excludesfile$"];
-        let named = self.settings(&options, Stdio::null()).and_then(|mut all| all.pop());
+        let named = is_named.then(|| self.settings(&options, Stdio::null())?.pop()).flatten();
         let usual = home.join(".config/git/ignore");
         let moved = env::var_os("XDG_CONFIG_HOME")
             .filter(|it| !it.is_empty())
