@@ -14,6 +14,7 @@ use {
             GatewayClaim, GatewayRead, GatewayReport, GatewayStart, GatewayStatus, GatewayWrite, WriteRules,
         },
     },
+    alloc::string::String,
 };
 
 record_layout!(with_json Lease {
@@ -88,7 +89,7 @@ fn stored_scope(rule: &PolicyRule) -> crate::Scope {
 }
 
 #[cfg(feature = "json")]
-fn stored_pattern(rule: &PolicyRule) -> alloc::string::String {
+fn stored_pattern(rule: &PolicyRule) -> String {
     if rule.scope.has_wildcard() { rule.scope.as_str() } else { "" }.into()
 }
 
