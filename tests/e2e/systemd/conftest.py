@@ -19,7 +19,7 @@ HOSTS = "127.0.0.1 localhost a.example collector.example\n127.0.0.2 b.example\n1
 RESET = """
 systemctl stop 'ringfence*' 'test-*'
 systemctl reset-failed
-rm -rf /etc/ringfence/*/* /var/lib/ringfence*/* /var/lib/ringfence*.old /root/*
+rm -rf /etc/ringfence/*/* /var/lib/ringfence*/* /var/lib/ringfence*.old ~/*
 rm -f /etc/systemd/system/*.wants/ringfence*
 if rm -r /etc/systemd/system/ringfence*; then systemctl daemon-reload; fi
 ! mountpoint -q /mnt/data || umount /mnt/data

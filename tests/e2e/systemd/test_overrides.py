@@ -35,7 +35,7 @@ routes = [{ method = "PUT", path = "/{name}", resource = "files/{name}", action 
 @pytest.fixture
 def receiver(machine):
     machine.write("receiver.cjs", RECEIVER)
-    machine.run("systemd-run --unit=test-receiver node /root/receiver.cjs")
+    machine.run("systemd-run --unit=test-receiver node ~/receiver.cjs")
     machine.wait_for("curl -s 127.0.0.1:4318")
 
 

@@ -76,8 +76,8 @@ def test_restore_into_another_directory_fails_the_start(machine, node):
     machine.run(f"{OPERATOR} cluster backup monday.backup")
     machine.run(printed("restore", "disable --now"))
     restore = f"ringfence cluster restore monday.backup --config {node.config}"
-    machine.run(f"umask 077; RINGFENCE_NODE_DATA_DIR=/root/elsewhere {restore}")
-    node.assert_start_fails("/root/elsewhere")
+    machine.run(f"umask 077; RINGFENCE_NODE_DATA_DIR=~/elsewhere {restore}")
+    node.assert_start_fails("/elsewhere")
 
 
 def test_renewed_certificate_is_served_without_a_restart(machine, node):

@@ -14,7 +14,7 @@ from ..presets.test_s3 import no_other_host as no_other_host
 from ..presets.test_s3 import server as server
 from .support import DENIED, allow, approved, assert_fails, held, install_starter_policy, pending, view
 
-OBJECTS = {"keep/a": b"one\ntwo\n", "work/b": b"other\n"}
+OBJECTS = {"keep/a": b"one\ntwo\n", "free/b": b"other\n"}
 LIFECYCLE = json.dumps(
     {"Rules": [{"Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 1}}]}
 )
@@ -25,16 +25,16 @@ COMMANDS = {
     "lifecycle": ("delete", EXPIRE),
     "rm": ("delete", "aws s3 rm s3://$B/keep/a"),
     "rm recursive": ("delete", "aws s3 rm --recursive s3://$B"),
-    "mv away": ("delete", "aws s3 mv s3://$B/keep/a s3://$B/work/a"),
+    "mv away": ("delete", "aws s3 mv s3://$B/keep/a s3://$B/free/a"),
     "sync delete": ("delete", "mkdir -p none; aws s3 sync --delete none s3://$B"),
     "rb": ("delete", "aws s3 rb s3://$B"),
     "rb force": ("delete", "aws s3 rb --force s3://$B"),
-    "batch": ("delete", BATCH % "{Key=work/b},{Key=keep/a}"),
+    "batch": ("delete", BATCH % "{Key=free/b},{Key=keep/a}"),
     "version": ("delete", "aws s3api delete-object --bucket $B --key keep/a --version-id null"),
     "rclone purge": ("delete", "rclone purge s3:$B/keep"),
-    "rclone move": ("delete", "rclone moveto s3:$B/keep/a s3:$B/work/a"),
+    "rclone move": ("delete", "rclone moveto s3:$B/keep/a s3:$B/free/a"),
     "cp": ("put", "echo new | aws s3 cp - s3://$B/keep/a"),
-    "mv onto": ("put", "aws s3 mv s3://$B/work/b s3://$B/keep/a"),
+    "mv onto": ("put", "aws s3 mv s3://$B/free/b s3://$B/keep/a"),
     "sync": ("put", "mkdir -p out; echo new >out/a; aws s3 sync out s3://$B/keep"),
     "multipart": ("put", "head -c 9M /dev/zero | aws s3 cp - s3://$B/keep/a"),
     "tags": ("configure", "aws s3api delete-object-tagging --bucket $B --key keep/a"),
@@ -95,7 +95,7 @@ def test_a_rule_holds_every_command_that_changes_its_object(start, tenant, serve
 def test_work_beside_a_protected_folder_passes(start, tenant, server, bucket):
     tenant.set_rules({"scope": "files/*/keep/**", "deny": True})
     copy, untag = "aws s3 cp s3://$B/keep/a s3://$B/keeper", "aws s3api delete-bucket-cors --bucket $B"
-    output(start(f"{copy}; {untag}; {BATCH % '{Key=work/b}'}"))
+    output(start(f"{copy}; {untag}; {BATCH % '{Key=free/b}'}"))
     assert server.keys(bucket) == ["keep/a", "keeper"]
 
 
@@ -149,7 +149,7 @@ def test_an_upload_shows_its_diff(start, tenant, server, bucket, before, after, 
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize(("command", "added"), [("rm", []), ("cp s3://$B/work/b", ["+other"])])
+@pytest.mark.parametrize(("command", "added"), [("rm", []), ("cp s3://$B/free/b", ["+other"])])
 def test_a_deletion_or_a_copy_shows_its_diff(start, tenant, command, added):
     tenant.set_rules(GATED)
     diff = view(approved(tenant, start(f"aws s3 {command} s3://$B/keep/a")))["diff"]
