@@ -17,59 +17,76 @@ const DEFAULT_TIMEOUT_MS: u64 = 45_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Mcp {
-    /// Program and arguments of a server on standard I/O.
+    /// Program and arguments of a server on standard I/O. No shell interprets them. Set either this or `url`.
     #[serde(deserialize_with = "words")]
     pub(crate) command: Vec<String>,
-    /// Endpoint of a server on Streamable HTTP.
+    /// Endpoint of a server on Streamable HTTP. It can use the upstream's `ca_file`, and any `auth` except `ssh_key`.
     pub(crate) url: Option<String>,
-    /// Variables of the program, besides `PATH`.
+    /// The program's environment variables. It inherits only `PATH`.
     pub(crate) env: BTreeMap<String, String>,
-    /// Variables whose values are secrets, by the files that contain them.
+    /// Further variables, each with the file that contains its value. These values are masked in responses.
     pub(crate) secret_files: BTreeMap<String, PathBuf>,
-    /// Working directory of the program. Default: that of the configuration.
+    /// Working directory of the program. A relative program path with a slash starts there. Default: that of the
+    /// configuration.
     pub(crate) directory: Option<PathBuf>,
-    /// Rejects a write without `slot`.
+    /// Rejects a write without the argument `slot`.
     pub(crate) require_slot: bool,
-    /// Time after which a host gets a result for a write that has not ended.
+    /// Time after which an unfinished write returns a result that tells the model to call again: 2,000 to 3,600,000.
+    /// Keep it below the host's timeout. Default: 50,000.
     pub(crate) reply_ms: Option<u64>,
-    /// Gives each run a session or a child of its own. Default: only with `url`.
+    /// Gives each run its own session, or its own copy of the program. Default: `true` with `url`, otherwise `false`.
     per_run: Option<bool>,
-    /// Maximum number of those at one replica. Default: 32 children, or 10,000 sessions.
+    /// Maximum number of those at each replica: 1 to 100,000. The calls of further runs get `busy`. Default: 10,000
+    /// sessions, or 32 programs.
     max_sessions: Option<usize>,
-    /// Time in which the server must start and list its tools. Default: 30 s.
+    /// Time in which the server must start and list its tools: 1,000 to 600,000. Default: 30,000.
     start_timeout_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Tool {
-    /// Resource template: `{/pointer}` is an argument.
+    /// Template of the resource ID, in which `{/pointer}` is an argument. `.` and `..` in a value are resolved as text,
+    /// and a value that climbs above its start is rejected. So is an empty value in a write. Required.
     resource: String,
-    /// Default: the tool's name, or `read`.
+    /// The action that leases and policies see. The default has `.` for `/`, and is cut to 64 characters. Default: the
+    /// tool's name, or `read`.
     action: Option<Action>,
-    /// Whether the tool only reads.
+    /// Whether the tool reads or writes. The gateway ignores the server's annotations.
     #[serde(default)]
     kind: Kind,
-    /// The accepted definition. Default: the first that the process sees.
+    /// The accepted definition, as `ringfence gateway tools` prints it. Default: the first that the process sees.
     pub(crate) digest: Option<String>,
-    /// The outcome of a result with `isError`.
+    /// The outcome of a write whose result has `isError`. Set `unknown` if the tool can report an error although it
+    /// took effect, or still may.
     #[serde(default)]
     pub(crate) on_error: OnError,
-    /// The read tools on whose results a write builds. Default: all that the run has used on its resources.
+    /// The read tools on whose results a write builds, such as `["read_query"]`. Default: all that the run has used on
+    /// its resources.
     pub(crate) reads: Option<Vec<String>>,
-    // The other keys are those of a route.
+    /// Further objects that a call names.
     #[serde(default)]
     also: Vec<Also>,
+    /// As for a route.
     #[serde(default)]
     creates: bool,
+    /// As for a route.
     #[serde(default)]
     repeatable: bool,
+    /// As for a route. Default: that of the upstream.
     settle_ms: Option<u64>,
+    /// How long the gateway waits for the server's response: 100 to 3,600,000. Default: that of the upstream.
     timeout_ms: Option<u64>,
+    /// For a write, whether it is checked against the run's reads. For a read, whether it counts as one. Default:
+    /// `true`, except with `creates`.
     stale_check: Option<bool>,
+    /// As for a route, except that `source` cannot be `header`. Default: that of the upstream.
     version: Option<Versioning>,
+    /// As for a route.
     business_key: Option<String>,
+    /// As for a route, with the call's arguments as the body.
     show: Option<Vec<String>>,
+    /// As for a route, with the call's arguments as the body.
     #[serde(default)]
     hide: Vec<String>,
 }

@@ -39,23 +39,26 @@ const SPOOLED_BYTES: u64 = 5 << 30;
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Listen address. Must be loopback unless `tls` or `insecure_plaintext` is set. Not reloaded.
+    /// IP address and port. Must be loopback unless `tls` or `insecure_plaintext` is set. Not reloaded. Required.
     pub(crate) listen: String,
-    /// Certificate of the listener.
+    /// Certificate of the listener. Default: no TLS.
     pub(crate) tls: Option<Tls>,
-    /// Allows plain HTTP on other addresses, if something else encrypts the traffic.
+    /// Allows plain HTTP on any address, if something else encrypts the traffic.
     #[serde(default)]
     pub(crate) insecure_plaintext: bool,
     /// URL that agents use, for rewritten links. Default: from the `Host` header.
     pub(crate) public_url: Option<String>,
-    /// Directory for large bodies. Default: the system's temporary directory.
+    /// Directory for large bodies. Default: `TMPDIR`, or `/tmp`.
     pub(crate) spool_dir: Option<PathBuf>,
-    /// The forward proxy for upstreams and traces.
+    /// The forward proxy for upstreams, their token endpoints and the trace collector. Calls to the cluster, to
+    /// `localhost` and to loopback addresses never use it. `HTTPS_PROXY` is ignored.
     pub(crate) proxy: Option<ProxyConfig>,
     /// Size and time limits.
     #[serde(default)]
     pub(crate) limits: Limits,
-    /// The upstreams, by the first segment of the path.
+    /// The APIs, SSH hosts and MCP servers behind the gateway, by name. Each serves the paths below `/NAME`. A name
+    /// starts with a letter or digit, and may also contain `-`, `_` and `.`. The names `healthz`, `readyz` and
+    /// `metrics` are reserved. Required.
     pub(crate) upstreams: BTreeMap<String, Upstream>,
     /// The numbers of the lines that start with [`GUESS`].
     #[serde(skip)]
@@ -65,26 +68,30 @@ pub struct Config {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Tls {
-    /// Certificate chain, PEM.
+    /// Certificate chain, PEM. Required.
     pub(crate) cert_file: PathBuf,
-    /// Private key, PEM.
+    /// Private key, PEM. Required.
     pub(crate) key_file: PathBuf,
 }
 
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Limits {
-    /// Maximum request body.
+    /// Maximum request body. A value that you set applies to both modes. Default: 1 MiB; 5 GiB in transparent mode; 8
+    /// MiB for MCP.
     request_bytes: Option<u64>,
-    /// Maximum response to a write, and maximum SSH output. Reads are streamed without a limit.
+    /// Maximum response to a write, SSH output, or message from an MCP server. HTTP reads are streamed without a limit.
+    /// Default: 8 MiB; 5 GiB in transparent mode; 32 MiB for MCP.
     response_bytes: Option<u64>,
-    /// Maximum size of all bodies in the spool directory.
+    /// Maximum total size of the bodies in `spool_dir`. Default: 16 GiB.
     pub(crate) spool_bytes: u64,
-    /// Maximum client connections. Not reloaded.
+    /// Maximum client connections: 1 to 1,000,000. Further ones wait. Not reloaded. Default: 1,024.
     pub(crate) connections: usize,
-    /// How long a write waits for an overlapping one that is running, or in transparent mode for a lease.
+    /// How long a write waits for an overlapping one that is running, or in transparent mode for a lease that a run
+    /// acquired itself. It also limits the wait for an upstream's `Retry-After` before a resend, by default to 5,000.
+    /// At most one hour. Default: 5,000; 20,000 in transparent mode.
     wait_ms: Option<u64>,
-    /// How long a shutdown waits for calls in progress.
+    /// How long a shutdown waits for calls in progress. At most one hour. Default: 60,000.
     pub(crate) drain_ms: u64,
 }
 
@@ -134,33 +141,42 @@ impl Limits {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Upstream {
-    /// `http://` or `https://` base URL, or `ssh://user@host:port`. Empty for an MCP server.
+    /// `http(s)://host[:port][/path]` without credentials, or `ssh://user@host[:port]`. Required, except with `mcp`.
     #[serde(default)]
     pub(crate) url: String,
-    /// An MCP server. Implies transparent mode.
+    /// An MCP server. Implies transparent mode. Keys that describe HTTP requests, such as `url`, `routes` and
+    /// `headers`, are then rejected.
     pub(crate) mcp: Option<Mcp>,
-    /// The tools of that server that agents can use.
+    /// The tools of that server that agents can use, by name.
     #[serde(default)]
     pub(crate) tools: BTreeMap<String, mcp::Tool>,
-    /// Whether the gateway takes leases, tracks reads and recognizes retries for the client.
+    /// In transparent mode, the gateway takes leases, tracks reads and recognizes retries for the client. In explicit
+    /// mode, the client takes leases, and sends keys and versions. Default: `explicit`.
     pub(crate) mode: Option<Mode>,
-    /// The treatment of a write over an outside change, or over one that the run has only probed. Default: `warn`.
+    /// In transparent mode, the treatment of a write over a change that came from outside, or over a change to an
+    /// object that the run has only probed or written. `gateway init` writes `reject`, and `gateway check` warns if the
+    /// key is missing. Default: `warn`.
     pub(crate) unseen_changes: Option<UnseenChanges>,
     /// A built-in set of routes and defaults. Implies transparent mode.
     pub(crate) preset: Option<Preset>,
-    /// The actions of the preset that are enabled. Default: all.
+    /// The actions of the preset that are enabled. Others get 403. `[]` leaves only your own routes. Default: all.
     pub(crate) actions: Option<Vec<String>>,
-    /// Address of a listener on which this upstream has no path prefix. Not reloaded.
+    /// Address of a further listener that serves only this upstream, without `/NAME`. The gateway prints
+    /// `upstream NAME URL` at startup. Not reloaded.
     pub(crate) listen: Option<String>,
     /// URL at which agents reach that listener, for rewritten links. Default: from the `Host` header.
     pub(crate) public_url: Option<String>,
-    /// Values of the `Host` header that select this upstream on the main listener. Default: in transparent mode,
-    /// the host of `url`.
+    /// Values of the `Host` header that select this upstream on the main listener and under `exec`. Such a request has
+    /// the upstream's own path, including that of `url`. An entry is a name or an address, and matches any port unless
+    /// it has one. Two upstreams can share a host if the paths of their `url` differ, or if one has the preset `git`.
+    /// If the default host is loopback, `NAME.ringfence.test` is added, because Go programs never use a proxy for
+    /// loopback. That name replaces a default host that would be ambiguous. Default: for HTTP in transparent mode, the
+    /// host and port of `url`.
     #[serde(default)]
     pub(crate) hosts: Vec<String>,
-    /// Default for the routes.
+    /// The default for its routes, commands and tools.
     pub(crate) settle_ms: Option<u64>,
-    /// Default for the routes.
+    /// The default for its routes.
     pub(crate) key_header: Option<String>,
     /// Request headers that are left out on every route.
     #[serde(default)]
@@ -171,19 +187,23 @@ pub(crate) struct Upstream {
     /// The upstreams that reach the same repositories with the other of git and the GitHub API.
     #[serde(skip)]
     pub(crate) twins: Vec<String>,
-    /// The credential.
+    /// The credential. It comes only from files, never from the environment. Each holds at most 16 KiB, and surrounding
+    /// white space is ignored.
     pub(crate) auth: Option<Auth>,
-    /// CA certificates. Default: those of the system.
+    /// CA certificates, or the server's own self-signed certificate, in PEM. Also used for `auth.token_url`. Default:
+    /// the system's CAs.
     pub(crate) ca_file: Option<PathBuf>,
-    /// Pinned SSH host key, as in a `.pub` file.
+    /// The host's Ed25519 or ECDSA key, as in its `.pub` file. Required for SSH.
     pub(crate) host_key: Option<String>,
-    /// Calls that need approval regardless of policy.
+    /// `writes` requires approval of each write, whatever the policy says. `every_call` also covers reads, which then
+    /// need a lease and a key and are buffered; transparent mode rejects it.
     #[serde(default)]
     pub(crate) approval: Approval,
-    /// Whether the upstream embeds the guard, and is sent the grant and the approval.
+    /// Whether the upstream embeds the guard, and is sent the grant and the approval. Routes then default to
+    /// `version.source = "header"`, and to idempotency keys that the upstream retains for an hour.
     #[serde(default)]
     pub(crate) guarded: bool,
-    /// Query parameters allowed on every route, or `*`.
+    /// Query parameters allowed on every route, or `["*"]`.
     #[serde(default)]
     pub(crate) query: Vec<String>,
     /// Request headers forwarded on every route.
@@ -192,19 +212,19 @@ pub(crate) struct Upstream {
     /// Body fields hidden from approvers on every route.
     #[serde(default)]
     pub(crate) hide: Vec<String>,
-    /// Default for the routes.
+    /// The default for its routes and tools.
     pub(crate) version: Option<Versioning>,
-    /// Default for the routes.
+    /// The default for its routes.
     pub(crate) idempotency: Option<Idempotency>,
-    /// Default for the routes. Default: 30 s.
+    /// The default for its routes, commands and tools. A preset can have its own. Default: 30,000; 45,000 for MCP.
     pub(crate) timeout_ms: Option<u64>,
     /// HTTP routes.
     #[serde(default)]
     pub(crate) routes: Vec<Route>,
-    /// Named SSH commands.
+    /// SSH commands, by name.
     #[serde(default)]
     pub(crate) commands: BTreeMap<String, Command>,
-    /// Allows any SSH command.
+    /// Allows any shell command over SSH, as the action `exec`.
     pub(crate) free_form: Option<FreeForm>,
 }
 
@@ -222,61 +242,81 @@ pub(crate) enum Approval {
 #[serde(deny_unknown_fields, default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are the keys of a file")]
 pub(crate) struct Route {
-    /// GET and HEAD are reads. A GET route also serves HEAD.
+    /// GET and HEAD are reads, and a GET route also serves HEAD. Transparent mode also treats OPTIONS, PROPFIND, QUERY,
+    /// REPORT and SEARCH as reads. All others are writes. CONNECT and TRACE are not allowed. Required.
     pub(crate) method: String,
-    /// Path with `{name}` segments, and optionally a final `{*name}`.
+    /// Literal segments, `{name}`, and a final `{*name}` for the rest. If several routes match, a literal wins over
+    /// `{name}`, which wins over `{*name}`. Transparent mode also allows a suffix, as in `{id}.json`, and literal
+    /// segments after `{*name}`. Required.
     pub(crate) path: String,
-    /// Resource template: `{name}` is a parameter, and `{/pointer}` a field of the body.
+    /// Template of the resource ID, in which `{name}` is a parameter and `{/pointer}` a field of the body. It needs two
+    /// segments, or one for a read in transparent mode. Required.
     pub(crate) resource: String,
-    /// Required for writes.
+    /// The action that leases and policies see. Required for writes. Default: `read`.
     pub(crate) action: Option<Action>,
     /// Shown in the list of routes.
     pub(crate) description: Option<String>,
-    /// Types of path parameters.
+    /// The type of each path parameter, or a list of its allowed values such as `["eu", "us"]`. Default: `string`.
     pub(crate) params: BTreeMap<String, Parameter>,
-    /// Allowed query parameters, or `*`.
+    /// Allowed query parameters, or `["*"]`. Others are rejected. In transparent mode, an empty list allows any except
+    /// `_method`.
     pub(crate) query: Vec<String>,
-    /// Forwarded request headers, besides `Accept` and `Content-Type`. A name may end with `*`.
+    /// Additional request headers to forward. A name may end with a wildcard, as in `x-amz-meta-*`.
     pub(crate) headers: Vec<String>,
-    /// Where the version lives.
+    /// How versions are checked. Default: that of the upstream.
     pub(crate) version: Option<Versioning>,
-    /// The upstream's idempotency keys.
+    /// The upstream's idempotency keys. Default: that of the upstream.
     pub(crate) idempotency: Option<Idempotency>,
-    /// Accepts writes without `Idempotency-Key`. Their retries are not deduplicated.
+    /// Accepts writes without a key in explicit mode. **Their retries are not deduplicated.**
     pub(crate) key_optional: bool,
     /// Template of the business key.
     pub(crate) business_key: Option<String>,
-    /// JSON pointers to the fields that policy sees, and the only ones that approvers see.
+    /// JSON pointers to the body fields that policies see. If set, approvers see only these. With the URL and headers,
+    /// they can have at most 32 KiB.
     pub(crate) show: Option<Vec<String>>,
-    /// JSON pointers to the fields that approvers do not see. `*` matches one segment.
+    /// JSON pointers to the body fields that approvers do not see, whatever their letter case. `*` matches one segment,
+    /// as in `/cards/*/number`. Cannot overlap `show`.
     pub(crate) hide: Vec<String>,
-    /// Overrides the meaning of status codes.
+    /// Overrides the meaning of the status codes that it lists, from 200 to 599.
     pub(crate) status: Statuses,
-    /// Time limit of one attempt.
+    /// Time limit of one attempt, or of a read's response headers: 100 to 3,600,000. Default: that of the upstream.
     pub(crate) timeout_ms: Option<u64>,
     /// A read that can prove that an unknown write succeeded.
     pub(crate) lookup: Option<Lookup>,
-    /// Overrides whether the method is a read.
+    /// Overrides the method, as for a POST that only searches or a GET with an effect. Default: by method.
     pub(crate) kind: Option<Kind>,
-    /// Whether each call makes a new object. Such calls run in parallel.
+    /// Whether each call makes a new object. Such calls run in parallel. Transparent mode only.
     pub(crate) creates: bool,
-    /// Whether two copies of a request have the effect of one, which makes a resend safe.
+    /// Whether two copies of a request have the effect of one. **The gateway then resends a write whose outcome is
+    /// unknown.** Cannot be combined with `creates`. Transparent mode only.
     pub(crate) repeatable: bool,
-    /// How long the upstream can keep working on a request. Default: an unknown write blocks until it is resolved.
+    /// The longest time for which the upstream can keep working on a request: 1 to 3,600,000. Without it, an unknown
+    /// write blocks overlapping ones until it is resolved. Transparent mode only. Default: that of the upstream.
     pub(crate) settle_ms: Option<u64>,
-    /// Overrides whether a write is checked against the run's last read, or whether a read counts as that.
+    /// For a write, whether it is checked for lost updates: by default PUT, PATCH, DELETE, MOVE and COPY are, except
+    /// with `creates`. For a read, whether it sets the run's basis: by default GET is a read, and HEAD and PROPFIND are
+    /// probes. Transparent mode only. Default: by method or preset.
     pub(crate) stale_check: Option<bool>,
-    /// Whether the gateway compares the strong `ETag` at the URL of a write, and whether it also pins the write to it.
+    /// With `compare`, the gateway reads the strong `ETag` at a write's URL to detect outside changes. With `pin`, it
+    /// also sends `If-Match` or `If-None-Match: *`, and leaves a write with the client's own exact condition to the
+    /// upstream. **Use `pin` only if the upstream enforces both headers.** The route must be a checked PUT, PATCH, POST
+    /// or DELETE without `creates` or a preset, and the GET route must have the same `resource` template. Transparent
+    /// mode only.
     pub(crate) etag: Option<EtagUse>,
-    /// Further objects that a request names.
+    /// Further objects that a request names. Transparent mode only.
     pub(crate) also: Vec<Also>,
-    /// Request headers that are left out instead of rejected. A name may end with `*`.
+    /// Request headers that are left out instead of rejected. A name may end with `*`. Transparent mode only.
     pub(crate) ignore_headers: Vec<String>,
-    /// A further header in which the client sends its idempotency key.
+    /// A header with the client's idempotency key. It takes precedence over `idempotency.header`, `Idempotency-Key` and
+    /// `amz-sdk-invocation-id`, in that order. Transparent mode only. Default: that of the upstream.
     pub(crate) key_header: Option<String>,
-    /// Conditions, of which one must hold for the route to apply: `query:NAME`, `query:*` or a fact of the preset.
+    /// Conditions, of which one must hold for the route to apply: `query:NAME` (the query has that parameter),
+    /// `query:*` (it has any except the `x-id` of the AWS SDKs), or a fact of the preset. Among routes with the same
+    /// path, the first whose condition holds wins over one without `when`. Transparent mode only.
     pub(crate) when: Vec<String>,
-    /// The permission that a read needs.
+    /// The permission that a read needs. With `whole`, the run's `allow` list must cover the resource. With `part`,
+    /// anything at or below the resource is enough. `write` is like `whole`, but the run must also have the authority
+    /// to write, as for a request that prepares a write. Transparent mode only.
     pub(crate) access: ReadAccess,
     /// Set on the routes that a preset supplies.
     #[serde(skip)]
@@ -306,29 +346,31 @@ pub(crate) struct Exec {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Command {
-    /// Program and arguments. Each is a template, and is quoted as one word.
+    /// A fixed program and templates of its arguments. Each is quoted as one word. **Never put a parameter inside a
+    /// `sh -c` script**, whose shell would interpret it. Required.
     pub(crate) argv: Vec<String>,
-    /// Resource template.
+    /// Template of the resource ID. Must be at or below `free_form.resource`, if that is set. Required.
     pub(crate) resource: String,
-    /// Default: the command's name.
+    /// The action that leases and policies see. Default: the command's name.
     pub(crate) action: Option<Action>,
     /// Shown in the list of routes.
     pub(crate) description: Option<String>,
-    /// The arguments and their types.
+    /// The arguments, each with its type or a list of its allowed values. A call must have all of them. Only a listed
+    /// value may start with `-`.
     #[serde(default)]
     pub(crate) params: BTreeMap<String, Parameter>,
-    /// Account. Default: the user in the URL.
+    /// The account. Its login shell must be a POSIX shell. Default: the user in `url`.
     pub(crate) user: Option<String>,
-    /// Time limit.
+    /// Time limit of the command: 100 to 3,600,000. Default: that of the upstream.
     pub(crate) timeout_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FreeForm {
-    /// The host's resource. The caller needs an exclusive lease on `RESOURCE/**`.
+    /// The host's resource. A command needs an exclusive lease on `RESOURCE/**`. Required.
     pub(crate) resource: String,
-    /// Account. Default: the user in the URL.
+    /// The account. Its login shell must be a POSIX shell. Default: the user in `url`.
     pub(crate) user: Option<String>,
 }
 
@@ -345,26 +387,33 @@ pub(crate) enum Parameter {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ParameterType {
+    /// Text, which templates get unchanged. In a path, it cannot contain encoded slashes.
     #[default]
     String,
-    /// The upstream ignores case.
+    /// ASCII text, which templates get in lower case. Use it if the upstream ignores case.
     Lowercase,
-    /// Decimal digits; leading zeros are removed.
+    /// A non-negative integer. Templates and the upstream get it without leading zeros.
     Integer,
-    /// May contain encoded slashes.
+    /// Text that may contain encoded slashes, which templates get decoded.
     Path,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Versioning {
-    /// The party that checks versions.
+    /// The party that checks versions. With `gateway`, the gateway supplies and checks the `ETag`, or in transparent
+    /// mode tracks the run's reads. With `header`, the upstream checks `If-Match`, and with `body`, a field of the
+    /// body.
     pub(crate) source: VersionSource,
-    /// The version's place in the body, for `source = "body"`.
+    /// JSON pointer to that field, such as `/metadata/resourceVersion`. Required with `source = "body"`.
     pub(crate) pointer: Option<String>,
-    /// Whether the upstream's versions never recur, which makes a resend safe.
+    /// Whether the upstream's versions never recur, which makes a resend safe. **Never set it for content hashes**,
+    /// which recur if a change is reverted.
     pub(crate) unique: bool,
-    /// Rejects writes without a version. If unset, PUT, PATCH and DELETE need a version or an exclusive lease.
+    /// `true` rejects writes without a version, and `false` allows them. If unset, PUT, PATCH and DELETE need a version
+    /// or an exclusive lease. With `source = "header"`, `If-None-Match: *` is accepted too. In transparent mode, `true`
+    /// rejects a write unless the run has read the resource, or sends a version that the upstream checks. Default:
+    /// unset; `false` in transparent mode.
     pub(crate) required: Option<bool>,
 }
 
@@ -380,22 +429,34 @@ pub(crate) enum VersionSource {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Idempotency {
-    /// The header that carries the key.
+    /// The header by which the upstream deduplicates. **The gateway then resends a write whose response was lost.**
+    /// Required.
     pub(crate) header: String,
-    /// How long the upstream retains keys. Resends stop after half of it.
+    /// How long the upstream retains keys. Resends stop after half of it. Required.
     pub(crate) retention_ms: u64,
-    /// Sends the client's own key, if it has one, and not the operation's ID. Default: only with the Stripe preset.
+    /// Sends the client's own key, if it has one, instead of the operation ID, so that the upstream also deduplicates
+    /// across principals and direct calls. The operation records it as `upstream_key`. Cannot be combined with
+    /// `guarded`. Default: `false`; `true` with the `stripe` preset.
     pub(crate) forward: Option<bool>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Statuses {
+    /// The write took effect. A retry with the same key replays the response. Default: 2xx except 202; in transparent
+    /// mode, also 202 and 303.
     pub(crate) succeeded: Vec<u16>,
+    /// The write failed. A retry with the same key replays the response. Default: other 4xx; in transparent mode, also
+    /// 301, 307, 308, 501 and 505.
     pub(crate) failed: Vec<u16>,
+    /// The write had no effect. A retry with the same key is sent again, under the same approval. A preset also
+    /// recognizes such errors of its API, but a route's own lists take precedence. Default: 401, 425 and 429.
     pub(crate) no_effect: Vec<u16>,
+    /// The write may take effect. It is handled like one whose response was lost. Default: 202, 3xx, 408, 499 and 5xx,
+    /// unless listed above.
     pub(crate) unknown: Vec<u16>,
-    /// Tests of the body of a response that would be a success. The first that matches decides.
+    /// Tests of a response that would be a success, for an API that reports failures with status 200, such as
+    /// `[{ pointer = "/ok", equals = false, outcome = "failed" }]`. The first that matches decides.
     pub(crate) body: Vec<BodyTest>,
 }
 
@@ -414,18 +475,18 @@ pub(crate) struct BodyTest {
     pub(crate) equals: Option<serde_json::Value>,
     /// Text to find anywhere in the body, instead of `pointer`.
     pub(crate) contains: Option<String>,
-    /// The outcome if the test matches.
+    /// The outcome if the test matches: `failed`, `unknown` or `no_effect`. Required.
     pub(crate) outcome: AttemptOutcome,
 }
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Lookup {
-    /// Path and query of a GET. May use `{operation}` and the route's parameters.
+    /// Template of the path and query of a GET. May use `{operation}` and the route's parameters. Required.
     pub(crate) path: String,
-    /// JSON pointers and their required values. One must contain `{operation}`.
+    /// JSON pointers into its 200 response, with templates of their values. One must contain `{operation}`. Required.
     pub(crate) expect: BTreeMap<String, String>,
-    /// JSON pointer at which the operation ID is added to the body of the write.
+    /// JSON pointer at which the gateway adds the operation ID to the write's JSON body. All other bytes stay as sent.
     pub(crate) insert_at: Option<String>,
 }
 

@@ -49,7 +49,8 @@ pub(crate) enum EtagUse {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Also {
-    /// Resource template. A `*` in one pointer stands for each item of an array.
+    /// Template of the resource ID. A `*` in one pointer stands for each item of an array, as in `items/{/ids/*}`.
+    /// Required.
     pub(crate) resource: String,
     /// Whether the request reads or writes the object.
     #[serde(default)]
