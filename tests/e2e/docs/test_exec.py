@@ -86,7 +86,8 @@ def test_readme(tmp_path, binaries, up, run):
 
 @pytest.mark.parametrize("page", ["guides/exec.md", "guides/confine.md", "guides/rules.md"])
 def test_guide_on_the_sample_store(tmp_path, up, run, page):
-    start, *commands = blocks(page, "sh")
+    start = blocks("guides/exec.md", "sh")[0]
+    commands = [block for block in blocks(page, "sh") if block != start]
     if page == "guides/rules.md":
         (tmp_path / "policy.yaml").write_text(blocks(page, "yaml")[0])
     up(start)
@@ -121,12 +122,11 @@ def test_git_preset_and_coding_agent_guides(tmp_path, up, run, shell):
         assert branches() == ["agent/fix"]
 
         # A script that pushes stands in for the agent.
-        page = "guides/coding-agent.md"
-        (tmp_path / "policy.yaml").write_text(blocks(page, "yaml")[0])
-        pushes = "for to in agent/fix-login other main; do git push origin HEAD:refs/heads/$to; done"
-        policy, command = blocks(page, "sh")
-        agent = shell(f"{policy}cd app\n{command}".replace("my-agent", f"sh -c '{pushes}'"))
-        log = tmp_path / "output"
-        wait_until("the push waits", lambda: "waiting for approval" in log.read_text() or not agent.running)
-        assert agent.running and "other (outside_allowance" in log.read_text(), log.read_text()
-        assert branches() == ["agent/fix", "agent/fix-login"]
+        pushes = (
+            "for to in agent/fix-login other main; do git push origin HEAD:refs/heads/$to; done; "
+            "git commit --amend --allow-empty -m rewritten; git push --force origin HEAD:main"
+        )
+        [command] = blocks("guides/coding-agent.md", "sh")
+        output = run(f"cd app\n{command}".replace("my-agent", f"sh -c '{pushes}'"), status=1)
+        assert "other (outside_allowance" in output and "main (forbidden" in output, output
+        assert branches() == ["agent/fix", "agent/fix-login", "main"]

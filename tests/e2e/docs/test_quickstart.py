@@ -6,8 +6,7 @@ from .pages import blocks
 
 
 def test_quickstart(tmp_path, binaries, spawn):
-    # The demo has its own tests.
-    _demo, up, *commands = blocks("quickstart.md", "sh")
+    up, *commands = blocks("quickstart.md", "sh")
     (tmp_path / "target").mkdir()
     (tmp_path / "target/debug").symlink_to(binaries.ringfence.parent)
 
