@@ -1,9 +1,11 @@
 # See docs/operating/kubernetes.md.
 # As a subchart, the chart also accepts `enabled`, for the parent's `condition`, and `global`. It reads neither.
+# Helm prints its instructions for a subchart only with --render-subchart-notes.
 
 # Objects are named after NAME, which is RELEASE-ringfence, or RELEASE if that contains "ringfence". `nameOverride`
 # replaces "ringfence" there and in the selectors, and `fullnameOverride` replaces NAME. Never change them after the
-# installation, because the volumes and the certificates belong to the old name.
+# installation, because the volumes and the certificates belong to the old name. To include the chart twice, give each
+# alias one of them. Do not use Kustomize's `namePrefix`, because the nodes' configuration contains the names.
 nameOverride: ""
 fullnameOverride: ""
 # Added to every object and pod, but not to the claims that the StatefulSet creates. A change restarts the pods.
@@ -31,6 +33,7 @@ image:
 # Number of nodes that form the cluster: 3, 5 or 7. It cannot change after the installation.
 founders: 3
 # Node ID of each pod, by ordinal. Default: 1 to `founders`. Change it to replace, add or remove a node.
+# A change restarts no pod. Only the original list can form a cluster, so new pods cannot start a second one.
 nodeIds: []
 # Lets the founders form a cluster if all of them are empty. Set it to false once the cluster exists.
 autoBootstrap: true
@@ -108,6 +111,7 @@ gateway:
   # Ports for upstreams that have their own `listen`: [{name: files, port: 7301}].
   extraPorts: []
   # Source of the volume for large bodies, which is mounted at /tmp. Default: {emptyDir: {}}.
+  # Keep `limits.spool_bytes` below the volume's size.
   spoolVolume: {}
   # Another image for the gateway, such as one that also has an MCP server. Default: the values in `image`.
   image:
@@ -188,6 +192,7 @@ restore:
   # Highest fencing token known to have been issued. Put it in quotes, because Helm rounds large numbers.
   fenceAbove: ""
   # Raise it to run the Job again. From 2 on, the Job is named NAME-restore-ATTEMPT.
+  # A repeated Job cannot harm restored data: it fails, because the directory is not empty.
   attempt: 1
 
 # Both satisfy the restricted Pod Security level.

@@ -8,11 +8,11 @@ from typing import Any
 
 import yaml
 
-from docs.pages import blocks
 from gateway.real.support import program
 from harness import REPOSITORY
 
 CHART = REPOSITORY / "cluster/helm/ringfence"
+EXAMPLES = REPOSITORY / "cluster/helm/examples"
 PAGE = "operating/kubernetes.md"
 GATEWAY = {
     "enabled": True,
@@ -43,9 +43,9 @@ def render(
     }
 
 
-def documented_values(key: str = "node") -> Any:
-    """Return the page's YAML example that has this key."""
-    return next(example for example in map(yaml.safe_load, blocks(PAGE, "yaml")) if key in example)
+def documented_values(name: str = "node") -> Any:
+    """Return an example that the page links to."""
+    return yaml.safe_load((EXAMPLES / f"{name}.yaml").read_text())
 
 
 def conventional_pod(name: str) -> dict[str, Any]:

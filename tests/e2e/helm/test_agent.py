@@ -10,9 +10,9 @@ import yaml
 
 from harness import wait_until
 
-from .chart import GATEWAY, render
+from .chart import EXAMPLES, GATEWAY, render
 from .control_plane import RESTRICTED
-from .shell import NAMESPACE, NEEDS_ROOT, from_page
+from .shell import NAMESPACE, NEEDS_ROOT
 from .test_admission import pods
 from .test_page import GATEWAY_CONFIG, add_gateway, install
 
@@ -31,7 +31,7 @@ ringfence run create wider
 
 
 def test_policy_selects_the_api_and_the_gateway_but_not_the_peer_port():
-    policy = yaml.safe_load(from_page(r"^(apiVersion: networking.*?)^---"))
+    policy, _job = yaml.safe_load_all((EXAMPLES / "agent.yaml").read_text())
     rule, _dns = policy["spec"]["egress"]
     [peer] = rule["to"]
     assert peer["namespaceSelector"]["matchLabels"] == {"kubernetes.io/metadata.name": NAMESPACE}

@@ -26,7 +26,7 @@ def claims(application):
 
 
 def example_values():
-    return documented_values("spec")["spec"]["source"]["helm"]["valuesObject"]
+    return documented_values("argocd")["spec"]["source"]["helm"]["valuesObject"]
 
 
 @pytest.mark.long
