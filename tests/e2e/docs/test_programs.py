@@ -8,7 +8,7 @@ import pytest
 
 from .guides.compilers import link_packages, type_errors
 from .guides.marks import declared
-from .guides.programs import module_name, pages, programs
+from .guides.programs import examples, module_name, pages, printed, programs
 
 
 def declarations(page):
@@ -21,6 +21,17 @@ def test_every_program_is_run(page):
     assert {name for name, _ in declarations(page)} == programs(page).keys(), (
         f"tests/e2e/docs/guides/{module_name(page)}.py must declare each program with `runs`"
     )
+
+
+@pytest.mark.parametrize("page", pages(), ids=lambda page: page.name)
+def test_every_example_is_linked_or_printed_unchanged(page):
+    """A printed program is also a file if other examples import it."""
+    blocks = printed(page)
+    for name, example in examples(page).items():
+        if name in blocks:
+            assert example.code.split("\n\n", 1)[1] == blocks[name].code.split("\n", 1)[1]
+        else:
+            assert f"examples/guides/{page.stem}/{name})" in page.read_text(encoding="utf-8")
 
 
 def test_programs_pass_the_type_checkers(tmp_path):

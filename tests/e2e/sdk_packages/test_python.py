@@ -7,6 +7,7 @@ import tomllib
 
 import pytest
 
+from docs.guides.programs import programs
 from docs.pages import blocks
 from harness import REPOSITORY
 
@@ -98,7 +99,8 @@ def test_python_3_10(source, tmp_path, cluster_dir, binaries):
         "for module in pkgutil.walk_packages(ringfence.__path__, 'ringfence.'): __import__(module.name)"
     )
     run(python, "-c", import_all, cwd=tmp_path)
-    (tmp_path / "test_guide.py").write_text("".join(blocks("guides/pytest.md", "python")))
+    guide = programs(REPOSITORY / "docs/guides/pytest.md")
+    (tmp_path / "test_guide.py").write_text("".join(program.code for program in guide.values()))
     for tests in ("test_guide.py", REPOSITORY / "tests/e2e/sdk_python"):
         command = [python, "-m", "pytest", tests, "-m", "not long", "--basetemp=temp", "--tb=short"]
         run(*command, cwd=tmp_path, RINGFENCE_BIN_DIR=str(binaries.ringfence.parent))

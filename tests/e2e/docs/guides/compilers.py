@@ -73,7 +73,7 @@ def type_errors(programs: Sequence[Program], directory: Path) -> str:
     python = [file for file, program in files.items() if program.is_python]
     errors = mypy(directory, python) + tsc(directory, [f for f in files if f not in python], noEmit=True)
     for file, program in files.items():
-        errors = re.sub(rf"\S*{re.escape(file)}", program.page.name, errors)
+        errors = re.sub(rf"\S*{re.escape(file)}", program.source.name, errors)
     return errors
 
 

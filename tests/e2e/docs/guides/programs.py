@@ -1,4 +1,4 @@
-"""Finds the SDK guides and the programs in them."""
+"""Finds the SDK guides and their programs, which are in the page or in `examples/guides/PAGE`."""
 
 import re
 from dataclasses import dataclass
@@ -6,6 +6,7 @@ from pathlib import Path
 
 from harness import REPOSITORY
 
+EXAMPLES = REPOSITORY / "examples/guides"
 SUFFIXES = {"python": (".py",), "ts": (".ts", ".mts", ".cts"), "js": (".js", ".mjs", ".cjs")}
 # Other names that Markdown renderers accept for these languages. They must not hide a program.
 ALIASES = {"py", "python3", "pycon", "typescript", "tsx", "mts", "javascript", "jsx", "mjs", "cjs", "node"}
@@ -17,13 +18,14 @@ FENCE_OR_HEADING = re.compile(
 
 @dataclass(frozen=True)
 class Program:
-    """A fenced block whose first line is a comment with its file name.
+    """A fenced block whose first line is a comment with its file name, or an example file.
 
-    `line` is the number of that line in the page. `outputs` are the `text` blocks between the program and
-    the next program or heading.
+    It starts at `line` of `source`. A block's `outputs` are the `text` blocks before the next program or
+    heading. A file shows its output in a final comment, after the line `Output:`.
     """
 
     page: Path
+    source: Path
     line: int
     name: str
     code: str
@@ -41,11 +43,12 @@ class Program:
 
 
 def pages() -> list[Path]:
-    """Return the guides that have a Python, TypeScript or JavaScript block."""
+    """Return the guides that have examples, or a Python, TypeScript or JavaScript block."""
     return [
         page
         for page in sorted((REPOSITORY / "docs/guides").rglob("*.md"))
-        if any(
+        if (EXAMPLES / page.stem).is_dir()
+        or any(
             (found["language"] or "").lower() in {*SUFFIXES, *ALIASES}
             for found in FENCE_OR_HEADING.finditer(page.read_text(encoding="utf-8"))
         )
@@ -59,6 +62,21 @@ def module_name(page: Path) -> str:
 
 def programs(page: Path) -> dict[str, Program]:
     """Return a guide's programs by file name."""
+    return examples(page) | printed(page)
+
+
+def examples(page: Path) -> dict[str, Program]:
+    """Return the programs in a guide's directory of examples."""
+    found = {}
+    for file in sorted(filter(Path.is_file, (EXAMPLES / page.stem).glob("*"))):
+        code, *comments = re.split(r"(?m)^(?:#|//) Output:\n", file.read_text(encoding="utf-8"))
+        outputs = [re.sub(r"(?m)^(?:#|//) ", "", comment) for comment in comments]
+        found[file.name] = Program(page, file, 1, file.name, code, outputs)
+    return found
+
+
+def printed(page: Path) -> dict[str, Program]:
+    """Return the programs in a guide's fenced blocks."""
     text = page.read_text(encoding="utf-8")
     found: dict[str, Program] = {}
     outputs: list[str] = []
@@ -80,7 +98,7 @@ def programs(page: Path) -> dict[str, Program]:
             )
             assert comment[1] not in found, f"{place}: another block is already named {comment[1]}"
             outputs = []
-            found[comment[1]] = Program(page, line, comment[1], code, outputs)
+            found[comment[1]] = Program(page, page, line, comment[1], code, outputs)
     return found
 
 

@@ -5,6 +5,11 @@ from queues.servers import redis_server, temporal_server
 from . import runs
 
 
+@runs("assign.py")
+def test_assignment(guide):
+    guide.run("assign.py")
+
+
 @runs("jobs.py", "deliveries.py")
 def test_deliveries_write_once(guide):
     groups = guide.example("groups")

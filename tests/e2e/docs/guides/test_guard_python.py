@@ -2,7 +2,6 @@
 
 import json
 
-from docs.pages import blocks
 from harness.api import HTTP
 
 from . import runs
@@ -38,7 +37,7 @@ def test_form(guide):
         "Ringfence-Preview": "true",
     }
     preview = HTTP.post(guide.url() + path, headers=headers | language, data=form)
-    assert preview.json()["command"] == json.loads(blocks("guides/guard-python.md", "json")[0])
+    assert f"`{json.dumps(preview.json()['command'], sort_keys=True)}`" in guide.programs["form_app.py"].code
     assert guide.sql("TABLE notes") == "f|1|[de] Hallo"
 
 

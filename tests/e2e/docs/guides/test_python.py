@@ -32,8 +32,3 @@ def test_gateway_write_waits_for_its_approval(guide):
     guide.cluster.approve()
     guide.finish("refund.py", process)
     assert [write.json() for write in billing.writes] == [{"amount": 5}]
-
-
-@runs("assign.py")
-def test_assignment(guide):
-    guide.run("assign.py")

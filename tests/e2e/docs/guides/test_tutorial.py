@@ -5,6 +5,7 @@ import signal
 from pathlib import Path
 
 from harness import wait_until
+from harness.api import HTTP
 
 from ..pages import blocks
 from . import runs
@@ -14,20 +15,21 @@ def is_stopped(process):
     return "State:\tT" in Path(f"/proc/{process.pid}/status").read_text()
 
 
-@runs("hold.py", "tickets.py", "write.py", "paused.py")
+@runs("service.py", "agent.py")
 def test_paused_holder_is_rejected(guide):
-    *_, first_write, takeover, list_tickets = blocks("guides/tutorial.md", "sh")
+    _up, first_write, takeover = blocks("guides/tutorial.md", "sh")
     pause, second_write, _fg = takeover.splitlines()
+    accepted, *rejected = blocks("guides/tutorial.md", "text")[1].splitlines(keepends=True)
+    # The reader sets no variable, and runs the programs beside the cluster's directory.
+    (guide.directory / "ringfence-data").symlink_to(guide.env.pop("RINGFENCE_DIR"))
 
-    guide.run("hold.py")
-    guide.run("hold.py", output=1)
+    service = guide.serve("service.py")
+    assert HTTP.post(guide.url(), content="No lease").is_client_error
+    guide.run("agent.py", command=first_write)
 
-    guide.example("tickets")
-    guide.run("write.py", command=first_write)
-
-    paused = guide.start("paused.py", command=f"exec {pause}")
+    paused = guide.start("agent.py", command=f"exec {pause}")
     wait_until("the holder has stopped itself", lambda: is_stopped(paused))
-    guide.run("write.py", command=second_write, output="201 Took over\n")
+    guide.run("agent.py", command=second_write, output=accepted)
     os.kill(paused.pid, signal.SIGCONT)
-    guide.finish("paused.py", paused)
-    assert guide.shell(list_tickets) == guide.programs["paused.py"].outputs[1]
+    guide.finish("agent.py", paused, output="".join(rejected))
+    assert service.stdout == "opened ticket: Disk full\nopened ticket: Took over\n"

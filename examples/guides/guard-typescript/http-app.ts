@@ -1,0 +1,23 @@
+// A guarded service without an adapter. It matches the path, passes the request with its unread body to the route's
+// endpoint, and serves the list of guarded routes. The endpoint's second argument goes to the handler.
+
+import { createServer } from "node:http";
+import { DISCOVERY_PATH, RouteTable, sendResponse } from "ringfence/guard";
+import { guard } from "./db.js";
+import { EDIT, saveNote } from "./notes.js";
+
+const table = new RouteTable<{ id: string }>(guard);
+const putNote = table.write("PUT", "/notes/:id", EDIT, (write, { text }, { id }) => saveNote(write, id, text));
+
+createServer(async (req, res) => {
+  const { url = "", headers, method } = req;
+  if (url === DISCOVERY_PATH) return res.setHeader("content-type", "application/json").end(JSON.stringify(table.discovery()));
+  const id = /^\/notes\/([\w-]+)(\?|$)/.exec(url)?.[1];
+  if (method !== "PUT" || !id) return res.writeHead(404).end();
+  try {
+    sendResponse(res, await putNote({ url, headers, params: { id }, body: req }, { id }));
+  } catch (error) {
+    console.error(error);
+    res.writeHead(500).end();
+  }
+}).listen(8080, "127.0.0.1");

@@ -1,0 +1,15 @@
+"""Sends a refund through a gateway with the upstream `billing`, and waits for its approval."""
+
+import requests
+import ringfence
+
+GATEWAY = "http://127.0.0.1:7300"
+
+client = ringfence.Client()
+with client.run("refund") as run, run.lease("orders/7", wait=60):
+    auth = ringfence.GatewayAuth(run, url=GATEWAY, wait=600)
+    response = requests.post(f"{GATEWAY}/billing/orders/7/refunds", json={"amount": 5}, auth=auth, timeout=60)
+    print(response.status_code)
+
+# Output:
+# 201
