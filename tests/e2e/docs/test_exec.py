@@ -30,6 +30,7 @@ def shell(tmp_path, binaries, spawn, cleanup):
     env = {
         "PATH": f"{tmp_path}/bin:{binaries.ringfence.parent}:{os.environ['PATH']}",
         "HOME": str(tmp_path),
+        "XDG_STATE_HOME": str(tmp_path / "state"),
         "no_proxy": "*",
         "GIT_CONFIG_NOSYSTEM": "1",
     }
@@ -60,8 +61,9 @@ def up(tmp_path, binaries, spawn):
     """Start the cluster with the options of a documented `up` command."""
 
     def start(command):
-        options = command.split("#")[0].split(" up ")[1].split()
-        cluster = spawn(binaries.ringfence, "up", *options, "--port", 0, cwd=tmp_path)
+        options = command.split("#")[0].split(" up", 1)[1].split()
+        env = {"XDG_STATE_HOME": str(tmp_path / "state")}
+        cluster = spawn(binaries.ringfence, "up", *options, "--port", 0, cwd=tmp_path, env=env)
         wait_until("the gateway listens", lambda: "listening" in cluster.stdout or not cluster.running)
         assert cluster.running, cluster.stderr
         return cluster.stdout.split()[1].split(",")[0]
@@ -99,9 +101,7 @@ def test_guide_on_the_sample_store(tmp_path, up, run, page):
 
 def test_git_preset_and_coding_agent_guides(tmp_path, up, run, shell):
     page, host = "guides/gateway.md", "https://git.example.com"
-    init, start, commands, *_ = blocks(page, "sh")
-    config = run(init)
-    assert config == blocks(page, "toml")[0]
+    add, start, commands, *_ = blocks(page, "sh")
 
     with closing(HttpBackend(tmp_path / "server")) as server:
         server.root.mkdir()
@@ -111,10 +111,10 @@ def test_git_preset_and_coding_agent_guides(tmp_path, up, run, shell):
             command = ["git", "-C", server.root / OWNER / "app.git", "branch", "--format=%(refname:short)"]
             return subprocess.check_output(command, env=server.env, text=True).split()
 
-        for old, new in {host: server.url, "7300": str(reserve_port()), '"ringfence"': f'"{OWNER}"'}.items():
-            config = config.replace(old, new)
-        (tmp_path / "git.toml").write_text(config)
-        (tmp_path / "code.secret").write_text(server.password)
+        run(f"echo {server.password} | {add.replace(host, server.url)}")
+        config = tmp_path / "gateway.toml"
+        config.write_text(config.read_text().replace(':7300"', f':{reserve_port()}"'))
+        assert "is valid" in run("ringfence gateway check")
         (tmp_path / ".gitconfig").write_text("[user]\nname = test\nemail = test@example.com\n")
         up(start)
         output = run(commands.replace(host, server.url), status=1)

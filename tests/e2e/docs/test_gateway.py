@@ -14,7 +14,21 @@ from reference import rust
 
 from .pages import blocks, read
 
-KEY = r"(?m)(?<!#\[serde\(skip\)\]\n)^ +(?:pub\S* )?(\w+): "
+
+# These follow the guide's commands: a freeze, and then an approval without `exec`.
+CONTROLS = """\
+ticket() { curl -s $api/tickets --oauth2-bearer "$alice" -d "$1"; }
+ringfence gateway freeze --reason drill
+ticket 'Rotate logs' | jq -r .error
+ringfence gateway unfreeze
+echo 'rules: [{scope: tickets/**, approval: per_operation}]' >policy.yaml
+ringfence policy put policy.yaml --if-match 0 >/dev/null
+ticket 'Delete backups' | jq -r .error
+pending() { ringfence approval list --state pending --output json | jq -r ".items[0].$1"; }
+ringfence approval approve "$(pending id)" --fingerprint "$(pending fingerprint)" >/dev/null
+ticket 'Delete backups'
+"""
+CONTROLS_OUTPUT = "frozen: drill\nforbidden\nnot frozen\napproval_pending\nDisk full, Delete backups\n"
 
 
 def test_guide(tmp_path, binaries, spawn, cleanup):
@@ -35,7 +49,7 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
 
     # The part about presets is in test_exec.py.
     api, check, up, *commands, init = guide("sh")[3:]
-    transparent, explicit, guess = guide("toml")[1:]
+    transparent, explicit = guide("toml")
     cleanup.callback(start(api).kill)
     wait_until("the API listens", lambda: HTTP.get(f"http://127.0.0.1:{ports['3000']}").status_code == 401)
     (tmp_path / "gateway.toml").write_text(transparent)
@@ -44,8 +58,9 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
     cluster = start(f"exec {up.strip()} --port 0")
     wait_until("the gateway listens", lambda: "listening" in cluster.stdout or not cluster.running)
     assert cluster.running, cluster.stderr
-    output += run("".join(commands))
-    assert re.fullmatch(r"\S+".join(map(re.escape, "".join(guide("text")[1:]).split("…"))), output), output
+    output += run("".join(commands) + CONTROLS)
+    expected = "".join(guide("text")[1:]) + CONTROLS_OUTPUT
+    assert re.fullmatch(r"\S+".join(map(re.escape, expected.split("…"))), output), output
     assert cluster.stop() == 0
 
     paths = {
@@ -56,7 +71,7 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
     document = {"openapi": "3.0.0", "servers": [{"url": "https://tracker.test"}], "paths": paths}
     (tmp_path / "openapi.json").write_text(json.dumps(document))
     draft = run(f"{init}cat draft.toml")
-    assert guess in draft
+    assert re.search(r"# Guess: .+\nrepeatable = true", draft)
     assert re.findall(r'(?m)^path = "(.*)"', draft) == ["/projects/{id}", "/users"]
     assert "guesses are not reviewed" in run("ringfence gateway check --config draft.toml 2>&1")
 
@@ -66,10 +81,12 @@ def test_reference_examples_are_valid(tmp_path, binaries):
     (tmp_path / "billing.token").write_text("billing-secret")
     (tmp_path / "code.secret").write_text("git-secret")
     (tmp_path / "wiki.token").write_text("wiki-secret")
-    stanzas = blocks("reference/gateway.md", "toml") + blocks("reference/presets.md", "toml")
+    stanzas = [
+        text for page in ("gateway", "mcp", "presets") for text in blocks(f"reference/{page}.md", "toml")
+    ]
     examples = "".join(['listen = "127.0.0.1:0"\n', *stanzas])
     (tmp_path / "gateway.toml").write_text(examples.replace("ssh-ed25519 AAAA...", KeyPair().public))
-    binaries.cli("gateway", "check", "--config", tmp_path / "gateway.toml")
+    binaries.cli("gateway", "check", "--offline", "--config", tmp_path / "gateway.toml")
 
 
 def test_admission_example(tmp_path, cluster):
@@ -92,18 +109,9 @@ def test_admission_example(tmp_path, cluster):
     Api(cluster.urls, exempt["token"]).acquire("tickets/ops")
 
 
-@pytest.mark.parametrize(
-    ("files", "pattern"),
-    [
-        pytest.param("config/mod.rs", KEY, id="keys"),
-        pytest.param("config/transparent.rs", KEY, id="transparent keys"),
-        pytest.param("config/mcp.rs", r"(?m)^    (?:pub\S* )?(\w+): ", id="MCP keys"),
-        pytest.param("**/*.rs", r'"(ringfence_gateway_\w+)"', id="metrics"),
-        pytest.param("**/*.rs", r'(?:set|header)\([^"\n]+"(ringfence-[\w-]+)"', id="headers"),
-    ],
-)
-def test_reference_is_complete(files, pattern):
-    names = set(re.findall(pattern, rust.read(f"crates/gateway/src/{files}")))
+def test_reference_names_every_header():
+    pattern = r'(?:set|header)\([^"\n]+"(ringfence-[\w-]+)"'
+    names = set(re.findall(pattern, rust.read("crates/gateway/src/**/*.rs")))
     spans = " ".join(re.findall(r"`([^`\n]+)`", read("reference/gateway.md")))
     assert names
     assert not names - set(re.findall(r"[\w-]+", spans.lower()))

@@ -1,4 +1,4 @@
-"""The commands and the host entry of docs/guides/mcp-servers.md work as printed."""
+"""The commands and the host entry of docs/guides/mcp.md work as printed."""
 
 import json
 import os
@@ -12,7 +12,12 @@ from harness import REPOSITORY, reserve_port, wait_until
 
 from .pages import blocks
 
-PAGE = "guides/mcp-servers.md"
+PAGE = "guides/mcp.md"
+LIST_ARGUMENTS = """\
+export RINGFENCE_DIR="$PWD/ringfence-data"
+echo '{"jsonrpc": "2.0", "id": 1, "method": "tools/list"}' | ringfence mcp --upstream notes |
+  jq -c '.result.tools[] | select(.name == "write_file") | .inputSchema.properties | keys'
+"""
 
 
 def pattern(text):
@@ -50,9 +55,9 @@ def test_guide(tmp_path, binaries, spawn):
         assert shell.wait(120) == 0, shell.stderr
         return shell.stdout
 
-    draft, up, list_tools, survey = blocks(PAGE, "sh")
-    tables, approval, secrets = blocks(PAGE, "toml")
-    arguments, rejection = blocks(PAGE, "text")
+    draft, up, survey = blocks(PAGE, "sh")
+    table, approval, secrets = blocks(PAGE, "toml")
+    [rejection] = blocks(PAGE, "text")
     install, draft = draft.split("\n", 1)
     modules, package = REPOSITORY / "target/tools/mcp/node_modules", install.split()[-1].rsplit("@", 1)
     assert json.loads((modules / package[0] / "package.json").read_text())["version"] == package[1]
@@ -60,13 +65,12 @@ def test_guide(tmp_path, binaries, spawn):
     run(draft)
     file = tmp_path / "gateway.toml"
     config = file.read_text().replace("127.0.0.1:7300", f"127.0.0.1:{reserve_port()}")
-    for table in tables.split("\n\n"):
-        assert re.search(pattern(table), config), config
+    assert re.search(pattern(table), config), config
     file.write_text(config)
 
     cluster = start(f"exec {up.strip()} --port 0")
     wait_until("the gateway listens", lambda: "listening" in cluster.stdout or not cluster.running)
-    assert run(list_tools) == arguments
+    assert json.loads(run(LIST_ARGUMENTS)) == ["content", "path", "slot"]
     entry = json.loads(blocks(PAGE, "json")[0].replace("/path/to", str(tmp_path)))["mcpServers"]["notes"]
     plan = tmp_path / "notes/plan.txt"
     result = anyio.run(overwrite_after_a_stale_read, {**entry, "env": env}, str(plan))
