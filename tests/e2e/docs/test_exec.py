@@ -99,7 +99,7 @@ def test_guide_on_the_sample_store(tmp_path, up, run, page):
     assert re.fullmatch(pattern("".join(blocks(page, "text"))), output), output
 
 
-def test_git_preset_and_coding_agent_guides(tmp_path, up, run, shell):
+def test_git_preset_and_coding_agent_guides(tmp_path, up, run):
     page, host = "guides/gateway.md", "https://git.example.com"
     add, start, commands, *_ = blocks(page, "sh")
 
