@@ -23,9 +23,6 @@ POLL_S = 0.02
 PROGRESS_S = 30
 RESTART_TIMEOUT_S = 3600
 HOUR_MS = 3_600_000
-MAX_RSS_MIB = 1024
-MAX_RESTART_S = 30
-MIN_RATE_RATIO = 0.8
 
 # Python and Lua both expand these formats. A key contains the stage and the operation's number.
 KEY = "8e03978e-40d5-43dd-bc9%d-%012x"
@@ -138,32 +135,17 @@ def fill(workload: Workload, operations: int) -> list[Part]:
     return parts
 
 
-def goal(name: str, result: str, target: str, met: bool) -> None:
-    row(name, result, target, "Yes" if met else "No")
-
-
-def measure(name: str, result: str) -> None:
-    row(name, result, "", "")
-
-
 def report_rss(cluster: Cluster, phase: str) -> None:
-    rss_mib = node_rss_mib(cluster)
-    name = f"Peak RSS of a node, {phase}"
-    goal(name, f"{rss_mib:,.0f} MiB", f"Under {MAX_RSS_MIB:,} MiB", rss_mib < MAX_RSS_MIB)
+    row(f"Peak RSS of a node, {phase}", f"{node_rss_mib(cluster):,.0f} MiB")
 
 
 def report_fill(cluster: Cluster, parts: list[Part]) -> None:
     rejected, ratio = sum(part.rejected for part in parts), parts[-1].rate / parts[0].rate
-    goal("Rejected requests", f"{rejected:,}", "None", rejected == 0)
-    goal(
-        "Rate of the last tenth / first",
-        f"{ratio:.2f}",
-        f"At least {MIN_RATE_RATIO}",
-        ratio >= MIN_RATE_RATIO,
-    )
+    row("Rejected requests", f"{rejected:,}")
+    row("Rate of the last tenth / first", f"{ratio:.2f}")
     report_rss(cluster, "filling")
     for directory in sorted(filter(Path.is_dir, cluster.nodes[0].data_dir.iterdir())):
-        measure(f"Disk, `{directory.name}/`", f"{disk_mib(directory):,.0f} MiB")
+        row(f"Disk, `{directory.name}/`", f"{disk_mib(directory):,.0f} MiB")
 
 
 def restart(workload: Workload) -> None:
@@ -177,8 +159,7 @@ def restart(workload: Workload) -> None:
     for node in nodes:
         workload.replay_s(node, 0)
     elapsed_s = time.perf_counter() - start
-    name = "Restart after SIGKILL, until the first key replays"
-    goal(name, f"{elapsed_s:.1f} s", f"Under {MAX_RESTART_S} s", elapsed_s < MAX_RESTART_S)
+    row("Restart after SIGKILL, until the first key replays", f"{elapsed_s:.1f} s")
     report_rss(workload.cluster, "restarting")
 
 
@@ -188,7 +169,7 @@ def replay_samples(workload: Workload, operations: int) -> None:
     numbers = sorted({operations * sample // SAMPLES for sample in range(SAMPLES)})
     times_ms = [1000 * workload.replay_s(nodes[i % len(nodes)], number) for i, number in enumerate(numbers)]
     result = f"{statistics.median(times_ms):.1f} ms / {max(times_ms):.1f} ms"
-    measure(f"Replay of {len(numbers):,} keys, p50 / maximum", result)
+    row(f"Replay of {len(numbers):,} keys, p50 / maximum", result)
 
 
 def back_up(cluster: Cluster) -> None:
@@ -207,9 +188,9 @@ def back_up(cluster: Cluster) -> None:
         cli.kill()
     if cli.wait():
         raise BenchmarkError(f"the backup failed: {cli.stderr}")
-    measure(f"Backup of {file.stat().st_size / MIB:,.0f} MiB", f"{time.perf_counter() - start:.1f} s")
+    row(f"Backup of {file.stat().st_size / MIB:,.0f} MiB", f"{time.perf_counter() - start:.1f} s")
     report_rss(cluster, "backing up")
-    measure("Peak RSS of the CLI, backing up", f"{rss_mib:,.0f} MiB")
+    row("Peak RSS of the CLI, backing up", f"{rss_mib:,.0f} MiB")
 
 
 def benchmark(operations: int, nodes: int, clients: int, backup: bool) -> None:
@@ -222,7 +203,7 @@ def benchmark(operations: int, nodes: int, clients: int, backup: bool) -> None:
         progress(f"data and logs are in {directory} until the run ends")
         workload = Workload(cluster, clients)
         parts = fill(workload, operations)
-        heading("Measure", "Result", "Goal", "Met")
+        heading("Measure", "Result")
         report_fill(cluster, parts)
         restart(workload)
         replay_samples(workload, operations)

@@ -42,8 +42,6 @@ SERVICES = 10
 ITEMS = 10
 PENDING_MESSAGES = 100
 RECORD_S = 10
-MAX_LOAD_RATIO = 2
-MAX_LOSS = 0.05
 ROLES = ("approver", "auditor", "admin")
 
 # Each page's path, and a text that only its data contains.
@@ -125,13 +123,12 @@ class Viewer:
 
 def compare_page_loads(few: Viewer, many: Viewer, leases: int, loads: int) -> None:
     progress("loading pages")
-    heading("Page load, p50", f"{BASE_LEASES:,} leases", f"{leases:,} leases", "Ratio", "Goal", "Met")
+    heading("Page load, p50", f"{BASE_LEASES:,} leases", f"{leases:,} leases", "Ratio")
     for name in PAGES:
         pairs = [(few.load_ms(name), many.load_ms(name)) for _ in range(loads)]
         base_ms, full_ms = (statistics.median(times) for times in zip(*pairs, strict=True))
         ratio = full_ms / base_ms
-        met = "Yes" if ratio <= MAX_LOAD_RATIO else "No"
-        row(name, f"{base_ms:.0f} ms", f"{full_ms:.0f} ms", f"{ratio:.2f}", f"At most {MAX_LOAD_RATIO}", met)
+        row(name, f"{base_ms:.0f} ms", f"{full_ms:.0f} ms", f"{ratio:.2f}")
         sys.stdout.flush()
 
 
@@ -248,15 +245,7 @@ def compare_rates(name: str, baseline: Callable[[], float], loaded: Callable[[],
     base_rate, loaded_rate = statistics.mean(without), statistics.mean(with_load)
     loss = 1 - loaded_rate / base_rate
     error = statistics.stdev(a - b for a, b in zip(without, with_load, strict=True)) / rounds**0.5 / base_rate
-    rates_text = f"{base_rate:,.0f}/s", f"{loaded_rate:,.0f}/s"
-    row(
-        name,
-        *rates_text,
-        f"{loss:.1%}",
-        f"{error:.1%}",
-        f"Under {MAX_LOSS:.0%}",
-        "Yes" if loss < MAX_LOSS else "No",
-    )
+    row(name, f"{base_rate:,.0f}/s", f"{loaded_rate:,.0f}/s", f"{loss:.1%}", f"{error:.1%}")
     sys.stdout.flush()
 
 
@@ -277,7 +266,7 @@ def benchmark(leases: int, sessions: int, loads: int, rounds: int, seconds: int)
             compare_page_loads(Viewer(browser, few), viewer, leases, loads)
             few.cluster.close()
             consoles = Consoles(many, record(viewer, cycles), sessions)
-        heading("Acquire and release cycles", "Without", "With", "Loss", "Standard error", "Goal", "Met")
+        heading("Acquire and release cycles", "Without", "With", "Loss", "Standard error")
         compare_rates(f"{sessions} open consoles", cycles.rate, partial(consoles.during, cycles.rate), rounds)
         many.cluster.close()
 

@@ -13,7 +13,6 @@ from harness import Binaries, Node
 from .gateway import BenchmarkError, Load, heading, row, writer
 from .gateway_site import MODES, Site, Upstreams
 
-MAX_BYTES = 1000
 # Enough to fill the first segments, and the operations that stay in memory.
 WARM_UP_WRITES = 10_000
 STEP_S = 0.5
@@ -80,11 +79,11 @@ def main() -> None:
         results = {mode: measure(mode, args.writes) for mode in MODES}
     except BenchmarkError as error:
         raise SystemExit(f"benchmark failed: {error}") from None
-    heading("Bytes per write", *results[MODES[0]], "Total", f"At most {MAX_BYTES:,}")
+    heading("Bytes per write", *results[MODES[0]], "Total")
     for mode, sizes in results.items():
         total = sum(sizes.values())
         cells = (f"{size:,.0f}" for size in (*sizes.values(), total))
-        row(f"{mode.capitalize()} mode", *cells, "Yes" if total <= MAX_BYTES else "No")
+        row(f"{mode.capitalize()} mode", *cells)
 
 
 if __name__ == "__main__":

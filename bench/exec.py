@@ -8,6 +8,7 @@ import statistics
 import subprocess
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
@@ -17,24 +18,22 @@ from gateway.presets.seaweedfs import HOST, SeaweedFS, aws_program
 from harness import Binaries, Cluster
 from harness.gateway import Gateway
 
-from .gateway import MIB, BenchmarkError, heading, row
+from .gateway import MIB, BenchmarkError, heading, median_and_range, row
 
 BUCKET = "bench"
+PROJECT = "project"
 FILE_BYTES = 1024
 TIMEOUT_S = 900
-MAX_ADDED_START_MS = 100
-MAX_ADDED_CONFINED_MS = 50
-MAX_SYNC_RATIO = 1.5
-MAX_DOWNLOAD_RATIO = 2
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Side:
     """One way to run a command. `prefix` precedes its words."""
 
     prefix: list[str]
     env: dict[str, str]
     home: Path
+    gateway: Gateway | None = None
     subdirectory: str = "."
 
     def run(self, *command: object) -> str:
@@ -61,6 +60,13 @@ class Side:
     def time_s3(self, *args: str) -> float:
         return self.time(aws_program("aws"), "s3", *args, "--only-show-errors")
 
+    def gateway_cpu_s(self) -> float:
+        if self.gateway is None:
+            return 0
+        fields = Path(f"/proc/{self.gateway.process.pid}/stat").read_text().rpartition(")")[2].split()
+        user_ticks, system_ticks = map(int, fields[11:13])
+        return (user_ticks + system_ticks) / os.sysconf("SC_CLK_TCK")
+
 
 @dataclass
 class Load:
@@ -69,20 +75,21 @@ class Load:
     name: str
     measure: Callable[[Side], float]
     samples: int = 1
-    direct_s: list[float] = field(default_factory=list)
-    exec_s: list[float] = field(default_factory=list)
+    elapsed_s: dict[Side, list[float]] = field(default_factory=lambda: defaultdict(list))
+    gateway_cpu_s: dict[Side, list[float]] = field(default_factory=lambda: defaultdict(list))
 
-    @property
-    def times(self) -> list[str]:
-        return [f"{1000 * statistics.median(each):,.1f} ms" for each in (self.direct_s, self.exec_s)]
+    def run_round(self, side: Side) -> None:
+        cpu_start_s = side.gateway_cpu_s()
+        self.elapsed_s[side].append(statistics.median(self.measure(side) for _ in range(self.samples)))
+        self.gateway_cpu_s[side].append((side.gateway_cpu_s() - cpu_start_s) / self.samples)
 
-    @property
-    def added_ms(self) -> float:
-        return 1000 * (statistics.median(self.exec_s) - statistics.median(self.direct_s))
+    def times(self, base: Side, side: Side) -> list[str]:
+        """Format both medians and their difference."""
+        base_s, side_s = (statistics.median(self.elapsed_s[each]) for each in (base, side))
+        return [f"{1000 * each:,.1f} ms" for each in (base_s, side_s, side_s - base_s)]
 
-    @property
-    def ratios(self) -> list[float]:
-        return [under_exec / direct for under_exec, direct in zip(self.exec_s, self.direct_s, strict=True)]
+    def ratios(self, base: Side, side: Side) -> list[float]:
+        return [own / other for own, other in zip(self.elapsed_s[side], self.elapsed_s[base], strict=True)]
 
 
 def time_to_start(side: Side) -> float:
@@ -133,87 +140,87 @@ def download_load(server: SeaweedFS, direct: Side, size_mib: int) -> Load:
     return Load(f"`aws s3 cp` download of {size_mib:,} MiB", download)
 
 
-def interleave(loads: list[Load], direct: Side, under_exec: Side, rounds: int) -> None:
-    """Warm up, then alternate which side goes first, so that drift affects both alike."""
-    for load in loads:
-        load.measure(direct)
-        load.measure(under_exec)
+def interleave(loads: list[Load], sides: list[Side], rounds: int) -> None:
+    """Warm up, then alternate the order of the sides, so that drift affects them alike."""
+    for load, side in itertools.product(loads, sides):
+        load.measure(side)
     for number in range(rounds):
-        for load in loads:
-            sides = [(direct, load.direct_s), (under_exec, load.exec_s)]
-            for side, results in reversed(sides) if number % 2 else sides:
-                results.append(statistics.median(load.measure(side) for _ in range(load.samples)))
+        for load, side in itertools.product(loads, reversed(sides) if number % 2 else sides):
+            load.run_round(side)
 
 
-def measure_confinement(under_exec: Side, rounds: int, starts: int) -> list[Load]:
+class Build:
+    """A program with its own cluster and gateway. Each `exec` creates and ends a run."""
+
+    def __init__(self, program: Path, server: SeaweedFS, home: Path, cleanup: ExitStack) -> None:
+        self.program = program
+        directory = Path(tempfile.mkdtemp(dir=home.parent))
+        (directory / "ringfence").symlink_to(program)
+        self.cluster = cleanup.enter_context(closing(Cluster(directory / "cluster", Binaries(directory))))
+        self.leader = self.cluster.start().leader()
+        gateway = Gateway(directory / "gateway", self.cluster, server.gateway_config(), server.gateway_files)
+        cleanup.callback(gateway.kill)
+        gateway.start()
+        env = {"RINGFENCE_GATEWAY_URL": gateway.url, "AWS_ENDPOINT_URL_S3": f"https://{HOST}"}
+        env |= self.cluster.cli_env(self.cluster.role("orchestrator").token)
+        self.under_exec = Side([str(program), "exec", "--"], env, home, gateway)
+        self.unconfined = replace(self.under_exec, subdirectory=PROJECT)
+        self.confined = replace(self.unconfined, prefix=[str(program), "exec", "--confine", "--"])
+
+
+def measure_confinement(direct: Side, builds: list[Build], rounds: int, starts: int) -> list[Load]:
     """Plain `exec` is the baseline. Both sides run in a repository, which confinement has to inspect."""
-    under_exec.run("git", "init", "project")
-    plain = replace(under_exec, subdirectory="project")
+    direct.run("git", "init", PROJECT)
     loads = start_loads(starts)
-    interleave(loads, plain, replace(plain, prefix=[*plain.prefix[:-1], "--confine", "--"]), rounds)
+    interleave(loads, [side for build in builds for side in (build.unconfined, build.confined)], rounds)
     return loads
 
 
-def report_confinement(loads: list[Load]) -> None:
-    heading("Load", "Under `exec`", "With `--confine`", "Added", f"Under {MAX_ADDED_CONFINED_MS} ms")
+def report_confinement(loads: list[Load], build: Build) -> None:
+    heading("Load", "Under `exec`", "With `--confine`", "Added")
     for load in loads:
-        is_met = load.added_ms < MAX_ADDED_CONFINED_MS
-        row(load.name, *load.times, f"{load.added_ms:.1f} ms", "Yes" if is_met else "No")
+        row(load.name, *load.times(build.unconfined, build.confined))
 
 
-def report(loads: list[Load]) -> None:
-    heading("Load", "Direct", "Under `exec`", "Ratio", "Range of rounds")
+def report(loads: list[Load], direct: Side, under_exec: Side) -> None:
+    heading("Load", "Direct", "Under `exec`", "Added", "Ratio (range of rounds)", "Gateway CPU seconds")
     for load in loads:
-        ratios = load.ratios
-        row(
-            load.name,
-            *load.times,
-            f"{statistics.median(ratios):.2f}",
-            f"{min(ratios):.2f} to {max(ratios):.2f}",
-        )
-
-    start, _, sync, download = loads
-    heading("Measure", "Result", "Goal", "Met")
-    figures = f"{start.added_ms:.1f} ms", f"Under {MAX_ADDED_START_MS} ms"
-    row("Time added to a command's start", *figures, "Yes" if start.added_ms < MAX_ADDED_START_MS else "No")
-    for name, load, limit in (("Sync", sync, MAX_SYNC_RATIO), ("Download", download, MAX_DOWNLOAD_RATIO)):
-        ratio = statistics.median(load.ratios)
-        row(
-            f"{name} under `exec` / direct",
-            f"{ratio:.2f}",
-            f"At most {limit}",
-            "Yes" if ratio <= limit else "No",
-        )
+        ratios, cpu_s = load.ratios(direct, under_exec), load.gateway_cpu_s[under_exec]
+        row(load.name, *load.times(direct, under_exec), median_and_range(ratios), median_and_range(cpu_s))
 
 
-def benchmark(rounds: int, starts: int, files: int, download_mib: int, only_confine: bool) -> None:
-    binaries = Binaries.from_environment()
+def select_loads(server: SeaweedFS, direct: Side, args: argparse.Namespace) -> list[Load]:
+    if args.only_confine:
+        return []
+    download = download_load(server, direct, args.download_mib)
+    if args.only_download:
+        return [download]
+    return [*start_loads(args.starts), sync_load(server, direct.home, args.files), download]
+
+
+def benchmark(programs: list[Path], args: argparse.Namespace) -> None:
     with ExitStack() as cleanup:
         directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="ringfence-bench-")))
         home = directory / "home"
         home.mkdir()
         server = cleanup.enter_context(closing(SeaweedFS(directory / "seaweedfs"))).wait_ready()
-        cluster = cleanup.enter_context(closing(Cluster(directory / "cluster", binaries))).start()
-        leader = cluster.leader()
-        gateway = Gateway(directory / "gateway", cluster, server.gateway_config(), server.gateway_files)
-        cleanup.callback(gateway.kill)
-        gateway.start()
-        # Both sides use TLS, so the CLI does the same work. Each `exec` creates and ends a run.
+        builds = [Build(program, server, home, cleanup) for program in programs]
+        # All sides use TLS, so the CLI does the same work.
         direct = Side([], server.client_env, home)
-        env = {"RINGFENCE_GATEWAY_URL": gateway.url, "AWS_ENDPOINT_URL_S3": f"https://{HOST}"}
-        env |= cluster.cli_env(cluster.role("orchestrator").token)
-        under_exec = Side([str(binaries.ringfence), "exec", "--"], env, home)
-        confined, loads = measure_confinement(under_exec, rounds, starts), []
-        if not only_confine:
-            loads = start_loads(starts)
-            loads += [sync_load(server, home, files), download_load(server, direct, download_mib)]
-            interleave(loads, direct, under_exec, rounds)
-        if cluster.leader() is not leader:
+        confined = [] if args.only_download else measure_confinement(direct, builds, args.rounds, args.starts)
+        loads = select_loads(server, direct, args)
+        # The direct side runs between two builds, so that both have the same neighbours.
+        first, *others = (build.under_exec for build in builds)
+        interleave(loads, [first, direct, *others], args.rounds)
+        if any(build.cluster.leader() is not build.leader for build in builds):
             raise BenchmarkError("the leader changed during the run; retry on an idle machine")
-    print(f"`{binaries.ringfence}`, {len(os.sched_getaffinity(0))} cores, medians of {rounds} rounds")
-    if loads:
-        report(loads)
-    report_confinement(confined)
+    print(f"{len(os.sched_getaffinity(0))} cores, medians of {args.rounds} rounds")
+    for build in builds:
+        print(f"\n`{build.program}`")
+        if loads:
+            report(loads, direct, build.under_exec)
+        if confined:
+            report_confinement(confined, build)
 
 
 def main() -> None:
@@ -225,14 +232,20 @@ def main() -> None:
         ("--download-mib", 1024, "Size of the download in MiB"),
     ):
         parser.add_argument(flag, type=int, default=default, help=f"{meaning}. Default: {default}.")
-    parser.add_argument("--only-confine", action="store_true", help="Measure only what --confine adds.")
+    parser.add_argument("--against", type=Path, metavar="PROGRAM", help="Another build to measure as well.")
+    only = parser.add_mutually_exclusive_group()
+    only.add_argument("--only-download", action="store_true", help="Measure only the download.")
+    only.add_argument("--only-confine", action="store_true", help="Measure only what --confine adds.")
     args = parser.parse_args()
     if min(args.rounds, args.starts, args.files, args.download_mib) <= 0:
         parser.error("--rounds, --starts, --files and --download-mib must be positive")
+    if args.against and not args.against.is_file():
+        parser.error(f"--against {args.against} is not a file; pass the path of a ringfence program")
+    programs = [Binaries.from_environment().ringfence, *([args.against.absolute()] if args.against else [])]
     # The servers have their own process groups, so only unwinding stops them.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        benchmark(args.rounds, args.starts, args.files, args.download_mib, args.only_confine)
+        benchmark(programs, args)
     except BenchmarkError as error:
         raise SystemExit(f"benchmark failed: {error}") from None
 

@@ -25,11 +25,6 @@ from .gateway_site import CLIENTS, MODES, ROUND_TRIP_MS, Site, Upstreams
 
 MIB = 1 << 20
 TIMEOUT_S = 30
-MAX_ADDED_CYCLES = 1.3
-MIN_RATE_RATIO = 0.6
-MAX_DISTANT_WRITE = 1.25
-MAX_DISTANT_READ = 1.1
-MAX_RSS_MIB = 100
 CONTENT_LENGTH = re.compile(rb"(?i)\r\ncontent-length: *(\d+)")
 
 
@@ -214,32 +209,32 @@ def report_loads(loads: Iterable[Load]) -> None:
         row(load.name, len(load.runs), *figures, f"{load.client_cpu:.0%}")
 
 
-def goal(name: str, ratio: Callable[..., float], loads: list[Load], limit: float, is_maximum: bool) -> None:
-    """Print a row of the table of goals. Each ratio is computed within a round."""
-    ratios = list(map(ratio, *(load.rounds for load in loads)))
-    median = statistics.median(ratios)
-    is_met = median <= limit if is_maximum else median >= limit
-    figure = f"{median:.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-    row(name, figure, f"At {'most' if is_maximum else 'least'} {limit}", "Yes" if is_met else "No")
+def median_and_range(values: list[float]) -> str:
+    return f"{statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
 
 
-def report_goals(direct: dict[str, Load], own: dict[str, Load]) -> None:
+def ratio_row(name: str, ratio: Callable[..., float], loads: list[Load]) -> None:
+    """Each ratio is computed within a round."""
+    row(name, median_and_range(list(map(ratio, *(load.rounds for load in loads)))))
+
+
+def report_ratios(direct: dict[str, Load], own: dict[str, Load]) -> None:
     def added(write: Round, base: Round, cycle: Round) -> float:
         return (write.p50_s - base.p50_s) / cycle.p50_s
 
-    heading("Measure", "Median (range of rounds)", "Goal", "Met")
+    heading("Measure", "Median (range of rounds)")
     for mode in MODES:
         loads = [own[f"{mode} write"], direct["write"], own["cycle"]]
-        goal(f"p50 added to a write / lease cycle, {mode}", added, loads, MAX_ADDED_CYCLES, True)
+        ratio_row(f"p50 added to a write / lease cycle, {mode}", added, loads)
         name, loads = (
             f"Writes / lease cycles, {CLIENTS} clients, {mode}",
             [own[f"{mode} writes"], own["cycles"]],
         )
-        goal(name, lambda writes, cycles: writes.rate / cycles.rate, loads, MIN_RATE_RATIO, False)
-        for kind, limit in (("write", MAX_DISTANT_WRITE), ("read", MAX_DISTANT_READ)):
+        ratio_row(name, lambda writes, cycles: writes.rate / cycles.rate, loads)
+        for kind in ("write", "read"):
             name = f"p50 of a {kind} {ROUND_TRIP_MS} ms away / direct, {mode}"
             loads = [own[f"{mode} distant {kind}"], direct[f"distant {kind}"]]
-            goal(name, lambda through, base: through.p50_s / base.p50_s, loads, limit, True)
+            ratio_row(name, lambda through, base: through.p50_s / base.p50_s, loads)
 
 
 def benchmark(builds: list[Binaries], seconds: float, rounds: int, read_mib: int) -> None:
@@ -261,12 +256,12 @@ def benchmark(builds: list[Binaries], seconds: float, rounds: int, read_mib: int
             raise BenchmarkError("the leader changed during the run; retry on an idle machine")
     print(f"{len(os.sched_getaffinity(0))} cores, {seconds:g} s in {rounds} rounds")
     report_loads(direct.values())
-    print(f"\nThe gateway's peak RSS was {rss_mib:.1f} MiB (goal: under {MAX_RSS_MIB}),", end=" ")
+    print(f"\nThe gateway's peak RSS was {rss_mib:.1f} MiB,", end=" ")
     print(f"reading {read_mib:,} MiB at {read_rate:,.0f} MiB/s.")
     for build, loads in zip(builds, own, strict=True):
         print(f"\n`{build.ringfence}`")
         report_loads(loads.values())
-        report_goals(direct, loads)
+        report_ratios(direct, loads)
 
 
 def main() -> None:

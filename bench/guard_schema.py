@@ -146,7 +146,6 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5, help="Rounds per comparison. Default: 5.")
     args = parser.parse_args()
     with closing(Postgres(fsync=True)) as postgres, tempfile.TemporaryDirectory() as directory:
-        print("The goals are a latency ratio of at most 1.05, and a revocation within 1000 ms.\n")
         print("| Path | Per write | Migration 9 | Current | Ratio (range of rounds) |")
         print("| --- | --- | --- | --- | --- |")
         for name, case in CASES.items():

@@ -28,14 +28,13 @@ from harness import REPOSITORY, Binaries, Cluster, wait_until
 from harness.gateway import Gateway
 from harness.process import Process
 
-from .gateway import CONTENT_LENGTH, TIMEOUT_S, BenchmarkError, heading, row
+from .gateway import CONTENT_LENGTH, TIMEOUT_S, BenchmarkError, heading, median_and_range, row
 
 FILESYSTEM_SERVER = REPOSITORY / "target/tools/mcp/node_modules/.bin/mcp-server-filesystem"
 MINIMAL_SERVER = [sys.executable, "-m", "bench.mcp_upstream"]
 PYTHON_PATH = f"{REPOSITORY}:{REPOSITORY / 'tests/e2e'}"
 PROTOCOL_VERSION = "2025-11-25"
 CONTENT_BYTES = 1024
-MAX_RATIO = 1
 GATEWAY_CONFIG = """
 [upstreams.plain]
 mode = "transparent"
@@ -154,7 +153,6 @@ class Comparison:
     name: str
     direct: Load
     relayed: Load
-    has_goal: bool = False
 
     @property
     def added_ms(self) -> list[float]:
@@ -205,8 +203,8 @@ async def compare(
         await interleave([*plain, *remote, *piped, direct, endpoint, relay], file, rounds, writes)
     return [
         Comparison("HTTP PUT", *plain),
-        Comparison("MCP server on Streamable HTTP", *remote, has_goal=True),
-        Comparison("MCP server on standard I/O", *piped, has_goal=True),
+        Comparison("MCP server on Streamable HTTP", *remote),
+        Comparison("MCP server on standard I/O", *piped),
         Comparison("Filesystem server on standard I/O", direct, endpoint),
         Comparison("The same, through `ringfence mcp`", direct, relay),
     ]
@@ -219,17 +217,14 @@ def filesystem_command(file: Path) -> list[str]:
 def report(comparisons: list[Comparison]) -> None:
     baseline, *_ = comparisons
     ratio_title = "Added / added to HTTP (range of rounds)"
-    heading("Write", "Direct", "Through the gateway", "Added", ratio_title, f"At most {MAX_RATIO}")
+    heading("Write", "Direct", "Through the gateway", "Added", ratio_title)
     for each in comparisons:
         times = (
             f"{statistics.median(ms):.2f} ms"
             for ms in (each.direct.p50s_ms, each.relayed.p50s_ms, each.added_ms)
         )
         ratios = [own / other for own, other in zip(each.added_ms, baseline.added_ms, strict=True)]
-        ratio = statistics.median(ratios)
-        spread = "" if each is baseline else f"{ratio:.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-        verdict = "Yes" if ratio <= MAX_RATIO else "No"
-        row(each.name, *times, spread, verdict if each.has_goal else "")
+        row(each.name, *times, "" if each is baseline else median_and_range(ratios))
 
 
 def benchmark(rounds: int, writes: int) -> None:

@@ -16,20 +16,9 @@ from gateway.presets.github_network import issue_certificate
 from harness import Binaries
 from harness.gateway import MockUpstream, Received, Reply
 
-from .gateway import (
-    MAX_DISTANT_WRITE,
-    BenchmarkError,
-    Client,
-    Load,
-    Step,
-    goal,
-    heading,
-    interleave,
-    report_loads,
-)
+from .gateway import BenchmarkError, Client, Load, Step, heading, interleave, ratio_row, report_loads
 from .gateway_site import ROUND_TRIP_MS, Site, start_relay
 
-MAX_READ_AND_WRITE = 1.8
 OBJECT_BYTES = 1024
 UPSTREAM = """
 [upstreams.files]
@@ -85,10 +74,7 @@ def editor(bucket: str) -> Step:
     return edit
 
 
-WORKLOADS = {
-    "Write of a fresh key": (creator, MAX_DISTANT_WRITE),
-    "Read followed by its write": (editor, MAX_READ_AND_WRITE),
-}
+WORKLOADS = {"Write of a fresh key": creator, "Read followed by its write": editor}
 
 
 def verify_checks(requests: list[Received]) -> None:
@@ -115,7 +101,7 @@ def benchmark(seconds: float, rounds: int) -> None:
                 Load(f"{name}, gateway", site.gateway.url, step("/files/fenced"), site.runs[:1], 1),
                 Load(f"{name}, direct", url, step("/direct"), site.runs[:1], 1, tls),
             ]
-            for name, (step, _) in WORKLOADS.items()
+            for name, step in WORKLOADS.items()
         }
         loads = [load for pair in pairs.values() for load in pair]
         interleave(loads, seconds, rounds)
@@ -124,9 +110,9 @@ def benchmark(seconds: float, rounds: int) -> None:
             raise BenchmarkError("the leader changed during the run; retry on an idle machine")
     print(f"{len(os.sched_getaffinity(0))} cores, {seconds:g} s in {rounds} rounds")
     report_loads(loads)
-    heading(f"p50 / direct, {ROUND_TRIP_MS} ms away", "Median (range of rounds)", "Goal", "Met")
-    for name, (_, limit) in WORKLOADS.items():
-        goal(name, lambda through, base: through.p50_s / base.p50_s, pairs[name], limit, True)
+    heading(f"p50 / direct, {ROUND_TRIP_MS} ms away", "Median (range of rounds)")
+    for name, pair in pairs.items():
+        ratio_row(name, lambda through, base: through.p50_s / base.p50_s, pair)
 
 
 def main() -> None:

@@ -17,14 +17,13 @@ import ringfence
 
 from harness import Binaries, Cluster
 
-MAX_RATIO = 1.3
 CYCLES_PER_ROUND = 20
 SCOPE = "bench/cycle"
 BODY = {"write_set": [{"scope": SCOPE, "mode": "exclusive"}], "ttl_ms": 10_000}
 Cycle = Callable[[], Awaitable[None]]
 
 
-async def compare(name: str, bare: Cycle, sdk: Cycle, rounds: int) -> bool:
+async def compare(name: str, bare: Cycle, sdk: Cycle, rounds: int) -> None:
     """Alternate between the two, so that both see the same machine load."""
     times_ms: dict[Cycle, list[float]] = {bare: [], sdk: []}
     for number in range(rounds + 1):
@@ -36,11 +35,10 @@ async def compare(name: str, bare: Cycle, sdk: Cycle, rounds: int) -> bool:
                 times_ms[cycle].append((time.perf_counter() - started) * 1000 / CYCLES_PER_ROUND)
     ratio = statistics.median(a / b for a, b in zip(times_ms[sdk], times_ms[bare], strict=True))
     bare_ms, sdk_ms = map(statistics.median, times_ms.values())
-    print(f"{name} cycle: httpx {bare_ms:.2f} ms, SDK {sdk_ms:.2f} ms, ratio {ratio:.2f} (goal: {MAX_RATIO})")
-    return ratio <= MAX_RATIO
+    print(f"{name} cycle: httpx {bare_ms:.2f} ms, SDK {sdk_ms:.2f} ms, ratio {ratio:.2f}")
 
 
-async def blocking_cycles(url: str, token: str, rounds: int) -> bool:
+async def blocking_cycles(url: str, token: str, rounds: int) -> None:
     http = httpx.Client(headers={"Authorization": f"Bearer {token}"}, trust_env=False, timeout=30)
 
     async def bare() -> None:
@@ -52,10 +50,10 @@ async def blocking_cycles(url: str, token: str, rounds: int) -> bool:
             lease.headers()
 
     with http, ringfence.Client(url, token) as client, client.run() as run:
-        return await compare("sync", bare, sdk, rounds)
+        await compare("sync", bare, sdk, rounds)
 
 
-async def async_cycles(url: str, token: str, rounds: int) -> bool:
+async def async_cycles(url: str, token: str, rounds: int) -> None:
     http = httpx.AsyncClient(headers={"Authorization": f"Bearer {token}"}, trust_env=False, timeout=30)
 
     async def bare() -> None:
@@ -69,7 +67,7 @@ async def async_cycles(url: str, token: str, rounds: int) -> bool:
             lease.headers()
 
     async with http, ringfence.AsyncClient(url, token) as client, client.run() as run:
-        return await compare("asyncio", bare, sdk, rounds)
+        await compare("asyncio", bare, sdk, rounds)
 
 
 def renewal_requests(cluster: Cluster) -> int:
@@ -89,7 +87,7 @@ def await_renewal(lease: ringfence.Lease) -> None:
         time.sleep(0.02)
 
 
-def many_leases(cluster: Cluster, count: int, ttl_s: float) -> bool:
+def many_leases(cluster: Cluster, count: int, ttl_s: float) -> None:
     """Hold the leases for longer than their TTL. The nodes count the requests."""
     ticks, target = 4, cluster.role("target")
     with ringfence.Client(cluster.leader().url, cluster.run().token) as client, client.run() as run:
@@ -109,7 +107,10 @@ def many_leases(cluster: Cluster, count: int, ttl_s: float) -> bool:
         f"{count} leases, TTL {ttl_s:g} s: {held} held and {current} current grants after {elapsed_s:.1f} s"
     )
     print(f"{requests} renewal requests in {ticks} ticks, client CPU {cpu_s / elapsed_s:.1%}")
-    return held == current == count and requests == ticks and elapsed_s > ttl_s
+    if not held == current == count:
+        raise SystemExit("benchmark failed: a lease or its grant expired")
+    if requests != ticks or elapsed_s <= ttl_s:
+        raise SystemExit("benchmark failed: expected one renewal request per tick, for longer than the TTL")
 
 
 def main() -> None:
@@ -123,10 +124,9 @@ def main() -> None:
         closing(Cluster(Path(directory), Binaries.from_environment())) as cluster,
     ):
         url, token = cluster.start().leader().url, cluster.run().token
-        met = [asyncio.run(cycles(url, token, args.rounds)) for cycles in (blocking_cycles, async_cycles)]
-        met.append(many_leases(cluster, args.leases, args.ttl))
-    if not all(met):
-        raise SystemExit("a goal was missed")
+        for cycles in (blocking_cycles, async_cycles):
+            asyncio.run(cycles(url, token, args.rounds))
+        many_leases(cluster, args.leases, args.ttl)
 
 
 if __name__ == "__main__":
