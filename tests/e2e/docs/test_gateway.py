@@ -14,7 +14,6 @@ from reference import rust
 
 from .pages import blocks, read
 
-
 # These follow the guide's commands: a freeze, and then an approval without `exec`.
 CONTROLS = """\
 ticket() { curl -s $api/tickets --oauth2-bearer "$alice" -d "$1"; }
