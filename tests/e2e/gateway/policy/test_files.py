@@ -54,7 +54,9 @@ def check_gateway(tmp_path, binaries):
         for name in re.findall(r'(?:secret|id)_file = "(.+?)"', config):
             (tmp_path / name).touch(0o600)
             (tmp_path / name).write_text("a-dummy-credential")
-        return binaries.cli("gateway", "check", "--config", tmp_path / "gateway.toml", *args, check=False)
+        return binaries.cli(
+            "gateway", "check", "--offline", "--config", tmp_path / "gateway.toml", *args, check=False
+        )
 
     return check
 

@@ -110,7 +110,9 @@ def check(binaries, tmp_path):
         for name, text in {"gateway.toml": listen + config, **secrets}.items():
             (tmp_path / name).touch(mode=0o600)
             (tmp_path / name).write_text(text)
-        return binaries.cli("gateway", "check", "--config", tmp_path / "gateway.toml", *args, check=check)
+        return binaries.cli(
+            "gateway", "check", "--offline", "--config", tmp_path / "gateway.toml", *args, check=check
+        )
 
     return run
 
@@ -150,7 +152,9 @@ def test_init_needs_only_the_preset(init, check, preset):
 def test_check_names_a_missing_secret_file(init, binaries, tmp_path):
     config = init("--preset", "stripe", "--upstream-url", URL).stdout
     (tmp_path / "gateway.toml").write_text(config)
-    rejected = binaries.cli("gateway", "check", "--config", tmp_path / "gateway.toml", check=False)
+    rejected = binaries.cli(
+        "gateway", "check", "--offline", "--config", tmp_path / "gateway.toml", check=False
+    )
     secret_file = tomllib.loads(config)["upstreams"]["stripe"]["auth"]["secret_file"]
     assert rejected.returncode != 0 and secret_file in rejected.stderr
 
