@@ -1,7 +1,7 @@
 """The CLI reference, from the `--help` of every command."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from harness import Binaries
 
@@ -36,8 +36,8 @@ def sections(text: str) -> list[str]:
     return [part for part in parts if part != "Options:"]
 
 
-def render(binaries: Binaries) -> Iterator[str]:
-    (_, root), *commands = help_texts(binaries)
+def render(texts: Mapping[str, str]) -> Iterator[str]:
+    (_, root), *commands = texts.items()
     common = sections(root.replace(command_lists(root), ""))
     yield "# CLI"
     yield "See [Input rules](input.md) for the syntax of scopes, durations and files."

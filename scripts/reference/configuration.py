@@ -13,7 +13,7 @@ INTRODUCTION = """\
 Each key has an environment variable: `RINGFENCE_RAFT_ELECTION_MS` sets `election_ms` in `[raft]`.
 The entries of `[[oidc.groups]]` and `[[webhooks]]` belong in the file.
 [Flags](cli.md#ringfence-serve) override variables, which override the file. For an example, see
-[Deploy](../operating/deploy.md). The gateway has [its own file](gateway.md)."""
+[Deploy](../operating/deploy.md). The gateway has [its own file](gateway-configuration.md)."""
 
 HEADER = ["Key", "Type", "Default", "Description"]
 TYPES = {

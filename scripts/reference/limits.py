@@ -1,6 +1,5 @@
 """The limits reference, from constants and their doc comments."""
 
-import re
 from collections.abc import Iterator
 
 from . import rust
@@ -63,22 +62,17 @@ def quantity(name: str, value: int) -> str:
     return f"{value:,}"
 
 
-def description(source: str, name: str) -> str:
-    """Return a constant's summary, with the number of a feature level in place of a rustdoc link to it."""
-
-    def level(link: re.Match[str]) -> str:
-        return str(rust.integer(link[1], rust.constants(rust.read("crates/core/src/level.rs"))))
-
-    return re.sub(r"\[`\w+`\]\(crate::level::(\w+)\)", level, rust.summary(source, f"const {name}"))
-
-
 def rows(file: str, names: list[str]) -> Iterator[list[str]]:
     source = rust.read(file)
     own = rust.constants(source)
     scope = rust.constants(rust.read(f"{PROTOCOL}/api/*.rs")) | own
     for name in names or own:
+        summary = rust.summary(source, f"const {name}")
+        # Such a limit applies only until an upgrade is complete.
+        if "below feature level" in summary.lower():
+            continue
         ends = (quantity(name, rust.integer(end, scope)) for end in own[name].split("..="))
-        yield [description(source, name), " to ".join(ends), f"[`{name}`](../../{file})"]
+        yield [summary, " to ".join(ends), f"[`{name}`](../../{file})"]
 
 
 def render() -> Iterator[str]:

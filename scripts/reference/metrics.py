@@ -12,9 +12,13 @@ from .markdown import code_list, table
 INTRODUCTION = """\
 # Metrics
 
-Every node serves `/metrics` in the Prometheus text format. Most counters appear only after their first
-increment. For alerts and how to respond to them, see [Monitoring](../operating/monitoring.md).
-The gateway has [its own metrics](gateway.md#metrics)."""
+Every node and gateway serves `/metrics` in the Prometheus text format. Most counters appear only after their
+first increment. For alerts and how to respond to them, see [Monitoring](../operating/monitoring.md)."""
+
+SOURCES = {
+    "Node": ["src/**/*.rs"],
+    "Gateway": ["crates/gateway/src/**/*.rs", "src/service.rs", "src/stderr.rs"],
+}
 
 
 def with_literal_names(source: str) -> str:
@@ -33,8 +37,10 @@ def row(source: str, name: str) -> list[str]:
 
 
 def render() -> Iterator[str]:
-    files = (str(file.relative_to(REPOSITORY)) for file in REPOSITORY.glob("src/**/*.rs"))
-    source = "".join(with_literal_names(rust.read(file)) for file in files)
-    names = sorted(set(re.findall(r'"(ringfence_\w+)"', source)))
     yield INTRODUCTION
-    yield table(["Metric", "Type", "Labels", "Description"], (row(source, name) for name in names))
+    for title, patterns in SOURCES.items():
+        files = (str(file.relative_to(REPOSITORY)) for each in patterns for file in REPOSITORY.glob(each))
+        source = "".join(with_literal_names(rust.read(file)) for file in files)
+        names = sorted(set(re.findall(r'(?:counter|gauge|histogram)!\(\s*"(ringfence_\w+)"', source)))
+        yield f"## {title}"
+        yield table(["Metric", "Type", "Labels", "Description"], (row(source, name) for name in names))

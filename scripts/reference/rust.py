@@ -39,16 +39,21 @@ def summary(source: str, declaration: str) -> str:
     return re.sub(r"\[(`[^`]+`)\](?!\()", r"\1", " ".join(paragraph.split()))
 
 
+def body(source: str, name: str) -> str:
+    """Return the lines between the braces of a struct or an enum."""
+    return capture(rf"^(?:pub\S* )?(?:struct|enum) {name} \{{\n((?s:.*?))^\}}", source)
+
+
 def members(source: str, name: str) -> Iterator[tuple[str, str, str]]:
-    """Yield the name, type and summary of each field of a struct, or unit variant of an enum."""
-    body = capture(rf"^pub (?:struct|enum) {name} \{{\n((?s:.*?))^\}}", source)
-    for line in map(str.strip, body.splitlines()):
-        if not line or line.startswith(("//", "#[serde(default")):
+    """Yield the name, type and summary of each field or variant that serde reads."""
+    lines = re.sub(r"(?: *///.*\n)* *#\[serde\(skip\)\]\n.*\n", "", body(source, name))
+    for line in map(str.strip, lines.splitlines()):
+        if not line or line.startswith(("//", "#[default]", "#[serde(default", "#[serde(deserialize_with")):
             continue
-        member = re.fullmatch(r"(?:pub )?(\w+)(?:: (.+))?,", line)
+        member = re.fullmatch(r"(?:pub\S* )?(\w+)(?:: (.+)|\((\w+)\))?,", line)
         if not member:
             raise ValueError(f"cannot parse {line!r} in {name}")
-        yield member[1], member[2] or "", summary(body, member[1])
+        yield member[1], member[2] or member[3] or "", summary(lines, member[1])
 
 
 def constants(source: str) -> dict[str, str]:

@@ -28,7 +28,7 @@ def test_every_alert_has_a_severity_a_summary_and_its_own_runbook_section():
 def test_every_metric_and_selected_label_is_in_the_reference():
     rows = re.findall(
         r"(?m)^\| `(ringfence_\w+)` \| (\w+) \|(.*?)\|",
-        read("reference/metrics.md") + read("reference/gateway.md"),
+        read("reference/metrics.md"),
     )
     labels = {
         name + suffix: {"job", "instance", *re.findall(r"\w+", names)}
