@@ -35,8 +35,7 @@ class IntentStore:
 
     Use one store for each cluster and tenant. If a store has recorded the same command through another
     cluster, the SDK cannot tell whether this cluster replaced that one. The call then raises `Conflict` with
-    the code `store_mismatch`, and runs nothing. The same happens for a slot that release 0.1.1 recorded,
-    unless the cluster knows its operation as started.
+    the code `store_mismatch`, and runs nothing.
 
     Args:
         directory: The directory, which is created on first use. It must survive restarts.

@@ -48,8 +48,7 @@ export interface LaneId {
  * support hard links. The clients of other languages cannot read it.
  *
  * Use one store for each cluster and tenant. If a store has recorded the same command through another cluster, the call
- * throws `Conflict` with the code `store_mismatch`, and runs nothing. The same happens for a slot that release 0.1.1
- * recorded, unless the cluster knows its operation as started.
+ * throws `Conflict` with the code `store_mismatch`, and runs nothing.
  */
 export class IntentStore {
   /** The absolute path. The directory is created on first use. */
