@@ -51,7 +51,8 @@ def test_pages_named_in_code_exist():
     broken = [
         f"{file}: {path}"
         for file in files("", ".md", ".py", ".rs", ".sh", ".sql", ".toml", ".yaml", ".yml")
-        if not file.is_relative_to(REPOSITORY / "tests/fixtures")
+        # test_site.py names the pages of its own sample manual.
+        if not file.is_relative_to(REPOSITORY / "tests/fixtures") and file.name != "test_site.py"
         for path in re.findall(r"(?<!\w/)\bdocs/[\w/-]+\.\w+(?:#[\w-]+)?", file.read_text("utf-8", "replace"))
         if not resolves(REPOSITORY / "README.md", path)
     ]
