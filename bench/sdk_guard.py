@@ -22,7 +22,6 @@ from harness import REPOSITORY, Postgres, Process, reserve_port, wait_until
 from harness.api import HTTP
 from sdk_guard.library.support import JWKS, grant_for
 
-MAX_RATIO = 1.5
 # A round alternates between the routes this often, so that both see the same machine load.
 TURNS_PER_ROUND = 4
 WRITES_PER_TURN = 32
@@ -181,7 +180,6 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5, help="Rounds per comparison. Default: 5.")
     args = parser.parse_args()
     with closing(Postgres(fsync=True)) as postgres:
-        print(f"The goal is a latency of at most {MAX_RATIO} times the baseline's.\n")
         print("| Service | Per write | Baseline | Guarded | Ratio (range of rounds) |")
         print("| --- | --- | --- | --- | --- |")
         for framework in [args.only] if args.only else ["fastapi", "express"]:

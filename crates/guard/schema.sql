@@ -347,7 +347,10 @@ BEGIN
         IF past.version_floor > 0 THEN
             verdict := verdict || jsonb_build_object('version_floor', past.version_floor);
         END IF;
-        IF ringfence.claim(attempt, (verdict->>'begun')::integer, verdict, now_unix_ms) THEN
+        -- Only `enter` sets `record_deferred`.
+        IF (CASE WHEN attempt ? 'record_deferred' THEN true
+            ELSE ringfence.claim(attempt, (verdict->>'begun')::integer, verdict, now_unix_ms) END)
+        THEN
             -- The trigger function `refuse_unguarded` reads this list of resources.
             ignored := set_config('ringfence.admitted',
                 concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), of_resource), true) IS NULL;
@@ -355,6 +358,60 @@ BEGIN
         END IF;
         -- A concurrent transaction has just committed the same business key or approval. Check again, to report its outcome.
     END LOOP;
+END $$;
+
+-- Admits a write of the Python or TypeScript guard: calls `judge`, and then locks the resource under two names. The locks make a
+-- handler's read, version check and write atomic, even if there is no row to lock yet. `spelling` is the same for all IDs that may
+-- name one row, and the exact ID is the name that earlier releases lock. A `permitted` verdict has two more members:
+--   record_deferred   No record was inserted. The caller ends the write with `complete` or `abandon`, not `finish` or `free`.
+--   is_latest         No record has a version above `version`, or is a deletion. Present only if `version` is given.
+--
+-- Other transactions cannot see an uncommitted record, so a copy of the request waits for the key's lock either way. The record is
+-- needed early only to claim an external effect, or to occupy a business key or an approval in its unique index.
+CREATE FUNCTION ringfence.enter(attempt jsonb, spelling text, version bigint DEFAULT NULL) RETURNS jsonb
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    of_cluster text := attempt #>> '{grant,iss}';
+    of_tenant text := attempt #>> '{grant,tenant}';
+    of_resource text := attempt->>'resource';
+    -- Not empty if the handler of a deferred write makes another guarded write in its transaction.
+    enclosing text := coalesce(current_setting('ringfence.deferred', true), '');
+    deferral jsonb := CASE WHEN enclosing = '' AND coalesce(attempt->>'deadline_ms', attempt->>'business_key', attempt->>'approval') IS NULL
+        THEN '{"record_deferred": true}'::jsonb ELSE '{}' END;
+    verdict jsonb;
+    highest bigint;
+    ignored boolean;
+BEGIN
+    IF enclosing = concat_ws(' ', of_cluster, of_tenant, of_resource) THEN
+        RETURN ringfence.refusal('operation_in_progress', '{"left_ms": null}');
+    END IF;
+    verdict := ringfence.judge(jsonb_set(attempt, '{grant}', ringfence.expand_grant(attempt->'grant')) || deferral);
+    IF verdict->>'verdict' <> 'permitted' THEN
+        RETURN verdict;
+    END IF;
+    ignored := pg_advisory_xact_lock(hashtextextended(concat_ws(' ', 'ringfence.resource', of_tenant, spelling), 0)) IS NULL;
+    IF spelling <> of_resource THEN
+        ignored := pg_advisory_xact_lock(hashtextextended(concat_ws(' ', 'ringfence.resource', of_tenant, of_resource), 0)) IS NULL;
+    END IF;
+    IF deferral <> '{}' THEN
+        -- A commit runs the query of every open cursor `WITH HOLD`, so this one does the job of the trigger `unfinished` without a row.
+        EXECUTE 'DECLARE ringfence_unfinished NO SCROLL CURSOR WITH HOLD FOR SELECT ringfence.reject_commit()';
+        ignored := set_config('ringfence.deferred', concat_ws(' ', of_cluster, of_tenant, of_resource), true) IS NULL;
+    END IF;
+    IF version IS NULL THEN
+        RETURN verdict || deferral;
+    END IF;
+    -- This query starts after the locks are held. A deletion has no version, and sorts first.
+    SELECT changed_to INTO highest FROM ringfence.operations
+    WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND changed_fields IS NOT NULL
+    ORDER BY changed_to DESC LIMIT 1;
+    RETURN verdict || deferral || jsonb_build_object('is_latest', NOT FOUND OR coalesce(highest <= version, false));
+END $$;
+
+-- Fails the commit of a write whose record is still deferred.
+CREATE FUNCTION ringfence.reject_commit() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE 'the write to % was admitted but not finished', split_part(current_setting('ringfence.deferred'), ' ', 3) USING ERRCODE = 'RF500';
 END $$;
 
 -- Returns the verdict for an attempt whose key already has the record `known`. Returns null if the operation may start again,
@@ -649,6 +706,38 @@ BEGIN
         AND key = attempt->>'key' AND state IN ('running', 'unknown') AND begun = coalesce(times, begun)
         AND deadline_unix_ms IS NOT DISTINCT FROM coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms);
     RETURN FOUND;
+END $$;
+
+-- Inserts the finished record of a write that `enter` has deferred. The parameters are those of `finish`. Every failure is an error, so
+-- the caller can send `COMMIT` without waiting for the result.
+CREATE FUNCTION ringfence.complete(
+    attempt jsonb, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb
+) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+BEGIN
+    INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, run, lease, fence, state, status,
+        headers, body, without_answer, ended_unix_ms, changed_to, changed_fields)
+    VALUES (claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key', attempt->>'fingerprint', attempt->>'resource',
+        attempt->>'action', claims->>'sub', claims->>'lease', (claims->>'fence')::bigint, of_state, of_status, of_headers, of_body,
+        CASE WHEN of_status IS NULL THEN 'too_large' END, ringfence.now_of(attempt), made, CASE WHEN made IS NOT NULL THEN fields END);
+    RETURN ringfence.abandon();
+END $$;
+
+-- Allows the transaction of a deferred write to commit. Raises an error if a rollback has undone `enter` and released its locks.
+CREATE FUNCTION ringfence.abandon() RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    unfinished refcursor := 'ringfence_unfinished';
+BEGIN
+    -- Either the cursor or the setting proves the admission, because a handler may run `CLOSE ALL` or `RESET ALL`.
+    BEGIN
+        CLOSE unfinished;
+    EXCEPTION WHEN invalid_cursor_name THEN
+        IF coalesce(current_setting('ringfence.deferred', true), '') = '' THEN
+            RAISE 'the transaction that admitted the write has ended' USING ERRCODE = 'RF500';
+        END IF;
+    END;
+    RETURN set_config('ringfence.deferred', '', true) = '';
 END $$;
 
 -- Returns a JSON array of the fields that were changed after `version`, for the response to a write that expected that version.

@@ -346,7 +346,9 @@ BEGIN
         IF past.version_floor > 0 THEN
             verdict := verdict || jsonb_build_object('version_floor', past.version_floor);
         END IF;
-        IF ringfence.claim(attempt, (verdict->>'begun')::integer, verdict, now_unix_ms) THEN
+        IF (CASE WHEN attempt ? 'record_deferred' THEN true
+            ELSE ringfence.claim(attempt, (verdict->>'begun')::integer, verdict, now_unix_ms) END)
+        THEN
             ignored := set_config('ringfence.admitted',
                 concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), of_resource), true) IS NULL;
             RETURN verdict;
@@ -744,5 +746,75 @@ LANGUAGE sql IMMUTABLE AS $$
                 OR ((rule->>'apr')::boolean AND lower((rule->>'a') COLLATE "C")::jsonb ? lower(action COLLATE "C")))
         ORDER BY number LIMIT 1), false)
 $$;
+
+CREATE FUNCTION ringfence.enter(attempt jsonb, spelling text, version bigint DEFAULT NULL) RETURNS jsonb
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    of_cluster text := attempt #>> '{grant,iss}';
+    of_tenant text := attempt #>> '{grant,tenant}';
+    of_resource text := attempt->>'resource';
+    enclosing text := coalesce(current_setting('ringfence.deferred', true), '');
+    deferral jsonb := CASE WHEN enclosing = '' AND coalesce(attempt->>'deadline_ms', attempt->>'business_key', attempt->>'approval') IS NULL
+        THEN '{"record_deferred": true}'::jsonb ELSE '{}' END;
+    verdict jsonb;
+    highest bigint;
+    ignored boolean;
+BEGIN
+    IF enclosing = concat_ws(' ', of_cluster, of_tenant, of_resource) THEN
+        RETURN ringfence.refusal('operation_in_progress', '{"left_ms": null}');
+    END IF;
+    verdict := ringfence.judge(jsonb_set(attempt, '{grant}', ringfence.expand_grant(attempt->'grant')) || deferral);
+    IF verdict->>'verdict' <> 'permitted' THEN
+        RETURN verdict;
+    END IF;
+    ignored := pg_advisory_xact_lock(hashtextextended(concat_ws(' ', 'ringfence.resource', of_tenant, spelling), 0)) IS NULL;
+    IF spelling <> of_resource THEN
+        ignored := pg_advisory_xact_lock(hashtextextended(concat_ws(' ', 'ringfence.resource', of_tenant, of_resource), 0)) IS NULL;
+    END IF;
+    IF deferral <> '{}' THEN
+        EXECUTE 'DECLARE ringfence_unfinished NO SCROLL CURSOR WITH HOLD FOR SELECT ringfence.reject_commit()';
+        ignored := set_config('ringfence.deferred', concat_ws(' ', of_cluster, of_tenant, of_resource), true) IS NULL;
+    END IF;
+    IF version IS NULL THEN
+        RETURN verdict || deferral;
+    END IF;
+    SELECT changed_to INTO highest FROM ringfence.operations
+    WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND changed_fields IS NOT NULL
+    ORDER BY changed_to DESC LIMIT 1;
+    RETURN verdict || deferral || jsonb_build_object('is_latest', NOT FOUND OR coalesce(highest <= version, false));
+END $$;
+
+CREATE FUNCTION ringfence.reject_commit() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE 'the write to % was admitted but not finished', split_part(current_setting('ringfence.deferred'), ' ', 3) USING ERRCODE = 'RF500';
+END $$;
+
+CREATE FUNCTION ringfence.complete(
+    attempt jsonb, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb
+) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+BEGIN
+    INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, run, lease, fence, state, status,
+        headers, body, without_answer, ended_unix_ms, changed_to, changed_fields)
+    VALUES (claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key', attempt->>'fingerprint', attempt->>'resource',
+        attempt->>'action', claims->>'sub', claims->>'lease', (claims->>'fence')::bigint, of_state, of_status, of_headers, of_body,
+        CASE WHEN of_status IS NULL THEN 'too_large' END, ringfence.now_of(attempt), made, CASE WHEN made IS NOT NULL THEN fields END);
+    RETURN ringfence.abandon();
+END $$;
+
+CREATE FUNCTION ringfence.abandon() RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    unfinished refcursor := 'ringfence_unfinished';
+BEGIN
+    BEGIN
+        CLOSE unfinished;
+    EXCEPTION WHEN invalid_cursor_name THEN
+        IF coalesce(current_setting('ringfence.deferred', true), '') = '' THEN
+            RAISE 'the transaction that admitted the write has ended' USING ERRCODE = 'RF500';
+        END IF;
+    END;
+    RETURN set_config('ringfence.deferred', '', true) = '';
+END $$;
 
 INSERT INTO ringfence.migrations VALUES (10);

@@ -12,7 +12,7 @@ import pytest
 from harness import Api, Binaries, Cluster, Postgres
 
 from .examples import Example
-from .grants import by_judge, by_pass
+from .grants import by_enter, by_judge, by_pass
 from .support import Releases, migrations
 
 
@@ -79,7 +79,7 @@ def connect(migrated: str, cleanup: ExitStack) -> Callable[[], psycopg.Connectio
     return lambda: cleanup.enter_context(psycopg.connect(migrated, autocommit=True, options=options))
 
 
-@pytest.fixture(params=[by_judge, by_pass])
+@pytest.fixture(params=[by_enter, by_judge, by_pass])
 def write(request: pytest.FixtureRequest) -> Any:
     return request.param
 

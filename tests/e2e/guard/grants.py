@@ -11,6 +11,8 @@ from harness import wait_until
 
 from .support import Json, judge, value
 
+COMPLETE = "SELECT ringfence.complete(%s, 200, '[]', '', 'succeeded', NULL, NULL)"
+
 
 @dataclass(frozen=True)
 class Grant:
@@ -63,11 +65,23 @@ class Grant:
 
 
 def by_judge(database: psycopg.Connection, grant: Grant, **fields: Any) -> bool:
-    """Write as an SDK does, and return whether the write was admitted."""
+    """Write as a released SDK does, and return whether the write was admitted."""
     attempt = grant.attempt(**fields)
     with database.transaction():
         is_permitted = judge(database, attempt) == "permitted"
         return is_permitted and bool(value(database, "SELECT ringfence.finish(%s, 200)", attempt))
+
+
+def enter(database: psycopg.Connection, attempt: Json) -> Any:
+    return value(database, "SELECT ringfence.enter(%s, %s->>'resource', 1)", attempt, attempt)
+
+
+def by_enter(database: psycopg.Connection, grant: Grant, **fields: Any) -> bool:
+    attempt = grant.attempt(**fields)
+    with database.transaction():
+        verdict = enter(database, attempt)
+        ending = COMPLETE if "record_deferred" in verdict else "SELECT ringfence.finish(%s, 200)"
+        return verdict["verdict"] == "permitted" and bool(value(database, ending, attempt))
 
 
 def by_pass(database: psycopg.Connection, grant: Grant, **fields: Any) -> bool:

@@ -113,13 +113,13 @@ export function buildAttempt(credentials: Credentials, change: Change): Attempt 
       "a resource ID has 1 to 16 segments, each with 1 to 128 characters from `A-Z a-z 0-9 . _ ~ : @ + -`",
     );
   }
-  return {
-    ...credentials,
-    ...change,
+  const { resource, action, command } = change;
+  // V8 is several times slower at adding members after a spread.
+  return Object.assign({}, credentials, change, {
     businessKey:
       change.businessKey === undefined ? undefined : encodeBusinessKey([change.businessKey].flat()),
-    fingerprint: exactly(() => fingerprint({ ...change, tenant: credentials.grant.tenant })),
-  };
+    fingerprint: exactly(() => fingerprint({ tenant: credentials.grant.tenant, resource, action, command })),
+  });
 }
 
 /** Returns a copy as JSON, so that a preview reports the fingerprinted command even if the handler modifies it. */

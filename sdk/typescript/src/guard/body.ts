@@ -68,6 +68,7 @@ export async function readBytes(
   body: Exclude<RequestBody, { parsed: unknown }>,
   { maxBodyBytes = DEFAULT_MAX_BODY_BYTES }: BodyOptions,
 ): Promise<Buffer> {
+  if (body instanceof Uint8Array && body.length <= maxBodyBytes) return Buffer.from(body);
   const chunks: Uint8Array[] = [];
   let size = 0;
   const source = !body ? [] : ArrayBuffer.isView(body) ? [body] : body;

@@ -1,5 +1,6 @@
 /** Transactions and error classes of `pg`. */
 import type { ClientBase, Pool, PoolClient } from "pg";
+import { Batch, type Step } from "./batch.js";
 import { Rejection } from "./rejection.js";
 
 /** Runs `work` in a `READ COMMITTED` transaction. Resolves after the commit, or rolls back and rejects. */
@@ -29,6 +30,22 @@ const BEGIN_DEADLINE_MS = 10_000;
 
 class DeadlineExceeded extends Error {}
 
+/** Lets the work of {@link inTransaction} send the commit together with its last statements. */
+export class Commit {
+  #batch: Batch | undefined;
+
+  /** Once this is true, the transaction may have ended, and no further statement may be sent. */
+  get mayHaveRun(): boolean {
+    return this.#batch?.mayHaveEnded ?? false;
+  }
+
+  /** In a failed transaction, the first step fails, so that `COMMIT` cannot silently roll back. */
+  after(db: ClientBase, steps: Step[]): Promise<unknown> {
+    this.#batch = new Batch([...steps, ["COMMIT"]]);
+    return this.#batch.run(db);
+  }
+}
+
 /** Accepts any object that behaves like a `pg.Pool`, because applications wrap theirs. */
 export async function checkPool(pool: Pool): Promise<void> {
   const isPool = hasMethods(pool, "connect", "query") && !("connectionParameters" in pool);
@@ -49,7 +66,7 @@ function hasMethods(value: unknown, ...names: string[]): boolean {
 /** `deadlineMs` limits both the wait for a connection and the transaction. A silent connection is closed. */
 export async function inTransaction<T>(
   pool: Pool,
-  work: (db: ClientBase) => Promise<T>,
+  work: (db: ClientBase, commit: Commit) => Promise<T>,
   deadlineMs?: number,
 ): Promise<T> {
   const db = await connect(pool, deadlineMs);
@@ -70,9 +87,11 @@ export async function inTransaction<T>(
   }
 }
 
-async function commit<T>(db: ClientBase, work: (db: ClientBase) => Promise<T>): Promise<T> {
+async function commit<T>(db: ClientBase, work: (db: ClientBase, commit: Commit) => Promise<T>): Promise<T> {
   await within(BEGIN_DEADLINE_MS, db.query("BEGIN ISOLATION LEVEL READ COMMITTED"));
-  const result = await work(db);
+  const early = new Commit();
+  const result = await work(db, early);
+  if (early.mayHaveRun) return result;
   const { command } = await db.query("COMMIT");
   if (command !== "COMMIT") throw new Error("the transaction was rolled back because a statement failed");
   return result;
@@ -97,17 +116,6 @@ function within<T>(deadlineMs: number | undefined, call: Promise<T>): Promise<T>
     const timer = setTimeout(expire, deadlineMs);
     call.finally(() => clearTimeout(timer)).then(resolve, reject);
   });
-}
-
-/** Returns a statement that notes the role at a savepoint, because `SET LOCAL ROLE` outlives its release. */
-export function saveRole(savepoint: "write" | "nested"): string {
-  return `SELECT set_config('ringfence.${savepoint}_role', current_setting('role'), true)`;
-}
-
-/** Returns a statement that returns to the role that {@link saveRole} noted. */
-export function restoreRole(savepoint: "write" | "nested"): string {
-  const saved = `current_setting('ringfence.${savepoint}_role')`;
-  return `SELECT set_config('role', ${saved}, true) WHERE ${saved} NOT IN ('', current_setting('role'))`;
 }
 
 /** Evaluates an SQL expression, independently of the application's type parsers. */

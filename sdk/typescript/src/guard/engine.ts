@@ -1,8 +1,9 @@
 /** The transaction around an attempt, and the handling of its failure. */
-import type { Pool } from "pg";
+import type { ClientBase, Pool } from "pg";
 import type { Attempt } from "./attempt.js";
 import type { Report } from "./background.js";
 import {
+  type Commit,
   DEADLINE_MS,
   type Transaction,
   asRejection,
@@ -54,21 +55,23 @@ export class Engine {
   }
 
   async #execute(attempt: Attempt, handler: Handler, own?: Transaction): Promise<GuardResponse | Claimed> {
-    const transaction: Transaction = own ?? ((work) => inTransaction(this.pool, work));
     let wasConnected = own !== undefined;
     let outcome: Outcome | undefined;
+    let commit: Commit | undefined;
+    const work = async (db: ClientBase, early?: Commit) => {
+      wasConnected = true;
+      commit = early;
+      // The application's transaction function may retry.
+      outcome = undefined;
+      outcome = await new Execution(db, attempt, this, commit).run(handler);
+    };
     try {
       await this.#enterIncarnation(attempt);
-      await transaction(async (db) => {
-        wasConnected = true;
-        // The application's transaction function may retry.
-        outcome = undefined;
-        outcome = await new Execution(db, attempt, this, own !== undefined).run(handler);
-      });
+      await (own ? own((db) => work(db)) : inTransaction(this.pool, work));
       if (!outcome) throw new TypeError("`transaction` must await its argument and propagate its errors");
       if (own && !attempt.preview) await this.#confirm(attempt, outcome);
     } catch (error) {
-      const rejection = this.#classify(error, outcome !== undefined);
+      const rejection = this.#classify(error, outcome !== undefined || commit?.mayHaveRun === true);
       if (wasConnected && !attempt.preview) await this.#restoreMarks(attempt, rejection);
       throw rejection;
     }

@@ -2,10 +2,11 @@
 import type { KeyObject } from "node:crypto";
 import type { ClientBase } from "pg";
 import type { Attempt } from "./attempt.js";
-import { asRejection, evaluate, restoreRole, saveRole } from "./database.js";
+import { Batch } from "./batch.js";
+import { type Commit, asRejection, evaluate } from "./database.js";
 import type { PendingEvents } from "./fences.js";
 import type { RoutedPool } from "./pool.js";
-import { type Decision, queueReceipt, rejected } from "./receipts.js";
+import { type Decision, queueReceipt, receiptStep, rejected } from "./receipts.js";
 import type { RecentWrites } from "./recent.js";
 import { type Ending, OperationRecord, type RecordSettings, observe } from "./records.js";
 import { FinalRejection, Rejection } from "./rejection.js";
@@ -50,23 +51,26 @@ export class Execution {
   readonly #record: OperationRecord;
   readonly #session: Session;
   readonly #write: Write;
+  /** Whether the handler may also use the client of the application's helper. */
+  readonly #hasHelper: boolean;
 
   constructor(
     private readonly db: ClientBase,
     private readonly attempt: Attempt,
     private readonly services: Services,
-    /** Whether the application's helper began the transaction, so that the handler may also use its client. */
-    private readonly hasHelper: boolean,
+    /** Absent if the application's helper began the transaction. */
+    private readonly commit: Commit | undefined,
   ) {
     this.#record = new OperationRecord(db, attempt, services.settings);
+    this.#hasHelper = !commit;
     this.#session = new Session(db);
     this.#write = new Write(this.#session, attempt);
   }
 
-  /** Leaves the transaction ready to commit, unless it throws. For an effect, `handler` checks the version. */
+  /** Commits, leaves the transaction ready to commit, or throws. For an effect, `handler` checks the version. */
   async run(handler: Handler): Promise<Outcome> {
     if (this.attempt.preview) return this.#preview(handler);
-    if (this.hasHelper && this.attempt.versioned) {
+    if (this.#hasHelper && this.attempt.versioned) {
       // A transaction gets its ID with its first row lock, such as that of the helper's `FOR UPDATE`.
       this.#session.mayHaveRead = await evaluate(this.db, "txid_current_if_assigned() IS NOT NULL");
     }
@@ -76,15 +80,17 @@ export class Execution {
     // The first claim has checked the version, and has blocked the resource since.
     if (verdict.begun > 1) return this.#claim(verdict);
 
-    await this.db.query(`SAVEPOINT ringfence_write; ${saveRole("write")}`);
     try {
       await this.#checkSpellings();
       const completion = await this.#call(handler);
       if (completion.response.status >= 400) return await this.#decline(completion.response);
-      await this.db.query(restoreRole("write"));
+      if (this.#write.earlyRead || !this.#record.isDeferred) {
+        await new Batch([this.#record.roleReset()]).run(this.db);
+      }
       await this.#checkEarlyRead(completion.response);
       return await (this.attempt.effect ? this.#claim(verdict) : this.#finish(completion));
     } catch (error) {
+      if (this.commit?.mayHaveRun) throw error;
       await this.db.query("ROLLBACK TO ringfence_write");
       if (error instanceof FinalRejection) {
         return this.#finish({ state: "failed", response: encodeRejection(await this.#describe(error)) });
@@ -98,7 +104,7 @@ export class Execution {
     // Memory comes first, because an event leaves it only after the database has it.
     const refusal = this.services.pending.refusalOf(this.attempt);
     if (refusal) await this.db.query("SAVEPOINT ringfence_pending");
-    const verdict = await this.#record.judge();
+    const verdict = await this.#record.enter(["SAVEPOINT ringfence_write"]);
     if (verdict.verdict !== "permitted") return verdict;
     if (refusal && (!refusal.withdrawn || verdict.needs_approval)) {
       // Freeing the key instead would delete the record of an unknown effect.
@@ -114,8 +120,8 @@ export class Execution {
   async #call(handler: Handler): Promise<Completion> {
     const session = this.#session;
     // A read that the guard cannot see still takes a turn of the event loop, unlike a value from middleware.
-    if (this.hasHelper || this.attempt.alone) setImmediate(() => (session.mayHaveRead = true));
-    if (this.hasHelper) session.protectClient();
+    if (this.#hasHelper || this.attempt.alone) setImmediate(() => (session.mayHaveRead = true));
+    if (this.#hasHelper) session.protectClient();
     try {
       return await this.services.routed.run(session, async () => {
         const result = await handler(this.#write);
@@ -167,12 +173,19 @@ export class Execution {
 
   async #finish(completion: Completion): Promise<Outcome> {
     const { state, response, changed } = completion;
-    if (!(await this.#record.finish(completion))) {
-      throw new Error("the handler ended the transaction; remove its COMMIT or ROLLBACK");
-    }
+    const decision: Decision = { stage: "completed", state, changed, ...response };
     this.#checkFloor(response);
-    await this.#receipt({ stage: "completed", state, changed, ...response });
+    if (this.#record.isDeferred) await this.#complete(completion, decision);
+    else if (await this.#record.finish(completion)) await this.#receipt(decision);
+    else throw new Error("the handler ended the transaction; remove its COMMIT or ROLLBACK");
     return { response: withOutcome(response, "created"), stored: true };
+  }
+
+  #complete(completion: Completion, decision: Decision): Promise<unknown> {
+    const { receiptKey } = this.services.settings;
+    const steps = [this.#record.roleReset(), this.#record.completion(completion)];
+    if (receiptKey) steps.push(receiptStep(receiptKey, this.attempt, decision));
+    return this.commit ? this.commit.after(this.db, steps) : new Batch(steps).run(this.db);
   }
 
   async #decline(response: GuardResponse): Promise<Outcome> {

@@ -121,6 +121,7 @@ class GuardedRoutes {
   ): void {
     this.#checkRouter(path, options.resource);
     const endpoint = declare(joinPaths(this.prefix, path));
+    const receive = receiver(options);
     this.router[method.toLowerCase() as Lowercase<Method>](path, ...(middleware ?? []), (req, res, next) => {
       // Express 5 parses the query again at each access, which would hide the reads of `command`.
       const { query, params, headers, originalUrl: url } = req;
@@ -130,12 +131,14 @@ class GuardedRoutes {
         writable: true,
         enumerable: true,
       });
-      const body = () => receive(req, res, options);
+      const body = () => receive(req, res);
       const onBody = (decoded: unknown) => (req.body = decoded ?? (req.body as unknown));
       const hiddenParams = hiddenParameters(req, this.prefix);
-      const request = { url, headers, params, hiddenParams, query, body, onBody, response: res };
       // Error middleware may have its own response for a validation error.
-      endpoint({ ...request, rethrowsInvalid: true }, req)
+      endpoint(
+        { url, headers, params, hiddenParams, query, body, onBody, response: res, rethrowsInvalid: true },
+        req,
+      )
         .then((response) => sendResponse(res, response))
         .catch(next);
     });
@@ -157,14 +160,17 @@ class GuardedRoutes {
   }
 }
 
-/** Returns the bytes, or the result of a body parser that ran earlier. */
-async function receive(req: Request, res: Response, options: BodyOptions): Promise<RequestBody> {
-  if (!("transfer-encoding" in req.headers || Number(req.headers["content-length"]) > 0)) return undefined;
-  if (req.readableEnded) return Buffer.isBuffer(req.body) ? req.body : { parsed: req.body as unknown };
+/** The returned function reads the bytes, or takes the result of a body parser that ran earlier. */
+function receiver(options: BodyOptions): (req: Request, res: Response) => Promise<RequestBody> {
   const limit = options.maxBodyBytes ?? DEFAULT_MAX_BODY_BYTES;
-  const failure = await new Promise<unknown>((resolve) =>
-    express.raw({ type: () => true, limit })(req, res, resolve),
-  );
-  if (!failure && Buffer.isBuffer(req.body)) return req.body;
-  throw (failure as { status?: number } | undefined)?.status === 413 ? bodyTooLarge(limit) : incompleteBody();
+  const read = express.raw({ type: () => true, limit });
+  return async (req, res) => {
+    if (!("transfer-encoding" in req.headers || Number(req.headers["content-length"]) > 0)) return undefined;
+    if (req.readableEnded) return Buffer.isBuffer(req.body) ? req.body : { parsed: req.body as unknown };
+    const failure = await new Promise<unknown>((resolve) => read(req, res, resolve));
+    if (!failure && Buffer.isBuffer(req.body)) return req.body;
+    throw (failure as { status?: number } | undefined)?.status === 413
+      ? bodyTooLarge(limit)
+      : incompleteBody();
+  };
 }

@@ -42,7 +42,8 @@ export function merge(returned: HandlerResult | undefined, staged: Staged): Writ
   // Express derives an ETag from the body, which is not the resource's version.
   if (set.headers?.etag?.startsWith("W/")) delete set.headers.etag;
   return {
-    ...result,
+    version: result.version,
+    changed: result.changed,
     status: hasFailed ? status : isSent ? sent.status : (result.status ?? status),
     body: isSent ? sent.body : result.body,
     headers: { ...set.headers, ...(Object.fromEntries(given) as object) },
@@ -54,6 +55,7 @@ export function merge(returned: HandlerResult | undefined, staged: Staged): Writ
 export function addedHeaders(before: HeaderValues, after: HeaderValues): [string, string][] {
   const valuesOf = (value: HeaderValues[string]) => [value ?? []].flat().map(String);
   return Object.entries(after).flatMap(([name, value]) => {
+    if (value === before[name]) return [];
     const [old, current] = [valuesOf(before[name]), valuesOf(value)];
     const added = current.filter((item) => !old.includes(item));
     return (name === "set-cookie" || added.length === 0 ? added : current).map((item): [string, string] => [
@@ -88,7 +90,8 @@ export class HeldResponse {
   async run(handler: () => unknown): Promise<WriteResult> {
     this.release();
     const { res } = this;
-    const [status, headers] = [res.statusCode, structuredClone(res.getHeaders())];
+    const [status, headers] = [res.statusCode, res.getHeaders()];
+    for (const [name, value] of Object.entries(headers)) if (Array.isArray(value)) headers[name] = [...value];
     const chunks: Buffer[] = [];
     let sent: Staged["sent"];
     let timer: NodeJS.Timeout | undefined;
@@ -123,7 +126,9 @@ export class HeldResponse {
       if (res.headersSent) return;
       res.statusCode = status;
       for (const name of res.getHeaderNames()) if (!(name in headers)) res.removeHeader(name);
-      for (const [name, value] of Object.entries(headers)) res.setHeader(name, value!);
+      for (const [name, value] of Object.entries(headers)) {
+        if (res.getHeader(name) !== value) res.setHeader(name, value!);
+      }
     };
 
     const returned = await Promise.race([failed, (async () => await handler())()]);

@@ -3,12 +3,13 @@ import { Rejection } from "./rejection.js";
 
 /** A brace, or a string and the colon that makes it a member name. */
 const TOKEN = /[{}]|("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?/g;
+const UTF8 = new TextDecoder("utf-8", { fatal: true });
 
 /** Rejects invalid UTF-8 and duplicate members, which an approver and the service could read differently. */
 export function parseJson(bytes: Uint8Array): unknown {
   let text: string, value: unknown;
   try {
-    text = new TextDecoder("utf-8", { fatal: true }).decode(bytes);
+    text = UTF8.decode(bytes);
     value = JSON.parse(text);
   } catch {
     throw new Rejection("malformed_json", "the body is not valid JSON; send one JSON value in UTF-8");

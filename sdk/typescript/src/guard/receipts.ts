@@ -4,6 +4,7 @@ import type { ClientBase, Pool } from "pg";
 import type { Client } from "../client.js";
 import { ApiError } from "../errors.js";
 import type { Attempt } from "./attempt.js";
+import type { Step } from "./batch.js";
 import { DEADLINE_MS, inTransaction } from "./database.js";
 import type { Realm } from "./fences.js";
 import { TokenError, claimsOf, parseToken, signToken } from "./jws.js";
@@ -86,6 +87,12 @@ export async function queueReceipt(
   decision: Decision,
 ): Promise<void> {
   if (!key) return;
+  const [sql, values] = receiptStep(key, attempt, decision);
+  await db.query(sql, values);
+}
+
+/** Returns the statement of {@link queueReceipt}. */
+export function receiptStep(key: KeyObject, attempt: Subject, decision: Decision): Step {
   const { grant, expected } = attempt;
   const claims = {
     at: new Date().toISOString(),
@@ -117,10 +124,10 @@ export async function queueReceipt(
   const withNulls = Object.fromEntries(Object.entries(claims).map(([name, value]) => [name, value ?? null]));
   const body = signToken(TOKEN_TYPE, withNulls, key);
   const values = [attempt.journal ?? grant.iss, grant.tenant, TOPIC, sha256(body).slice(0, 32), body];
-  await db.query(
+  return [
     "INSERT INTO ringfence.outbox (cluster, tenant, topic, key, body) VALUES ($1, $2, $3, $4, $5)",
     values,
-  );
+  ];
 }
 
 /** Sends a batch, and returns whether there was one. */

@@ -1,5 +1,6 @@
 /** Calls of the SQL functions for one attempt. All fencing, idempotency and approval rules live in them. */
 import type { ClientBase } from "pg";
+import { Batch, type Step } from "./batch.js";
 import { evaluate } from "./database.js";
 import type { Subject } from "./receipts.js";
 import { checkRoute, storedHeaders } from "./replays.js";
@@ -8,13 +9,9 @@ import { foldSpelling } from "./spellings.js";
 import type { Permit, Verdict } from "./verdict.js";
 import type { GrantClaims } from "./verifier.js";
 
-/**
- * The locks make a handler's read, version check and write atomic, even if there is no row to lock yet. The first
- * covers all spellings of the resource. The second has its exact ID, as in the Python guard and earlier releases.
- */
-const JUDGE = `SELECT verdict::text, CASE WHEN verdict->>'verdict' = 'permitted' THEN
-    (SELECT count(pg_advisory_xact_lock(hashtextextended(name, 0))) FROM unnest($2::text[]) AS name) END
-  FROM ringfence.judge(jsonb_set($1, '{grant}', ringfence.expand_grant($1::jsonb->'grant'))) AS verdict`;
+const ENTER = "SELECT ringfence.enter($1, $2, NULL)::text AS verdict, current_setting('role') AS role";
+const COMPLETE = "SELECT ringfence.complete($1, $2, $3, $4, $5, $6, $7)";
+const FINISH = "ringfence.finish($1, $2, $3, $4, $5, $8, $9, $6, $7)";
 const RUNNING = `ARRAY(SELECT resource FROM ringfence.operations WHERE cluster = $2 AND tenant = $3
   AND resource <> $4 AND state IN ('running', 'unknown') AND deadline_unix_ms > (SELECT ringfence.now_of($1)))`;
 
@@ -50,6 +47,11 @@ export async function observeIncarnation(db: ClientBase, grant: GrantClaims): Pr
 }
 
 export class OperationRecord {
+  /** Whether `enter` has left the insert of the record to `completion`. */
+  isDeferred = false;
+  #role = "none";
+  #entered: string | undefined;
+
   constructor(
     private readonly db: ClientBase,
     private readonly attempt: Subject,
@@ -58,12 +60,22 @@ export class OperationRecord {
     private readonly permit?: Permit,
   ) {}
 
-  /** Raises the marks and checks the attempt. If it is permitted, claims its key and locks its resource. */
-  async judge(): Promise<Verdict> {
-    const { grant, resource, routeId } = this.attempt;
-    const locks = [foldSpelling(resource), resource].map((id) => `ringfence.resource ${grant.tenant} ${id}`);
-    const { rows } = await this.db.query<{ verdict: string }>(JUDGE, [this.#argument(), locks]);
-    return checkRoute(JSON.parse(rows[0]!.verdict) as Verdict, routeId);
+  /** Raises the marks and checks the attempt, then runs `next`. A permitted attempt locks its key and resource. */
+  async enter(next: Step): Promise<Verdict> {
+    const { resource, routeId } = this.attempt;
+    this.#entered = this.#argument();
+    const [row] = await new Batch([[ENTER, [this.#entered, foldSpelling(resource)]], next]).run(this.db);
+    const verdict = JSON.parse(row![0]!) as Verdict;
+    this.#role = row![1]!;
+    this.isDeferred = "record_deferred" in verdict;
+    return checkRoute(verdict, routeId);
+  }
+
+  /** Returns to the role of `enter`. A handler may have set one that cannot even name the guard's functions. */
+  roleReset(): Step {
+    return this.#role === "none"
+      ? ["SET LOCAL ROLE NONE"]
+      : ["SELECT set_config('role', $1, true)", [this.#role]];
   }
 
   /** Returns whether an external effect may still be running on another spelling of the resource. */
@@ -78,25 +90,33 @@ export class OperationRecord {
     return running.map(foldSpelling).includes(foldSpelling(resource));
   }
 
-  finish({ state, response, changed = [], reference }: Ending): Promise<boolean> {
+  /** Returns the statement that inserts a deferred record. */
+  completion(ending: Ending): Step {
+    return [COMPLETE, this.#columns(ending)];
+  }
+
+  finish(ending: Ending): Promise<boolean> {
+    return evaluate(this.db, FINISH, [...this.#columns(ending), ending.reference, this.permit?.begun]);
+  }
+
+  #columns({ state, response, changed = [] }: Ending): NonNullable<Step[1]> {
     const stored = response && response.body.length <= this.settings.maxResponseBytes ? response : undefined;
     // A request that reuses a business key gets a copy of the record, and may belong to another route.
     const route = this.attempt.businessKey === undefined ? this.attempt.routeId : undefined;
-    return evaluate(this.db, "ringfence.finish($1, $2, $3, $4, $5, $6, $7, $8, $9)", [
+    return [
       this.#argument(),
-      stored?.status,
+      stored?.status.toString(),
       JSON.stringify(stored && storedHeaders(stored, route)),
       stored?.body,
       state,
-      reference,
-      this.permit?.begun,
       new Map(response?.headers).get("ringfence-version"),
       // Even an empty list puts the record into the index that `RecentWrites` reads.
       JSON.stringify(changed),
-    ]);
+    ];
   }
 
   free(): Promise<boolean> {
+    if (this.isDeferred) return evaluate(this.db, "ringfence.abandon()");
     return evaluate(this.db, "ringfence.free($1, $2)", [this.#argument(), this.permit?.begun]);
   }
 
@@ -127,6 +147,13 @@ export class OperationRecord {
   }
 
   #argument(): string {
+    // The record must have the identity that was admitted, even if the handler has modified `write.grant`.
+    if (this.#entered) {
+      const { clock } = this.settings;
+      return clock
+        ? JSON.stringify({ ...(JSON.parse(this.#entered) as object), now_unix_ms: clock() })
+        : this.#entered;
+    }
     const { grant, approval, key, fingerprint, resource, action, preview, alone } = this.attempt;
     return JSON.stringify({
       grant,

@@ -1,7 +1,6 @@
 /** The guard's transaction as a handler sees it: it can nest transactions, but cannot end the guard's. */
 import { AsyncResource } from "node:async_hooks";
 import type { ClientBase, PoolClient, QueryResult } from "pg";
-import { restoreRole, saveRole } from "./database.js";
 import { override } from "./held.js";
 import { type Control, controlOf, endsTransaction } from "./statements.js";
 
@@ -11,6 +10,10 @@ type Callback = (error: unknown, result?: unknown) => void;
 
 const COMPARING = ["UPDATE", "DELETE", "MERGE"];
 const SAVEPOINT = "SAVEPOINT ringfence_nested";
+/** `SET LOCAL ROLE` outlives the release of its savepoint. */
+const SAVE_ROLE = "SELECT set_config('ringfence.nested_role', current_setting('role'), true)";
+const RESTORE_ROLE = `SELECT set_config('role', current_setting('ringfence.nested_role'), true)
+  WHERE current_setting('ringfence.nested_role') NOT IN ('', current_setting('role'))`;
 const ENDS_TRANSACTION =
   "the handler tried to end the guard's transaction; return to commit the write, or throw to roll it back";
 const UNSUPPORTED =
@@ -136,7 +139,7 @@ export class Session {
     this.#open.add(owner);
     if (this.#open.size > 1) return tagged("BEGIN");
     this.#isShared = false;
-    await this.db.query(`${SAVEPOINT}; ${saveRole("nested")}`).catch((error: Error) => {
+    await this.db.query(`${SAVEPOINT}; ${SAVE_ROLE}`).catch((error: Error) => {
       throw (this.#misuse ??= error);
     });
     return tagged("BEGIN");
@@ -146,7 +149,7 @@ export class Session {
     this.#open.delete(owner);
     if (this.#open.size > 0) return tagged("COMMIT");
     const queries = this.#queries;
-    await this.db.query(`RELEASE ${SAVEPOINT}; ${restoreRole("nested")}`).catch((error: Error) => {
+    await this.db.query(`RELEASE ${SAVEPOINT}; ${RESTORE_ROLE}`).catch((error: Error) => {
       // A statement of the transaction failed. Its owner can still roll back, unless others have followed.
       if (queries === this.#queries) this.#open.add(owner);
       else this.#misuse ??= error;

@@ -13,6 +13,7 @@ export function foldSpelling(resource: string): string {
 }
 
 function foldSegment(segment: string): string {
+  if (/^([a-z]+|[1-9]\d*)$/.test(segment)) return segment;
   const text = segment.replace(UUID, (uuid) => uuid.replaceAll("-", "")).replace(/(?<=\w)_(?=\d)/g, "");
   if (/^([+-]?\d+|0x[\da-f]+)$/.test(text)) return String(BigInt(text));
   if (Number.isFinite(Number(text))) return String(Number(text));

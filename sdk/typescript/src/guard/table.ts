@@ -179,7 +179,8 @@ export class RouteTable<Context = void> {
         if (credentials.approval) this.#approvals.check(route);
         const { command, identity } = await readCommand(request, context, options);
         const attempt = buildAttempt(credentials, {
-          ...pipeline.change,
+          alone: pipeline.change.alone,
+          effect: pipeline.change.effect,
           resource: resourceOf(request.params, options),
           action: options.action,
           command: identity,

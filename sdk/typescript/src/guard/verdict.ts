@@ -12,6 +12,8 @@ export interface Permit {
   deadline_unix_ms: number | null;
   needs_approval?: boolean;
   version_floor?: number;
+  /** Whether the record is still to be inserted. */
+  record_deferred?: true;
 }
 
 export interface StoredResult {

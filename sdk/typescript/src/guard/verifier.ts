@@ -1,5 +1,5 @@
 /** Checks the signature, type, cluster and tenant of tokens. The SQL functions check everything else. */
-import { type KeyObject, createHash } from "node:crypto";
+import type { KeyObject } from "node:crypto";
 import { type Token, TokenError, checkSignature, claimsOf, parseToken } from "./jws.js";
 import type { Keys } from "./keys.js";
 import { Rejection } from "./rejection.js";
@@ -43,11 +43,12 @@ const APPROVAL = {
 } as const;
 type TokenKind = typeof GRANT | typeof APPROVAL;
 
-const MAX_VERIFIED_TOKENS = 4096;
+const MAX_VERIFIED_BYTES = 2 * 1024 * 1024;
 
 export class Verifier {
-  /** The key that verified each recent token, by the token's hash. A refresh replaces all key objects. */
-  readonly #verified = new Map<string, KeyObject>();
+  /** Recent tokens, and the key that verified each. A refresh replaces all key objects. */
+  readonly #verified = new Map<string, { kind: TokenKind; keyId: string; key: KeyObject; json: string }>();
+  #verifiedBytes = 0;
 
   constructor(
     readonly keys: Keys,
@@ -63,15 +64,20 @@ export class Verifier {
   }
 
   async #verify<Claims>(kind: TokenKind, text: string): Promise<Claims> {
+    const known = this.#verified.get(text);
+    // Each request gets its own copy, because a handler can modify `write.grant`.
+    if (known?.kind === kind && (await this.keys.find(known.keyId)) === known.key)
+      return JSON.parse(known.json) as Claims;
     try {
       const token = parseToken(`ringfence-${kind.name}+jwt`, text);
       const key = await this.keys.find(token.keyId);
       if (!key) throw new TokenError("signed with an unknown key");
-      this.#checkSignature(text, token, key);
+      checkSignature(token, key);
       const claims = claimsOf(token);
       if (claims.iss !== this.keys.cluster) throw new TokenError("issued by another cluster");
       if (claims.tenant !== this.tenant) throw new TokenError("issued for another tenant");
       if (!isComplete(kind, claims)) throw new TokenError("the claims do not match the token type");
+      this.#retain(kind, text, token, key);
       return claims as Claims;
     } catch (error) {
       if (!(error instanceof TokenError)) throw error;
@@ -80,12 +86,13 @@ export class Verifier {
     }
   }
 
-  #checkSignature(text: string, token: Token, key: KeyObject): void {
-    const digest = createHash("sha256").update(text).digest("base64");
-    if (this.#verified.get(digest) === key) return;
-    checkSignature(token, key);
-    if (this.#verified.size >= MAX_VERIFIED_TOKENS) this.#verified.clear();
-    this.#verified.set(digest, key);
+  #retain(kind: TokenKind, text: string, { keyId, payload }: Token, key: KeyObject): void {
+    if (this.#verifiedBytes >= MAX_VERIFIED_BYTES) {
+      this.#verified.clear();
+      this.#verifiedBytes = 0;
+    }
+    this.#verified.set(text, { kind, keyId, key, json: payload.toString() });
+    this.#verifiedBytes += text.length;
   }
 }
 

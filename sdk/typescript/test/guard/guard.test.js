@@ -1,6 +1,7 @@
 // The suites run in one process, so that they share a PostgreSQL server.
 import { after, before, describe } from "node:test";
 import { migrate } from "ringfence/guard";
+import batches from "./suites/batches.js";
 import bodies from "./suites/bodies.js";
 import cluster from "./suites/cluster.js";
 import effects from "./suites/effects.js";
@@ -31,6 +32,7 @@ describe("guard", { timeout: 300_000 }, () => {
 
   const requests = [
     transactions,
+    batches,
     versions,
     replays,
     nesting,

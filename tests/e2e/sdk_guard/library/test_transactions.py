@@ -129,6 +129,7 @@ ESCAPES = [
     ["ROLLBACK; BEGIN", "{insert}", "COMMIT"],
     ["ROLLBACK AND CHAIN", "{insert}", "COMMIT"],
     ["COMMIT; {insert}"],
+    ["CLOSE ALL", "COMMIT"],
     ["SELECT 1 / 0", "END; {insert}"],
 ]
 
@@ -224,6 +225,41 @@ async def test_handler_cannot_end_the_transaction(app, name, stored, end, alread
     with pytest.raises(Exception, match=r"leave the commit|forbidden within|closed transaction"):
         await app.put(request_for(name), end_and_write)
     assert not stored()
+
+
+async def test_handler_that_closes_all_cursors_can_write_but_not_commit(app, name, stored):
+    async def close_and_commit():
+        await app.sql("CLOSE ALL")
+        await app.sql("SELECT 1")
+        await resolved(app.db.commit())
+
+    with pytest.raises(Exception, match=r"leave the commit|forbidden within"):
+        await app.put(request_for(name), close_and_commit)
+    assert not stored()
+    await resolved(app.db.rollback())
+    assert (outcome(await app.put(request_for(name), lambda: app.sql("CLOSE ALL"))), stored()) == (
+        "created",
+        True,
+    )
+
+
+@pytest.mark.parametrize("app", ["psycopg", "async-psycopg", "connection"], indirect=True)
+async def test_write_takes_five_round_trips_and_updates_no_record(app, name, tmp_path):
+    """They are BEGIN, the admission, the handler's statement, the record and COMMIT."""
+    driver = app.db if hasattr(app.db, "pgconn") else app.db.connection.driver_connection
+    await app.put(request_for(f"{name}-first"))
+    with (tmp_path / "trace").open("w") as trace:
+        driver.pgconn.trace(trace.fileno())
+        assert outcome(await app.put(request_for(name))) == "created"
+        driver.pgconn.untrace()
+    assert (tmp_path / "trace").read_text().count("ReadyForQuery") == 5
+
+    async def find_no_record():
+        assert not (
+            await app.sql(f"SELECT 1 FROM ringfence.operations WHERE resource = 'item/{name}-last'")
+        ).rowcount
+
+    assert outcome(await app.put(request_for(f"{name}-last"), find_no_record)) == "created"
 
 
 async def test_lost_connection_is_an_uncertain_outcome(app, name, stored):

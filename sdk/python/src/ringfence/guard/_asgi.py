@@ -11,7 +11,7 @@ from starlette import requests, responses
 from starlette.applications import Starlette
 from starlette.background import BackgroundTasks
 from starlette.concurrency import run_in_threadpool
-from starlette.datastructures import UploadFile
+from starlette.datastructures import Headers, UploadFile
 from starlette.middleware import Middleware
 from starlette.routing import Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -39,7 +39,7 @@ Check = Callable[[Endpoint, Any, Scope], Awaitable[None]]
 
 
 async def read_request(request: requests.Request, form: bool) -> Request:
-    headers = {name: ", ".join(request.headers.getlist(name)) for name in request.headers}
+    headers = _joined(request.headers)
     result = Request(
         request.method, request.scope["path"], headers, request.path_params, b"", request.query_params
     )
@@ -51,6 +51,10 @@ async def read_request(request: requests.Request, form: bool) -> Request:
     elif not form:
         result.body = await request.body()
     return result
+
+
+def _joined(headers: Headers) -> dict[str, str]:
+    return {name: ", ".join(values) for name, values in form_of(headers.items()).items()}
 
 
 async def _form_value(value: str | UploadFile) -> Any:
@@ -66,14 +70,17 @@ def from_native(response: Any) -> Response:
         response = responses.JSONResponse(*split_status(response))
     if not hasattr(response, "body"):
         require_complete(response.status_code)
-    headers = {name: ", ".join(response.headers.getlist(name)) for name in response.headers}
+    headers = _joined(response.headers)
     return Response(response.status_code, headers, bytes(getattr(response, "body", b"")), response)
 
 
 def to_native(response: Response) -> responses.Response:
     native: responses.Response = response.native or responses.Response(response.body, response.status)
-    for name, value in response.headers.items():
-        native.headers.setdefault(name, value)
+    present = dict(native.raw_headers)
+    pairs = (
+        (name.lower().encode("latin-1"), value.encode("latin-1")) for name, value in response.headers.items()
+    )
+    native.raw_headers.extend(pair for pair in pairs if pair[0] not in present)
     if response.headers.get("ringfence-outcome") != "created":
         # Otherwise FastAPI would run the tasks of a handler that was rolled back.
         native.background = BackgroundTasks()

@@ -192,7 +192,10 @@ class Command:
             "cookies": {} if "cookie" in ignored_headers else _map_text(declared.cookies, Secret),
             "members": self._members,
         }
-        sections = {k: _mark_secrets(self._without_ignored(v), declared.secrets) for k, v in sections.items()}
+        sections = {
+            k: _mark_secrets(self._without_ignored(v), declared.secrets) if v else {}
+            for k, v in sections.items()
+        }
         sections["headers"] |= self._command_headers()
         nulls = [path for path in declared.nulls if path[0] not in route.ignore and self._has_member(path[0])]
         return sections | {"nulls": nulls, "content": self._content}

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from ..errors import ConfigurationError
 
-_KEYWORD = re.compile(r"\b(abort|commit|end|prepare|rollback)\b", re.IGNORECASE)
+_KEYWORD = re.compile(r"\b(abort|close|commit|end|prepare|rollback)\b", re.IGNORECASE)
 _ENDING = re.compile(r"(abort|commit|end|prepare transaction|rollback(?!( work| transaction)? to ))\b")
 _TOKEN = re.compile(
     r"""--[^\r\n]* | /\*
@@ -32,6 +32,8 @@ class Confinement:
         """Whether the handler, or the ORM on its behalf, has run a query under the resource's lock."""
         self.ended = False
         """Whether the handler has ended the transaction, or tried to. Its write can then only fail."""
+        self.closed_cursors = False
+        """Whether the handler has run `CLOSE ALL`, which also closes the cursor that rejects a commit."""
 
     def check(self, query: str, is_idle: bool) -> None:
         """Raise if a statement of `query` would run after the end of the transaction.
@@ -46,6 +48,9 @@ class Confinement:
             if self.ended:
                 raise transaction_ended()
             self.ended = bool(_ENDING.match(statement))
+            self.closed_cursors |= statement == "close all"
+            if self.closed_cursors and self.ended and not statement.startswith(("abort", "rollback")):
+                raise transaction_ended()
 
 
 def _statements(query: str) -> Iterator[str]:

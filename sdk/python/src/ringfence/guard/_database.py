@@ -7,8 +7,8 @@ import asyncio
 import inspect
 import json
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import Any, TypeVar
 
 from ._confinement import Confinement
@@ -31,15 +31,20 @@ async def resolved(value: Any) -> Any:
     return await value if inspect.isawaitable(value) else value
 
 
-@asynccontextmanager
-async def entered(context: Any) -> AsyncIterator[Any]:
-    """Enter a synchronous or asynchronous context manager."""
-    if hasattr(context, "__aenter__"):
-        async with context as value:
-            yield value
-    else:
-        with context as value:
-            yield value
+def entered(context: Any) -> AbstractAsyncContextManager[Any]:
+    """Adapt a synchronous or asynchronous context manager to `async with`."""
+    return context if hasattr(context, "__aenter__") else _Synchronous(context)
+
+
+class _Synchronous:
+    def __init__(self, context: Any) -> None:
+        self._context = context
+
+    async def __aenter__(self) -> Any:
+        return self._context.__enter__()
+
+    async def __aexit__(self, *error: object) -> Any:
+        return self._context.__exit__(*error)
 
 
 class Database(ABC):

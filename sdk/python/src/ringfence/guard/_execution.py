@@ -28,14 +28,10 @@ from ._write import Write
 
 T = TypeVar("T")
 
-# The locks make a handler's read, version check and write atomic, even if there is no row to lock yet. The
-# first covers every spelling of the resource, and the second is the one that earlier releases take.
-_JUDGE = """
-    SELECT verdict::text, CASE WHEN verdict->>'verdict' = 'permitted' THEN
-        ARRAY[pg_advisory_xact_lock(hashtextextended(%s, 0)) IS NULL,
-            pg_advisory_xact_lock(hashtextextended(%s, 0)) IS NULL] END
-    FROM CAST(%s AS jsonb) AS attempt,
-        ringfence.judge(jsonb_set(attempt, '{grant}', ringfence.expand_grant(attempt->'grant'))) AS verdict"""
+_ENTER = "SELECT ringfence.enter(CAST(%s AS jsonb), CAST(%s AS text), CAST(%s AS bigint))::text"
+_COMPLETE = """
+    SELECT ringfence.complete(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
+        'succeeded', CAST(%s AS bigint), CAST(%s AS jsonb))"""
 _FINISH = """
     SELECT ringfence.finish(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
         CAST(%s AS text), CAST(%s AS text), CAST(%s AS integer), CAST(%s AS bigint), CAST(%s AS jsonb))"""
@@ -88,12 +84,15 @@ async def finish(
     fields: list[str] | None = None,
 ) -> bool:
     """Store an outcome. Return false if the record is gone, has ended or belongs to a later claim."""
-    stored: tuple[object, ...] = (None, None, None)
-    if response and len(response.body) <= _MAX_STORED_BODY_BYTES:
-        stored = (response.status, stored_headers(response, document.get("route")), response.body)
     # Even an empty list of fields puts the record into the index that `RecentWrites` reads.
     ending = (state, reference, document.get("begun"), version, fields or [])
-    return bool(await db.value(_FINISH, document, *stored, *ending))
+    return bool(await db.value(_FINISH, document, *_stored(document, response), *ending))
+
+
+def _stored(document: Json, response: Response | None) -> tuple[object, ...]:
+    if not response or len(response.body) > _MAX_STORED_BODY_BYTES:
+        return None, None, None
+    return response.status, stored_headers(response, document.get("route")), response.body
 
 
 class Execution:
@@ -194,9 +193,10 @@ class Execution:
 
     async def _admit(self, db: Database) -> Response | None:
         """Claim the idempotency key, or return the stored response of an earlier write."""
-        tenant, resource = self._attempt.grant["tenant"], self._attempt.resource
-        locks = (f"ringfence.resource {tenant} {name}" for name in (fold(resource), resource))
-        verdict = json.loads(await db.value(_JUDGE, *locks, self._document))
+        # An effect's handler runs in a later transaction, for which `is_latest` would be out of date.
+        expected = None if self._attempt.route.effect else self._attempt.expected
+        version = min(expected.versions, default=0) if expected else None
+        verdict = json.loads(await db.value(_ENTER, self._document, fold(self._attempt.resource), version))
         if verdict.get("error") == "fingerprint_conflict" and await self._attempt.match_record(db):
             self._document["fingerprint"] = self._attempt.fingerprint
             return await self._admit(db)
@@ -237,7 +237,10 @@ class Execution:
         return with_outcome(response, "created")
 
     async def _handle(self) -> Response:
-        self._write._missable_version = await self._services.recent.missable_version(self._db, self._attempt)
+        assert self._verdict
+        if not self._verdict.get("is_latest"):
+            recent = self._services.recent
+            self._write._missable_version = await recent.missable_version(self._db, self._attempt)
         try:
             async with entered(self._db.confined(self._write._confinement)):
                 # Dependencies and middleware have run before the lock, so their reads may be out of date.
@@ -252,12 +255,14 @@ class Execution:
         return Response(status, response.headers | headers, response.body)
 
     async def _finish(self, response: Response, fields: list[str]) -> None:
-        if not await finish(
-            self._db, self._document, "succeeded", response, None, self._write.version, fields
-        ):
+        assert self._verdict
+        db, document, version = self._db, self._document, self._write.version
+        if self._verdict.get("record_deferred"):
+            await db.value(_COMPLETE, document, *_stored(document, response), version, fields)
+        elif not await finish(db, document, "succeeded", response, None, version, fields):
             raise transaction_ended()
         await self._add_receipt(
-            self._db, "completed", changed_fields=fields, **result_fields(response, "succeeded")
+            db, "completed", changed_fields=fields, **result_fields(response, "succeeded")
         )
 
     async def _after_failure(self, error: Exception) -> None:

@@ -31,15 +31,28 @@ def dependants(root: Any) -> Iterator[Any]:
             yield from dependants(each)
 
 
-def takes_form(root: Any) -> bool:
-    fields = (field for each in dependants(root) for field in each.body_params)
-    return any(isinstance(field.field_info, fastapi.params.Form) for field in fields)
+class Inputs:
+    """The parts of a path operation's declaration that are the same for every request."""
+
+    def __init__(self, root: Any) -> None:
+        self.tree = list(dependants(root))
+        body = [field for each in self.tree for field in each.body_params]
+        self.takes_form = any(isinstance(field.field_info, fastapi.params.Form) for field in body)
+        self.has_named = any(
+            each.query_params or each.header_params or each.cookie_params for each in self.tree
+        )
+        self.body_secrets: set[str] = set()
+        for field in body:
+            annotation = field.field_info.annotation
+            self.body_secrets.update([field.alias] if is_secret(annotation) else secret_names(annotation))
 
 
-async def read_request(native: fastapi.Request, root: Any, arguments: Json, form: bool) -> Request:
-    request, tree = await _asgi.read_request(native, form), list(dependants(root))
-    request.declared = _declared(native, tree)
-    request.params = _typed_params(native, tree)
+async def read_request(native: fastapi.Request, inputs: Inputs, arguments: Json, form: bool) -> Request:
+    request, tree, root = await _asgi.read_request(native, form), inputs.tree, inputs.tree[0]
+    if inputs.has_named:
+        request.declared = _declared(native, tree)
+    request.declared.secrets |= inputs.body_secrets
+    request.params = _typed_params(native, tree, arguments)
     # If a dependency reads a part of the body, only the body as sent covers all of it.
     if root.body_params and not form and not any(each.body_params for each in tree[1:]):
         values, first = (
@@ -55,14 +68,15 @@ async def read_request(native: fastapi.Request, root: Any, arguments: Json, form
     return request
 
 
-def _typed_params(native: fastapi.Request, tree: list[Any]) -> Json:
+def _typed_params(native: fastapi.Request, tree: list[Any], arguments: Json) -> Json:
     """Validate the path parameters, so that `/items/07` and `/items/7` are one resource."""
     typed: Json = {}
     for each in reversed(tree):
         # FastAPI takes a parameter that only a router's prefix supplies for a query parameter at first.
         for field in (*each.path_params, *each.query_params):
             if field.alias in native.path_params:
-                values, _ = request_params_to_args([field], native.path_params)
+                is_validated = each is tree[0] and any(field is own for own in each.path_params)
+                values = arguments if is_validated else request_params_to_args([field], native.path_params)[0]
                 if field.name in values and (
                     field.alias not in typed or values[field.name] != native.path_params[field.alias]
                 ):
@@ -77,9 +91,6 @@ def _declared(native: fastapi.Request, tree: list[Any]) -> Declared:
         declared.headers |= _names(each.header_params, native.headers, declared.secrets, is_header=True)
         cookies = _names(each.cookie_params, native.cookies, declared.secrets)
         declared.cookies |= {name: value for name, value in native.cookies.items() if name in cookies}
-        for field in each.body_params:
-            annotation = field.field_info.annotation
-            declared.secrets.update([field.alias] if is_secret(annotation) else secret_names(annotation))
     declared.headers = {name for name in declared.headers if not _TRANSPORT_HEADERS.fullmatch(name)}
     declared.secrets |= set(filter(_CREDENTIAL_HEADERS.search, declared.headers))
     declared.caller = {*declared.headers, *declared.cookies} - set(_effective_names(native, tree[0]))

@@ -1,7 +1,6 @@
 """Offline verification of grants and approval statements. See docs/reference/grant.md."""
 
 import base64
-import hashlib
 import json
 import math
 import threading
@@ -21,7 +20,7 @@ GRANT = "ringfence-grant+jwt"
 APPROVAL = "ringfence-approval+jwt"
 REFETCH_INTERVAL_S = 5
 _MAX_TOKEN_BYTES = 256 * 1024
-_MAX_VERIFIED_TOKENS = 4096
+_MAX_VERIFIED_BYTES = 2 * 1024 * 1024
 
 
 def encode(data: bytes) -> str:
@@ -48,8 +47,9 @@ class Keys:
         self._fetch = fetch
         # Only one header is valid per key and type, so nothing is parsed before the signature is verified.
         self._by_header: dict[tuple[str, str], Ed25519PublicKey] = {}
-        # The key that verified each recent token, by the token's hash. A refresh replaces all key objects.
-        self._verified: dict[bytes, Ed25519PublicKey] = {}
+        # The claims of recent tokens, and the key that verified each. A refresh replaces all key objects.
+        self._verified: dict[str, tuple[Ed25519PublicKey, Json]] = {}
+        self._verified_bytes = 0
         self._lock = threading.Lock()
         self._refetched_at = -math.inf
 
@@ -100,24 +100,26 @@ class Keys:
     def _claims(self, kind: str, token: str) -> Json:
         if len(token) > _MAX_TOKEN_BYTES or token.count(".") != 2:
             raise ValueError("the token is malformed; send exactly one, unmodified")
-        header, payload, _ = token.split(".")
+        header = token.partition(".")[0]
         if not (key := self._by_header.get((kind, header))):
             raise ValueError("unknown key or wrong token type; use the cluster that this service trusts")
-        self._check_signature(key, token)
-        claims: Json = json.loads(decode(payload))
+        claims = self._signed_claims(key, token)
         if (claims.get("iss"), claims.get("tenant")) != (self.cluster, self.tenant):
             raise ValueError("issued by another cluster or for another tenant; use this service's")
         return claims
 
-    def _check_signature(self, key: Ed25519PublicKey, token: str) -> None:
-        digest = hashlib.sha256(token.encode()).digest()
-        if self._verified.get(digest) is key:
-            return
+    def _signed_claims(self, key: Ed25519PublicKey, token: str) -> Json:
+        """Requests share the result, so it must not be modified."""
+        if (known := self._verified.get(token)) and known[0] is key:
+            return known[1]
         signed, _, signature = token.rpartition(".")
         try:
             key.verify(decode(signature), signed.encode())
         except InvalidSignature:
             raise ValueError("the signature is wrong; send the token unmodified") from None
-        if len(self._verified) >= _MAX_VERIFIED_TOKENS:
-            self._verified.clear()
-        self._verified[digest] = key
+        claims: Json = json.loads(decode(signed.partition(".")[2]))
+        if self._verified_bytes >= _MAX_VERIFIED_BYTES:
+            self._verified, self._verified_bytes = {}, 0
+        self._verified[token] = (key, claims)
+        self._verified_bytes += len(token)
+        return claims

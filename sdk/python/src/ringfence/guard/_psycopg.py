@@ -18,10 +18,12 @@ _CONFINEMENT = "x_ringfence_confinement"
 
 
 def is_idle(connection: Any) -> bool:
-    return bool(connection.info.transaction_status == TransactionStatus.IDLE)
+    return bool(connection.pgconn.transaction_status == TransactionStatus.IDLE)
 
 
 def text_of(query: Any, connection: Any) -> str:
+    if type(query) is str:
+        return query
     if isinstance(query, sql.Composable):
         return query.as_string(connection)
     if isinstance(query, bytes):

@@ -12,6 +12,8 @@ from pydantic_core import to_jsonable_python
 from ._command import Secret
 from ._rejection import Json
 
+_SCALARS = (str, int, bool, type(None))
+
 
 def to_command(value: Any, partial: bool) -> Any:
     """Convert to JSON. With `partial`, omit unset fields, which a PATCH does not treat like their defaults.
@@ -19,6 +21,8 @@ def to_command(value: Any, partial: bool) -> Any:
     `model_dump` would mask secrets and drop excluded fields, giving different writes one fingerprint.
     It also orders sets differently in each process.
     """
+    if type(value) in _SCALARS:
+        return value
     if isinstance(value, RootModel):
         return to_command(value.root, partial)
     if hasattr(value, "get_secret_value"):
@@ -32,11 +36,13 @@ def to_command(value: Any, partial: bool) -> Any:
         return sorted((to_command(item, partial) for item in value), key=repr)
     if isinstance(value, list | tuple | deque):
         return [to_command(item, partial) for item in value]
-    return value if type(value) is str else to_jsonable_python(value)
+    return to_jsonable_python(value)
 
 
 def explicit_nulls(value: Any, path: tuple[str | int, ...] = ()) -> Iterator[list[str | int]]:
     """Yield the path of each `null` that only `model_fields_set` tells from an absent field."""
+    if type(value) in _SCALARS:
+        return
     if isinstance(value, RootModel):
         yield from explicit_nulls(value.root, path)
     elif isinstance(value, list | tuple | deque):

@@ -10,6 +10,7 @@ from ._rejection import Json, Rejection
 from ._spellings import fold
 
 ROUTE_HEADER = "ringfence-route"
+_PREFIX = re.compile("|api|v[0-9]+")
 # Other headers, such as cookies, apply only to the first request.
 _STORED_HEADERS = {
     "cache-control",
@@ -42,7 +43,7 @@ def route_digest(request: Request) -> str | None:
 
 def _segments(path: str) -> list[str]:
     decoded = unquote_to_bytes(path.encode(errors="replace")).lower().decode(errors="replace")
-    return [each for each in decoded.split("/") if not re.fullmatch("|api|v[0-9]+", each)]
+    return [each for each in decoded.split("/") if not _PREFIX.fullmatch(each)]
 
 
 def stored_headers(response: Response, route: str | None) -> list[tuple[str, str]]:

@@ -1,5 +1,6 @@
 """The declaration of a guarded route."""
 
+import functools
 import re
 import string
 from collections.abc import Callable, Sequence
@@ -88,10 +89,15 @@ class Route:
 
 def placeholders(route: Route) -> set[str]:
     """Return the names in the route's resource."""
+    return set(_names_in(route.resource))
+
+
+@functools.lru_cache(1024)
+def _names_in(resource: str) -> set[str]:
     try:
-        fields = [name for _, name, _, _ in string.Formatter().parse(route.resource) if name is not None]
+        fields = [name for _, name, _, _ in string.Formatter().parse(resource) if name is not None]
     except ValueError as error:
-        raise ConfigurationError(f"invalid resource {route.resource!r}: {error}; use `note/{{id}}`") from None
+        raise ConfigurationError(f"invalid resource {resource!r}: {error}; use `note/{{id}}`") from None
     return {re.split(r"[.\[]", name)[0] for name in fields}
 
 

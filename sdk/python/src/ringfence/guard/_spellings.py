@@ -11,6 +11,7 @@ _USUAL_UUID = re.compile(r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}")
 # Escaped white space and braces, which PostgreSQL ignores around a number or a UUID.
 _PADDING = re.compile(r"~(20|0[9a-d]|7[bd])")
 _LEADING_ZEROS = re.compile(r"(?<![0-9])\+?0*(?=[0-9])")
+_FOLDED = re.compile(r"[a-z]+|[1-9][0-9]*")
 _DECIMAL = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)(e[+-]?[0-9]{1,2})?")
 _PREFIXED = re.compile(r"[+-]?0(x[0-9a-f]{1,32}|o[0-7]{1,64}|b[01]{1,128})")
 
@@ -21,6 +22,8 @@ def fold(resource: str) -> str:
 
 
 def _fold_segment(segment: str) -> str:
+    if _FOLDED.fullmatch(segment):
+        return segment
     text = re.sub(r"(?<=\w)_(?=[0-9])", "", _UUID.sub(lambda uuid: uuid[1].replace("-", ""), segment))
     if _PREFIXED.fullmatch(text):
         return str(int(text, 0))

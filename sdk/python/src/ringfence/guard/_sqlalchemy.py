@@ -36,12 +36,16 @@ class SqlAlchemy(Database):
         def check(_connection: object, _cursor: object, query: str, *_: object) -> None:
             idle = is_idle(driver) if hasattr(driver, "pgconn") else not driver.is_in_transaction()
             confinement.check(text_of(query, driver), idle)
+            if confinement.closed_cursors:
+                event.listen(connection, "commit", _reject_commit)
 
         event.listen(connection, "before_cursor_execute", check)
         try:
             yield
         finally:
             event.remove(connection, "before_cursor_execute", check)
+            if confinement.closed_cursors and event.contains(connection, "commit", _reject_commit):
+                event.remove(connection, "commit", _reject_commit)
 
     async def reload(self) -> None:
         await self._sync(_reload)
@@ -67,6 +71,12 @@ class SqlAlchemy(Database):
     async def _sync(self, call: Callable[[Any], T]) -> T:
         result: T = await self.native.run_sync(call) if self.is_async else call(self.native)
         return result
+
+
+def _reject_commit(connection: Connection) -> None:
+    """Make the server fail the commit. An exception here would leave its transaction open."""
+    declaration = "DECLARE ringfence_unfinished CURSOR WITH HOLD FOR SELECT ringfence.reject_commit()"
+    connection.connection.cursor().execute(declaration)
 
 
 def _connection(db: Session | Connection) -> Connection:

@@ -48,13 +48,19 @@ def guarded(
 
     def decorate(handler: Callable[..., Any]) -> Callable[..., Any]:
         write_name, signature = _public_signature(handler)
+        is_async = inspect.iscoroutinefunction(handler)
+        inputs: _fastapi_inputs.Inputs | None = None
 
         @functools.wraps(handler)
         async def endpoint(**arguments: Any) -> fastapi.Response:
+            nonlocal inputs
             exchange: _Exchange = arguments.pop(write_name)
             db, dependant = _fastapi_database.find_database(arguments), exchange.route.dependant
-            route = form_route if _fastapi_inputs.takes_form(dependant) else plain_route
-            request = await _fastapi_inputs.read_request(exchange.request, dependant, arguments, route.form)
+            # A function can serve several routes, each with its own dependencies.
+            if not (own := inputs) or own.tree[0] is not dependant:
+                own = inputs = _fastapi_inputs.Inputs(dependant)
+            route = form_route if own.takes_form else plain_route
+            request = await _fastapi_inputs.read_request(exchange.request, own, arguments, route.form)
 
             async def call(write: Write) -> Response:
                 return await exchange.serialize(await resolved(handler(**arguments, **{write_name: write})))
@@ -63,7 +69,7 @@ def guarded(
                 return guard.execute(db, route, request, lambda write: run_blocking(call(write)))
 
             earlier_headers = list(exchange.injected.headers.raw)
-            if inspect.iscoroutinefunction(handler):
+            if is_async:
                 response = await guard.execute_async(db, route, request, call)
             else:
                 response = await run_in_threadpool(execute)
