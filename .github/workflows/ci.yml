@@ -42,7 +42,7 @@ jobs:
         # The packages need the glibc that they were built with, so this is older than the runner above.
         runner: [ubuntu-22.04, ubuntu-22.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
         with:
