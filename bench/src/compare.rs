@@ -32,6 +32,8 @@ const MAX_IDLE_WAIT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct BenchConfig {
     pub(crate) program: PathBuf,
+    /// How that program was built.
+    pub(crate) build: String,
     /// Another build of ringfence to compare with.
     pub(crate) against: Option<PathBuf>,
     pub(crate) peers: Vec<Peer>,
@@ -79,13 +81,11 @@ pub(crate) async fn compare(plan: &Plan, place: &BenchConfig) -> Result<PathBuf>
             results.guarded.push((connections, guard::on_postgres(connections).await));
         }
     }
-    for crate::goals::GoalResult { what, asked, seen, reached } in crate::goals::evaluate(&results) {
-        print_progress(&format!("{what}: {seen} (goal: {asked}; met: {reached})"));
-    }
+
     let day = time::OffsetDateTime::now_utc().date().to_string();
     report::write(
         &place.out,
-        &RunMetadata { day, passes: plan.passes, window: plan.window, machine },
+        &RunMetadata { day, build: place.build.clone(), passes: plan.passes, window: plan.window, machine },
         &results,
     )
 }

@@ -7,9 +7,9 @@ mod compare;
 mod cpu;
 mod delay;
 mod failover;
-mod goals;
 mod soak;
 mod statistics;
+mod summary;
 /// Guard overhead benchmark, which needs no cluster.
 use ringfence_testkit::guard_cost as guard;
 mod load;
@@ -49,11 +49,13 @@ enum Command {
     /// Start every system on loopback, measure each load and write a report. Install the other systems with
     /// `bench/peers`.
     Compare {
-        /// Run only the loads that have goals, for 1 s each, and failover.
+        /// Measure only the rows of the README, within ten minutes.
         #[arg(long)]
         quick: bool,
         /// Comma-separated systems to compare with. `shared` is ringfence with all clients on one connection.
+        /// With --quick, the default is etcd and ZooKeeper.
         #[arg(long, value_delimiter = ',', default_value = "shared,etcd,zookeeper,postgresql,redis")]
+        #[arg(default_value_if("quick", "true", "etcd,zookeeper"))]
         peers: Vec<Peer>,
         /// Comma-separated benchmarks to run. Default: all.
         #[arg(long, value_delimiter = ',')]
@@ -77,6 +79,9 @@ enum Command {
         /// Path of the `ringfence` binary. Default: next to this executable.
         #[arg(long)]
         program: Option<PathBuf>,
+        /// How that binary was built, for the report. Default: the name of its directory, which is Cargo's profile.
+        #[arg(long)]
+        build: Option<String>,
         /// Directory for the report.
         #[arg(long, default_value = "bench/results")]
         out: PathBuf,
@@ -106,8 +111,20 @@ async fn main() -> ExitCode {
 }
 
 async fn run(command: Command) -> Result<()> {
-    let Command::Compare { quick, peers, only, loads, seconds, rounds, against, alone, program, out, data } =
-        command;
+    let Command::Compare {
+        quick,
+        peers,
+        only,
+        loads,
+        seconds,
+        rounds,
+        against,
+        alone,
+        program,
+        build,
+        out,
+        data,
+    } = command;
     let peers = if alone { Vec::new() } else { peers };
     let plan = if quick { Plan::quick() } else { Plan::full() };
     let plan = if only.is_empty() { plan } else { plan.only(&only) };
@@ -117,8 +134,10 @@ async fn run(command: Command) -> Result<()> {
     // PostgreSQL may run as another user, which needs access to its data directory.
     std::fs::set_permissions(data.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
     let against = against.map(|path| find(Some(path))).transpose()?;
-    let place =
-        BenchConfig { program: find(program)?, against, peers, directory: data.path().to_owned(), out };
+    let program = find(program)?;
+    let profile = program.parent().and_then(|directory| directory.file_name()).unwrap_or_default();
+    let build = build.unwrap_or_else(|| format!("`{}`", profile.display()));
+    let place = BenchConfig { program, build, against, peers, directory: data.path().to_owned(), out };
     let mut terminated = signal(SignalKind::terminate())?;
     let report = tokio::select! {
         report = compare::compare(&plan, &place) => report?,

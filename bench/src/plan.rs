@@ -1,6 +1,7 @@
 //! Selection and duration of the benchmarks.
 use crate::{
     results::{Load, Placement},
+    summary,
     systems::Workload,
 };
 use std::time::Duration;
@@ -75,22 +76,10 @@ impl Plan {
         }
     }
 
-    /// Selects the loads that have goals, and failover.
+    /// Selects the rows of the README, which take about ten minutes with etcd and ZooKeeper.
     pub(crate) fn quick() -> Self {
-        let has_goal = |load: &Load| match load.work {
-            Workload::Cycle => load.clients == 64,
-            Workload::HandOff | Workload::Owner | Workload::Renew { .. } | Workload::RenewUnsigned { .. } => {
-                true
-            }
-            Workload::CycleOfNewLease
-            | Workload::RenewTogether { .. }
-            | Workload::Verify
-            | Workload::Operation
-            | Workload::Failover => false,
-        };
-        let loads = Self::full().loads.into_iter();
-        let loads = loads.filter(|load| load.placement == Placement::Spread && has_goal(load)).collect();
-        Self { loads, rounds: 3, window: Duration::from_secs(1), kills: 3, ..Self::empty() }
+        let loads = summary::LOADS.map(|(_, work, clients)| summary::spread(work, clients)).into();
+        Self { loads, rounds: 3, passes: 5, window: Duration::from_secs(1), kills: 3, ..Self::empty() }
     }
 
     /// Selects the given loads, each measured for `window` in every round.

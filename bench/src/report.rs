@@ -1,6 +1,5 @@
 //! Writes the Markdown report and its throughput and latency plots.
 use crate::{
-    goals,
     guard::{Cost, PostgresCosts},
     load::Sample,
     machine::Machine,
@@ -10,6 +9,7 @@ use crate::{
     soak::SoakResult,
     stages::STAGES,
     statistics::Spread,
+    summary,
     systems::{RINGFENCE, Workload},
 };
 use anyhow::Result;
@@ -25,6 +25,8 @@ use std::{
 pub(crate) struct RunMetadata {
     /// Date of the run, such as `2026-01-31`.
     pub(crate) day: String,
+    /// How the measured program was built.
+    pub(crate) build: String,
     pub(crate) passes: usize,
     pub(crate) window: Duration,
     pub(crate) machine: Machine,
@@ -43,8 +45,11 @@ pub(crate) fn write(directory: &Path, terms: &RunMetadata, results: &Results) ->
 
 fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error> {
     let mut out = String::new();
-    let RunMetadata { day, passes, window, machine } = terms;
-    writeln!(out, "# Benchmark report\n\nWritten by `ringfence-bench compare` on {day}.\n")?;
+    let RunMetadata { day, build, passes, window, machine } = terms;
+    writeln!(
+        out,
+        "# Benchmark report\n\nWritten by `ringfence-bench compare` on {day}. Build of ringfence: {build}.\n"
+    )?;
     writeln!(
         out,
         "{} CPUs ({}), Linux {}, {}. Appending and syncing 4 KiB takes {}. The servers and the \
@@ -71,7 +76,7 @@ fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error
     for contestant in &results.contestants {
         writeln!(out, "- **{}**: {}", contestant.name, contestant.about)?;
     }
-    summary_table(&mut out, results)?;
+    summary::write(&mut out, results)?;
     writeln!(
         out,
         "\n![Throughput relative to etcd](ratios.svg)\n![Cycle throughput](throughput.svg)\n![Cycle latency](latency.svg)"
@@ -96,18 +101,6 @@ fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error
         results.failures.iter().try_for_each(|failure| writeln!(out, "- {}", failure.replace('\n', " ")))?;
     }
     Ok(out)
-}
-
-fn summary_table(out: &mut String, results: &Results) -> fmt::Result {
-    writeln!(
-        out,
-        "\n## Summary\n\nClients are spread over all nodes. Ratios are computed per round, and their median is reported.\n"
-    )?;
-    writeln!(out, "| metric | measured |\n| --- | --- |")?;
-    for goals::GoalResult { what, seen, .. } in goals::summary(results) {
-        writeln!(out, "| {what} | {seen} |")?;
-    }
-    Ok(())
 }
 
 fn title(work: Workload) -> (String, &'static str) {
@@ -183,7 +176,7 @@ fn work_table(out: &mut String, results: &Results, work: Workload) -> fmt::Resul
 
 /// Writes ringfence's request latency by stage.
 fn stage_table(out: &mut String, results: &Results) -> fmt::Result {
-    if results.accounts.is_empty() {
+    if !results.accounts.iter().any(|(load, ..)| load.placement == Placement::Leader) {
         return Ok(());
     }
     writeln!(
@@ -379,16 +372,20 @@ fn ratios(results: &Results) -> String {
         ("Unsigned renewals", Workload::RenewUnsigned { live }, 64),
         ("Owner reads", Workload::Owner, 64),
     ];
-    let placements = [Placement::Leader, Placement::Spread, Placement::Delayed];
+    let mut placements = vec![Placement::Leader, Placement::Spread, Placement::Delayed];
+    placements.retain(|placement| results.loads().iter().any(|load| load.placement == *placement));
     let groups = loads.map(|(name, work, clients)| {
-        let ratio =
-            |placement| goals::ratio_to_etcd(results, Load { work, clients, placement }, Sample::per_second);
-        (name, placements.map(ratio).to_vec())
+        let ratio = |placement| {
+            summary::ratio_to_etcd(results, Load { work, clients, placement }, Sample::per_second)
+        };
+        (name, Vec::from_iter(placements.iter().copied().map(ratio)))
     });
+    let measured =
+        Vec::from_iter(groups.iter().filter(|(_, ratios)| ratios.iter().any(Option::is_some)).cloned());
     plot::bars(
         &format!("Throughput of {RINGFENCE} relative to etcd"),
-        &placements.map(Placement::label),
-        &groups,
+        &Vec::from_iter(placements.into_iter().map(Placement::label)),
+        if measured.is_empty() { &groups } else { &measured },
     )
 }
 
@@ -429,12 +426,19 @@ mod tests {
             file_system: "ext4".to_owned(),
             sync: Duration::from_micros(500),
         };
-        let terms =
-            RunMetadata { day: "2026-01-31".to_owned(), passes: 1, window: Duration::from_secs(1), machine };
+        let terms = RunMetadata {
+            day: "2026-01-31".to_owned(),
+            build: "release".to_owned(),
+            passes: 1,
+            window: Duration::from_secs(1),
+            machine,
+        };
         let report = markdown(&terms, &results).unwrap();
         for line in [
             "| 64 | spread | ringfence | 8,000 (7,000–9,000) | 2.00 ms | 4.00 ms | 0.062 | 0.031 | 0.2 |",
-            "| Lease cycles per second, 64 clients | 8.00 × etcd |",
+            "| Lease cycles per second, 64 clients | 8.00 × |",
+            "| Handoffs per second, 32 clients | – |",
+            "Build of ringfence: release.",
             "and 25% in the widest",
             "- etcd, Cycle, 64 clients, spread: no answer",
         ] {
