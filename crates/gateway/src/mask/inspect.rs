@@ -71,7 +71,12 @@ impl Inspector {
 
     /// Takes a chunk, and returns the bytes that are known not to be part of a secret.
     pub(crate) fn scan(&mut self, chunk: &[u8], is_last: bool) -> Result<Vec<u8>, SecretFound> {
-        self.held.extend(self.raw.scan(chunk, is_last));
+        let decided = self.raw.scan(chunk, is_last);
+        if self.held.is_empty() {
+            self.held = decided;
+        } else {
+            self.held.extend(decided);
+        }
         let (mut is_found, mut is_undecided) = (self.raw.has_masked(), false);
         if let Some((search, is_valid)) = self.decoder.as_mut().map(|decoder| decoder.feed(chunk)) {
             search.scan(&[], is_last || !is_valid);

@@ -3,6 +3,7 @@
 //! A match is overwritten with as many bytes, so lengths stay valid. The replacement starts with [`MARKER`], by which
 //! a write that would store it is recognized. This covers accidental echoes, not an upstream that transforms a secret
 //! on request.
+mod filter;
 mod inspect;
 mod pattern;
 mod spelling;
@@ -11,6 +12,7 @@ mod tests;
 
 pub(crate) use inspect::{Inspector, SEARCHABLE_CODINGS, decompress};
 
+use filter::Filter;
 use pattern::{Pattern, WRAPPED_LINE_BYTES};
 use serde_json::{Value, value::RawValue};
 use spelling::Input;
@@ -71,47 +73,19 @@ pub(crate) fn contains_mask(bytes: &[u8]) -> bool {
 /// The patterns of a set of secrets.
 pub(crate) struct Mask {
     patterns: Vec<Pattern>,
-    /// For each byte, the bytes that can follow it at the start of a match. This rules out most positions.
-    successors: Vec<Option<Box<[bool; 256]>>>,
+    filter: Filter,
 }
 
 impl Mask {
     pub(crate) fn new<'a>(secrets: impl IntoIterator<Item = &'a str>) -> Self {
         let secrets = secrets.into_iter().filter(|secret| secret.len() >= MIN_SECRET_BYTES);
         let patterns: Vec<_> = secrets.flat_map(Pattern::all).collect();
-        let mut successors = vec![None; 256];
-        for pattern in &patterns {
-            for first in pattern.literals(0) {
-                let row = successors[usize::from(first)].get_or_insert_with(|| Box::new([false; 256]));
-                for second in pattern.literals(1).into_iter().chain(spelling::INTRODUCERS).chain(*b"\r\n") {
-                    row[usize::from(second)] = true;
-                }
-            }
-            for introducer in spelling::INTRODUCERS {
-                successors[usize::from(introducer)] = Some(Box::new([true; 256]));
-            }
-        }
-        Self { patterns, successors }
-    }
-
-    /// Returns the first position from `start` at which a match could begin. Most bytes of a large body stop here.
-    fn skip(&self, bytes: &[u8], mut start: usize) -> usize {
-        let successors: &[_] = &self.successors;
-        while start + 1 < bytes.len() {
-            if let Some(row) = &successors[bytes[start] as usize]
-                && row[bytes[start + 1] as usize]
-            {
-                break;
-            }
-            start += 1;
-        }
-        start
+        Self { filter: Filter::new(&patterns), patterns }
     }
 
     /// Returns the end and the pattern of the longest match that starts at `start`.
     fn match_at(&self, input: &Input<'_>, start: usize) -> Option<(usize, &Pattern)> {
-        let successors = self.successors[usize::from(input.bytes[start])].as_ref()?;
-        if input.bytes.get(start + 1).is_some_and(|next| !successors[usize::from(*next)]) {
+        if !self.filter.admits(input.bytes, start) {
             return None;
         }
         let first = input.readings(start);
@@ -123,8 +97,9 @@ impl Mask {
 
     pub(crate) fn finds(&self, bytes: &[u8]) -> bool {
         let input = Input::new(bytes);
-        let starts =
-            std::iter::successors(Some(self.skip(bytes, 0)), |start| Some(self.skip(bytes, start + 1)));
+        let starts = std::iter::successors(Some(self.filter.skip(bytes, 0)), |start| {
+            Some(self.filter.skip(bytes, start + 1))
+        });
         starts.take_while(|start| *start < bytes.len()).any(|start| self.match_at(&input, start).is_some())
     }
 
@@ -195,7 +170,7 @@ impl StreamMask {
         loop {
             let mut start = self.returned + output.len();
             if self.replacement.is_empty() {
-                let candidate = self.mask.skip(&self.input, start);
+                let candidate = self.mask.filter.skip(&self.input, start);
                 output.extend_from_slice(&self.input[start..candidate]);
                 start = candidate;
             }

@@ -52,6 +52,10 @@ impl Pattern {
         all
     }
 
+    pub(super) fn text(&self) -> &str {
+        &self.text
+    }
+
     /// Returns the bytes that match literally at an offset.
     pub(super) fn literals(&self, offset: usize) -> [u8; 2] {
         let byte = self.text.as_bytes()[offset];

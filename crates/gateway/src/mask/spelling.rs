@@ -8,6 +8,11 @@ pub(super) const INTRODUCERS: [u8; 4] = *b"%\\&+";
 /// The longest name of an HTML character reference, which also limits leading zeros.
 const MAX_REFERENCE_BYTES: usize = 32;
 
+/// Returns every byte that can be part of an escape.
+pub(super) fn alphabet() -> impl Iterator<Item = u8> {
+    (0..=u8::MAX).filter(u8::is_ascii_alphanumeric).chain(INTRODUCERS).chain(*b"\"'/#;")
+}
+
 /// The meaning of a spelling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {

@@ -92,3 +92,33 @@ fn ordinary_asterisks_are_not_a_mask() {
     assert!(!contains_mask(b"password: ****************"));
     assert!(contains_mask(b"state=%2Arfmk%2A%2A"));
 }
+
+#[test]
+fn the_filter_skips_no_match_at_any_offset_of_binary_data() {
+    let characters =
+        vec((prop::sample::select(Vec::from_iter("aB3+/&%\\\"' ;-é😀".chars())), 0..30_u8), 6..40);
+    check((characters, vec(any::<u8>(), 0..200), 1..300_usize), |(characters, noise, size)| {
+        let secret: String = characters.iter().map(|(character, _)| character).collect();
+        let spelled: String = characters.iter().map(|(character, style)| spell(*character, *style)).collect();
+        let mask = Arc::new(Mask::new([&*secret]));
+        for form in [spelled, hex(secret.as_bytes()).to_uppercase(), BASE64_STANDARD.encode(&secret)] {
+            let body = [&noise, form.as_bytes(), &noise].concat();
+            let mut stream = StreamMask::new(Arc::clone(&mask));
+            body.chunks(size).for_each(|chunk| drop(stream.scan(chunk, false)));
+            stream.scan(&[], true);
+            assert!(mask.finds(&body) && stream.has_masked(), "{form}");
+        }
+        assert!(!mask.finds(&noise));
+    });
+}
+
+#[test]
+fn the_filter_knows_every_byte_of_an_escape() {
+    for template in ["%4?", "\\?", "\\u004?", "&?a;", "&a?;", "&#?41;", "&a?", "%5C?", "?41"] {
+        for byte in (0..=u8::MAX).filter(|byte| !spelling::alphabet().any(|known| known == *byte)) {
+            let bytes = Vec::from_iter(template.bytes().map(|own| if own == b'?' { byte } else { own }));
+            let escapes = Input::new(&bytes).readings(0).into_iter().skip(1).flatten();
+            escapes.for_each(|(_, end)| assert!(!bytes[..end].contains(&byte), "{template} {byte}"));
+        }
+    }
+}

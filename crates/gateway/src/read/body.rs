@@ -21,6 +21,8 @@ pub(super) enum BodyError {
 /// How long a body without a length is held back, in total and during a pause. It may be an event stream.
 const STREAM_HOLD: Duration = Duration::from_secs(1);
 const STREAM_PAUSE: Duration = Duration::from_millis(250);
+/// Only smaller chunks are joined. One growing buffer would be copied to new pages again and again.
+const MIN_HELD_CHUNK_BYTES: usize = 8 << 10;
 
 /// The treatment of secrets in a body.
 pub(super) enum Filter {
@@ -69,13 +71,19 @@ impl FilteredBody {
         max_bytes: usize,
         timeout: Duration,
         is_finite: bool,
-    ) -> (Vec<u8>, Option<BodyError>) {
+    ) -> (Vec<Vec<u8>>, Option<BodyError>) {
         let is_sized = is_finite || self.body.size_hint().exact().is_some();
         let (total, pause) = if is_sized { (timeout, timeout) } else { (STREAM_HOLD, STREAM_PAUSE) };
-        let (deadline, mut held) = (Instant::now() + total, Vec::new());
-        while !self.has_ended && held.len() <= max_bytes {
+        let (deadline, mut held, mut held_bytes) = (Instant::now() + total, Vec::<Vec<u8>>::new(), 0);
+        while !self.has_ended && held_bytes <= max_bytes {
             match timeout_at(deadline.min(Instant::now() + pause), self.next()).await {
-                Ok(Ok(chunk)) => held.extend(chunk),
+                Ok(Ok(chunk)) => {
+                    held_bytes += chunk.len();
+                    match held.last_mut().filter(|last| last.len() < MIN_HELD_CHUNK_BYTES) {
+                        Some(last) => last.extend(chunk),
+                        None => held.push(chunk),
+                    }
+                }
                 Ok(Err(error)) => return (held, Some(error)),
                 Err(_) => break,
             }
@@ -88,7 +96,7 @@ impl FilteredBody {
     /// An error aborts the connection, so that the agent cannot take a partial or altered body for the original.
     pub(super) fn into_body(
         self,
-        held: Vec<u8>,
+        held: Vec<Vec<u8>>,
         error: Option<BodyError>,
         is_marked: bool,
         before_end: impl Future<Output = Result<(), BodyError>> + Send + 'static,
@@ -118,6 +126,6 @@ impl FilteredBody {
                 Ok(Some((chunk, (body, None, before_end))))
             },
         );
-        Body::from_stream(stream::iter([Ok(held)]).chain(rest))
+        Body::from_stream(stream::iter(held).map(Ok).chain(rest))
     }
 }

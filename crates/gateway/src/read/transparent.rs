@@ -77,7 +77,7 @@ pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, 
         set(&mut headers, MASKED_HEADER, &true);
     }
     let whole = (body.has_ended() && (needs_body || !is_success || !call.route.status.body.is_empty()))
-        .then(|| held.clone());
+        .then(|| held.concat());
     let response = Buffered::new(head.status, headers.clone(), whole);
     check_credential(call, &response)?;
     let is_failure = body.has_ended() && response.test(&call.route.status.body).is_some();
