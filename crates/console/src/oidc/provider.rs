@@ -60,7 +60,7 @@ impl<'a> AsyncHttpClient<'a> for Provider {
                 self.http.request(request.map(Full::from)).await.map_err(io::Error::other)?.into_parts();
             let body =
                 axum::body::to_bytes(Body::new(body), MAX_RESPONSE_BYTES).await.map_err(io::Error::other)?;
-            Ok(HttpResponse::from_parts(head, body.into()))
+            Ok(HttpResponse::from_parts(head, ringfence_input::oauth::standard_token_response(&body)))
         };
         Box::pin(async { timeout(TIMEOUT, exchange).await? })
     }

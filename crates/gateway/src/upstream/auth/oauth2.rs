@@ -97,7 +97,10 @@ impl<'a> oauth2::AsyncHttpClient<'a> for TokenEndpoint {
                 .map_err(io::Error::other)?
                 .into_parts();
             let body = Limited::new(body, 2 * MAX_SECRET_BYTES).collect().await.map_err(io::Error::other)?;
-            Ok(http::Response::from_parts(head, body.to_bytes().into()))
+            Ok(http::Response::from_parts(
+                head,
+                ringfence_input::oauth::standard_token_response(&body.to_bytes()),
+            ))
         })
     }
 }
