@@ -553,6 +553,7 @@ impl Consensus {
     /// are written.
     pub async fn stop(&self) {
         let shared = &self.inner.shared;
+        shared.local_identity.is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
         if let Some(successor) = leader_transfer::successor(shared).await {
             leader_transfer::transfer_leadership(shared, successor).await;
         }

@@ -34,7 +34,7 @@ use std::{
     io,
     sync::{
         Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -68,6 +68,8 @@ pub(crate) struct LocalIdentity {
     /// The current peer address of each member. openraft keeps its clients when an address changes.
     addresses: RwLock<BTreeMap<u64, String>>,
     health: PeerHealth,
+    /// Set during a shutdown. The peers may be stopping too, so their failures are no cause for a warning.
+    pub(crate) is_stopping: AtomicBool,
     pub(crate) rollbacks: Rollbacks,
 }
 
@@ -80,6 +82,7 @@ impl LocalIdentity {
             given_up: AtomicU64::new(0),
             level: AtomicU32::new(0),
             health: PeerHealth::default(),
+            is_stopping: AtomicBool::default(),
             addresses: RwLock::default(),
             rollbacks: Rollbacks::default(),
         }
@@ -226,6 +229,7 @@ impl Peer {
         }
         let response = self.exchange(call, limit).await;
         match &response {
+            _ if self.local_identity.is_stopping.load(Ordering::Relaxed) => {}
             Ok(RaftResponse::Failed(reason)) if reason == ROLLED_BACK => {
                 self.local_identity.rollbacks.report_follower(self.target);
             }

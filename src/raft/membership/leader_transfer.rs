@@ -79,7 +79,9 @@ pub(crate) async fn transfer_leadership(shared: &Shared, successor: u64) -> bool
     let mut leadership = shared.leadership.subscribe();
     let deposed = leadership.wait_for(|leadership| !leadership.mine);
     let handed_over = matches!(timeout(TRANSFER_TIMEOUT, deposed).await, Ok(Ok(_)));
-    if !handed_over {
+    if !handed_over && shared.local_identity.is_stopping.load(std::sync::atomic::Ordering::Relaxed) {
+        tracing::info!(successor, "stopping before another node has become the leader");
+    } else if !handed_over {
         tracing::warn!(successor, "leadership transfer timed out");
     }
     handed_over
