@@ -12,7 +12,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
 ];
 
 /// Commands that ignore the connection options.
-const WITHOUT_CONNECTION: [&str; 18] = [
+const WITHOUT_CONNECTION: [&str; 19] = [
     "adoption",
     "audit decrypt",
     "audit keygen",
@@ -24,6 +24,7 @@ const WITHOUT_CONNECTION: [&str; 18] = [
     "cluster restore",
     "completions",
     "demo",
+    "gateway add",
     "gateway check",
     "gateway init",
     "man",
@@ -34,8 +35,8 @@ const WITHOUT_CONNECTION: [&str; 18] = [
 ];
 
 /// Commands that ignore `--output`.
-const WITHOUT_OUTPUT: [&str; 9] =
-    ["completions", "demo", "exec", "gateway init", "health", "man", "mcp", "serve", "up"];
+const WITHOUT_OUTPUT: [&str; 10] =
+    ["completions", "demo", "exec", "gateway add", "gateway init", "health", "man", "mcp", "serve", "up"];
 
 pub(crate) const CONNECTION_HEADING: &str = "Connection options";
 pub(super) const OUTPUT_HEADING: &str = "Output options";

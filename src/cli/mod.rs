@@ -40,12 +40,12 @@ struct Cli {
 }
 
 const HELP: &str = "Examples:
+  ringfence gateway add git                 # protect the `origin` of this repository
   ringfence up                              # start a local three-node cluster in ./ringfence-data
-  export RINGFENCE_DIR=$PWD/ringfence-data  # use its addresses and tokens
+  ringfence exec -- git push                # run a command through the gateway
   ringfence ui                              # print a sign-in link for the web console
   ringfence run create deploy --allow release/prod-eu
   ringfence lease exec --scope release/prod-eu -- ./deploy.sh
-  ringfence exec -- aws s3 sync out s3://reports   # through the gateway of `up --gateway`
   ringfence demo                            # see a stale holder rejected, a failover and an approval
 
 Each --NAME-ms option has an alias --NAME that takes a duration: 500ms, 30s, 5m, 1h.
@@ -151,7 +151,8 @@ pub fn main() -> ExitCode {
 
 /// Logs go to standard error. `RINGFENCE_LOG` takes the directives of tracing's filter.
 fn init_log() {
-    // openraft warns about every failed RPC; the transport logs peer outages instead.
+    // openraft warns about every failed RPC; the transport logs peer outages instead. Its `raft_inner` reports each call
+    // that meets a stopped Raft, which is normal in a shutdown. The node itself reports why Raft has stopped.
     let filter = std::env::var("RINGFENCE_LOG")
         .ok()
         .filter(|filter| !filter.trim().is_empty())
@@ -160,11 +161,16 @@ fn init_log() {
                 .inspect_err(|error| output::note(&format!("note: ignoring RINGFENCE_LOG: {error}")))
                 .ok()
         })
-        .unwrap_or_else(|| tracing_subscriber::EnvFilter::new("info,openraft=error,ringfence_client=warn"));
+        .unwrap_or_else(|| {
+            tracing_subscriber::EnvFilter::new(
+                "info,openraft=error,openraft::raft::raft_inner=off,ringfence_client=warn",
+            )
+        });
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(|| output::Log).with_ansi(false).init();
 }
 
-fn execute(cli: Cli) -> Result<ExitCode, Failure> {
+fn execute(mut cli: Cli) -> Result<ExitCode, Failure> {
+    cli.target.discover();
     let has_ca = cli.target.ca_path().is_some();
     dispatch(cli).map_err(|failure| if has_ca { failure } else { failure.without_ca_file() })
 }
@@ -180,10 +186,7 @@ fn dispatch(cli: Cli) -> Result<ExitCode, Failure> {
         Command::DemoTarget(args) => block_on(demo::target::run(args, &target)),
         Command::DemoAgent(args) => block_on(demo::agent(args, &target)),
         Command::Supervise(args) => block_on(exec::supervise(args, &target)),
-        Command::Exec(args) => {
-            let target = exec::args::with_default_cluster(target);
-            block_on(exec::run(args.into_job(&target)?, &target))
-        }
+        Command::Exec(args) => block_on(exec::run(args.into_job(&target)?, &target)),
         Command::Run(command) => block_on(run::run(command, &target, output)),
         Command::Lease(command) => block_on(lease::run(command, &target, output)),
         Command::Gateway(args) => block_on(gateway::run(args, &target, output)),

@@ -255,7 +255,17 @@ pub(crate) static ROUTES: &[Route] = &[
     ]),
     read("/v1/operations", Permission::ReadTenant)
         .for_sessions()
-        .query(&["key", "business_key", "state", "run", "resource", "limit", "cursor", "consistency"])
+        .query(&[
+            "key",
+            "business_key",
+            "state",
+            "run",
+            "resource",
+            "order",
+            "limit",
+            "cursor",
+            "consistency",
+        ])
         .errors(&[IndexRebuilding, InvalidResource]),
     read("/v1/operations/{operation}", Permission::ReadTenant).for_sessions().query(STALE).errors(&[
         IndexRebuilding,

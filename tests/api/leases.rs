@@ -140,7 +140,11 @@ async fn disallowed_or_overly_broad_scope_is_named_in_the_error() {
         let problem = world.acquire(broad).by(&run.token).send().await.refused(ErrorCode::ScopeTooBroad);
         assert_eq!(problem["resource"], broad);
     }
-    let body = json!({"name": "n", "allow": ["production/**"]});
+    let wide = world.run_with(json!({"name": "n", "allow": ["production/**"]})).await;
+    world.lease(&wide, "production/a").await;
+    world.acquire("production-2/a").by(&wide.token).send().await.refused(ErrorCode::OutsideAllowance);
+    world.acquire("production/**").by(&wide.token).send().await.refused(ErrorCode::ScopeTooBroad);
+    let body = json!({"name": "n", "allow": ["production"]});
     world.post("/v1/runs", &body).by(&world.orchestrator).send().await.refused(ErrorCode::ScopeTooBroad);
 }
 

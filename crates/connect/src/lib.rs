@@ -1,5 +1,6 @@
 //! The connector for `http://` and `https://` targets, directly or through a proxy.
 mod certificate;
+mod diagnosis;
 mod identity;
 mod proxy;
 mod rotation;
@@ -8,6 +9,7 @@ mod verifier;
 mod watched;
 
 pub use certificate::CertificateFacts;
+pub use diagnosis::is_untrusted;
 pub use identity::{IdentityError, check_identity};
 pub use proxy::{Proxy, ProxyConfig};
 pub use rotation::{SystemCas, follow_ca, follow_identity, following_connector};
@@ -108,7 +110,7 @@ fn tls(roots: Arc<RootCertStore>, listed: Vec<CertificateDer<'static>>) -> io::R
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?;
-    let builder = if listed.is_empty() {
+    let builder = if roots.is_empty() {
         builder.with_root_certificates(roots)
     } else {
         builder.dangerous().with_custom_certificate_verifier(Arc::new(Verifier::new(roots, listed)?))

@@ -147,14 +147,14 @@ pub const MIN_TRACKED_READS_PER_RUN: usize = 100;
 /// Below feature level 10, the maximum number of resources and their parents whose latest changes are tracked. Evicting
 /// one makes the reads from before its change stale.
 pub const MAX_TRACKED_CHANGES: usize = 100_000;
-/// Size of the record of what one run has seen, in bytes, from feature level 10. An object takes 384 bytes, its ID, and 16
+/// Size of the record of what one run has seen, in bytes. An object takes 384 bytes, its ID, and 16
 /// bytes for each field. After an overflow, a write of an existing object is rejected if it may have changed.
 pub const MAX_BASIS_BYTES_PER_RUN: usize = 8 << 20;
 /// Size of those records for all runs of a tenant, in bytes, above which the record of a run stops growing.
 pub const MAX_BASIS_BYTES_PER_TENANT: usize = 256 << 20;
 /// Size that the record of a run can reach even if its tenant has reached the limit, in bytes.
 pub const MIN_BASIS_BYTES_PER_RUN: usize = 64 << 10;
-/// Size of the record of a tenant's latest changes, in bytes, from feature level 10. An object with one writer takes 304 bytes.
+/// Size of the record of a tenant's latest changes, in bytes. An object with one writer takes 304 bytes.
 pub const MAX_CHANGE_BYTES_PER_TENANT: usize = 48 << 20;
 /// Time without a command after which a run of `exec --join` ends, in milliseconds.
 pub const JOINED_RUN_IDLE_MS: u64 = 12 * 3_600_000;

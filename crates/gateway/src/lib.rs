@@ -28,7 +28,10 @@ use ringfence_syntax::{self as syntax, spool};
 pub use config::{Config, ConfigError, SecretError};
 pub use draft::{DraftOptions, draft, mcp::McpDraftOptions};
 pub use explain::{explain, explain_claim};
-pub use preset::Preset;
+pub use preset::{
+    Preset,
+    stanza::{LISTENER, Stanza},
+};
 pub use ringfence_exec::{Gateway, GatewayError, Proxy, ProxyOptions, RelayOptions, relay};
 pub use server::{
     Server, StartError, check,
@@ -36,4 +39,7 @@ pub use server::{
     survey::{SurveyError, ToolReport, draft_mcp, rehearse, survey},
 };
 pub use syntax::exec::Entrance;
-pub use upstream::mcp::ToolState;
+pub use upstream::{
+    credential_test::{Verdict, test_credential, test_credentials},
+    mcp::ToolState,
+};

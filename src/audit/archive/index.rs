@@ -1,5 +1,6 @@
 //! The secondary index of archived operations. It is rebuilt from the archive if lost.
 use super::{
+    ArchiveQuery,
     postings::{Posting, PostingsFile, SegmentId},
     stored,
 };
@@ -10,7 +11,6 @@ use crate::{
 use ringfence_protocol::OperationId;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Range,
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
@@ -41,17 +41,19 @@ impl Index {
         &self,
         search: &Search,
         list: u64,
-        after: Option<OperationId>,
-        numbers: &Range<u64>,
+        wanted: &ArchiveQuery,
         limit: usize,
     ) -> Result<Vec<Posting>, FindError> {
-        let id = after.map_or(0, |after| after.bits().saturating_add(1));
+        let (numbers, is_reversed) = (&wanted.numbers, wanted.filter.newest_first);
+        let after = wanted.after.map(OperationId::bits);
+        let id =
+            if is_reversed { after.unwrap_or(u128::MAX) } else { after.map_or(0, |id| id.saturating_add(1)) };
         let from = Posting { list, id: OperationId::from_bits(id), number: 0 };
-        let mut found = self.find_in_active(search, from, numbers, limit)?;
+        let mut found = self.find_in_active(search, from, wanted, limit)?;
         let directory = search.view.reader.directory();
         for owner in self.ensure_saved(search)? {
-            let postings =
-                PostingsFile::open(&owner.path(directory)).and_then(|saved| saved.next(from, numbers, limit));
+            let postings = PostingsFile::open(&owner.path(directory))
+                .and_then(|saved| saved.next(from, is_reversed, numbers, limit));
             let Ok(postings) = postings else {
                 // The file was removed. The next query rebuilds it.
                 lock(&self.saved).remove(&owner.segment);
@@ -60,6 +62,9 @@ impl Index {
             found.extend(postings);
         }
         found.sort_unstable();
+        if is_reversed {
+            found.reverse();
+        }
         found.truncate(limit);
         Ok(found)
     }
@@ -68,7 +73,7 @@ impl Index {
         &self,
         search: &Search,
         from: Posting,
-        numbers: &Range<u64>,
+        wanted: &ArchiveQuery,
         limit: usize,
     ) -> Result<Vec<Posting>, FindError> {
         let view = &search.view;
@@ -89,8 +94,13 @@ impl Index {
             }));
             recent.through = next;
         }
-        let of_list = recent.postings.range(from..).take_while(|posting| posting.list == from.list);
-        Ok(of_list.filter(|posting| numbers.contains(&posting.number)).take(limit).copied().collect())
+        let postings: Box<dyn Iterator<Item = &Posting>> = if wanted.filter.newest_first {
+            Box::new(recent.postings.range(..from).rev())
+        } else {
+            Box::new(recent.postings.range(from..))
+        };
+        let of_list = postings.take_while(|posting| posting.list == from.list);
+        Ok(of_list.filter(|posting| wanted.numbers.contains(&posting.number)).take(limit).copied().collect())
     }
 
     /// Returns the postings files of all full segments, building any that are missing.

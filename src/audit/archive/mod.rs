@@ -60,7 +60,7 @@ pub(crate) struct ArchiveQuery {
     pub(crate) numbers: Range<u64>,
     /// Operations that ended before this log time have expired.
     pub(crate) cutoff_ms: u64,
-    /// Exclusive lower bound on the operation ID.
+    /// The last ID of the previous page.
     pub(crate) after: Option<OperationId>,
     /// Maximum number of results.
     pub(crate) limit: usize,
@@ -76,7 +76,7 @@ impl ArchiveQuery {
         let record = stored::read(search, number)?.filter(|record| !self.has_expired(record));
         Ok(record.map(|record| record.operation).filter(|operation| {
             operation.tenant == self.tenant
-                && self.after.is_none_or(|after| operation.id > after)
+                && self.filter.is_after(operation.id, self.after)
                 && self.filter.matches(operation)
         }))
     }
@@ -161,7 +161,7 @@ fn find(search: &Search, index: &Index, mut wanted: ArchiveQuery) -> Result<Vec<
     let mut found = Vec::new();
     while found.len() < wanted.limit {
         let many = wanted.limit - found.len();
-        let postings = index.find(search, list, wanted.after, &wanted.numbers, many)?;
+        let postings = index.find(search, list, &wanted, many)?;
         let Some(last) = postings.last() else { break };
         for posting in &postings {
             found.extend(wanted.read(search, posting.number)?);

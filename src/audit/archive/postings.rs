@@ -138,12 +138,23 @@ impl PostingsFile {
     }
 
     /// Returns up to `limit` postings of one list, starting at `from`, whose sequence numbers are in
-    /// `numbers`.
-    pub(super) fn next(&self, from: Posting, numbers: &Range<u64>, limit: usize) -> io::Result<Vec<Posting>> {
+    /// `numbers`. With `is_reversed`, they are those before `from`, in descending order.
+    pub(super) fn next(
+        &self,
+        from: Posting,
+        is_reversed: bool,
+        numbers: &Range<u64>,
+        limit: usize,
+    ) -> io::Result<Vec<Posting>> {
         let (mut at, mut found) = (self.seek(from)?, Vec::new());
         loop {
-            let postings = self.read(at, POSTINGS_PER_READ)?;
-            at += postings.len() as u64;
+            let next =
+                if is_reversed { at.saturating_sub(POSTINGS_PER_READ) } else { at + POSTINGS_PER_READ };
+            let mut postings = self.read(at.min(next), at.abs_diff(next))?;
+            if is_reversed {
+                postings.reverse();
+            }
+            at = next;
             let of_list = postings.iter().take_while(|posting| posting.list == from.list);
             let wanted = of_list.clone().filter(|posting| numbers.contains(&posting.number));
             found.extend(wanted.take(limit - found.len()));

@@ -102,7 +102,8 @@ async fn pages(archive: &Archive, mut wanted: ArchiveQuery) -> Vec<OperationId> 
 /// Computes the expected result by a full scan.
 fn expected(all: &[Operation], filter: &OperationFilter) -> Vec<OperationId> {
     let found = all.iter().filter(|operation| operation.tenant == tenant(1) && filter.matches(operation));
-    found.map(|operation| operation.id).collect::<BTreeSet<_>>().into_iter().collect()
+    let ids = found.map(|operation| operation.id).collect::<BTreeSet<_>>().into_iter();
+    if filter.newest_first { ids.rev().collect() } else { ids.collect() }
 }
 
 fn filters() -> Vec<OperationFilter> {
@@ -113,6 +114,8 @@ fn filters() -> Vec<OperationFilter> {
         any(),
         OperationFilter { state: failed, ..any() },
         OperationFilter { run, ..any() },
+        OperationFilter { newest_first: true, ..any() },
+        OperationFilter { run, state: failed, newest_first: true, ..any() },
         OperationFilter { run, state: failed, ..any() },
         OperationFilter { resource: resource.clone(), ..any() },
         OperationFilter { run, resource, ..any() },

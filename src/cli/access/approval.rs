@@ -2,6 +2,7 @@
 use crate::cli::shared::{
     connection::ConnectionArgs,
     failure::Failure,
+    listing::Listing,
     options::Paging,
     output::escape,
     show::{Output, Rows, optional, show, step_and_compensation},
@@ -60,7 +61,7 @@ pub(crate) async fn run(
     let client = target.client(Role::Approver)?;
     match command {
         ApprovalCommand::List { state, paging } => {
-            show(how, &client.approvals(Some(state), &paging.page()).await?)
+            Listing::new(&client).with("state", Some(state.as_str())).show::<Approval>(paging, how).await
         }
         ApprovalCommand::Show { approval } => show(how, &client.approval(approval).await?),
         ApprovalCommand::Approve { approval, fingerprint, valid_for_ms } => {

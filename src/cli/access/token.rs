@@ -2,6 +2,7 @@
 use crate::cli::shared::{
     connection::ConnectionArgs,
     failure::Failure,
+    listing::Listing,
     options::{Key, Paging},
     output,
     show::{Output, show},
@@ -9,7 +10,7 @@ use crate::cli::shared::{
 use clap::Subcommand;
 use ringfence_protocol::{
     Name, Role, Tenant, TokenId,
-    api::{CreateToken, TokenRole},
+    api::{CreateToken, Token, TokenRole},
 };
 use std::process::ExitCode;
 
@@ -53,7 +54,7 @@ pub(crate) async fn run(
         TokenCommand::Create { name, role, tenant, key } => {
             show(how, &client.api().create_token(&CreateToken::new(name, role, tenant), key.get()?).await?)
         }
-        TokenCommand::List { paging } => show(how, &client.api().tokens(&paging.page()).await?),
+        TokenCommand::List { paging } => Listing::new(&client).show::<Token>(paging, how).await,
         TokenCommand::Delete { token } => {
             client.delete_token(token).await?;
             output::note(&format!("{token} is revoked"));

@@ -7,12 +7,13 @@ use crate::cli::shared::{
     connection::ConnectionArgs,
     failure::Failure,
     input::scope::entry,
+    listing::Listing,
     options::{Key, Paging, fence},
     show::{Output, show},
     signals::signal_exit_code,
 };
 use clap::Subcommand;
-use ringfence_client::{Client, Error, LeaseFilter, fresh_key};
+use ringfence_client::{Client, Error, fresh_key};
 use ringfence_protocol::{
     ErrorCode, Fence, LeaseId, Reason, Role, RunId, Scope,
     api::{AcquireLease, LeaseState, RenewLease, WriteSetEntry},
@@ -120,8 +121,12 @@ pub(crate) async fn run(
             acquire(&target.client(role)?, &body, key, how).await
         }
         LeaseCommand::List { run, scope, state, paging } => {
-            let filter = LeaseFilter { run, scope, state, page: paging.page() };
-            show(how, &client()?.api().leases(&filter).await?)
+            Listing::new(&client()?)
+                .with("run", run)
+                .with("scope", scope)
+                .with("state", state)
+                .show::<ringfence_protocol::api::Lease>(paging, how)
+                .await
         }
         LeaseCommand::Show { lease } => show(how, &client()?.api().lease(lease).await?),
         LeaseCommand::Renew { lease, progress } => {

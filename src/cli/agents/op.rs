@@ -3,11 +3,12 @@ use crate::cli::shared::{
     connection::ConnectionArgs,
     failure::Failure,
     input::document::read_operation,
+    listing::Listing,
     options::{Key, Paging},
     show::{Output, Rows, optional, show, step_and_compensation, wire_name},
 };
 use clap::{Args, Subcommand, ValueEnum};
-use ringfence_client::OperationFilter;
+
 use ringfence_protocol::{
     Action, LeaseId, OperationId, OperationState, Reason, ResourceId, Role, RunId,
     api::{
@@ -224,9 +225,15 @@ pub(crate) async fn run(
             show(how, &client.api().create_operation(&request, key).await?)
         }
         OpCommand::List { key, business_key, state, run, resource, paging } => {
-            let page = paging.page();
-            let filter = OperationFilter { key, business_key, state, run, resource, page };
-            show(how, &client.api().operations(&filter).await?)
+            let keyed = Listing::new(&client)
+                .with("key", key.as_ref().map(IdempotencyKey::as_str))
+                .with("business_key", business_key);
+            keyed
+                .with("state", state)
+                .with("run", run)
+                .with("resource", resource)
+                .show::<Operation>(paging, how)
+                .await
         }
         OpCommand::Show { operation } => show(how, &client.api().operation(operation).await?),
         OpCommand::Start { operation, lease, key } => {

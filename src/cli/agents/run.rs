@@ -2,11 +2,12 @@
 use crate::cli::shared::{
     connection::ConnectionArgs,
     failure::Failure,
+    listing::Listing,
     options::{Key, Paging},
     show::{Output, show},
 };
 use clap::Subcommand;
-use ringfence_client::{Call, RunFilter};
+use ringfence_client::Call;
 use ringfence_protocol::{
     LeaseId, Reason, Role, RunId, Scope,
     api::{AcceptChanges, Authority, CreateRun, Heartbeat, Run, RunState},
@@ -40,7 +41,7 @@ pub(crate) enum RunCommand {
         #[command(flatten)]
         key: Key,
     },
-    /// List runs.
+    /// List runs. A table has the active ones first, and then the newest.
     List {
         /// Filter by state.
         #[arg(long)]
@@ -141,7 +142,7 @@ pub(crate) async fn run(
             show(how, &client()?.api().create_run(&body, key.get()?).await?)
         }
         RunCommand::List { state, paging } => {
-            show(how, &client()?.api().runs(&RunFilter { state, page: paging.page() }).await?)
+            Listing::new(&client()?).with("state", state).show::<Run>(paging, how).await
         }
         RunCommand::Show { run } => show(how, &client()?.api().run(run).await?),
         RunCommand::Heartbeat { run, progress } => {

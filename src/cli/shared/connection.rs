@@ -71,13 +71,17 @@ pub(crate) struct ConnectionArgs {
     )]
     pub(crate) client_key_file: Option<PathBuf>,
     /// Client profile or local cluster directory from which to read addresses, tokens and the CA certificate.
+    /// Default: without --url, the nearest `ringfence-data` in the working directory or above it.
     #[arg(id = "target-dir", long = "cluster-dir", value_name = "DIR", global = true, help_heading = HEADING, env = "RINGFENCE_DIR")]
     pub(crate) dir: Option<PathBuf>,
+    /// A second local cluster, above the one that was discovered.
+    #[arg(skip)]
+    pub(crate) shadowed_dir: Option<PathBuf>,
     /// Role of the token to use from that directory if --token is not set. Default: the role that the command
     /// needs.
     #[arg(id = "target-role", long = "role", value_name = "ROLE", global = true, help_heading = HEADING)]
     pub(crate) role: Option<Role>,
-    /// Request grants that group their scopes, so that large write sets fit an 8 KiB header. 0.1.0 guards reject them.
+    /// Request grants that group their scopes, so that large write sets fit an 8 KiB header.
     #[arg(long, global = true, help_heading = HEADING, env = "RINGFENCE_COMPACT_GRANTS", value_parser = clap::builder::BoolishValueParser::new())]
     pub(crate) compact_grants: bool,
 }
@@ -208,7 +212,7 @@ impl ConnectionArgs {
         let urls = self.urls()?;
         if urls.is_empty() {
             return Err(Failure::Usage(
-                "no cluster specified; set --url, RINGFENCE_URL, or RINGFENCE_DIR".to_owned(),
+                "no cluster specified; set --url, RINGFENCE_URL, or RINGFENCE_DIR, or start one here with `ringfence up`".to_owned(),
             ));
         }
         let is_https = urls.iter().any(|url| url.to_ascii_lowercase().starts_with("https:"));

@@ -1,5 +1,6 @@
 //! CLI errors, with their messages, next steps and exit codes.
 use super::{
+    advice::Options,
     output,
     show::{columns, optional},
 };
@@ -138,11 +139,15 @@ impl Failure {
             output::note(&format!("error: {}", problem.detail));
             return ExitCode::from(self.code());
         }
-        output::note(&format!("error: {self}"));
         if let Self::Call(error) = self
             && let Some(problem) = error.problem()
         {
+            output::note(&format!("error: {}", Options::current().reword(problem)));
             explain(problem);
+        } else if let Self::Call(Error::Invalid(_)) = self {
+            output::note(&super::advice::in_own_terms(&format!("error: {self}")));
+        } else {
+            output::note(&format!("error: {self}"));
         }
         if let Some(next) = self.next(repeat) {
             output::note(&format!("next:  {next}"));
@@ -212,7 +217,7 @@ fn error_code(error: &Error) -> u8 {
 fn next_step(error: &Error, repeat: RetryMode) -> Option<String> {
     let uncertain_key = match error {
         Error::Unreachable { last, .. } => {
-            let otherwise = "check that the nodes are running and that --url or RINGFENCE_URL points to them";
+            let otherwise = "check that the nodes are running and that --url or RINGFENCE_URL points to them; `ringfence up` starts a local cluster";
             return Some(
                 certificate_advice(last).or_else(|| address_advice(last)).unwrap_or(otherwise).to_owned(),
             );
@@ -236,15 +241,19 @@ fn next_step(error: &Error, repeat: RetryMode) -> Option<String> {
             // applied, so a plain retry is safe.
             let is_to_come_again = matches!(problem.error, ErrorCode::NoLeader | ErrorCode::Overloaded)
                 && problem.retry_after_ms <= Some(BRIEF_WAIT_MS);
-            let next =
-                if is_to_come_again { "retry the command in a moment" } else { problem.error.advice() };
-            next.to_owned()
+            if is_to_come_again {
+                "retry the command in a moment".to_owned()
+            } else {
+                Options::current().next_step(problem)
+            }
         }),
     }
 }
 
 fn explain(problem: &Problem) {
-    if let Some(field) = &problem.field {
+    if let Some(field) = problem.field.as_ref().filter(|_| {
+        problem.error != ErrorCode::InvalidField || Options::current().at_fault(problem).is_none()
+    }) {
         output::note(&format!("field: {field}"));
     }
     if let Some(conflicts) = &problem.conflicts {

@@ -107,10 +107,14 @@ pub(crate) async fn merge_archived(
     let OperationListing { tenant, mut operations, archived: numbers, cutoff_ms } = listed;
     // The archive holds only finished operations.
     let numbers = if filter.state.is_none_or(|state| state.is_terminal()) { numbers } else { 0..0 };
+    let is_reversed = filter.newest_first;
     let wanted =
         ArchiveQuery { tenant, filter, numbers, cutoff_ms, after: page.after, limit: page.fetch_limit() };
     operations.extend(call.app.consensus.archive().find(wanted).await?);
     operations.sort_unstable_by_key(|operation| operation.id);
+    if is_reversed {
+        operations.reverse();
+    }
     operations.truncate(page.fetch_limit());
     for operation in &mut operations {
         present(call, operation).await?;

@@ -107,6 +107,7 @@ impl FromStr for State {
     ("state" = Option<OperationState>, Query, description = "Filter by state."),
     ("run" = Option<RunId>, Query, description = "Filter by run ID."),
     ("resource" = Option<ringfence_protocol::ResourceId>, Query, description = "Filter by resource ID."),
+    ("order" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Set to `desc` to list the newest first. Default: `asc`."),
     ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),
     ("cursor" = Option<String>, Query, description = "The `next_cursor` value from the previous page."),
     ("consistency" = Option<String>, Query, description = "Set to `stale` to read this node's local state without contacting the leader. Default: \
@@ -116,6 +117,7 @@ pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
     let parameters = call.parameters()?;
     let mut filter = OperationFilter {
         within: None,
+        newest_first: parameters.is_descending()?,
         key: parameters.get("key")?,
         business_key: parameters.get("business_key")?,
         state: parameters.get::<State>("state")?.map(|State(state)| state),

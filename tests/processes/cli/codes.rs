@@ -14,7 +14,7 @@ fn invalid_arguments_are_a_usage_error() {
         &["run", "list"],
         &["run", "list", "--url", "ftp://a:1", "--token", "t"],
     ] {
-        let done = ringfence().args(arguments).output().unwrap();
+        let done = ringfence().current_dir("/").args(arguments).output().unwrap();
         assert_eq!(done.status.code(), Some(2), "{arguments:?}: {}", stderr(&done));
         assert!(done.stdout.is_empty(), "{arguments:?}");
     }

@@ -93,6 +93,25 @@ impl<'a, K, V> ReverseIter<'a, K, V> {
         let root = root.map_or(&[][..], slice::from_ref);
         Self { above: vec![root.iter()], leaf: [].iter().zip(&[]) }
     }
+
+    /// Starts at the last entry below `end`.
+    pub(super) fn below(mut node: Option<&'a Arc<Node<K, V>>>, end: &K) -> Self
+    where
+        K: Ord,
+    {
+        let mut iter = Self::new(None);
+        while let Some(current) = node.take() {
+            match &**current {
+                Node::Branch(branch) => {
+                    let at = branch.child_of(end);
+                    iter.above.push(branch.children[..at].iter());
+                    node = branch.children.get(at);
+                }
+                Node::Leaf(leaf) => iter.leaf = leaf.below(end),
+            }
+        }
+        iter
+    }
 }
 
 impl<'a, K, V> Iterator for ReverseIter<'a, K, V> {

@@ -115,6 +115,15 @@ impl<K, V> Leaf<K, V> {
         self.keys[at..].iter().zip(&self.values[at..])
     }
 
+    /// Returns the entries below `end`.
+    pub(super) fn below(&self, end: &K) -> Entries<'_, K, V>
+    where
+        K: Ord,
+    {
+        let at = self.find(end).unwrap_or_else(|at| at);
+        self.keys[..at].iter().zip(&self.values[..at])
+    }
+
     fn shrink(&mut self) {
         let room = self.len() + Self::GROWTH_STEP;
         self.keys.shrink_to(room);

@@ -40,6 +40,11 @@ impl<T: Ord> OrdSet<T> {
         Members(self.0.iter())
     }
 
+    /// Returns the members below `end` in descending order.
+    pub(crate) fn iter_below<'a>(&'a self, end: &T) -> impl Iterator<Item = &'a T> + use<'a, T> {
+        super::iter::ReverseIter::below(self.0.root.as_ref(), end).map(|(member, ())| member)
+    }
+
     /// Returns the members in descending order.
     pub(crate) fn iter_backwards(&self) -> impl Iterator<Item = &T> {
         self.0.iter_backwards().map(|(member, ())| member)

@@ -294,3 +294,12 @@ fn large_map_shrinks_after_removals() {
     let (room, nodes) = check_shape(&map);
     assert!(room < 1024 && nodes < 50, "{nodes} nodes with room for {room}");
 }
+
+#[test]
+fn a_set_is_read_backwards_from_any_bound() {
+    let set: OrdSet<u32> = (0..10_000).step_by(2).collect();
+    for end in (0..300).chain((300..10_100).step_by(97)) {
+        let expected = (0..end.min(10_000)).rev().filter(|member| member % 2 == 0);
+        assert!(set.iter_below(&end).copied().eq(expected), "{end}");
+    }
+}

@@ -49,6 +49,13 @@ impl RequestKind {
             Self::CreateToken { role: TokenRole::Gateway, .. } => GATEWAY,
             Self::Session(_) => CONSOLE,
             Self::Assignment(_) => CAUSES,
+            Self::CreateRun { allow: Some(allow), .. }
+                if allow
+                    .iter()
+                    .any(|scope| scope.is_subtree() && scope.segments() < limits::MIN_SEGMENTS) =>
+            {
+                CAUSES
+            }
             Self::CreateRun { .. }
             | Self::EndRun { .. }
             | Self::Renew { .. }

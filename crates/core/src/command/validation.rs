@@ -109,7 +109,8 @@ pub(crate) fn check_min_segments(scope: &Scope) -> Result<(), Refusal> {
 
 pub(super) fn check_allow(scopes: &[Scope]) -> Result<(), Refusal> {
     check_count("allow", scopes.len(), 0..=limits::MAX_ALLOW)?;
-    scopes.iter().try_for_each(check_min_segments)
+    // An `allow` list only restricts a run, so it may name a whole upstream.
+    scopes.iter().filter(|scope| !scope.is_subtree()).try_for_each(check_min_segments)
 }
 
 pub(crate) fn check_write_set(entries: &[WriteSetEntry]) -> Result<(), Refusal> {

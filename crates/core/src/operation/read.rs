@@ -34,6 +34,8 @@ pub struct OperationFilter {
     pub resource: Option<ResourceId>,
     /// Matches operations entirely within these scopes.
     pub within: Option<Vec<Scope>>,
+    /// Lists in descending ID order, so that a page continues below its cursor.
+    pub newest_first: bool,
 }
 
 /// An operation, or its location in the archive.
@@ -72,6 +74,12 @@ impl OperationFilter {
             && self.resource.as_ref().is_none_or(|wanted| operation.resources().any(|has| has == wanted))
     }
 
+    /// Returns whether an ID comes after the cursor in the order of this filter.
+    #[must_use]
+    pub fn is_after(&self, id: OperationId, cursor: Option<OperationId>) -> bool {
+        cursor.is_none_or(|cursor| if self.newest_first { id < cursor } else { id > cursor })
+    }
+
     /// Chooses the index that is likely to be most selective.
     fn list(&self, tenant: &Tenant) -> OperationIndex {
         let tenant = tenant.clone();
@@ -103,7 +111,7 @@ impl State {
             .map(|operation| StoredOperation::Here(Box::new(operation.as_ref().clone())))
     }
 
-    /// Lists the tenant's in-memory operations with IDs above `after`, in ID order, with the archive range
+    /// Lists the tenant's in-memory operations that follow `after` in the filter's order, with the archive range
     /// still to search.
     ///
     /// # Errors
@@ -125,12 +133,15 @@ impl State {
                 let key = KeyId::new(&owner, key);
                 archived = self.archived_by_key(key).map_or(0..0, |place| place.number..place.number + 1);
                 let id = self.tables.keys.get(&key);
-                let behind = id.filter(|id| after.is_none_or(|after| **id > after));
+                let behind = id.filter(|id| filter.is_after(**id, after));
                 Box::new(behind.and_then(|id| self.tables.operation(*id)).into_iter())
             }
             (Some(_), None) => {
                 archived = 0..0;
                 Box::new(core::iter::empty())
+            }
+            (None, _) if filter.newest_first => {
+                Box::new(self.tables.listed_backwards(filter.list(tenant), after))
             }
             (None, _) => Box::new(self.tables.listed(filter.list(tenant), after)),
         };

@@ -212,6 +212,17 @@ impl OperationTables {
         members.take_while(move |(of, _)| *of == list).filter_map(|(_, id)| self.operations.get(id))
     }
 
+    /// Returns the operations under an index key with IDs below `before`, newest first.
+    pub(crate) fn listed_backwards(
+        &self,
+        list: OperationIndex,
+        before: Option<OperationId>,
+    ) -> impl Iterator<Item = &Arc<Operation>> {
+        let members =
+            self.lists.iter_below(&(list.clone(), before.unwrap_or(OperationId::from_bits(u128::MAX))));
+        members.take_while(move |(of, _)| *of == list).filter_map(|(_, id)| self.operations.get(id))
+    }
+
     /// Stores an approval and updates the indexes and deadlines.
     pub(crate) fn put_approval(&mut self, id: ApprovalId, record: ApprovalRecord) {
         let after = record.lists();

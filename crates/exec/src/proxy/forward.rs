@@ -7,7 +7,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use percent_encoding::percent_decode;
 use ringfence_platform::connection::Peer;
-use ringfence_protocol::{ErrorCode, OperationId, Problem, REPLAYED_HEADER};
+use ringfence_protocol::{ErrorCode, OperationId, Problem, REPLAYED_HEADER, Scope};
 use ringfence_syntax::{
     client_format::ClientFormat,
     exec::{DETAIL, LOCK_LEASE, LOCK_TTL, NOT_SERVED, ORIGIN, RUN_ONLY, STOPPING, WARNING},
@@ -199,6 +199,14 @@ impl Shared {
     fn report(&self, request: &str, code: &str, detail: &str) {
         let verb = if code == ErrorCode::OutcomeUnknown.as_str() { "has no outcome" } else { "was rejected" };
         (self.options.notify)(&format!("ringfence: {request} {verb}: {code}: {}", detail.replace('\n', " ")));
+        let is_parent = |scope: &&Scope| !scope.is_subtree() && detail.contains(&format!("{scope}/"));
+        if code == ErrorCode::OutsideAllowance.as_str()
+            && let Some(scope) = self.options.allow.iter().find(is_parent)
+        {
+            (self.options.notify)(&format!(
+                "note: `{scope}` covers nothing below it; use --allow '{scope}/**'"
+            ));
+        }
     }
 
     /// Without a key, the gateway has only inferred that the request is a retry.

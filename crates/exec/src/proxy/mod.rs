@@ -74,6 +74,8 @@ pub struct ProxyOptions {
     pub client: Client,
     /// The base URL of the console, for links to approvals.
     pub console: String,
+    /// The scopes of `--allow`, to explain a rejection.
+    pub allow: Vec<ringfence_protocol::Scope>,
     /// The TTL of Terraform locks.
     pub lock_ttl: Duration,
     /// Prints a line for the person who started the command.

@@ -17,6 +17,26 @@ impl Config {
             .map_err(|error| error.within(file.display()))
     }
 
+    /// Validates the future text of `file`, to which the upstream `name` was added.
+    ///
+    /// # Errors
+    /// If the text is invalid, or another upstream has the same host. Clients would then reach neither by that name.
+    pub fn with_new_upstream(text: &str, file: &Path, name: &str) -> Result<Self, ConfigError> {
+        let config = Self::from_toml(text, file.parent().unwrap_or(Path::new("")))
+            .map_err(|error| error.within(file.display()))?;
+        let new = config
+            .upstreams
+            .get(name)
+            .ok_or_else(|| ConfigError::invalid("the file ends inside a value; correct it"))?;
+        let host = new.own_host();
+        validate::ensure(
+            new.hosts.contains(&host),
+            &format!("another upstream in {} already serves all of {host}; use that one", file.display()),
+        )?;
+        new.connector()?;
+        Ok(config)
+    }
+
     pub(crate) fn from_toml(text: &str, directory: &Path) -> Result<Self, ConfigError> {
         let line = |error: &toml::de::Error| {
             text.bytes().take(error.span().map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count()
@@ -78,6 +98,12 @@ impl Config {
 }
 
 impl Upstream {
+    pub(crate) fn connector(&self) -> Result<ringfence_connect::Connector, ConfigError> {
+        let ca = self.ca_file.as_deref().map(ringfence_input::file::read_pem).transpose();
+        ca.and_then(|ca| ringfence_connect::connector_via(ca.as_deref(), self.proxy.as_ref()))
+            .map_err(|error| ConfigError::from(error).within("`ca_file`"))
+    }
+
     fn apply_defaults(&mut self) {
         self.url = self.url.trim().trim_end_matches('/').to_owned();
         for (name, command) in self.commands.clone() {

@@ -190,6 +190,9 @@ pub(crate) struct Upstream {
     /// The credential. It comes only from files, never from the environment. Each holds at most 16 KiB, and surrounding
     /// white space is ignored.
     pub(crate) auth: Option<Auth>,
+    /// Path and query, below `url`, of the GET request with which `gateway check` tests the credential. If it is set, a
+    /// failed test is an error and not a warning. Default: one that suits the preset, or no test.
+    pub(crate) check_path: Option<String>,
     /// CA certificates, or the server's own self-signed certificate, in PEM. Also used for `auth.token_url`. Default:
     /// the system's CAs.
     pub(crate) ca_file: Option<PathBuf>,

@@ -67,7 +67,7 @@ impl Upstream {
     }
 
     /// Returns the host of `url`, with its port.
-    fn own_host(&self) -> String {
+    pub(super) fn own_host(&self) -> String {
         let host = self.url.split('/').nth(2).unwrap_or_default().to_ascii_lowercase();
         match hosts::split(&host) {
             (_, Some(_)) => host,

@@ -29,6 +29,10 @@ fn entrances(config: &Config, upstream: &Upstream, taken: &mut BTreeSet<String>)
     if let Some(listen) = &upstream.listen {
         listen_address(config, listen)?;
         ensure(
+            listen.ends_with(":0") || *listen != config.listen,
+            "`listen` is already in use by the gateway itself; remove this line if it came with a second configuration, or choose another port",
+        )?;
+        ensure(
             listen.ends_with(":0") || taken.insert(listen.clone()),
             "`listen` is already in use; choose another port",
         )?;
@@ -105,6 +109,15 @@ pub(super) fn upstream(name: &str, upstream: &Upstream) -> Result<(), ConfigErro
     if upstream.mcp.is_none() {
         transport(upstream)?;
     }
+    ensure(
+        upstream.check_path.as_ref().is_none_or(|path| {
+            path.starts_with('/')
+                && !path.contains('#')
+                && path.parse::<Uri>().is_ok()
+                && upstream.url.to_ascii_lowercase().starts_with("http")
+        }),
+        "`check_path` needs an HTTP upstream, and must be a path that starts with `/`",
+    )?;
     upstream.secret_files().iter().try_for_each(|file| read_secret(file).map(drop))?;
     upstream
         .auth

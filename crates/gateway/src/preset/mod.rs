@@ -9,7 +9,7 @@ pub(crate) mod github;
 pub(crate) mod kubernetes;
 mod policy;
 pub(crate) mod s3;
-mod stanza;
+pub(crate) mod stanza;
 mod stripe;
 pub(crate) mod terraform;
 #[cfg(test)]

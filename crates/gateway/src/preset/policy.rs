@@ -23,6 +23,25 @@ impl Preset {
         text.replace("{upstream}", upstream)
     }
 
+    /// Returns the starter policy, led by rules for git repositories that are as deep in the server as `repository`.
+    #[must_use]
+    pub fn starter_policy_for(self, upstream: &str, repository: Option<&str>) -> String {
+        let general = self.starter_policy(upstream);
+        if self != Self::Git {
+            return general;
+        }
+        let depth =
+            repository.map_or(2, |path| path.split('/').filter(|part| !matches!(*part, "" | ".git")).count());
+        let branches = format!("{upstream}/{}refs/heads", "*/".repeat(depth));
+        let rules = ["main", "master"]
+            .map(|name| format!("  - {{scope: \"{branches}/{name}\", when: [force, delete], deny: true}}\n"));
+        general.replace(&format!("{upstream}/*/*/refs/heads"), &branches).replacen(
+            "rules:\n",
+            &format!("rules:\n  # No agent may rewrite or delete the main branch.\n{}", rules.concat()),
+            1,
+        )
+    }
+
     /// Explains why a rule for an upstream of this preset holds less than it seems to.
     #[must_use]
     pub fn rule_warnings(self, rule: &PolicyRule) -> Vec<String> {

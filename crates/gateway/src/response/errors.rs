@@ -9,7 +9,7 @@ const S3_RETRIED: &str = "AuthorizationHeaderMalformed BadDigest IllegalLocation
     KMS.ThrottlingException OperationAborted PriorRequestNotComplete RequestExpired RequestLimitExceeded RequestThrottled \
     RequestTimeTooSkewed RequestTimeout RequestTimeoutException SlowDown Throttling ThrottlingException \
     XAmzContentSHA256Mismatch XMinioServerNotInitialized ConditionalRequestConflict";
-const S3_CREDENTIAL: &str =
+pub(crate) const S3_CREDENTIAL: &str =
     "ExpiredToken InvalidAccessKeyId InvalidToken SignatureDoesNotMatch TokenRefreshRequired";
 /// These can follow the status 200 of a copy or a completion.
 const S3_REJECTED: &str =
@@ -40,8 +40,11 @@ const KUBERNETES_NOT_STORED: [&str; 19] = [
 
 /// Returns the code of an S3 error document, or an empty text. The errors of single keys in a batch are not one.
 fn s3_code(call: &Call<'_>, response: &Buffered) -> String {
-    let body = call.upstream.is_s3().then(|| response.decompressed()).flatten().unwrap_or_default();
-    let text = String::from_utf8_lossy(&body);
+    s3_code_in(&call.upstream.is_s3().then(|| response.decompressed()).flatten().unwrap_or_default())
+}
+
+pub(crate) fn s3_code_in(body: &[u8]) -> String {
+    let text = String::from_utf8_lossy(body);
     let mut tags = text.split('<').skip(1).filter(|tag| !tag.starts_with('?'));
     let is_error = tags.next().is_some_and(|root| root.starts_with("Error"));
     tags.find_map(|tag| tag.strip_prefix("Code>")).filter(|_| is_error).unwrap_or_default().to_owned()

@@ -21,11 +21,11 @@ pub(super) fn recorder() -> Result<PrometheusHandle, StartError> {
 fn describe() {
     describe_counter!(
         "ringfence_gateway_attempts_total",
-        "Attempts to send a write, by upstream and outcome."
+        "Attempts to send a write, by upstream and outcome: `succeeded`, `failed`, `no_effect` or `unknown`."
     );
     describe_counter!(
         "ringfence_gateway_requests_total",
-        "Requests and tool calls, by upstream, kind and outcome."
+        "Requests and tool calls, by upstream, kind (`read` or `write`) and outcome (`ok`, `rejected` or `failed`)."
     );
     describe_histogram!(
         "ringfence_gateway_request_seconds",

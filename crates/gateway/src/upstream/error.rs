@@ -48,6 +48,10 @@ pub(crate) enum UpstreamError {
 impl UpstreamError {
     /// Joins the messages of the error and its sources.
     pub(crate) fn describe(&self) -> String {
+        if matches!(self, Self::Connect(error) if ringfence_connect::is_untrusted(&**error)) {
+            return "its certificate is self-signed, or its CA is not trusted; name that certificate or CA in `ca_file`, or with \
+                    --upstream-ca-file of `ringfence gateway add`".to_owned();
+        }
         let causes = std::iter::successors(Some(self as &dyn Error), |error| (*error).source());
         causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
     }

@@ -20,7 +20,7 @@ pub(in crate::cli) struct PolicyFile {
 }
 
 /// Returns the upstreams that gateways have reported.
-pub(super) async fn reported_upstreams(target: &ConnectionArgs) -> Option<Upstreams> {
+pub(in crate::cli) async fn reported_upstreams(target: &ConnectionArgs) -> Option<Upstreams> {
     let replicas: GatewayReplicas = target
         .client(Role::Admin)
         .ok()?

@@ -3,7 +3,7 @@ use super::once::Once;
 use crate::cli::{
     agents::terms::Terms,
     shared::{connection::ConnectionArgs, failure::Failure, input::scope::entry, output},
-    start::up::{DEFAULT_DIR, gateway::URL_FILE},
+    start::up::gateway::URL_FILE,
 };
 use clap::Args;
 use ringfence_exec::confine::{ConfineOptions, Confinement, Surroundings};
@@ -11,7 +11,6 @@ use ringfence_protocol::{Action, Reason, RunId, Scope, api::WriteSetEntry, idemp
 use std::{
     ffi::OsString,
     io,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -43,8 +42,6 @@ pub(crate) struct Job {
 ///
 /// With --scope, a lease is held as by `lease exec`. With --once, the command is also an operation, which waits for
 /// approval if policy requires that, and runs at most once. The exit code is the command's.
-///
-/// If no cluster is specified, the one in ./ringfence-data is used.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence exec --allow 'files/reports/**' -- aws s3 sync out s3://reports
@@ -161,18 +158,6 @@ impl From<LeaseExecArgs> for Job {
     }
 }
 
-/// Selects the local cluster in the working directory, if no other is specified.
-pub(crate) fn with_default_cluster(mut target: ConnectionArgs) -> ConnectionArgs {
-    // A directory that came with a checkout or from another user must not receive the command's requests.
-    let is_own = |dir: std::fs::Metadata| {
-        dir.uid() == rustix::process::geteuid().as_raw() && dir.mode() & 0o777 == 0o700
-    };
-    if target.url.is_empty() && target.dir.is_none() && Path::new(DEFAULT_DIR).metadata().is_ok_and(is_own) {
-        target.dir = Some(DEFAULT_DIR.into());
-    }
-    target
-}
-
 /// Returns the URL in `--gateway`, or else the one in the cluster directory.
 pub(in crate::cli::agents) fn gateway_url(
     option: Option<String>,
@@ -189,13 +174,25 @@ pub(in crate::cli::agents) fn gateway_url(
     }
 }
 
-fn surroundings(target: &ConnectionArgs, gateway: Option<String>) -> Result<Surroundings, Failure> {
-    Ok(Surroundings {
+fn confinement(
+    options: ConfineOptions,
+    target: &ConnectionArgs,
+    gateway: Option<String>,
+) -> Result<Option<Confinement>, Failure> {
+    let known = Surroundings {
         cluster_dir: target.dir.clone(),
         ca_file: target.ca_path(),
         client_key_file: target.client_key_file.clone(),
         urls: target.urls()?.into_iter().chain(gateway).collect(),
-    })
+    };
+    match (Confinement::plan(options, &known, output::note)?, &target.dir, &target.shadowed_dir) {
+        (Some(_), Some(near), Some(far)) => Err(Failure::Usage(format!(
+            "{} and {} are both local clusters, and a confined command may have created one; choose with --cluster-dir",
+            near.display(),
+            far.display()
+        ))),
+        (confinement, ..) => Ok(confinement),
+    }
 }
 
 impl ExecArgs {
@@ -236,8 +233,8 @@ impl ExecArgs {
         let gateway = gateway_url(gateway, target)?;
         if gateway.is_none() && !has_lease {
             return usage(
-                "no gateway specified, so nothing would be protected; set --gateway or RINGFENCE_GATEWAY_URL, or start \
-                 the cluster with `ringfence up --gateway FILE` and set RINGFENCE_DIR",
+                "no gateway specified, so nothing would be protected; set --gateway or RINGFENCE_GATEWAY_URL, or run \
+                 `ringfence gateway add` and start `ringfence up` again",
             );
         }
         let scopes: Vec<_> = scopes.into_iter().map(|(entry, _)| entry).collect();
@@ -255,7 +252,7 @@ impl ExecArgs {
             passes_credential: true,
             scopes,
             terms,
-            confinement: Confinement::plan(confine, &surroundings(target, gateway.clone())?, output::note)?,
+            confinement: confinement(confine, target, gateway.clone())?,
             gateway,
             once,
             command,

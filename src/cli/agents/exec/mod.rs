@@ -230,7 +230,15 @@ impl Session<'_> {
                 (workspace.directory().to_owned(), environment::s3_url(&workspace, gateway.upstreams()));
             let started = Proxy::start(
                 gateway,
-                ProxyOptions { client, console, lock_ttl, notify: output::note, directory, endpoint_for },
+                ProxyOptions {
+                    client,
+                    console,
+                    allow: job.allow.clone(),
+                    lock_ttl,
+                    notify: output::note,
+                    directory,
+                    endpoint_for,
+                },
             )
             .await;
             let started = started.map_err(|error| Failure::local("failed to start the proxy", error))?;

@@ -93,3 +93,18 @@ pub(super) async fn run(args: &InitArgs) -> Result<String, Failure> {
     ringfence_gateway::draft(&read_openapi(file)?, &options)
         .map_err(|error| Failure::local(&file.display().to_string(), error))
 }
+
+/// Leaves out the listener if the output is appended to a configuration, where it would belong to the last table.
+pub(super) fn for_output(text: &str) -> String {
+    let is_filled = |file: rustix::fs::Stat| {
+        rustix::fs::FileType::from_raw_mode(file.st_mode).is_file() && file.st_size > 0
+    };
+    // The file may have only a heading so far. Not every system can open it again.
+    let has_listener =
+        || ringfence_input::file::read_config("/dev/stdout").map_or(true, |old| old.contains("listen"));
+    if rustix::fs::fstat(std::io::stdout()).is_ok_and(is_filled) && has_listener() {
+        text.replacen(ringfence_gateway::LISTENER, "", 1)
+    } else {
+        text.to_owned()
+    }
+}

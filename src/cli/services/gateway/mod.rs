@@ -1,5 +1,8 @@
 //! `ringfence gateway`
+mod add;
+mod address;
 mod init;
+pub(crate) mod store;
 mod tools;
 
 use crate::cli::{
@@ -15,7 +18,7 @@ use crate::cli::{
 use clap::{Args, Subcommand};
 use http::{HeaderName, HeaderValue};
 use ringfence_client::{Call, Error};
-use ringfence_gateway::Server;
+use ringfence_gateway::{Server, Verdict};
 use ringfence_protocol::{Reason, Role, gateway::GatewayFreeze};
 use std::{
     path::{Path, PathBuf},
@@ -30,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug, Args)]
 pub(crate) struct GatewayArgs {
     /// Configuration file, TOML.
-    #[arg(long, global = true, value_name = "FILE", default_value = "gateway.toml")]
+    #[arg(long, global = true, value_name = "FILE", default_value = store::DEFAULT_CONFIG)]
     config: PathBuf,
     #[command(subcommand)]
     command: Option<GatewayCommand>,
@@ -38,6 +41,7 @@ pub(crate) struct GatewayArgs {
 
 #[derive(Debug, Subcommand)]
 enum GatewayCommand {
+    Add(add::AddArgs),
     Init(Box<init::InitArgs>),
     Check(CheckArgs),
     /// Compare the tools of an MCP upstream with the configuration, and print the digests to accept.
@@ -65,7 +69,8 @@ enum GatewayCommand {
 
 /// Validate the configuration, and optionally explain how a request would be handled, without sending it.
 ///
-/// Without a request, it also starts the program of each MCP upstream, and warns if that fails.
+/// Without a request, it also starts the program of each MCP upstream, and tests the credential of each upstream that
+/// has a preset or a `check_path`. A failure is an error if the upstream has a `check_path`, and otherwise a warning.
 #[derive(Debug, Args)]
 struct CheckArgs {
     /// HTTP method of the request.
@@ -82,10 +87,13 @@ struct CheckArgs {
     /// Policy file to check against the upstreams; `-` for standard input. With a request, shows the rules that it meets.
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
+    /// Do not test credentials against the upstreams.
+    #[arg(long)]
+    offline: bool,
 }
 
 pub(crate) async fn run(
-    args: GatewayArgs,
+    mut args: GatewayArgs,
     connection: &ConnectionArgs,
     how: Output,
 ) -> Result<ExitCode, Failure> {
@@ -96,9 +104,13 @@ pub(crate) async fn run(
             if state.frozen { format!("frozen: {}", state.reason) } else { "not frozen".to_owned() }
         })
     };
+    if args.config == Path::new(store::DEFAULT_CONFIG) && !args.config.exists() {
+        args.config = store::nearest_config().unwrap_or(args.config);
+    }
     match args.command {
+        Some(GatewayCommand::Add(new)) => return add::run(&new, &args.config, connection).await,
         None => serve(&args.config, connection).await,
-        Some(GatewayCommand::Init(args)) => print(init::run(&args).await?.trim_end()),
+        Some(GatewayCommand::Init(args)) => print(init::for_output(&init::run(&args).await?).trim_end()),
         Some(GatewayCommand::Tools { name }) => tools::run(&args.config, &name, how).await,
         Some(GatewayCommand::Check(request)) => check(&args.config, request, how).await,
         Some(GatewayCommand::Freeze { reason }) => {
@@ -156,15 +168,37 @@ async fn check(file: &Path, args: CheckArgs, how: Output) -> Result<(), Failure>
     if args.method.is_none() {
         warnings.extend(ringfence_gateway::rehearse(file).await?);
     }
+    let (mut failed, mut errors) = (Vec::new(), Vec::new());
+    if args.method.is_none() && !args.offline {
+        for (name, is_required, verdict) in ringfence_gateway::test_credentials(&config).await {
+            let (Verdict::Failed(cause) | Verdict::Unconfirmed(cause)) = &verdict else { continue };
+            let has_failed = matches!(verdict, Verdict::Failed(_));
+            // Scripts check a configuration with dummy secrets, or without a network.
+            let list = if has_failed && is_required { &mut errors } else { &mut warnings };
+            list.push(format!("upstreams.{name}: {cause}"));
+            failed.extend(has_failed.then_some(name));
+        }
+    }
     warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+    if !errors.is_empty() {
+        return Err(Failure::Local(errors.join("\nerror: ")));
+    }
     let policy = args.policy.as_deref().map(policy::file::PolicyFile::read).transpose()?;
     policy.iter().for_each(|file| file.warn(&config.presets()));
     let (Some(method), Some(path)) = (args.method, args.path) else {
         let mut result = serde_json::json!({"valid": true});
+        if !failed.is_empty() {
+            result["failed_upstreams"] = failed.clone().into();
+        }
         if !warnings.is_empty() {
             result["warnings"] = warnings.into();
         }
-        return print_result(how, &result, || format!("{} is valid", file.display()));
+        let state = if failed.is_empty() {
+            "is valid".to_owned()
+        } else {
+            format!("can be loaded, but the test of `{}` failed", failed.join("`, `"))
+        };
+        return print_result(how, &result, || format!("{} {state}", file.display()));
     };
     let request = http::Request::builder()
         .method(method.to_uppercase().as_str())

@@ -1,5 +1,5 @@
 //! Rules for all flags and their environment variables, applied by type so that a new flag cannot miss them.
-use crate::cli::shared::output;
+use crate::cli::shared::{advice::Options, output};
 use clap::{
     Arg, Command, FromArgMatches,
     builder::{PathBufValueParser, TypedValueParser},
@@ -24,10 +24,12 @@ use std::{
 pub(crate) fn parse<T: FromArgMatches>(definition: Command) -> Result<T, ExitCode> {
     let arguments: Vec<OsString> = env::args_os().collect();
     let mut durations = BTreeSet::new();
-    let matches = adapt_command(definition, &mut durations).try_get_matches_from(&arguments);
+    let mut command = adapt_command(definition, &mut durations);
+    let matches = command.try_get_matches_from_mut(&arguments);
     matches
         .and_then(|matches| {
             require_units(&arguments, &durations)?;
+            Options::record(&command, &matches);
             T::from_arg_matches(&matches)
         })
         .map_err(|error| {
@@ -94,6 +96,11 @@ pub(crate) fn explained<T: FromStr<Err = ResourceError>>(text: &str) -> Result<T
 }
 
 fn without_mode<T: FromStr<Err = ResourceError>>(text: &str) -> Result<T, String> {
+    if matches!(text, "*" | "**" | "/**") {
+        return Err(
+            "a scope starts with a name, as in `notes/**`; for every resource, omit the option".to_owned()
+        );
+    }
     super::scope::note_mode_suffix(text);
     explained(text)
 }

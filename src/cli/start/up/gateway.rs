@@ -1,6 +1,5 @@
 //! The gateway token of a local cluster, and the gateway of `up --gateway`.
-use crate::cli::shared::output;
-use crate::cli::shared::{failure::Failure, local::write_private};
+use crate::cli::shared::{failure::Failure, local::write_private, output};
 use ringfence_client::Client;
 use ringfence_gateway::Server;
 use ringfence_protocol::api::{CreateToken, TokenRole};
@@ -17,7 +16,7 @@ pub(in crate::cli) const TOKEN_FILE: &str = "gateway.token";
 pub(in crate::cli) const URL_FILE: &str = "gateway.url";
 
 pub(super) struct LocalGateway {
-    config: Option<PathBuf>,
+    pub(super) config: Option<PathBuf>,
     is_supported: bool,
     stop: CancellationToken,
     task: TaskTracker,

@@ -9,7 +9,15 @@ mod sample;
 pub(in crate::cli) use restore::ClusterDirectory;
 
 use crate::{
-    cli::shared::{failure::Failure, local::ClusterFile, output},
+    cli::{
+        services::gateway::store::{self, Store},
+        shared::{
+            discovery::{DEFAULT_DIR, local_clusters},
+            failure::Failure,
+            local::ClusterFile,
+            output,
+        },
+    },
     clock,
     storage::lock::{DirectoryLock, LockError},
 };
@@ -30,8 +38,6 @@ use std::{
     time::Duration,
 };
 
-/// The directory of the cluster, if no other is given.
-pub(in crate::cli) const DEFAULT_DIR: &str = "ringfence-data";
 /// Maximum time to wait for a leader.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the remaining nodes may take to elect a leader before an exited node is reported.
@@ -61,11 +67,12 @@ pub(crate) struct UpArgs {
     /// ports are 100 higher. An existing cluster keeps its ports. Default: 7101.
     #[arg(long)]
     port: Option<u16>,
-    /// Hold the cluster at this feature level, so that an older release can still open it (0.1.0 is level 3).
+    /// Keep the cluster's data at this level during an upgrade, so that the upgrade can be rolled back.
     /// Default: the newest level.
     #[arg(long, env = "RINGFENCE_CLUSTER_MAX_FEATURE_LEVEL", value_name = "LEVEL", value_parser = clap::value_parser!(u32).range(3..))]
     max_feature_level: Option<u32>,
-    /// Also run a gateway with this configuration file. `ringfence exec` then finds it in DIR.
+    /// Also run a gateway with this configuration file. `ringfence exec` then finds it in DIR. Default: without --dir,
+    /// the nearest gateway.toml on which you have run `ringfence gateway add`.
     #[arg(long, value_name = "FILE")]
     gateway: Option<PathBuf>,
     /// Also run a gateway in front of a sample store, which commands under `ringfence exec` reach at `notes.test`.
@@ -73,12 +80,40 @@ pub(crate) struct UpArgs {
     sample: bool,
 }
 
+impl UpArgs {
+    /// Selects the configuration of `gateway add`, and the cluster beside it. A cluster in another directory, such
+    /// as that of a test, gets no real upstreams.
+    fn discover(&mut self) {
+        if self.dir != Path::new(DEFAULT_DIR) {
+            return;
+        }
+        if self.gateway.is_none() && !self.sample {
+            let is_here = |file: &PathBuf| file.parent() == std::env::current_dir().ok().as_deref();
+            self.gateway = store::nearest_config().filter(|file| !self.dir.exists() || is_here(file));
+            if let Some(file) = &self.gateway {
+                self.dir = file.with_file_name(DEFAULT_DIR);
+                return output::note(&format!("The gateway uses {}.", file.display()));
+            }
+            if Path::new(store::DEFAULT_CONFIG).exists() {
+                output::note("note: gateway.toml is not used; to run it, add --gateway gateway.toml");
+            }
+        }
+        if let Some(other) = local_clusters().next().filter(|_| !self.dir.exists()) {
+            output::note(&format!(
+                "note: this is a new cluster; to start the one above, add --dir {}",
+                other.display()
+            ));
+        }
+    }
+}
+
 /// Runs the cluster until interrupted.
 ///
 /// # Errors
 /// Stops the nodes that were started, then returns the [`Failure`].
-pub(crate) async fn run(args: UpArgs) -> Result<ExitCode, Failure> {
+pub(crate) async fn run(mut args: UpArgs) -> Result<ExitCode, Failure> {
     crate::stderr::never_block(crate::stderr::Timeouts::SERVER);
+    args.discover();
     let mut gateway = gateway::LocalGateway::new(args.gateway.clone(), args.max_feature_level)?;
     check_count(args.nodes)?;
     let dir = open_directory(&args.dir)?;
@@ -88,6 +123,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<ExitCode, Failure> {
         gateway = gateway::LocalGateway::new(Some(config.clone()), args.max_feature_level)?;
     }
     let layout = Layout::open(&dir, args.nodes, args.port)?;
+    ignore_in_git(&dir)?;
     let configs = layout
         .write_configs(&dir)
         .map_err(|error| Failure::local("failed to write the node configuration files", error))?;
@@ -106,6 +142,16 @@ pub(crate) async fn run(args: UpArgs) -> Result<ExitCode, Failure> {
     gateway.stop().await;
     nodes.stop().await;
     outcome.map(|()| ExitCode::SUCCESS)
+}
+
+/// Keeps `git add` from committing the cluster's tokens. A directory of another name may also have the user's files.
+fn ignore_in_git(dir: &Path) -> Result<(), Failure> {
+    let file = dir.join(".gitignore");
+    if !dir.ends_with(DEFAULT_DIR) || file.exists() {
+        return Ok(());
+    }
+    fs::write(&file, "*\n")
+        .map_err(|error| Failure::local(&format!("failed to write {}", file.display()), error))
 }
 
 fn check_count(nodes: Option<u16>) -> Result<(), Failure> {
@@ -155,12 +201,14 @@ async fn serve(
         tokens,
     };
     file.write(dir).map_err(|error| Failure::local("failed to write cluster.json", error))?;
+    if let Some(store) = gateway.config.as_deref().and_then(|config| Store::of(config).ok()) {
+        store.install_policies(&store.entries(), dir).await?;
+    }
     let server = gateway.bind(dir, &client).await?;
     if let Some(url) = urls.first() {
-        let dir = dir.display();
-        output::note(&format!(
-            "The console is at {url}/ui. For a sign-in link, run: ringfence ui --cluster-dir {dir}"
-        ));
+        let is_nearest = local_clusters().next().is_some_and(|nearest| nearest == dir);
+        let option = if is_nearest { String::new() } else { format!(" --cluster-dir {}", dir.display()) };
+        output::note(&format!("The console is at {url}/ui. For a sign-in link, run: ringfence ui{option}"));
     }
     output::announce(&format!("ready {}", urls.join(",")));
     if let Some(server) = server {

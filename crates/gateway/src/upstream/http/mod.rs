@@ -51,10 +51,7 @@ pub(crate) struct Http {
 
 impl Http {
     pub(super) fn new(upstream: &Upstream, url: &str) -> Result<Self, ConfigError> {
-        let ca = upstream.ca_file.as_deref().map(ringfence_input::file::read_pem).transpose();
-        let connector = ca
-            .and_then(|ca| ringfence_connect::connector_via(ca.as_deref(), upstream.proxy.as_ref()))
-            .map_err(|error| ConfigError::from(error).within("`ca_file`"))?;
+        let connector = upstream.connector()?;
         let token_client =
             Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector.clone());
         Ok(Self {

@@ -1,0 +1,118 @@
+//! The request with which `gateway add` and `gateway check` test an upstream's credential.
+use super::{CONNECT_TIMEOUT, Http, auth::Credential, error::UpstreamError, http::outgoing};
+use crate::{
+    config::Config,
+    mask::Secrets,
+    preset::Preset,
+    response::errors::{S3_CREDENTIAL, s3_code_in},
+    syntax::headers::is_listed,
+};
+use http::{HeaderMap, Method, Response};
+use http_body_util::{BodyExt, Limited};
+
+const MAX_ERROR_BYTES: usize = 64 << 10;
+
+/// The result of a test. Its texts are masked.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The upstream accepts the credential.
+    Accepted,
+    /// The response does not show whether the credential is right.
+    Unconfirmed(String),
+    /// The upstream rejects the credential, or cannot be used.
+    Failed(String),
+}
+
+/// Tests all upstreams. Returns each name, whether the configuration itself asks for the test, and the verdict.
+pub async fn test_credentials(config: &Config) -> Vec<(&str, bool, Verdict)> {
+    let tests = config.upstreams.iter().map(|(name, upstream)| async move {
+        Some((name.as_str(), upstream.check_path.is_some(), test_credential(config, name).await?))
+    });
+    futures_util::future::join_all(tests).await.into_iter().flatten().collect()
+}
+
+/// Sends one GET request to an upstream. Returns `None` if no harmless one is known.
+pub async fn test_credential(config: &Config, name: &str) -> Option<Verdict> {
+    let upstream = config.upstreams.get(name)?;
+    let usual = upstream.preset.map(|preset| preset.check_path(&upstream.url, None));
+    let path = upstream.check_path.as_ref().or(usual.as_ref())?;
+    let (url, secrets) = (format!("{}{path}", upstream.url), Secrets::default());
+    let http = match Http::new(upstream, &upstream.url) {
+        Ok(http) => http,
+        Err(error) => return Some(Verdict::Failed(error.to_string())),
+    };
+    let exchange = async {
+        let request =
+            |credential: &Credential| outgoing::text(Method::GET, &url, HeaderMap::new(), "", credential);
+        let (head, body) = http.fetch_with(&secrets, request).await?.into_parts();
+        let body = if head.status.is_success() {
+            None
+        } else {
+            Limited::new(body, MAX_ERROR_BYTES).collect().await.ok()
+        };
+        Ok(Response::from_parts(head, s3_code_in(&body.unwrap_or_default().to_bytes())))
+    };
+    Some(match tokio::time::timeout(CONNECT_TIMEOUT, exchange).await.unwrap_or(Err(UpstreamError::Timeout)) {
+        Ok(response) => assess(upstream.preset, &url, Some(path) != usual.as_ref(), &response),
+        Err(error) => Verdict::Failed(format!(
+            "failed to reach {}: {}",
+            upstream.url,
+            secrets.mask().text(&error.describe())
+        )),
+    })
+}
+
+/// The body of `response` is its S3 error code. `must_exist` is set if the user chose the path.
+fn assess(preset: Option<Preset>, url: &str, must_exist: bool, response: &Response<String>) -> Verdict {
+    const REJECTED: &str =
+        "the upstream rejected the credential; check the secret, and the user if it has one";
+    let (status, code) = (response.status().as_u16(), response.body().as_str());
+    let is_page =
+        response.headers().get("content-type").is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
+    let cause = match (preset, status) {
+        (Some(Preset::Terraform) | None, 200..300) => return Verdict::Accepted,
+        (_, 200..300) if is_page => "the response is a web page, such as a sign-in form; check the URL",
+        (_, 200..300) => return Verdict::Accepted,
+        _ if status == 401 || is_listed(S3_CREDENTIAL, code) => REJECTED,
+        _ if code == "AuthorizationHeaderMalformed" => "the store rejected the signature; check the region",
+        (_, 300..400) => "the upstream redirects the request; use the final URL",
+        (Some(Preset::Git), 403) if must_exist => {
+            "the credential may not push to this repository; check the secret and its permissions"
+        }
+        (Some(Preset::Kubernetes), 403) => REJECTED,
+        (_, 403) if must_exist => REJECTED,
+        (_, 404) if must_exist => {
+            "the path does not exist, or the credential may not see it; check the URL and the permissions"
+        }
+        (_, 400..500) => {
+            return Verdict::Unconfirmed(format!(
+                "the credential is not confirmed, because GET {url} returned {status}; set `check_path` to something that it may read"
+            ));
+        }
+        _ => "the upstream has a fault; retry later",
+    };
+    Verdict::Failed(format!("{cause} (GET {url} returned {status})"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restricted_credential_is_not_taken_for_a_wrong_one() {
+        for (preset, must_exist, status, code, expected) in [
+            (Preset::S3, false, 403, "AccessDenied", "Unconfirmed"),
+            (Preset::S3, false, 403, "SignatureDoesNotMatch", "Failed"),
+            (Preset::Stripe, false, 403, "", "Unconfirmed"),
+            (Preset::Stripe, false, 401, "", "Failed"),
+            (Preset::Git, false, 404, "", "Unconfirmed"),
+            (Preset::Git, true, 404, "", "Failed"),
+            (Preset::Git, true, 302, "", "Failed"),
+            (Preset::Git, true, 200, "", "Accepted"),
+        ] {
+            let response = Response::builder().status(status).body(code.to_owned()).unwrap();
+            let verdict = assess(Some(preset), "https://a.test/", must_exist, &response);
+            assert!(format!("{verdict:?}").starts_with(expected), "{preset} {status}: {verdict:?}");
+        }
+    }
+}
