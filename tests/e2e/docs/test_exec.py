@@ -72,18 +72,18 @@ def up(tmp_path, binaries, spawn):
 
 
 def test_readme(tmp_path, binaries, up, run):
-    setup, example, guarded, *_ = blocks("../README.md", "sh")
+    setup, _, example, guarded, *_ = blocks("../README.md", "sh")
     (tmp_path / "target").mkdir()
     (tmp_path / "target/debug").symlink_to(binaries.ringfence.parent)
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin/sleep").write_text(SLEEP)
     (tmp_path / "bin/sleep").chmod(0o755)
     node = up(setup)
-    output, shown = run(example), blocks("../README.md", "text")[0]
+    output, shown = run(example), blocks("../README.md", "text")[1]
     assert re.fullmatch(pattern(re.sub(ID_OR_TIME, "…", shown)), output), output
     assert run("ringfence exec -- curl -s https://notes.test/plan") == "Do not release."
     guarded = guarded.replace("8080", str(reserve_port())).replace("http://127.0.0.1:7101", node)
-    assert run(guarded) == blocks("../README.md", "text")[1]
+    assert run(guarded) == blocks("../README.md", "text")[2]
 
 
 @pytest.mark.parametrize("page", ["guides/exec.md", "guides/confine.md", "guides/rules.md"])
