@@ -80,6 +80,7 @@ class Script:
 
     id_token: Claims = field(default_factory=dict)
     userinfo: Claims = field(default_factory=dict)
+    token_response: Claims = field(default_factory=dict)
     sign: Callable[[Claims], str] = field(default_factory=KEY.signer)
     keys: list[Claims] = field(default_factory=lambda: [KEY.jwk()])
     algorithms: list[str] = field(default_factory=lambda: ["RS256"])
@@ -163,7 +164,8 @@ class MockProvider:
         claims = {"iss": self.issuer, "sub": "person", "aud": self.request["client_id"], "iat": now}
         claims |= {"exp": now + 300, "nonce": self.request["nonce"], **self.script.id_token}
         id_token = self.script.sign(present(claims))
-        return 200, {"access_token": self._access_token, "token_type": "Bearer", "id_token": id_token}
+        response = {"access_token": self._access_token, "token_type": "Bearer", "id_token": id_token}
+        return 200, present({**response, **self.script.token_response})
 
 
 @dataclass(frozen=True)

@@ -172,3 +172,14 @@ def test_a_second_audience_is_rejected_until_it_is_trusted(site, tmp_path, binar
         assert trusting.start().sign_in(shared).principals == SIGNED_IN
         for changes in ({"aud": "project-7"}, {"azp": "project-7"}, {"aud": [CLIENT, "project-7", "other"]}):
             assert trusting.sign_in(shared | changes).error == "invalid_response", changes
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"expires_in": "3599"}, {"expires_in": 3599.5}, {"scope": ["openid"]}, {"token_type": None}],
+    ids=str,
+)
+def test_a_token_response_may_have_nonstandard_types(site, fields):
+    outcome = site.sign_in(PERSON, token_response=fields)
+    assert outcome.principals == SIGNED_IN, outcome.log
+    assert site.sign_in(PERSON, token_response=fields, sign=OTHER.signer()).error
