@@ -39,7 +39,7 @@ build_optimized() {
   step "instrumented build"
   # Counters are matched by symbol names, which depend on Cargo's profile but not on these flags. The steps that the
   # flags skip come after the instrumentation.
-  build_dist "-Cprofile-generate=$profiles" -Clto=off -Clinker-plugin-lto=no -Cllvm-args=-{fast-isel,inline-threshold=25}
+  build_dist "-Cprofile-generate=$profiles" -Clto=off -Clinker-plugin-lto=no -Cllvm-args=-inline-threshold=25
   step "training"
   rm -rf "$profiles"
   LLVM_PROFILE_FILE=$profiles/%m.profraw python3 packaging/training.py "$binary"
