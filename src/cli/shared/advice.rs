@@ -55,7 +55,7 @@ const TERMS: [(&str, &str); 6] = [
 ];
 
 /// Replaces the terms of the HTTP API in a message.
-pub(super) fn in_own_terms(text: &str) -> String {
+pub(crate) fn in_own_terms(text: &str) -> String {
     TERMS.iter().fold(text.to_owned(), |text, (theirs, ours)| text.replace(theirs, ours))
 }
 
@@ -131,7 +131,7 @@ impl Options {
 (ErrorCode::WriteSetConflict, _) if is_given("wait-ms") == Some(true) => "retry later, or with a longer --wait".to_owned(),
 (ErrorCode::WriteSetConflict, _) if is_given("wait-ms").is_some() => "retry later, or add --wait 30s to join the queue".to_owned(),
 (ErrorCode::StaleVersion, _) if is_given("if-match").is_some() => "review the change with `ringfence policy show`, and set --if-match to the version that it prints".to_owned(),
-(ErrorCode::ScopeTooBroad, _) if is_given("allow") == Some(true) && is_given("scope") != Some(true) => format!("to allow all of it, write --allow '{}/**'", problem.resource.as_deref().unwrap_or("NAME")),
+(ErrorCode::ScopeTooBroad, _) if is_given("allow") == Some(true) && is_given("scope") != Some(true) => format!("a scope starts with its upstream or service, as in `code/acme/app/**`; if this is one, write --allow '{}/**'", problem.resource.as_deref().unwrap_or("NAME")),
 (code, _) => ADVICE.iter().find(|(codes, _)| codes.contains(&code)).map_or(code.advice(), |(_, next)| next).to_owned(),
 }
     }

@@ -100,8 +100,13 @@ impl Config {
 impl Upstream {
     pub(crate) fn connector(&self) -> Result<ringfence_connect::Connector, ConfigError> {
         let ca = self.ca_file.as_deref().map(ringfence_input::file::read_pem).transpose();
-        ca.and_then(|ca| ringfence_connect::connector_via(ca.as_deref(), self.proxy.as_ref()))
-            .map_err(|error| ConfigError::from(error).within("`ca_file`"))
+        ca.and_then(|ca| ringfence_connect::connector_via(ca.as_deref(), self.proxy.as_ref())).map_err(
+            |error| {
+                ConfigError::from(error)
+                    .within(self.ca_file.clone().unwrap_or_default().display())
+                    .within("`ca_file`")
+            },
+        )
     }
 
     fn apply_defaults(&mut self) {

@@ -73,7 +73,9 @@ pub enum StartError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The address cannot be bound.
-    #[error("failed to listen on {0}: {1}")]
+    #[error(
+        "failed to listen on {0}: {1}; stop what uses that address, or change `listen` in the gateway's configuration"
+    )]
     Listen(String, std::io::Error),
     /// The process already has a metrics recorder.
     #[error(transparent)]

@@ -54,6 +54,10 @@ pub async fn test_credential(config: &Config, name: &str) -> Option<Verdict> {
     };
     Some(match tokio::time::timeout(CONNECT_TIMEOUT, exchange).await.unwrap_or(Err(UpstreamError::Timeout)) {
         Ok(response) => assess(upstream.preset, &url, Some(path) != usual.as_ref(), &response),
+        Err(UpstreamError::Connection(_)) if url.starts_with("http:") => Verdict::Failed(format!(
+            "{} sent no HTTP response; if that port uses TLS, write https://",
+            upstream.url
+        )),
         Err(error) => Verdict::Failed(format!(
             "failed to reach {}: {}",
             upstream.url,

@@ -233,8 +233,8 @@ impl ExecArgs {
         let gateway = gateway_url(gateway, target)?;
         if gateway.is_none() && !has_lease {
             return usage(
-                "no gateway specified, so nothing would be protected; set --gateway or RINGFENCE_GATEWAY_URL, or run \
-                 `ringfence gateway add` and start `ringfence up` again",
+                "no gateway specified, so nothing would be protected; set --gateway or RINGFENCE_GATEWAY_URL, or start \
+                 the cluster with `ringfence up --gateway FILE`. `ringfence gateway add` writes such a file",
             );
         }
         let scopes: Vec<_> = scopes.into_iter().map(|(entry, _)| entry).collect();

@@ -8,6 +8,7 @@ mod supervision;
 
 use super::{own_run, terms::Terms};
 use crate::cli::shared::{
+    advice::in_own_terms,
     connection::ConnectionArgs,
     failure::Failure,
     input::flags,
@@ -116,7 +117,7 @@ fn keep_alive(job: &Job) -> KeepAlive {
 
 fn hold(job: &Job) -> Result<Hold, Failure> {
     let body = job.terms.to_request(job.run, job.scopes.clone(), None);
-    Hold::of(body, keep_alive(job)).map_err(|error| Failure::Usage(error.to_string()))
+    Hold::of(body, keep_alive(job)).map_err(|error| Failure::Usage(in_own_terms(&error.to_string())))
 }
 
 /// Repeats a request until an approver has admitted the run, if policy requires that.

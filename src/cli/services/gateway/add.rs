@@ -85,7 +85,7 @@ impl AddArgs {
         let ca_file = self
             .upstream_ca_file
             .as_ref()
-            .map(|file| fs::metadata(file).and_then(|_| std::path::absolute(file)));
+            .map(|file| fs::metadata(file).and_then(|_| store::real_path(file)));
         let ca_file =
             ca_file.transpose().map_err(|error| Failure::Usage(format!("--upstream-ca-file: {error}")))?;
         let stanza = Stanza {
@@ -173,9 +173,16 @@ async fn add(args: &AddArgs, file: &Path, connection: &ConnectionArgs) -> Result
         .filter(|_| args.preset == Preset::S3)
         .map_or(Ok(()), |id| entry.write(KEY_ID, id))?;
     let config = Config::with_new_upstream(&format!("{old}{addition}"), file, name)?;
-    config.warnings().iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+
     if !args.offline {
         args.test(&config).await?;
+    }
+    config.warnings().iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+    if !store.is_in_use() && config.presets().len() > 1 {
+        output::note(&format!(
+            "warning: `ringfence up` will also run the other upstreams of {}; review them",
+            file.display()
+        ));
     }
     if !args.no_policy {
         args.offer_policy(&address, &entry).await?;
@@ -183,7 +190,7 @@ async fn add(args: &AddArgs, file: &Path, connection: &ConnectionArgs) -> Result
     // The rules must be in force before the gateway serves the upstream.
     let running = connection.dir.as_deref().filter(|dir| runs_gateway(dir, &store));
     if let Some(dir) = running {
-        store.install_policies(std::slice::from_ref(&entry.name), dir).await?;
+        store::install_policies(&[entry.file(SECRET)], dir).await?;
     }
     append(file, &old, &addition)
         .map_err(|error| Failure::local(&format!("failed to write {}", file.display()), error))?;

@@ -12,7 +12,7 @@ use crate::cli::{
     },
 };
 use ringfence_client::Client;
-use ringfence_input::file::read_config;
+use ringfence_input::file::{read_config, resolve};
 use ringfence_protocol::Role;
 use sha2::{Digest, Sha256};
 use std::{
@@ -24,6 +24,7 @@ use std::{
 };
 
 pub(crate) const DEFAULT_CONFIG: &str = "gateway.toml";
+const STORES: &str = "ringfence/gateways";
 pub(super) const SECRET: &str = "secret";
 pub(super) const KEY_ID: &str = "id";
 pub(super) const POLICY: &str = "policy.yaml";
@@ -31,20 +32,24 @@ pub(super) const POLICY: &str = "policy.yaml";
 /// Returns the nearest `gateway.toml`, if this user has run `gateway add` on it.
 pub(crate) fn nearest_config() -> Option<PathBuf> {
     let nearest = upwards(DEFAULT_CONFIG).into_iter().find(|file| file.is_file());
-    nearest.filter(|file| Store::of(file).is_ok_and(|store| !store.entries().is_empty()))
+    nearest.filter(|file| Store::of(file).is_ok_and(|store| store.is_in_use()))
+}
+
+/// Resolves the directory of a file. The file itself may be missing, or a link that is replaced later.
+pub(super) fn real_path(file: &Path) -> io::Result<PathBuf> {
+    let file = std::path::absolute(file)?;
+    Ok(file.parent().unwrap_or(&file).canonicalize()?.join(file.file_name().unwrap_or_default()))
 }
 
 /// The private directory of one configuration.
-pub(crate) struct Store {
+pub(super) struct Store {
     pub(super) config: PathBuf,
     directory: PathBuf,
 }
 
 impl Store {
-    pub(crate) fn of(config: &Path) -> io::Result<Self> {
-        let config = std::path::absolute(config)?;
-        let config =
-            config.parent().unwrap_or(&config).canonicalize()?.join(config.file_name().unwrap_or_default());
+    pub(super) fn of(config: &Path) -> io::Result<Self> {
+        let config = real_path(config)?;
         let named = env::var_os("XDG_STATE_HOME").map(PathBuf::from);
         let state = named
             .into_iter()
@@ -54,18 +59,12 @@ impl Store {
             io::Error::other("there is no directory for its secrets; set HOME or XDG_STATE_HOME")
         })?;
         let digest = ringfence_audit::hex(&Sha256::digest(config.as_os_str().as_encoded_bytes())[..8]);
-        Ok(Self { config, directory: state.join("ringfence/gateways").join(digest) })
+        Ok(Self { config, directory: state.join(STORES).join(digest) })
     }
 
-    /// Returns the entries that the configuration uses.
-    pub(crate) fn entries(&self) -> Vec<String> {
-        let files = fs::read_dir(&self.directory)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter_map(|file| file.file_name().into_string().ok());
-        let used = files.filter(|name| read_config(&self.config).is_ok_and(|text| text.contains(name)));
-        used.filter_map(|name| Some(name.strip_suffix(SECRET)?.strip_suffix('.')?.to_owned())).collect()
+    /// Whether the configuration uses an entry that was added to it at its present path.
+    pub(super) fn is_in_use(&self) -> bool {
+        secrets_of(&self.config).iter().any(|file| file.parent() == Some(&self.directory) && file.exists())
     }
 
     fn file(&self, entry: &str, kind: &str) -> PathBuf {
@@ -92,37 +91,53 @@ impl Store {
             is_kept: false,
         })
     }
+}
 
-    /// Adds the entries' rules to the policy of the local cluster in `dir`. Each is added once, so later edits stay.
-    pub(crate) async fn install_policies(&self, entries: &[String], dir: &Path) -> Result<(), Failure> {
-        for entry in entries {
-            let (file, marker) = (self.file(entry, POLICY), dir.join(format!("{entry}.installed")));
-            if !file.exists() || marker.exists() {
-                continue;
-            }
-            let cluster = ClusterFile::read(dir)?;
-            let admin = Client::new(cluster.urls(), &cluster.token(Role::Admin).unwrap_or_default())
-                .map_err(|error| Failure::local("failed to create the API client", error))?;
-            let (mut rules, mut current) =
-                (PolicyFile::read(&file)?.policies.rules, admin.api().policies().await?);
-            rules.retain(|rule| !current.body.rules.contains(rule));
-            current.body.rules.extend(rules);
-            admin.api().put_policies(&current.body, &current.etag.unwrap_or_default()).await?;
-            write_private(&marker, b"")
-                .map_err(|error| Failure::local(&marker.display().to_string(), error))?;
-            let upstream = entry.rsplit_once('-').unwrap_or_default().0;
-            output::note(&format!(
-                "Added the starter rules of `{upstream}` to the end of the policy; see `ringfence policy show`."
-            ));
+/// Returns the stored secrets that a configuration uses, even if it has been moved since they were added.
+pub(crate) fn secrets_of(config: &Path) -> Vec<PathBuf> {
+    let document: toml_edit::DocumentMut =
+        read_config(config).unwrap_or_default().parse().unwrap_or_default();
+    let upstreams = document
+        .get("upstreams")
+        .and_then(toml_edit::Item::as_table_like)
+        .into_iter()
+        .flat_map(|all| all.iter());
+    let named = upstreams.filter_map(|(_, upstream)| upstream.get("auth")?.get("secret_file")?.as_str());
+    let files = named.filter_map(|name| resolve(config.parent()?, name.as_ref()).ok());
+    files
+        .filter(|file| file.ancestors().nth(2).is_some_and(|directory| directory.ends_with(STORES)))
+        .collect()
+}
+
+/// Adds the rules beside each secret to the policy of the local cluster in `dir`. They are added once, so later edits stay.
+pub(crate) async fn install_policies(secrets: &[PathBuf], dir: &Path) -> Result<(), Failure> {
+    for secret in secrets {
+        let entry = secret.file_stem().unwrap_or_default().to_string_lossy();
+        let (file, marker) = (secret.with_extension(POLICY), dir.join(format!("{entry}.installed")));
+        if !file.exists() || marker.exists() {
+            continue;
         }
-        Ok(())
+        let cluster = ClusterFile::read(dir)?;
+        let admin = Client::new(cluster.urls(), &cluster.token(Role::Admin).unwrap_or_default())
+            .map_err(|error| Failure::local("failed to create the API client", error))?;
+        let (mut rules, mut current) =
+            (PolicyFile::read(&file)?.policies.rules, admin.api().policies().await?);
+        rules.retain(|rule| !current.body.rules.contains(rule));
+        current.body.rules.extend(rules);
+        admin.api().put_policies(&current.body, &current.etag.unwrap_or_default()).await?;
+        write_private(&marker, b"").map_err(|error| Failure::local(&marker.display().to_string(), error))?;
+        let upstream = entry.rsplit_once('-').unwrap_or_default().0;
+        output::note(&format!(
+            "Added the starter rules of `{upstream}` to the end of the policy; see `ringfence policy show`."
+        ));
     }
+    Ok(())
 }
 
 /// An entry whose files are removed unless it is kept.
 pub(super) struct NewEntry<'a> {
     store: &'a Store,
-    pub(super) name: String,
+    name: String,
     is_kept: bool,
 }
 

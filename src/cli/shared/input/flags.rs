@@ -102,6 +102,9 @@ fn without_mode<T: FromStr<Err = ResourceError>>(text: &str) -> Result<T, String
         );
     }
     super::scope::note_mode_suffix(text);
+    if text.contains("://") {
+        return explained(text).map_err(|error| format!("{error}. Behind a gateway, an ID starts with the upstream's name instead of a URL, as in `code/acme/app/**` or `files/BUCKET/**`"));
+    }
     explained(text)
 }
 

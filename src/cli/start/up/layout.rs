@@ -50,7 +50,12 @@ impl Layout {
     ///
     /// # Errors
     /// Fails if the directory is unusable, or was created with a different node count or port.
-    pub(super) fn open(dir: &Path, nodes: Option<u16>, port: Option<u16>) -> Result<Self, Failure> {
+    pub(super) fn open(
+        dir: &Path,
+        nodes: Option<u16>,
+        port: Option<u16>,
+        starts_now: bool,
+    ) -> Result<Self, Failure> {
         let file = dir.join(LAYOUT_FILE);
         match ringfence_input::file::read_config(&file).map(String::into_bytes) {
             Ok(text) => {
@@ -60,9 +65,10 @@ impl Layout {
                 Ok(layout)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Self::make(dir, nodes.unwrap_or(DEFAULT_NODES), port.unwrap_or(DEFAULT_PORT)).map_err(
-                    |error| Failure::local(&format!("failed to initialize {}", dir.display()), error),
-                )
+                Self::make(dir, nodes.unwrap_or(DEFAULT_NODES), port.unwrap_or(DEFAULT_PORT), starts_now)
+                    .map_err(|error| {
+                        Failure::local(&format!("failed to initialize {}", dir.display()), error)
+                    })
             }
             Err(error) => Err(Failure::local(&format!("failed to read {}", file.display()), error)),
         }
@@ -83,8 +89,19 @@ impl Layout {
         )))
     }
 
-    fn make(dir: &Path, nodes: u16, port: u16) -> io::Result<Self> {
+    fn make(dir: &Path, nodes: u16, port: u16, starts_now: bool) -> io::Result<Self> {
         let layout = Self { nodes: if port == 0 { system_ports(nodes)? } else { ports_from(nodes, port)? } };
+        // The cluster would keep these ports, so that a retry with other ones could not help.
+        let mut addresses = layout
+            .nodes
+            .iter()
+            .flat_map(|ports| [ports.api, ports.peer])
+            .map(|port| format!("127.0.0.1:{port}"));
+        if let Some(address) = addresses.find(|address| starts_now && super::nodes::is_listening(address)) {
+            return Err(io::Error::other(format!(
+                "address {address} is already in use; stop the other `ringfence up`, or choose free ports with --port 0"
+            )));
+        }
         write_private(&dir.join(KEY_FILE), keygen::new_key().as_bytes())?;
         write_private(&dir.join(AUDIT_KEY_FILE), audit::new_key().as_bytes())?;
         let token = keygen::new_operator_token();

@@ -10,7 +10,7 @@ pub(in crate::cli) use restore::ClusterDirectory;
 
 use crate::{
     cli::{
-        services::gateway::store::{self, Store},
+        services::gateway::store,
         shared::{
             discovery::{DEFAULT_DIR, local_clusters},
             failure::Failure,
@@ -95,7 +95,9 @@ impl UpArgs {
                 return output::note(&format!("The gateway uses {}.", file.display()));
             }
             if Path::new(store::DEFAULT_CONFIG).exists() {
-                output::note("note: gateway.toml is not used; to run it, add --gateway gateway.toml");
+                output::note(
+                    "note: gateway.toml is not used, because `gateway add` did not write it at this path; if you trust it, add --gateway gateway.toml",
+                );
             }
         }
         if let Some(other) = local_clusters().next().filter(|_| !self.dir.exists()) {
@@ -122,7 +124,7 @@ pub(crate) async fn run(mut args: UpArgs) -> Result<ExitCode, Failure> {
     if let Some((_, config)) = &sample {
         gateway = gateway::LocalGateway::new(Some(config.clone()), args.max_feature_level)?;
     }
-    let layout = Layout::open(&dir, args.nodes, args.port)?;
+    let layout = Layout::open(&dir, args.nodes, args.port, true)?;
     ignore_in_git(&dir)?;
     let configs = layout
         .write_configs(&dir)
@@ -201,8 +203,12 @@ async fn serve(
         tokens,
     };
     file.write(dir).map_err(|error| Failure::local("failed to write cluster.json", error))?;
-    if let Some(store) = gateway.config.as_deref().and_then(|config| Store::of(config).ok()) {
-        store.install_policies(&store.entries(), dir).await?;
+    if let Some(config) = &gateway.config {
+        store::install_policies(&store::secrets_of(config), dir).await?;
+    } else if let Ok(earlier) = fs::read_to_string(dir.join(ringfence_exec::confine::GATEWAY_PATH_FILE)) {
+        output::note(&format!(
+            "note: no gateway is started, although this cluster last had one with {earlier}"
+        ));
     }
     let server = gateway.bind(dir, &client).await?;
     if let Some(url) = urls.first() {

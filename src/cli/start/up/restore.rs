@@ -32,7 +32,7 @@ impl ClusterDirectory {
         super::check_count(nodes)?;
         let dir = open_directory(dir)?;
         let lock = DirectoryLock::acquire(&dir).map_err(|error| locked(&error))?;
-        let layout = Layout::open(&dir, nodes, port)?;
+        let layout = Layout::open(&dir, nodes, port, false)?;
         let nodes = layout.write_configs(&dir).map_err(unwritable)?;
         nodes.iter().try_for_each(expect_stopped)?;
         Ok(Self { dir, nodes, _lock: lock })

@@ -1,5 +1,5 @@
 rules:
-  # Agents may rewrite and delete their own branches. Any other ref needs a person for that.
+  # Agents may rewrite and delete any branch below agent/. Any other ref needs a person for that.
   - {scope: "{upstream}/*/*/refs/heads/agent/**", when: [force, delete], approval: none}
   - {scope: "{upstream}/*/*/refs/**", when: [force, delete], approval: per_operation}
   # The settings of a repository or an organization, branch protection, access and secrets.
