@@ -44,6 +44,9 @@ const ADVICE: &[(&[ErrorCode], &str)] = {
     ]
 };
 
+const REVIEW_POLICY: &str =
+    "review the change with `ringfence policy show`, and set --if-match to the version that it prints";
+
 /// The terms of the HTTP API in a node's messages, and what they are called here.
 const TERMS: [(&str, &str); 6] = [
     ("Idempotency-Key", "idempotency key"),
@@ -125,15 +128,35 @@ impl Options {
 
     pub(super) fn next_step(&self, problem: &Problem) -> String {
         let is_given = |name| self.0.get(name).copied();
+        let field = problem.field.as_deref().unwrap_or_default();
+        let is_missing = self.option(field).is_some_and(|(_, is_given)| !is_given);
         match (problem.error, self.at_fault(problem)) {
-(ErrorCode::InvalidField, Some(option)) if problem.field.as_ref().is_some_and(|field| field.ends_with("_ms")) => format!("correct {option}; the figures above are milliseconds"),
-(ErrorCode::InvalidField, Some(option)) => format!("correct {option}"),
-(ErrorCode::WriteSetConflict, _) if is_given("wait-ms") == Some(true) => "retry later, or with a longer --wait".to_owned(),
-(ErrorCode::WriteSetConflict, _) if is_given("wait-ms").is_some() => "retry later, or add --wait 30s to join the queue".to_owned(),
-(ErrorCode::StaleVersion, _) if is_given("if-match").is_some() => "review the change with `ringfence policy show`, and set --if-match to the version that it prints".to_owned(),
-(ErrorCode::ScopeTooBroad, _) if is_given("allow") == Some(true) && is_given("scope") != Some(true) => format!("a scope starts with its upstream or service, as in `code/acme/app/**`; if this is one, write --allow '{}/**'", problem.resource.as_deref().unwrap_or("NAME")),
-(code, _) => ADVICE.iter().find(|(codes, _)| codes.contains(&code)).map_or(code.advice(), |(_, next)| next).to_owned(),
-}
+            (ErrorCode::InvalidField, Some(option)) if is_missing => format!("add {option}"),
+            (ErrorCode::InvalidField, Some(option)) if field.ends_with("_ms") => {
+                format!("correct {option}; the figures above are milliseconds")
+            }
+            (ErrorCode::InvalidField, Some(option)) => format!("correct {option}"),
+            (ErrorCode::WriteSetConflict, _) if is_given("wait-ms") == Some(true) => {
+                "retry later, or with a longer --wait".to_owned()
+            }
+            (ErrorCode::WriteSetConflict, _) if is_given("wait-ms").is_some() => {
+                "retry later, or add --wait 30s to join the queue".to_owned()
+            }
+            (ErrorCode::StaleVersion, _) if is_given("if-match").is_some() => REVIEW_POLICY.to_owned(),
+            (ErrorCode::ScopeTooBroad, _)
+                if is_given("allow") == Some(true) && is_given("scope") != Some(true) =>
+            {
+                format!(
+                    "a scope starts with its upstream or service, as in `code/acme/app/**`; if this is one, write --allow '{}/**'",
+                    problem.resource.as_deref().unwrap_or("NAME")
+                )
+            }
+            (code, _) => ADVICE
+                .iter()
+                .find(|(codes, _)| codes.contains(&code))
+                .map_or(code.advice(), |(_, next)| next)
+                .to_owned(),
+        }
     }
 }
 

@@ -251,8 +251,12 @@ fn next_step(error: &Error, repeat: RetryMode) -> Option<String> {
 }
 
 fn explain(problem: &Problem) {
-    if let Some(field) = problem.field.as_ref().filter(|_| {
-        problem.error != ErrorCode::InvalidField || Options::current().at_fault(problem).is_none()
+    if let Some(field) = problem.field.as_ref().filter(|field| {
+        // An option does not say which member of its JSON value is wrong.
+        let is_member = field.split_once('.').is_some_and(|(name, _)| !name.starts_with("write_set"));
+        is_member
+            || problem.error != ErrorCode::InvalidField
+            || Options::current().at_fault(problem).is_none()
     }) {
         output::note(&format!("field: {field}"));
     }

@@ -104,8 +104,8 @@ def test_schema_file_defines_each_object_once():
         ("IDENTITY FULL", "IDENTITY DEFAULT", "relation schema_version"),
         ("2) = '00'", "2) = '01'", "trigger ringfence.fence_holders.prune"),
         ("VALUES (6), ", "VALUES ", "rows migrations"),
-        ("RESET ", "GRANT SELECT ON ringfence.marks TO PUBLIC; RESET ", "relation marks"),
-        ("RESET ", "CREATE TYPE ringfence.mode AS ENUM (); RESET ", "object type ringfence.mode"),
+        ("RESET check", "GRANT SELECT ON ringfence.marks TO PUBLIC; RESET check", "relation marks"),
+        ("RESET check", "CREATE TYPE ringfence.mode AS ENUM (); RESET check", "object type ringfence.mode"),
     ],
 )
 def test_comparison_finds_a_change(describe, migrated, old, new, difference):

@@ -155,6 +155,8 @@ fn documented_commands_work() {
         text.split(&begin).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned()).collect()
     };
     fs::write(service.script("routes.yaml"), &blocks("yaml")[0]).unwrap();
+    // Commands find only a private directory, as `up` creates it.
+    fs::set_permissions(local.dir(), std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
     std::os::unix::fs::symlink(local.dir(), service.script("ringfence-data")).unwrap();
     let commands = blocks("sh").concat().replace("http://127.0.0.1:8080", &service.url);
     assert_eq!(commands.matches("ringfence collide").count(), 3);

@@ -34,7 +34,7 @@ impl Address {
                 "warning: the URL of `origin` contains a credential, with which a command can bypass the gateway; remove it with `git remote set-url`",
             ),
             Some(None) if given.is_some() => {
-                output::note(&format!("warning: `origin` is not protected, because {SSH_ADVICE}"))
+                output::note(&format!("warning: `origin` is not protected, because {SSH_ADVICE}"));
             }
             Some(_) | None => {}
         }
