@@ -1,5 +1,6 @@
 //! The listener, with connection limits and a draining shutdown.
 pub(crate) mod condition;
+mod delivery;
 mod dropped_headers;
 mod framing;
 mod handler;
@@ -15,7 +16,7 @@ mod writes;
 pub use reload::check;
 
 use crate::{
-    cluster::{Deliveries, KnownCredentials, PendingDelivery},
+    cluster::{Deliveries, KnownCredentials},
     config::ConfigError,
     syntax::fragments::Fragments,
     upstream::{Backend, mcp::Mcp},
@@ -253,18 +254,14 @@ async fn serve(
         let connected = abandoned.drop_guard();
         async move {
             let _connected = connected;
-            let mut response = task.await?;
-            if let Some(delivery) = response.extensions_mut().remove::<Arc<PendingDelivery>>() {
-                delivery.confirm();
-            }
-            Ok::<_, JoinError>(response)
+            Ok::<_, JoinError>(delivery::confirm_when_sent(task.await?))
         }
     });
     let mut connection = pin!(
         http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(CLIENT_TIMEOUT)
-            .max_buf_size(64 << 10)
+            .max_buf_size(delivery::BUFFER_BYTES)
             .serve_connection(TokioIo::new(fragments.watch(stream)), service)
     );
     if shared.draining.run_until_cancelled(&mut connection).await.is_none() {
