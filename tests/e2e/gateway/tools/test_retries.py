@@ -8,7 +8,7 @@ from harness import holds_for, wait_until
 from harness.selection import in_ci
 
 from ..transparent.support import disconnect
-from .hosts import OK, code, text
+from .hosts import HTTP, OK, code, text
 from .mock_server import Step
 from .support import HOLD, KINDS, STDIO, UNKNOWN, returns, tool_table
 
@@ -229,3 +229,14 @@ def test_a_business_key_deduplicates_across_runs(make_site):
     differing = site.host().call("write", path="a", text="invoice-7", amount=2)
     assert (code(first), text(second), code(differing)) == (OK, text(first), "fingerprint_conflict")
     assert text(first) in text(differing) and len(site.server.calls) == 1
+
+
+def test_a_disconnect_during_a_large_streamed_result_makes_the_repeat_a_retry(make_site):
+    site = make_site()
+    host = site.raw()
+    site.server.script(replace(returns("x" * (7 << 20)), progress=[{"progress": 1}]))
+    call = host.message("tools/call", name="write", arguments={"path": "a"}, _meta={"progressToken": 1})
+    with HTTP.stream("POST", host.url, json=call, headers=host.headers, timeout=60) as response:
+        assert response.headers["content-type"] == "text/event-stream"
+        assert any(b"xxxx" in chunk for chunk in response.iter_raw())
+    assert (code(host.call("write", path="a")), len(site.server.calls)) == ("answer_too_large", 1)

@@ -167,16 +167,22 @@ impl Running {
                 return response;
             }
         };
-        // hyper drops the stream when the host disconnects, and otherwise writes each item at once.
+        // hyper drops the stream when the host disconnects, and takes no item while its buffer is full. The end of
+        // the last event carries the confirmation, so that a large result is written first.
         let rest = stream::unfold(Some(self), move |running| async move {
             let mut running = running?;
             Some(match running.next().await {
-                Event::Notification(line) => (frame(&line), Some(running)),
+                Event::Notification(line) => (vec![(frame(&line), None)], Some(running)),
                 Event::Final(_, line, delivery) => {
-                    delivery.into_iter().for_each(PendingDelivery::confirm);
-                    (frame(&line), None)
+                    let mut event = frame(&line);
+                    let end = event.split_off(event.len() - "\n\n".len());
+                    (vec![(event, None), (end, delivery)], None)
                 }
             })
+        });
+        let rest = rest.flat_map(stream::iter).map(|(text, delivery)| {
+            delivery.into_iter().for_each(PendingDelivery::confirm);
+            text
         });
         event_stream(stream::iter([first]).chain(rest))
     }
