@@ -10,7 +10,7 @@ use crate::{
     report::{self, RunMetadata},
     results::{Load, Placement, Results, SystemInfo},
     soak,
-    systems::{self, Peer, System, Workload},
+    systems::{self, Peer, System},
 };
 use anyhow::{Context, Result};
 use futures_util::future::try_join_all;
@@ -27,6 +27,7 @@ const IDLE_TIME: Duration = Duration::from_secs(3);
 /// Interval over which the servers' CPU time is read between two measurements.
 const IDLE_POLL: Duration = Duration::from_millis(100);
 const MAX_IDLE_WAIT: Duration = Duration::from_secs(5);
+const WARM_UP_TURN: Duration = Duration::from_secs(3);
 
 /// The systems to compare and the paths to use.
 #[derive(Debug)]
@@ -102,13 +103,11 @@ async fn run_loads(
     systems: &[Box<dyn System>],
 ) -> Vec<f64> {
     let mut busy = Vec::new();
-    let Some(first) = loads.first() else { return busy };
+    if loads.is_empty() {
+        return busy;
+    }
     for system in systems {
-        print_progress(&format!("{} {}: warming up", system.name(), system.about()));
-        let load = Load { work: Workload::Cycle, clients: 64, ..*first };
-        if let Err(error) = sample(&**system, load, system.warm_up()).await {
-            print_progress(&format!("  {error:#}"));
-        }
+        warm_up(&**system, loads).await;
     }
     let mut rounds: Vec<_> = (0..plan.rounds).map(|_| Passes::new()).collect();
     for pass in 1..=plan.passes {
@@ -127,6 +126,23 @@ async fn run_loads(
     busy
 }
 
+fn supports(system: &dyn System, load: Load) -> bool {
+    system.describe_workload(load.work).is_some()
+        && (load.placement == Placement::Leader || system.can_spread())
+}
+
+/// Runs every load in turn, because a JIT compiler discards its code when another kind of request arrives.
+async fn warm_up(system: &dyn System, loads: &[Load]) {
+    print_progress(&format!("{} {}: warming up", system.name(), system.about()));
+    let deadline = Instant::now() + system.warm_up();
+    let turns = loads.iter().filter(|load| supports(system, **load)).cycle();
+    for load in turns.take_while(|_| Instant::now() < deadline) {
+        if let Err(error) = sample(system, *load, WARM_UP_TURN).await {
+            return print_progress(&format!("  {error:#}"));
+        }
+    }
+}
+
 /// The samples of one round, by load and system.
 type Passes = BTreeMap<(Load, &'static str), Vec<Result<Sample>>>;
 
@@ -139,8 +155,7 @@ async fn run_pass(
 ) {
     for load in loads {
         print_progress(&format!("  {:?}, {} clients, {}", load.work, load.clients, load.placement.label()));
-        let able = systems.iter().filter(|system| system.describe_workload(load.work).is_some());
-        for system in able.filter(|system| load.placement == Placement::Leader || system.can_spread()) {
+        for system in systems.iter().filter(|system| supports(system.as_ref(), *load)) {
             wait_until_idle(systems).await;
             let before = system.stage_metrics().await;
             let sample = sample(&**system, *load, window).await;

@@ -130,7 +130,7 @@ impl System for ZooKeeper {
 
     /// Allows time for JIT compilation, before which requests take twice as long.
     fn warm_up(&self) -> Duration {
-        Duration::from_secs(15)
+        Duration::from_secs(100)
     }
 
     fn servers(&self) -> Vec<u32> {
