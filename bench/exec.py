@@ -162,6 +162,8 @@ class Build:
         cleanup.callback(gateway.kill)
         gateway.start()
         env = {"RINGFENCE_GATEWAY_URL": gateway.url, "AWS_ENDPOINT_URL_S3": f"https://{HOST}"}
+        # Both sides start from the same CAs, because the CLI parses all of them for each connection.
+        env["AWS_CA_BUNDLE"] = str(server.ca_file)
         env |= self.cluster.cli_env(self.cluster.role("orchestrator").token)
         self.under_exec = Side([str(program), "exec", "--"], env, home, gateway)
         self.unconfined = replace(self.under_exec, subdirectory=PROJECT)
