@@ -1,6 +1,6 @@
 //! Benchmark of the guard's overhead.
 //!
-//! Run `cargo bench -p ringfence-guard --all-features`. Results are in `bench/results/README.md`.
+//! Run `cargo bench -p ringfence-guard --all-features`. See `docs/internals/performance.md`.
 #![expect(clippy::print_stdout, reason = "the benchmark prints its results")]
 use ringfence_testkit::guard_cost as measured;
 
