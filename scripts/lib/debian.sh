@@ -31,6 +31,10 @@ expose_programs() {
   local program libraries
   libraries=$(find "$debian" -maxdepth 4 -type d -path '*/lib/*-linux-gnu*' | paste -sd:)
   for program; do
+    # A program can be a link to a dependency, which is not unpacked if the system has it.
+    if [[ -L $program && ! -e $program ]]; then
+      ln -sf "/$(realpath --canonicalize-missing --relative-base="$debian" "$program")" "$program"
+    fi
     [[ -x $program ]] || die "the unpacked packages do not contain $program"
     printf '#!/usr/bin/env bash\nLD_LIBRARY_PATH=%q exec %q "$@"\n' "$libraries" "$program" >"$tools/bin/${program##*/}"
     chmod +x "$tools/bin/${program##*/}"
