@@ -25,7 +25,7 @@ use std::{
 use testbed::Testbed;
 
 fn directory() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios")
+    std::path::absolute("tests/scenarios").unwrap()
 }
 
 fn sorted_entries(directory: &Path) -> Vec<PathBuf> {

@@ -406,7 +406,7 @@ mod tests {
         metrics::with_local_recorder(&described, crate::service::export_metrics);
         let described = described.0.into_inner().unwrap();
         let mut names = BTreeSet::new();
-        used(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut names);
+        used(Path::new("src"), &mut names);
         assert_eq!(names, described);
         let manual = include_str!("../../../docs/reference/metrics.md");
         let missing: Vec<_> = names.iter().filter(|name| !manual.contains(&format!("`{name}`"))).collect();

@@ -220,7 +220,7 @@ fn a_view_lists_the_parts_of_an_upload() {
 #[test]
 fn the_fuzz_targets_accept_their_seeds() {
     let seed = |target: &str| {
-        let directory = format!("{}/fuzz/seeds/{target}", env!("CARGO_MANIFEST_DIR"));
+        let directory = format!("fuzz/seeds/{target}");
         std::fs::read_dir(directory).unwrap().map(|file| std::fs::read(file.unwrap().path()).unwrap())
     };
     assert!(seed("request").all(|data| crate::fuzzing::request(&data).is_some()));

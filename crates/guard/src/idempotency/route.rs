@@ -54,7 +54,7 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     fn vectors(name: &str) -> Value {
-        let path = format!("{}/../../sdk/vectors/{name}.json", env!("CARGO_MANIFEST_DIR"));
+        let path = format!("../../sdk/vectors/{name}.json");
         let file: Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
         assert!(file["cases"][0].is_object());
         file

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 fn for_each_case(name: &str, check: impl Fn(&Value, &Value)) {
-    let path = format!("{}/../../sdk/vectors/{name}.json", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("../../sdk/vectors/{name}.json");
     let file: Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
     let cases = file["cases"].as_array().unwrap();
     assert!(cases.len() > 10);

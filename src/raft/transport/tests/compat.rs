@@ -16,7 +16,7 @@ use tokio::{io::AsyncWriteExt, net::TcpListener};
 
 /// Returns the file with this name of each release.
 fn fixtures(name: &str) -> Vec<PathBuf> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let root = Path::new("tests/fixtures");
     let entries = std::fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
     let files: Vec<_> = entries.filter(|path| path.is_dir()).map(|release| release.join(name)).collect();
     assert!(files.len() >= 3);
