@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from harness import reserve_port, wait_until
+from sdk_python.support import IDLE
 
 ISOLATION = """
 import os, subprocess
@@ -69,7 +70,7 @@ def test_isolation(start_pytest, tmp_path):
 
 
 def test_interrupt_stops_the_cluster(start_pytest, tmp_path):
-    source = "import time\ndef test(ringfence_client): print('sleeping', flush=True); time.sleep(600)"
+    source = IDLE + "def test(ringfence_client): print('sleeping', flush=True); idle()"
     session = start_pytest(source, "-s")
     wait_until("the test runs", lambda: "sleeping" in session.stdout, 120)
     assert running_nodes(tmp_path)

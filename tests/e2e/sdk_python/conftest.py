@@ -15,7 +15,7 @@ from approvals.tenant import Tenant
 from harness import Binaries, Cluster, Process
 from harness.gateway import MockUpstream
 
-from .support import Relay
+from .support import IDLE, Relay
 
 
 @pytest.fixture(autouse=True)
@@ -96,7 +96,7 @@ def script(
     """Run Python source in a new process, in `tmp_path`."""
 
     def start(source: str, **env: str) -> Process:
-        prelude = "import asyncio, os, time, ringfence\nclient = ringfence.Client()\n"
+        prelude = IDLE + "import asyncio, os, time, ringfence\nclient = ringfence.Client()\n"
         env = cluster.cli_env(tenant.orchestrator.token) | env
         return spawn(sys.executable, "-uc", prelude + textwrap.dedent(source), env=env, cwd=tmp_path)
 

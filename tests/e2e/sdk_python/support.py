@@ -12,6 +12,14 @@ from harness.gateway import MockUpstream, Received, Reply
 SCOPE = "group/on-call"
 three_nodes = pytest.mark.parametrize("cluster", [3], indirect=True, ids=["three-nodes"])
 GATED = {"scope": "group/**", "approval": "per_operation", "statement": "at_start"}
+# For a script that waits for a signal. If one arrives just before a call blocks, Python runs its handler only
+# after that call, so a single long sleep can miss it.
+IDLE = """
+import time
+def idle():
+    while True:
+        time.sleep(0.05)
+"""
 
 
 class Relay(MockUpstream):

@@ -77,7 +77,7 @@ def test_conflicting_job_waits_through_a_terminated_worker(client, assignment, s
     process = script(f"""
         with client.take("{assignment}", ttl=600):
             print("taken")
-            time.sleep(600)
+            idle()
     """)
     printed(process, "taken")
     assert process.stop() == -signal.SIGTERM

@@ -14,7 +14,7 @@ from harness.api import HTTP
 from harness.gateway import Reply
 from harness.selection import first_in_ci
 
-from .support import SCOPE, printed
+from .support import IDLE, SCOPE, printed
 
 LIBRARIES = REPOSITORY / "target/tools/concurrency"
 GEVENT = "import gevent.monkey; gevent.monkey.patch_all()"
@@ -62,7 +62,7 @@ ASYNC = """
 HOLD = """
     with client.run() as run, run.lease("group/on-call", ttl=600):
         print("held", flush=True)
-        time.sleep(600)
+        idle()
 """
 
 
@@ -101,7 +101,7 @@ def assert_sigterm_releases(client, process):
     ],
 )
 def test_green_threads(client, start, setup):
-    process = start(*setup, BLOCKING, "print(exercise(client, 'green'))", HOLD)
+    process = start(*setup, IDLE, BLOCKING, "print(exercise(client, 'green'))", HOLD)
     assert_sigterm_releases(client, process)
     assert process.stdout == "exercised\nheld\n"
 
@@ -195,7 +195,7 @@ def test_multiprocessing(start, method):
             print(exercise(client, "child"))
             with ringfence.Client(token=token).run() as run, run.lease("item/held", ttl=3):
                 held.set()
-                time.sleep(600)
+                idle()
         if __name__ == "__main__":
             context = multiprocessing.get_context("{method}")
             with client.run() as run, run.lease("item/parent") as lease:
@@ -208,7 +208,7 @@ def test_multiprocessing(start, method):
                 with client.run() as other, other.lease("item/held", wait=50) as following:
                     print(child.exitcode, following.previous[0]["ended"], client.get_lease(lease.id)["state"])
     """
-    assert_prints(start(IMPORT, BLOCKING, main), "exercised\n-15 expired held\n")
+    assert_prints(start(IMPORT, IDLE, BLOCKING, main), "exercised\n-15 expired held\n")
 
 
 @pytest.mark.parametrize("worker", first_in_ci("sync", "gthread", "gevent"))

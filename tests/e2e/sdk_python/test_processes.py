@@ -19,15 +19,15 @@ HOLDERS = {
     "sync": """
         with client.run() as run, run.lease("group/on-call", ttl=600, wait=600):
             print("held")
-            while True:
-                time.sleep(0.05)
+            idle()
     """,
     "asyncio": """
         async def main():
             async with ringfence.AsyncClient() as client, client.run() as run:
                 async with run.lease("group/on-call", ttl=600, wait=600):
                     print("held")
-                    await asyncio.sleep(600)
+                    while True:
+                        await asyncio.sleep(0.05)
         asyncio.run(main())
     """,
     "jobs": """
@@ -70,7 +70,7 @@ def test_ctrl_c_leaves_the_queue(client, run, script, holder):
 
 @pytest.mark.parametrize("holder", [*HOLDERS, "thread"])
 def test_sigterm_ends_the_lease_uncleanly_and_keeps_the_exit_status(client, run, script, holder):
-    process = script(HOLDERS.get(holder, IN_A_THREAD + "        time.sleep(600)"))
+    process = script(HOLDERS.get(holder, IN_A_THREAD + "        idle()"))
     printed(process, "held")
     [held] = client.get_resource(SCOPE)["holders"]
     assert (process.stop(), process.stderr) == (-signal.SIGTERM, "")
@@ -111,7 +111,7 @@ def test_own_sigterm_handler_stays_in_charge(client, script, before_the_client):
         previous = signal.signal(signal.SIGTERM, handle)
         with ringfence.Client().run() as run, run.lease("group/on-call", ttl=600) as lease:
             print("ready")
-            time.sleep(600)
+            idle()
     """)
     printed(process, "ready")
     assert (process.stop(), process.stdout) == (7, "ready\nheld\n")
@@ -123,7 +123,7 @@ def test_sigterm_leaves_a_started_operation_unknown(client, script):
         @client.once("group/on-call", "add", slot="a", store="intents", ttl=600)
         def add():
             print("started")
-            time.sleep(600)
+            idle()
         add()
     """)
     printed(process, "started")

@@ -238,8 +238,9 @@ class Client(BaseClient[Run, TakenLease], BlockingApi):
     - After SIGKILL or a crash, the leases expire.
 
     The client installs its SIGTERM handler only if it is created in the main thread and the signal has no
-    other handler. The handler cannot run during a long call into C. To remove it, call
-    `signal.signal(signal.SIGTERM, signal.SIG_DFL)` after creating the client.
+    other handler. Like any Python handler, it cannot run during a long call into C, and a signal that
+    arrives just before a blocking call such as `time.sleep` waits for that call to return. To remove the
+    handler, call `signal.signal(signal.SIGTERM, signal.SIG_DFL)` after creating the client.
 
     The client supports these concurrency models:
 
