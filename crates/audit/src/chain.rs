@@ -3,6 +3,7 @@ use crate::{
     encryption::hex,
     link::{self, Body, Link},
     merkle::{Hash, Tree, read_u64_le},
+    sha256,
 };
 use ringfence_protocol::{
     claims::AuditHeadClaims,
@@ -10,7 +11,6 @@ use ringfence_protocol::{
     jws,
 };
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 /// Number of records between *milestones*. A tree head is signed at each milestone, regardless of the write
 /// rate.
@@ -29,7 +29,7 @@ impl Origin {
     /// Returns the predecessor hash of the first record.
     fn hash(&self) -> Hash {
         let text = format!("ringfence/audit/1\n{}\n{}", self.cluster, self.incarnation);
-        Sha256::digest(text.as_bytes()).into()
+        sha256::hash(&[text.as_bytes()])
     }
 
     /// Returns the ID that seeds the checksums of the journal's files.

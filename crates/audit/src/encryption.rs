@@ -5,17 +5,15 @@
 use crate::{
     chain::Origin,
     merkle::{Hash, read_u64_le},
+    sha256::{self, MacKey},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use chacha20poly1305::{
     KeyInit, XChaCha20Poly1305, XNonce,
     aead::{Aead, AeadInOut, Payload},
 };
-use hkdf::Hkdf;
-use hmac::{Hmac, Mac};
 use ringfence_protocol::Tenant;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use std::fmt;
 
 const NONCE: usize = 24;
@@ -53,13 +51,13 @@ pub struct KeyError;
 
 /// The key with which the cluster stores the digests of an object's fields.
 #[derive(Debug, Clone)]
-pub struct FieldKey(Hmac<Sha256>);
+pub struct FieldKey(MacKey);
 
 impl FieldKey {
     /// Turns a plain hash into a digest against which no guess can be tested without the audit key.
     #[must_use]
     pub fn digest(&self, hash: u64) -> u64 {
-        read_u64_le(&self.0.clone().chain_update(hash.to_le_bytes()).finalize().into_bytes())
+        read_u64_le(&self.0.mac(&[&hash.to_le_bytes()]))
     }
 }
 
@@ -77,25 +75,18 @@ impl AuditKey {
     /// Returns the key's non-secret identifier.
     #[must_use]
     pub fn name(&self) -> KeyName {
-        KeyName((*self != Self::OPEN).then(|| self.derive("name")))
+        KeyName((*self != Self::OPEN).then(|| read_u64_le(&self.derive("name")).to_le_bytes()))
     }
 
     /// Returns the key for the digests of objects' fields.
     #[must_use]
     pub fn field_key(&self) -> FieldKey {
-        FieldKey(
-            <Hmac<Sha256> as KeyInit>::new_from_slice(&self.derive::<32>("field"))
-                .expect("HMAC accepts keys of any length"),
-        )
+        FieldKey(MacKey::new(&self.derive("field")))
     }
 
     /// Derives an independent subkey for `purpose` (HKDF, RFC 5869).
-    fn derive<const N: usize>(&self, purpose: &str) -> [u8; N] {
-        let mut derived = [0; N];
-        Hkdf::<Sha256>::new(Some(SALT), &self.0)
-            .expand(purpose.as_bytes(), &mut derived)
-            .expect("derived keys are at most 32 bytes");
-        derived
+    fn derive(&self, purpose: &str) -> [u8; 32] {
+        sha256::derive_key(SALT, &self.0, purpose.as_bytes())
     }
 
     /// Encodes the key for a key file.
@@ -128,9 +119,9 @@ pub struct RecordCipher {
     /// every change.
     #[cfg(target_arch = "x86_64")]
     in_assembly: Option<graviola::aead::XChaCha20Poly1305>,
-    nonces: Hmac<Sha256>,
-    keys: Hmac<Sha256>,
-    lookups: Sha256,
+    nonces: MacKey,
+    keys: MacKey,
+    lookups: [u8; 32],
 }
 
 impl fmt::Debug for RecordCipher {
@@ -143,19 +134,15 @@ impl RecordCipher {
     /// Derives an incarnation's keys from the audit key.
     #[must_use]
     pub fn new(key: &AuditKey, origin: &Origin) -> Self {
-        let derive =
-            |what: &str| key.derive::<32>(&format!("{what}\n{}\n{}", origin.cluster, origin.incarnation));
-        let mac = |what| {
-            <Hmac<Sha256> as KeyInit>::new_from_slice(&derive(what)).expect("HMAC accepts keys of any length")
-        };
+        let derive = |what: &str| key.derive(&format!("{what}\n{}\n{}", origin.cluster, origin.incarnation));
         Self {
             cipher: XChaCha20Poly1305::new(&derive("seal").into()),
             #[cfg(target_arch = "x86_64")]
             in_assembly: graviola::util::is_cpu_supported()
                 .then(|| graviola::aead::XChaCha20Poly1305::new(derive("seal"))),
-            nonces: mac("nonce"),
-            keys: mac("idempotency key"),
-            lookups: Sha256::new().chain_update(derive("lookup")),
+            nonces: MacKey::new(&derive("nonce")),
+            keys: MacKey::new(&derive("idempotency key")),
+            lookups: derive("lookup"),
         }
     }
 
@@ -163,7 +150,7 @@ impl RecordCipher {
     #[must_use]
     pub fn seal(&self, seq: u64, prev: &Hash, plaintext: &[u8]) -> Vec<u8> {
         let place = associated_data(seq, prev);
-        let full = self.nonces.clone().chain_update(place).chain_update(plaintext).finalize().into_bytes();
+        let full = self.nonces.mac(&[&place, plaintext]);
         let mut nonce = [0; NONCE];
         nonce.copy_from_slice(&full[..NONCE]);
         // Encrypt in place: this runs on every node for every change.
@@ -204,16 +191,13 @@ impl RecordCipher {
     #[must_use]
     pub fn key_hash(&self, tenant: Option<&Tenant>, key: &str) -> String {
         let tenant = tenant.map_or("", Tenant::as_str);
-        let mac = self.keys.clone().chain_update(tenant).chain_update([0]).chain_update(key);
-        hex(&mac.finalize().into_bytes()[..16])
+        hex(&self.keys.mac(&[tenant.as_bytes(), &[0], key.as_bytes()])[..16])
     }
 
     /// Returns an index key, which reveals nothing without the audit key.
     #[must_use]
     pub fn lookup_key(&self, kind: u8, tenant: &Tenant, text: &[u8]) -> u64 {
-        let hash = self.lookups.clone().chain_update([kind]).chain_update(tenant.as_str());
-        let hash = hash.chain_update([0]).chain_update(text).finalize();
-        read_u64_le(&hash)
+        read_u64_le(&sha256::hash(&[&self.lookups, &[kind], tenant.as_str().as_bytes(), &[0], text]))
     }
 }
 
@@ -281,6 +265,20 @@ mod tests {
                 "{length}"
             );
         }
+    }
+
+    /// Journals, indexes and the replicated state hold these values, and nodes of different releases compare them.
+    #[test]
+    fn derived_keys_and_hashes_never_change() {
+        let (key, cipher, tenant) = (AuditKey::new([1; 32]), cipher(1, 1), "acme".parse().unwrap());
+        assert_eq!(key.name().to_string(), "the key d8af64931aeb3962");
+        assert_eq!(key.field_key().digest(5), 0xbc5f_a8b0_514b_e72b);
+        assert_eq!(cipher.key_hash(Some(&tenant), "key"), "46adc109d07c58bb33b6df95836c883f");
+        assert_eq!(cipher.lookup_key(2, &tenant, b"text"), 0x2c01_eec2_7213_b259);
+        assert_eq!(
+            hex(&crate::merkle::leaf(&cipher.seal(7, &[3; 32], b"text"))),
+            "6db3d18e3b76336a4f4b587087891ee052b023c479ae6f2f6e332c00670048ad"
+        );
     }
 
     #[test]

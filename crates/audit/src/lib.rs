@@ -12,6 +12,7 @@ pub mod link;
 pub mod merkle;
 pub mod record;
 pub mod redaction;
+mod sha256;
 pub mod verify;
 
 pub use chain::{BrokenChain, Chain, Origin};

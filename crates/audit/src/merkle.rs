@@ -1,6 +1,6 @@
 //! An RFC 6962 §2.1 Merkle tree that stores only its right edge.
+use crate::sha256;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 /// A SHA-256 digest.
 pub type Hash = [u8; 32];
@@ -15,13 +15,13 @@ pub(crate) fn read_u64_le(bytes: &[u8]) -> u64 {
 /// Hashes a leaf.
 #[must_use]
 pub fn leaf(data: &[u8]) -> Hash {
-    Sha256::new().chain_update([0]).chain_update(data).finalize().into()
+    sha256::hash(&[&[0], data])
 }
 
 /// Hashes an interior node.
 #[must_use]
 pub fn node(left: &Hash, right: &Hash) -> Hash {
-    Sha256::new().chain_update([1]).chain_update(left).chain_update(right).finalize().into()
+    sha256::hash(&[&[1], left, right])
 }
 
 /// An append-only Merkle tree, stored as the roots of its complete subtrees, largest first.
@@ -55,7 +55,7 @@ impl Tree {
     #[must_use]
     pub fn root(&self) -> Hash {
         let mut peaks = self.peaks.iter().rev();
-        let Some(last) = peaks.next() else { return Sha256::digest([]).into() };
+        let Some(last) = peaks.next() else { return sha256::hash(&[]) };
         peaks.fold(*last, |right, left| node(left, &right))
     }
 
@@ -76,7 +76,7 @@ mod tests {
     /// A literal implementation of RFC 6962 §2.1.
     fn by_definition(leaves: &[Hash]) -> Hash {
         match leaves {
-            [] => Sha256::digest([]).into(),
+            [] => sha256::hash(&[]),
             [leaf] => *leaf,
             _ => {
                 let split = leaves.len().next_power_of_two() / 2;

@@ -7,9 +7,9 @@ use crate::{
     encryption::hex,
     link::{self, Body, Link},
     merkle::Hash,
+    sha256::Hasher,
 };
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 /// The `typ` of the signature in the last line.
 pub const REDACTIONS_TYPE: &str = "ringfence-audit-redactions+jwt";
@@ -27,7 +27,7 @@ pub struct RedactionClaims {
 
 /// The redactions of one export so far.
 #[derive(Debug, Clone, Default)]
-pub struct Redactions(Sha256);
+pub struct Redactions(Hasher);
 
 impl Redactions {
     /// Returns the replacement for an encrypted record, or `None` for a signed tree head.
@@ -42,7 +42,7 @@ impl Redactions {
     /// If `encoded` is a replacement, counts it and returns the hash and whether it was a configuration change.
     pub(crate) fn read(&mut self, seq: u64, encoded: &[u8]) -> Option<(Hash, bool)> {
         let [REDACTED, is_setting, hash @ ..] = encoded else { return None };
-        self.0.update(seq.to_le_bytes());
+        self.0.update(&seq.to_le_bytes());
         self.0.update(encoded);
         Some((hash.try_into().ok()?, *is_setting == 1))
     }
@@ -50,7 +50,7 @@ impl Redactions {
     /// Returns the claims to sign at the end of an export with this Merkle root.
     #[must_use]
     pub fn claims(&self, root: &str) -> RedactionClaims {
-        RedactionClaims { root: root.to_owned(), digest: hex(&self.0.clone().finalize()) }
+        RedactionClaims { root: root.to_owned(), digest: hex(&self.0.clone().finish()) }
     }
 }
 
