@@ -1,4 +1,4 @@
-// The resources that a run read, changed and had rejected.
+// The resources that a run read, changed and had rejected, followed by its undo plan.
 
 import { Badge } from "../../components/badge.js";
 import { Section } from "../../components/layout.js";
@@ -12,11 +12,12 @@ import { usePoll } from "../../lib/poll.js";
 import { hasRole } from "../../lib/session.js";
 import { html } from "../../lib/ui.js";
 import { runJournal } from "../journal.js";
-import { KINDS, summarize } from "./summary.js";
+import { KINDS, changedOnlyInJournal, summarize } from "./summary.js";
+import { UndoPlan } from "./undo.js";
 
 /** @import { Change } from "./summary.js" */
 
-/** @typedef {{changes: Change[], hasRecords: boolean, isPartial: boolean}} Summary */
+/** @typedef {{changes: Change[], journalOnly: string[], hasRecords: boolean, isPartial: boolean}} Summary */
 
 const PAGE_SIZE = 1000;
 const MAX_PAGES = 5;
@@ -63,9 +64,12 @@ async function loadRecords(run) {
  * @returns {Promise<Summary>}
  */
 async function load(run) {
-  const [operations, records] = await Promise.all([loadPages("/v1/operations", { run }), loadRecords(run)]);
+  // In the other order, a write between the two requests would seem to have no operation.
+  const records = await loadRecords(run);
+  const operations = await loadPages("/v1/operations", { run });
   return {
     changes: summarize(operations.items, records?.items ?? []),
+    journalOnly: operations.isPartial ? [] : changedOnlyInJournal(operations.items, records?.items ?? []),
     hasRecords: Boolean(records?.items.length),
     isPartial: operations.isPartial || Boolean(records?.isPartial),
   };
@@ -105,5 +109,6 @@ const content = ({ changes, hasRecords, isPartial }) => html`
 /** @param {{id: string, isActive: boolean}} props */
 export function RunChanges({ id, isActive }) {
   const query = usePoll(id, () => load(id), { intervalMs: isActive ? INTERVAL_MS : Infinity });
-  return html`<${Section} title="Reads and changes"><${Loaded} query=${query}>${content}<//><//>`;
+  return html`<${Section} title="Reads and changes"><${Loaded} query=${query}>${content}<//><//>
+    ${query.data && html`<${UndoPlan} id=${id} isActive=${isActive} summary=${query.data} />`}`;
 }

@@ -85,3 +85,15 @@ export function summarize(operations, records) {
   const ofOperations = operations.flatMap((each) => usesOf(each, recorded.has(`rejected ${each.id}`)));
   return count([...ofRecords, ...ofOperations]);
 }
+
+/**
+ * Returns the resources of the writes that have no operation: a guard's receipts, and operations past their retention.
+ * @param {any[]} operations All of the run's retained operations.
+ * @param {AuditRecord[]} records
+ */
+export function changedOnlyInJournal(operations, records) {
+  const retained = new Set(operations.map(({ id }) => id));
+  const others = records.filter(({ operation }) => !retained.has(operation));
+  const changed = summarize([], others).filter(({ kind }) => kind === "changed");
+  return [...new Set(changed.map(({ resource }) => resource))];
+}
