@@ -137,6 +137,29 @@ def test_a_failing_program_stops_writes_only_after_the_expiry(client, plugin, cl
     assert write(client) == token(1)
 
 
+def test_a_write_can_be_retried_if_the_program_fails_from_the_start(client, plugin, upstream):
+    plugin.set_action("exit 3")
+    response = client.put("/files/a")
+    assert result(response) == UNAVAILABLE and "exit status: 3" in response.text
+    assert upstream.requests == []
+
+    plugin.offer(1)
+    wait_until("the retry succeeds", lambda: client.put("/files/a").is_success)
+    assert len(upstream.writes) == 1
+
+
+@pytest.mark.parametrize("convention", ["kubernetes"])
+def test_a_credential_that_is_rejected_for_a_write_is_replaced_and_stays_masked(client, plugin, upstream):
+    wait_for_credential(client)
+    plugin.offer(1)
+    upstream.default = lambda request: Reply(401 if token_of(request) == token(0) else 200, plugin.secrets)
+
+    wait_until("the retry succeeds", lambda: client.put("/files/a").is_success)
+    assert {token_of(request) for request in upstream.writes} == {token(0), token(1)}
+    assert client.put("/files/b").json() == [masked(secret) for secret in plugin.secrets]
+    assert len(plugin.pids) == 2 and "canary" not in client.gateway.log
+
+
 @pytest.mark.matrix
 def test_a_credential_without_an_expiry_is_reused_and_later_replaced(client, plugin, clock):
     plugin.offer(0, None)
