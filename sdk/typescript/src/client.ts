@@ -90,7 +90,7 @@ export class Client extends Api {
    *
    * In a strict job, `work` makes each write in `lease.step` or after `lease.resume`. `take` waits while another worker
    * holds the job, and throws `Conflict` after `waitMs`. Instead of finishing, it throws `OutcomeUnknown` if a step's
-   * write is unsettled, and `WriteLost` if a service no longer has a write.
+   * write is still unknown, and `WriteLost` if a service no longer has a write.
    */
   take<T>(assignment: string, work: Work<TakenLease, T>): Promise<T>;
   take<T>(assignment: string, options: TakeOptions, work: Work<TakenLease, T>): Promise<T>;

@@ -191,7 +191,7 @@ class Api(ABC):
     async def resolve_operation(
         self, operation: str, state: Ending, result: Json | None = None, *, evidence: Any
     ) -> Operation:
-        """Settle an unknown outcome. A run-once function then replays `result["body"]`."""
+        """Resolve an unknown outcome. A run-once function then replays `result["body"]`."""
         path = "/v1/operations/{}/resolve"
         return await self._post(Operation, path, operation, state=state, result=result, evidence=evidence)
 

@@ -149,7 +149,7 @@ class TakenLease(BaseTakenLease, Lease):
                 arguments have changed, the function makes a second write, or its result cannot be stored.
             WriteRejected: The function returned, but its write had no effect.
             OutcomeUnknown: The write may have taken effect, or that of the step that undoes it or that it
-                undoes. Let the job fail, so that the next attempt settles it.
+                undoes. Let the job fail, so that the next attempt determines the outcome.
             WriteLost: A restore of a service's database has lost a write of the job.
             Busy: The history is full, with 20,000 steps and writes.
         """
@@ -158,7 +158,7 @@ class TakenLease(BaseTakenLease, Lease):
     def resume(self) -> History:
         """Return the writes of the job so far, for an agent that plans afresh. All later writes are new.
 
-        Unknown outcomes are first settled with the guard or the gateway if possible. A write of an earlier
+        Unknown outcomes are first looked up at the guard or the gateway if possible. A write of an earlier
         attempt that is listed as not done can no longer take effect. Once an attempt has resumed, the job
         cannot use steps.
 

@@ -187,7 +187,7 @@ export class TakenLease extends Lease {
   step<Input, Result>(name: string, input: Input, work: Work<Input, Result>): Promise<Result>;
   /**
    * Runs a step that undoes another. Returns `undefined` without running if the original has had no effect, and throws
-   * `OutcomeUnknown` if that cannot be settled.
+   * `OutcomeUnknown` if that cannot be determined.
    */
   step<Input, Result>(
     name: string,
@@ -213,7 +213,7 @@ export class TakenLease extends Lease {
   /**
    * Returns the writes of a strict job so far, for an agent that plans afresh. Every later write is a new one.
    *
-   * An unknown outcome is first settled with the guard or the gateway, if that is possible. A write that is shown as not
+   * An unknown outcome is first looked up at the guard or the gateway, if that is possible. A write that is shown as not
    * done can no longer take effect. Throws `StepError` if this attempt has called a step.
    */
   async resume(): Promise<History> {

@@ -19,7 +19,7 @@ class ExternalEffect:
     """How long the effect may take. The call to the provider must time out well before that."""
     _: KW_ONLY
     lookup: bool = False
-    """Whether the handler first asks the provider for the outcome, so that a retry can settle it."""
+    """Whether the handler first asks the provider for the outcome, so that a retry can determine it."""
 
     def __post_init__(self) -> None:
         if seconds("deadline", self.deadline) < 0.001:
