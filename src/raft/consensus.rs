@@ -173,7 +173,7 @@ impl Consensus {
             truncated: Mutex::new(truncated),
             peer_status: PeerStatusTracker::new(config.kids.clone(), config.retention, config.max_level()),
             leader_contact: Mutex::default(),
-            transfer: watch::Sender::default(),
+
             crash: failover::CrashDetector::default(),
             silence_limit: Duration::from_millis(config.election_max_ms()) * QUORUM_TIMEOUT_FACTOR,
             disk,
@@ -238,7 +238,7 @@ impl Consensus {
     ) {
         let shared = || Arc::clone(&self.inner.shared);
         tasks.spawn("proposals", ExitPolicy::StopsNode, proposals::run(shared(), waiting, tasks.clone()));
-        tasks.spawn("reads", ExitPolicy::StopsNode, reads::run(shared(), readers));
+        tasks.spawn("reads", ExitPolicy::StopsNode, reads::run(shared(), readers, tasks.clone()));
         tasks.spawn("ticks", ExitPolicy::StopsNode, ticks::run(shared(), self.inner.proposals.clone()));
         for (name, which) in [("journal", JournalKind::Audit), ("archive", JournalKind::Archive)] {
             let fetch = journal_transfer::fetch(shared(), self.inner.journals.clone(), which);
@@ -263,7 +263,7 @@ impl Consensus {
             ExitPolicy::StopsNode,
             membership::finish_joint_changes(self.inner.changes.clone()),
         );
-        tasks.spawn("transfers", ExitPolicy::StopsNode, leader_transfer::recover_failed_transfers(shared()));
+
         tasks.spawn("removal", ExitPolicy::StopsNode, membership::watch_removal(shared()));
     }
 

@@ -50,9 +50,8 @@ pub(crate) struct Shared {
     /// When this node last received an append request or heartbeat from a leader.
     pub(crate) leader_contact: Mutex<Option<Instant>>,
     pub(crate) crash: CrashDetector,
-    /// The term and the successor of the latest leadership transfer that this node began.
-    pub(crate) transfer: watch::Sender<Option<(u64, u64)>>,
-    /// The latest term whose leader announced a transfer to this node.
+
+    /// The latest term whose leader is known to have begun a transfer.
     pub(crate) transferred_term: std::sync::atomic::AtomicU64,
     /// Time without a quorum acknowledgement after which a leader rejects requests.
     pub(crate) silence_limit: Duration,
@@ -246,7 +245,6 @@ impl Shared {
             .membership_config
             .voter_ids()
             .any(|id| id == self.local_identity.node());
-        let own = self.transfer.borrow().map_or(0, |(term, _)| term);
-        is_voter && own.max(self.transferred_term.load(std::sync::atomic::Ordering::Relaxed)) < term
+        is_voter && self.transferred_term.load(std::sync::atomic::Ordering::Relaxed) < term
     }
 }

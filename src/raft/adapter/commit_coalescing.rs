@@ -1,8 +1,5 @@
 //! Piggybacks commit notifications on the next append request, if one follows soon.
-//!
-//! Requests to a follower must stay sequential: each gets its response before the next is pulled from the
-//! stream. openraft applies a response to all later empty requests too, so it could otherwise confirm a read
-//! with a response sent before the read began.
+
 use super::types::TypeConfig;
 use crate::clock;
 use futures_util::{

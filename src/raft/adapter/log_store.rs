@@ -199,11 +199,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let mut entries = self.mirror().range(&(start..end));
-        // A purge can overtake this read. openraft would send the remaining entries as if they began at `start`,
-        // but treats an empty result as a heartbeat.
-        if entries.first().is_some_and(|first| first.log_id.index != start) {
-            entries.clear();
-        }
+
         let mut bytes = 0;
         let fitting = entries
             .iter()

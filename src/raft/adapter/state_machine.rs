@@ -140,16 +140,13 @@ impl Replica {
     fn apply(&self, entry: Entry) -> io::Result<Applied> {
         let log_id = entry.log_id;
         let mut content = self.content.write().unwrap_or_else(PoisonError::into_inner);
-        match content.last_applied.map(|last| last.index) {
-            // After a snapshot that applying had overtaken, openraft may continue from the snapshot.
-            Some(last) if log_id.index <= last => return Ok(Applied { index: log_id.index, reply: None }),
-            Some(last) if log_id.index > last + 1 && !self.allows_gaps => {
-                return Err(io::Error::other(format!(
-                    "entry {} cannot be applied after entry {last}",
-                    log_id.index
-                )));
-            }
-            Some(_) | None => {}
+        if let Some(last) =
+            content.last_applied.filter(|last| log_id.index != last.index + 1 && !self.allows_gaps)
+        {
+            return Err(io::Error::other(format!(
+                "entry {} cannot be applied after entry {}",
+                log_id.index, last.index
+            )));
         }
         let term = *log_id.committed_leader_id();
         let term: u64 = term.term;
@@ -466,6 +463,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: Bytes,
     ) -> Result<(), io::Error> {
         let (last_applied, membership) = (meta.last_log_id, meta.last_membership.clone());
+        if self.replica.content().last_applied > last_applied {
+            return Err(io::Error::other("a snapshot cannot replace a newer state"));
+        }
         // Decoding, writing and dropping a large state are slow, so each runs on a separate thread.
         let read = move || {
             let state = State::from_bytes(&snapshot)
@@ -475,18 +475,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         };
         let (encoded, content) = in_background("snapshot", read).await??;
         self.snapshots.set_installing(true);
-        // openraft can apply later entries while the install waits in its queue. The state must not go back.
-        let is_overtaken = self.replica.content().last_applied >= last_applied;
-        if is_overtaken {
-            durable(self.journals().map(Journals::request_sync)).await?;
-        } else if let (Some(journals), Some(origin)) = (self.journals(), origin_of(&content.state)) {
+        if let (Some(journals), Some(origin)) = (self.journals(), origin_of(&content.state)) {
             durable(Some(journals.replaced(origin, position_of(&content).index))).await?;
         }
         // Persist first: the log that the snapshot replaces is purged after this returns.
         retry_while_disk_full(&self.snapshots, move |snapshots| encoded.store(snapshots)).await?;
         self.snapshots.set_installing(false);
         let replica = Arc::clone(&self.replica);
-        blocking(move || drop(if is_overtaken { content } else { replica.replace(content) })).await
+        blocking(move || drop(replica.replace(content))).await
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<TypeConfig, Bytes>>, io::Error> {
@@ -533,23 +529,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_that_applying_overtook_does_not_rewind_the_state() {
+    async fn older_snapshot_does_not_rewind_the_state() {
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (mut leader, mut follower) = (machine(&from), machine(&to));
         apply(&mut leader, 1..=3).await;
         let made = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
         apply(&mut follower, 1..=6).await;
-        follower.install_snapshot(&made.meta, made.snapshot).await.unwrap();
-        let applied = |machine: &StateMachine| machine.replica().read(|state, index| (state.term(), index));
-
-        assert_eq!(applied(&follower), (6, 6));
-        assert_eq!(
-            applied(&machine(&to)),
-            (3, 3),
-            "the snapshot must be stored, because the log is purged next"
-        );
-        apply(&mut follower, 4..=5).await;
-        assert_eq!(applied(&follower), (6, 6));
+        follower.install_snapshot(&made.meta, made.snapshot).await.unwrap_err();
+        assert_eq!(follower.replica().read(|_, index| index), 6);
     }
 
     #[tokio::test]

@@ -10,10 +10,9 @@ use crate::storage::{
     snapshot::SnapshotStore,
 };
 use openraft::{
-    RaftLogReader, StorageError,
+    StorageError,
     entry::RaftEntry,
     raft::AppendEntriesRequest,
-    storage::{RaftLogStorage, RaftLogStorageExt},
     testing::{
         log::{StoreBuilder, Suite},
         log_id,
@@ -43,15 +42,6 @@ fn log_and_state_machine_pass_the_openraft_storage_suite() {
 
 fn blanks(indexes: impl IntoIterator<Item = u64>) -> Vec<Entry> {
     indexes.into_iter().map(|index| Entry::new_blank(log_id::<TypeConfig>(1, 1, index))).collect()
-}
-
-#[tokio::test]
-async fn replication_never_reads_a_partly_purged_range() {
-    let (_directory, mut log, _) = OnDisk.build().await.unwrap();
-    log.blocking_append(blanks(0..10)).await.unwrap();
-    log.purge(log_id::<TypeConfig>(1, 1, 4)).await.unwrap();
-    assert_eq!(log.limited_get_log_entries(3, 8).await.unwrap().len(), 0);
-    assert_eq!(log.limited_get_log_entries(5, 8).await.unwrap().len(), 3);
 }
 
 #[test]

@@ -135,8 +135,11 @@ async fn wins_pre_vote(shared: &Shared, vote: Vote, leader: u64, limit: Duration
         configs.iter().flatten().copied().filter(|node| ![me, leader].contains(node)).collect();
     let ask = async |node| {
         // The flag marks this kind of pre-vote. A 0.1.0 node ignores it, and so denies the vote.
-        let vote = Vote::new(vote.leader_id.term + 1, me);
-        let request = VoteRequest { vote, last_log_id: last_log_id(shared), leadership_transfer: true };
+        let request = VoteRequest {
+            vote: Vote::new(vote.leader_id.term + 1, me),
+            last_log_id: last_log_id(shared),
+            leadership_transfer_from: Some(vote),
+        };
         let mut connection = connect(shared, node, Purpose::Raft, limit).await?.ok()?;
         let response = connection.send_request(&RaftRequest::PreVote(request.into()), limit).await.ok()?;
         let RaftResponse::Vote(response) = response else { return None };

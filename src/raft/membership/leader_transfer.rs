@@ -1,6 +1,5 @@
 //! Leadership transfer and successor selection.
 use crate::raft::{
-    adapter::types::Vote,
     shared::Shared,
     transport::{
         connection::Connection,
@@ -9,8 +8,8 @@ use crate::raft::{
     },
 };
 use futures_util::future::join_all;
-use openraft::{async_runtime::watch::WatchReceiver, raft::VoteRequest};
-use std::{sync::Arc, time::Duration};
+use openraft::async_runtime::watch::WatchReceiver;
+use std::time::Duration;
 use tokio::time::timeout;
 
 /// Timeout for a leadership transfer.
@@ -69,10 +68,10 @@ pub(crate) async fn is_healthy(shared: &Shared, node: u64) -> Option<bool> {
 /// Transfers leadership and returns whether this node stepped down.
 ///
 /// If the successor does not take over in time, any other voter may: all were notified of the transfer. If none does,
-/// [`recover_failed_transfers`] lets this node lead again.
+/// this node starts an election.
 pub(crate) async fn transfer_leadership(shared: &Shared, successor: u64) -> bool {
     tracing::info!(successor, "transferring leadership");
-    shared.transfer.send_replace(Some((shared.leadership().term, successor)));
+    shared.transferred_term.store(shared.leadership().term, std::sync::atomic::Ordering::Relaxed);
     if shared.raft.trigger().transfer_leader(successor).await.is_err() {
         return false;
     }
@@ -85,30 +84,4 @@ pub(crate) async fn transfer_leadership(shared: &Shared, successor: u64) -> bool
         tracing::warn!(successor, "leadership transfer timed out");
     }
     handed_over
-}
-
-/// Starts an election if no voter has taken over after a transfer.
-///
-/// openraft never cancels a transfer: the leader rejects writes, but does not campaign either. It would stay so for as
-/// long as no other voter can win.
-pub(crate) async fn recover_failed_transfers(shared: Arc<Shared>) {
-    let mut transfers = shared.transfer.subscribe();
-    while transfers.changed().await.is_ok() {
-        let Some((term, successor)) = *transfers.borrow_and_update() else { continue };
-        // The other voters' election timeouts come first.
-        let limit = TRANSFER_TIMEOUT + shared.silence_limit;
-        let mut leadership = shared.leadership.subscribe();
-        timeout(limit, leadership.wait_for(|leadership| leadership.term > term)).await.ok();
-        if shared.leading_term() != Some(term) {
-            continue;
-        }
-        tracing::warn!(successor, "no voter took over after a leadership transfer; starting an election");
-        // Only a higher vote ends a leadership. This is the one that the successor would have requested.
-        let last_log_id = shared.raft.data_metrics().borrow_watched().last_log;
-        let request =
-            VoteRequest { vote: Vote::new(term + 1, successor), last_log_id, leadership_transfer: true };
-        if shared.raft.vote(request).await.is_ok_and(|response| response.vote_granted) {
-            shared.raft.trigger().elect(false).await.ok();
-        }
-    }
 }

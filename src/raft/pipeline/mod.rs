@@ -6,6 +6,7 @@ pub(crate) mod grant_reports;
 pub(crate) mod history;
 pub(crate) mod log_clock;
 pub(crate) mod proposals;
+pub(crate) mod quorum;
 pub(crate) mod reads;
 pub(crate) mod renewals;
 pub(crate) mod revocations;

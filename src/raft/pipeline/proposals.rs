@@ -4,7 +4,7 @@
 //! There is no general linger timer. Only acquire requests that would join the wait queue anyway are delayed,
 //! to share a batch with the release that is likely to follow. Proposed alone, they would delay that release
 //! and thus every waiter.
-use super::batching::gather;
+use super::batching::{Pacer, RoundGuard, gather};
 use crate::{
     clock,
     raft::{
@@ -18,11 +18,10 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::StreamExt;
-use openraft::errors::ClientWriteError;
+use openraft::{errors::ClientWriteError, raft::WriteOption};
 use ringfence_core::{Command, Reply, RequestKind, Success, command::Request};
 use ringfence_protocol::LeaseId;
 use std::{
-    convert::Infallible,
     io,
     sync::{Arc, PoisonError},
     time::{Duration, Instant},
@@ -42,9 +41,6 @@ const LEADER_READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that an acquire request bound for the wait queue lingers for another request to batch with.
 const ACQUIRE_LINGER: Duration = Duration::from_millis(2);
 
-/// Maximum wait for the previous batch. Followers receive nothing more until they have that batch, so
-/// proposing earlier only costs an fsync. The timeout lets requests be rejected when the log is stalled.
-const PREVIOUS_BATCH_TIMEOUT: Duration = Duration::from_millis(3);
 /// Number of results delivered before yielding. Otherwise clients that share a connection would proceed in
 /// lockstep, leaving this thread idle during each log write.
 const RESULTS_PER_YIELD: usize = 8;
@@ -115,10 +111,10 @@ impl Proposals {
 /// Drains the queue until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>, mut waiting: mpsc::Receiver<Proposal>, tasks: Tasks) {
     let mut batch = Vec::new();
-    let mut last = None;
+    let mut pacer = Pacer::new(1);
     while waiting.recv_many(&mut batch, MAX_BATCH).await > 0 {
-        if let Some(decided) = last.take().filter(|_| batch.len() < MAX_BATCH) {
-            timeout(PREVIOUS_BATCH_TIMEOUT, decided).await.ok();
+        if batch.len() < MAX_BATCH {
+            pacer.wait_for_turn().await;
         }
         if shared.replica.read(|state, _| batch.iter().all(|proposal| state.would_queue(&proposal.request))) {
             // Cancel safe: `recv` removes a request only when it returns it.
@@ -126,16 +122,12 @@ pub(crate) async fn run(shared: Arc<Shared>, mut waiting: mpsc::Receiver<Proposa
         }
         gather(&mut waiting, &mut batch, MAX_BATCH).await;
         // A request is reported as not applied only if it never will be, even if its caller stopped waiting.
-        let (batch_guard, decided) = oneshot::channel();
-        last = Some(decided);
+        let batch_guard = pacer.start_round(batch.len());
         submit(&shared, &mut batch, &tasks, batch_guard).await;
     }
 }
 
-/// A guard that is dropped when a batch gets its first outcome or is not proposed.
-type InFlightGuard = oneshot::Sender<Infallible>;
-
-async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, batch_guard: InFlightGuard) {
+async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, batch_guard: RoundGuard) {
     let Some(term) = shared.wait_for_ready_term(LEADER_READY_TIMEOUT).await else {
         refuse(batch, Unavailable::NoLeader);
         return;
@@ -169,7 +161,7 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
     metrics::counter!("ringfence_operations_total").increment(operations as u64);
     metrics::counter!("ringfence_appends_total").increment(1);
     let proposed = clock::monotonic();
-    match shared.raft.client_write_many(payloads).await {
+    match shared.raft.client_write_many(payloads, WriteOption::default()).await {
         Ok(outcomes) => {
             let replica = Arc::clone(&shared.replica);
             let subscribe = move |lease, follower| {
@@ -243,7 +235,7 @@ async fn deliver_outcomes(
     outcomes: Outcomes,
     proposed: Instant,
     waiting: Vec<Responder>,
-    batch_guard: InFlightGuard,
+    batch_guard: RoundGuard,
     subscribe: impl Fn(LeaseId, FollowUp),
 ) {
     // The stream ends early if Raft stops, but is still polled once per remaining caller.

@@ -1,14 +1,18 @@
 //! The read barrier: one confirmation of leadership serves all reads that arrived before it began.
-use super::batching::gather;
+use super::{
+    batching::{Pacer, gather},
+    quorum::Quorum,
+};
 use crate::{
     clock,
     raft::{Consensus, ReadPoint, Unavailable, shared::Shared},
+    tasks::Tasks,
 };
-use futures_util::future::join_all;
-use openraft::raft::ReadPolicy;
+use futures_util::{StreamExt, stream};
+use openraft::raft::linearizable_read::LinearizerOption;
 use std::{sync::Arc, time::Duration};
 use tokio::{
-    sync::{Mutex, mpsc, oneshot},
+    sync::{mpsc, oneshot},
     time::timeout,
 };
 
@@ -17,8 +21,10 @@ const QUEUE_CAPACITY: usize = 8192;
 /// Number of reads released before yielding. Releasing all at once would delay the first response on a shared
 /// connection until the last is ready, leaving the clients and this node idle in turn.
 const READS_PER_YIELD: usize = 16;
-/// Number of requests for a read point that a follower has in flight. With one, a read that just misses a batch waits
-/// for two round trips to the leader. More than two only make the batches smaller.
+/// Maximum number of concurrent confirmations.
+const MAX_IN_FLIGHT: usize = 16;
+/// Number of requests for a read point that a follower has in flight under a heavy load. With one, a read that just
+/// misses a batch waits for two round trips to the leader. More than two only make the batches smaller.
 const FORWARDED_IN_FLIGHT: usize = 2;
 const LEADER_READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for one leadership confirmation, after which the waiting reads fail with a no-leader error.
@@ -51,8 +57,9 @@ impl Reads {
 }
 
 /// Confirms batches of reads as the leader until the node stops.
-pub(crate) async fn run(shared: Arc<Shared>, waiting: mpsc::Receiver<Waiter>) {
-    serve(waiting, 1, || confirm(&shared)).await;
+pub(crate) async fn run(shared: Arc<Shared>, waiting: mpsc::Receiver<Waiter>, tasks: Tasks) {
+    let quorum = Quorum::new(Arc::clone(&shared), tasks);
+    serve(waiting, 1, || confirm(&shared, &quorum)).await;
 }
 
 /// Has the leader confirm batches of reads until the node stops.
@@ -60,29 +67,26 @@ pub(crate) async fn forward(consensus: Consensus, waiting: mpsc::Receiver<Waiter
     serve(waiting, FORWARDED_IN_FLIGHT, || consensus.forward_read()).await;
 }
 
-/// Calls `confirm` once for each batch, after its last read has arrived, for up to `in_flight` batches at a time.
+/// Calls `confirm` once for each batch, after its last read has arrived. `depth` is that of the [`Pacer`].
 async fn serve<F: Future<Output = Result<ReadPoint, Unavailable>>>(
     waiting: mpsc::Receiver<Waiter>,
-    in_flight: usize,
+    depth: usize,
     confirm: impl Fn() -> F,
 ) {
-    let waiting = Mutex::new(waiting);
-    let worker = || async {
-        let mut batch = Vec::new();
-        while fill(&waiting, &mut batch).await {
-            let point = timeout(CONFIRM_TIMEOUT, confirm()).await.unwrap_or(Err(Unavailable::NoLeader));
-            notify_readers(&mut batch, point).await;
-        }
-    };
-    join_all(std::iter::repeat_with(worker).take(in_flight)).await;
-}
-
-/// Waits for the next batch. Returns `false` once the queue is closed.
-async fn fill(waiting: &Mutex<mpsc::Receiver<Waiter>>, batch: &mut Vec<Waiter>) -> bool {
-    let mut waiting = waiting.lock().await;
-    let is_open = waiting.recv_many(batch, QUEUE_CAPACITY).await > 0;
-    gather(&mut waiting, batch, QUEUE_CAPACITY).await;
-    is_open
+    let batches = stream::unfold((waiting, Pacer::new(depth)), |(mut waiting, mut pacer)| async move {
+        let mut batch = vec![waiting.recv().await?];
+        pacer.wait_for_turn().await;
+        gather(&mut waiting, &mut batch, QUEUE_CAPACITY).await;
+        let round = pacer.start_round(batch.len());
+        Some(((batch, round), (waiting, pacer)))
+    });
+    let confirm = &confirm;
+    let rounds = batches.for_each_concurrent(MAX_IN_FLIGHT, |(mut batch, round)| async move {
+        let point = timeout(CONFIRM_TIMEOUT, confirm()).await.unwrap_or(Err(Unavailable::NoLeader));
+        notify_readers(&mut batch, point).await;
+        drop(round);
+    });
+    rounds.await;
 }
 
 async fn notify_readers(batch: &mut Vec<Waiter>, point: Result<ReadPoint, Unavailable>) {
@@ -94,13 +98,26 @@ async fn notify_readers(batch: &mut Vec<Waiter>, point: Result<ReadPoint, Unavai
     }
 }
 
-async fn confirm(shared: &Shared) -> Result<ReadPoint, Unavailable> {
-    shared.wait_for_ready_term(LEADER_READY_TIMEOUT).await.ok_or(Unavailable::NoLeader)?;
+async fn confirm(shared: &Shared, quorum: &Quorum) -> Result<ReadPoint, Unavailable> {
+    let term = shared.wait_for_ready_term(LEADER_READY_TIMEOUT).await.ok_or(Unavailable::NoLeader)?;
     metrics::counter!("ringfence_read_rounds_total").increment(1);
-    let linearizer = shared.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|error| {
-        tracing::debug!(%error, "leadership could not be confirmed");
-        Unavailable::NoLeader
-    })?;
+
+    // This only fetches the commit index, and shows that this node has not voted for another. The quorum does the rest.
+    let linearizer =
+        shared.raft.get_read_linearizer(LinearizerOption::new(None, true)).await.map_err(|error| {
+            tracing::debug!(%error, "leadership could not be confirmed");
+            Unavailable::NoLeader
+        })?;
+    let is_confirmed = linearizer.read_log_id().committed_leader_id().term == term
+        && tokio::select! {
+            biased;
+            is_confirmed = quorum.confirm(term) => is_confirmed,
+            () = shared.wait_for_other_leader(shared.local_identity.node()) => false,
+        };
+    if !is_confirmed {
+        return Err(Unavailable::NoLeader);
+    }
+
     let ready = linearizer.await_ready(&shared.raft).await.map_err(|_| Unavailable::ShuttingDown)?;
     // Read the clock after the confirmation, so that an already deposed leader never returns its log time.
     let log_ms = shared.clock.peek(clock::monotonic()).ok_or(Unavailable::NoLeader)?;
@@ -116,10 +133,11 @@ mod tests {
         let ((reads, waiting), rounds) = (Reads::channel(), std::cell::Cell::new(0));
         let (started, finish) = (tokio::sync::Notify::new(), tokio::sync::Semaphore::new(0));
         let confirm = || async {
-            rounds.set(rounds.get() + 1);
+            let index = rounds.get() + 1;
+            rounds.set(index);
             started.notify_one();
             drop(finish.acquire().await);
-            Ok(ReadPoint { index: rounds.get(), log_ms: 0 })
+            Ok(ReadPoint { index, log_ms: 0 })
         };
         let late = async {
             started.notified().await;
@@ -141,12 +159,16 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(100)).await;
             Ok(ReadPoint { index: 1, log_ms })
         };
-        let started_at = [0, 10, 20, 30].map(|ms| (ms, &reads)).map(|(ms, reads)| async move {
+        let started_at = (0..18).map(|nth| (nth * 5, &reads)).map(|(ms, reads)| async move {
             tokio::time::sleep(Duration::from_millis(ms)).await;
             reads.confirm().await.unwrap().log_ms
         });
         tokio::select! {
-            times = join_all(started_at) => assert_eq!(times, [0, 10, 100, 100]),
+            times = futures_util::future::join_all(started_at) => {
+                assert_eq!(times[..2], [0, 5]);
+                assert!(times[MAX_IN_FLIGHT - 1] < 100);
+                assert_eq!(times[MAX_IN_FLIGHT..], [100, 100]);
+            }
             () = serve(waiting, 2, confirm) => unreachable!("the queue is open"),
         }
     }

@@ -36,7 +36,7 @@ pub(super) async fn pause(ms: u64) {
 
 pub(super) struct Cluster {
     directory: PathBuf,
-    wires: Arc<SimulatedNetwork>,
+    pub(super) wires: Arc<SimulatedNetwork>,
     /// The running nodes.
     nodes: RefCell<BTreeMap<u64, Node>>,
     /// Current and joining members. Each is restarted after a power failure.
@@ -243,7 +243,7 @@ impl Cluster {
 }
 
 impl Consensus {
-    async fn tick(&self) -> Result<u64, crate::raft::Unavailable> {
+    pub(super) async fn tick(&self) -> Result<u64, crate::raft::Unavailable> {
         self.proposals().propose(Request::Tick).await.map(|applied| applied.index)
     }
 

@@ -10,6 +10,7 @@ mod client;
 mod cluster;
 mod net;
 mod node;
+mod pipelining;
 
 pub(crate) use net::Net;
 pub(crate) use node::single_node;

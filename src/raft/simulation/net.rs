@@ -9,17 +9,22 @@ use crate::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split},
     sync::{Notify, mpsc},
-    time::sleep,
+    time::{Instant, sleep_until},
 };
 
 /// Bytes that a connection buffers before the writer blocks.
 const BUFFER: usize = 256 << 10;
+/// Number of writes that can be in transit on a connection.
+const SEGMENTS: usize = 64;
 
 /// A node's network endpoint, valid until its next power failure.
 #[derive(Debug, Clone)]
@@ -36,6 +41,8 @@ pub(super) struct SimulatedNetwork {
     listeners: Mutex<BTreeMap<String, (Net, mpsc::UnboundedSender<DuplexStream>)>>,
     cut: Mutex<BTreeSet<(u64, u64)>>,
     healed: Notify,
+    /// The one-way delay of every link. 0 selects random delays.
+    pub(super) latency_ms: AtomicU64,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -44,7 +51,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl SimulatedNetwork {
     pub(super) fn new(tasks: Tasks) -> Arc<Self> {
-        Arc::new(Self { tasks, listeners: Mutex::default(), cut: Mutex::default(), healed: Notify::new() })
+        Arc::new(Self {
+            tasks,
+            listeners: Mutex::default(),
+            cut: Mutex::default(),
+            healed: Notify::new(),
+            latency_ms: 0.into(),
+        })
     }
 
     /// Blocks traffic from `from` to `to`.
@@ -57,9 +70,24 @@ impl SimulatedNetwork {
         self.healed.notify_waiters();
     }
 
-    async fn wait_for_delivery(&self, from: u64, to: u64) {
-        let late = if below(50) == 0 { below(120) } else { below(4) };
-        sleep(Duration::from_millis(1 + late)).await;
+    /// Lets traffic pass from `from` to `to` again.
+    pub(super) fn reconnect(&self, from: u64, to: u64) {
+        lock(&self.cut).remove(&(from, to));
+        self.healed.notify_waiters();
+    }
+
+    /// Returns when data that is sent now can arrive.
+    fn arrival(&self) -> Instant {
+        let delay_ms = match self.latency_ms.load(Ordering::Relaxed) {
+            0 if below(50) == 0 => 1 + below(120),
+            0 => 1 + below(4),
+            fixed => fixed,
+        };
+        Instant::now() + Duration::from_millis(delay_ms)
+    }
+
+    async fn wait_for_delivery(&self, from: u64, to: u64, arrival: Instant) {
+        sleep_until(arrival).await;
         loop {
             let healed = self.healed.notified();
             if !lock(&self.cut).contains(&(from, to)) {
@@ -85,7 +113,7 @@ impl Net {
     pub(crate) async fn connect(&self, address: &str) -> io::Result<Stream> {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let to = lock(&self.wires.listeners).get(address).map(|(to, _)| to.node).ok_or_else(refused)?;
-        self.wires.wait_for_delivery(self.node, to).await;
+        self.wires.wait_for_delivery(self.node, to, self.wires.arrival()).await;
         let listener = lock(&self.wires.listeners).get(address).cloned();
         let (to, arrive) =
             listener.filter(|(to, _)| !to.log.is_off() && !self.log.is_off()).ok_or_else(refused)?;
@@ -99,16 +127,31 @@ impl Net {
 }
 
 async fn relay(from: Net, to: Net, mut out: ReadHalf<DuplexStream>, mut into: WriteHalf<DuplexStream>) {
-    let mut buffer = vec![0; BUFFER];
-    while let Ok(count @ 1..) = out.read(&mut buffer).await {
-        from.wires.wait_for_delivery(from.node, to.node).await;
-        if from.log.is_off() || to.log.is_off() {
-            break;
+    let (sender, mut in_transit) = mpsc::channel(SEGMENTS);
+    let send = async {
+        let mut buffer = vec![0; BUFFER];
+        while let Ok(count @ 1..) = out.read(&mut buffer).await {
+            sender.send((from.wires.arrival(), buffer[..count].to_vec())).await.ok();
         }
-        record_event((from.node, to.node, &buffer[..count]));
-        if into.write_all(&buffer[..count]).await.is_err() {
-            break;
+        drop(sender);
+        std::future::pending().await
+    };
+    let deliver = async {
+        while let Some((arrival, segment)) = in_transit.recv().await {
+            from.wires.wait_for_delivery(from.node, to.node, arrival).await;
+            if from.log.is_off() || to.log.is_off() {
+                break;
+            }
+            record_event((from.node, to.node, &segment));
+            if into.write_all(&segment).await.is_err() {
+                break;
+            }
         }
+    };
+    tokio::select! {
+        biased;
+        () = send => {}
+        () = deliver => {}
     }
     // The other side may be gone already.
     into.shutdown().await.ok();

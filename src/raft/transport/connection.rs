@@ -139,7 +139,7 @@ fn is_tls(error: &io::Error) -> bool {
 
 /// Extra time allowed for a frame of this size. With a fixed timeout, a frame that a slow link cannot carry in time
 /// would be resent forever. A dead link is detected sooner by the TCP user timeout.
-const fn transfer_time(bytes: usize) -> Duration {
+pub(super) const fn transfer_time(bytes: usize) -> Duration {
     const MIN_BYTES_PER_SECOND: usize = 16 << 10;
     Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64)
 }

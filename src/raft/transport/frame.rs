@@ -1,7 +1,9 @@
 //! Frames: four bytes of length, little endian, then that many bytes of postcard.
+use futures_util::StreamExt;
 use serde::{Serialize, de::DeserializeOwned};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 /// Maximum frame size, in bytes. Fits a full batch of the largest commands.
 pub(super) const MAX_FRAME_BYTES: usize = 80 << 20;
@@ -69,13 +71,35 @@ pub(super) async fn read_body<T: DeserializeOwned>(
     if read < length {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let value = postcard::from_bytes(buffer).map_err(|error| {
+    decode(buffer)
+}
+
+fn decode<T: DeserializeOwned>(body: &[u8]) -> io::Result<T> {
+    postcard::from_bytes(body).map_err(|error| {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("failed to decode a frame of {length} bytes: {error}"),
+            format!("failed to decode a frame of {} bytes: {error}", body.len()),
         )
-    })?;
-    Ok(value)
+    })
+}
+
+/// A cancel-safe reader of frames. It reserves the memory that a frame announces, so use it only after the handshake.
+pub(super) struct Frames<R>(FramedRead<R, LengthDelimitedCodec>);
+
+impl<R: AsyncRead + Unpin> Frames<R> {
+    pub(super) fn new(reader: R) -> Self {
+        Self(
+            LengthDelimitedCodec::builder()
+                .little_endian()
+                .max_frame_length(MAX_FRAME_BYTES)
+                .new_read(reader),
+        )
+    }
+
+    /// Like [`read`].
+    pub(super) async fn next<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
+        self.0.next().await.map(|body| decode(&body?)).transpose()
+    }
 }
 
 fn too_large(length: usize) -> String {

@@ -9,6 +9,7 @@ pub(crate) mod frame;
 pub(crate) mod handshake;
 pub(crate) mod health;
 pub(crate) mod message;
+pub(crate) mod pipelined;
 pub(crate) mod rpc;
 pub(crate) mod server;
 pub(crate) mod service;

@@ -44,7 +44,7 @@ pub(crate) struct VoteRequest {
     #[serde(with = "format")]
     last_log_id: Option<LogId>,
     /// The leader of the preceding term asked the candidate to take over.
-    leadership_transfer: bool,
+    pub(crate) leadership_transfer: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -115,13 +115,13 @@ impl From<VoteResponse> for raft::VoteResponse<TypeConfig> {
     }
 }
 
-impl From<raft::AppendEntriesResponse<TypeConfig>> for AppendResponse {
-    fn from(message: raft::AppendEntriesResponse<TypeConfig>) -> Self {
-        match message {
-            raft::AppendEntriesResponse::Success => Self::Success,
-            raft::AppendEntriesResponse::PartialSuccess(matched) => Self::PartialSuccess(matched),
-            raft::AppendEntriesResponse::Conflict => Self::Conflict,
-            raft::AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote),
+impl From<raft::AppendResult<TypeConfig>> for AppendResponse {
+    fn from(result: raft::AppendResult<TypeConfig>) -> Self {
+        match result {
+            // A follower accepts all entries of a request or none.
+            Ok(_) => Self::Success,
+            Err(raft::AppendError::Conflict { .. }) => Self::Conflict,
+            Err(raft::AppendError::HigherVote(vote)) => Self::HigherVote(vote),
         }
     }
 }
@@ -131,17 +131,20 @@ impl From<raft::VoteRequest<TypeConfig>> for VoteRequest {
         Self {
             vote: message.vote,
             last_log_id: message.last_log_id,
-            leadership_transfer: message.leadership_transfer,
+            leadership_transfer: message.leadership_transfer_from.is_some(),
         }
     }
 }
 
-impl From<VoteRequest> for raft::VoteRequest<TypeConfig> {
-    fn from(message: VoteRequest) -> Self {
-        Self {
-            vote: message.vote,
-            last_log_id: message.last_log_id,
-            leadership_transfer: message.leadership_transfer,
+impl VoteRequest {
+    /// Converts the request for a voter whose vote is `own`. A term has one leader, so the flag identifies it.
+    pub(crate) fn received_at(self, own: Vote) -> raft::VoteRequest<TypeConfig> {
+        let is_next_term = own.leader_id.term.checked_add(1) == Some(self.vote.leader_id.term);
+        raft::VoteRequest {
+            vote: self.vote,
+            last_log_id: self.last_log_id,
+            leadership_transfer_from: (self.leadership_transfer && is_next_term)
+                .then_some(Vote { committed: true, ..own }),
         }
     }
 }

@@ -3,6 +3,7 @@ use super::{
     frame,
     handshake::{Admission, Hello, HelloResponse, Purpose},
     message::{Envelope, ForwardRequest, ForwardResponse, RaftRequest, RaftResponse},
+    pipelined::WINDOW_REQUESTS,
     socket::PeerTransport,
 };
 use crate::{
@@ -10,12 +11,14 @@ use crate::{
     tasks::{ExitPolicy, Tasks},
     tls::Stream,
 };
+use futures_util::{FutureExt, StreamExt, stream::FuturesOrdered};
 use ringfence_core::Request;
 use std::{future::Future, io, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncWriteExt, BufReader, ReadHalf, WriteHalf, split},
     net::TcpListener,
     sync::mpsc,
+    task::coop::unconstrained,
     time::timeout,
 };
 use tokio_util::task::TaskTracker;
@@ -163,26 +166,46 @@ async fn read_hello(
     Ok(hello.map(|hello| (stream, hello)))
 }
 
+/// Responds in order. Appends are passed on while earlier ones wait for the disk, so that they can share an fsync.
 async fn serve_raft<S: PeerService>(
-    mut reader: ReadHalf<BufReader<Stream>>,
+    reader: ReadHalf<BufReader<Stream>>,
     mut writer: WriteHalf<BufReader<Stream>>,
     service: &S,
 ) -> io::Result<()> {
     let (mut buffer, mut parts) = (Vec::new(), Vec::new());
-    while let Some(call) = frame::read::<RaftRequest>(&mut reader, &mut buffer).await? {
-        if parts.len() > MAX_SNAPSHOT_BYTES {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the incoming snapshot exceeds the maximum size",
-            ));
+    let (mut requests, mut appends) = (frame::Frames::new(reader), FuturesOrdered::new());
+    loop {
+        tokio::select! {
+            biased;
+            Some(response) = appends.next() => {
+                frame::push(&mut buffer, &response)?;
+                while let Some(Some(response)) = appends.next().now_or_never() {
+                    frame::push(&mut buffer, &response)?;
+                }
+            }
+            request = requests.next(), if appends.len() < WINDOW_REQUESTS => match request? {
+                None => return Ok(()),
+                Some(append @ RaftRequest::Append(_)) => {
+                    // A forced yield before an append has reached Raft would let the next one overtake it.
+                    appends.push_back(unconstrained(async move { service.raft(append, &mut Vec::new()).await }));
+                    continue;
+                }
+                Some(_) if parts.len() > MAX_SNAPSHOT_BYTES => {
+                    let problem = "the incoming snapshot exceeds the maximum size";
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
+                }
+                Some(other) => {
+                    while let Some(response) = appends.next().await {
+                        frame::push(&mut buffer, &response)?;
+                    }
+                    frame::push(&mut buffer, &service.raft(other, &mut parts).await)?;
+                }
+            },
         }
-        let response = service.raft(call, &mut parts).await;
-        buffer.clear();
-        frame::push(&mut buffer, &response)?;
         writer.write_all(&buffer).await?;
         writer.flush().await?;
+        buffer.clear();
     }
-    Ok(())
 }
 
 async fn serve_forwards<S: PeerService>(

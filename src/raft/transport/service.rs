@@ -22,7 +22,7 @@ use crate::{
 };
 use bytes::Bytes;
 use openraft::{
-    raft::VoteRequest,
+    async_runtime::watch::WatchReceiver,
     type_config::alias::{SnapshotMetaOf, SnapshotOf},
 };
 use ringfence_core::command::Request;
@@ -113,6 +113,7 @@ impl PeerService for Service {
             return RaftResponse::Failed(why.to_owned());
         }
         let raft = &self.shared.raft;
+        let own_vote = || self.shared.server.borrow_watched().vote;
 
         match call {
             RaftRequest::MayLead => RaftResponse::MayLead(self.shared.disk.is_healthy()),
@@ -123,11 +124,12 @@ impl PeerService for Service {
                 to_response(raft.append_entries(rpc.into()).await.map(Into::into), RaftResponse::Append)
             }
             RaftRequest::Vote(rpc) => {
-                to_response(raft.vote(rpc.into()).await.map(Into::into), RaftResponse::Vote)
+                to_response(raft.vote(rpc.received_at(own_vote())).await.map(Into::into), RaftResponse::Vote)
             }
             RaftRequest::PreVote(rpc) => {
-                let request = VoteRequest::<TypeConfig>::from(rpc);
-                if request.leadership_transfer {
+                let is_early = rpc.leadership_transfer;
+                let request = rpc.received_at(own_vote());
+                if is_early {
                     return RaftResponse::Vote(failover::confirm_crash(&self.shared, &request).into());
                 }
                 to_response(raft.pre_vote(request).await.map(Into::into), RaftResponse::Vote)

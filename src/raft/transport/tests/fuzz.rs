@@ -78,7 +78,7 @@ fn fuzzed_raft_messages_are_decoded_or_rejected() {
             AppendEntriesRequest { vote, prev_log_id: Some(id(7)), entries, leader_commit: Some(id(6)) }
                 .into(),
         ),
-        RaftRequest::Vote(VoteRequest { vote, last_log_id: Some(id(9)), leadership_transfer: false }.into()),
+        RaftRequest::Vote(VoteRequest::new(vote, Some(id(9))).into()),
         RaftRequest::SnapshotPart(vec![7; 100]),
         RaftRequest::SnapshotEnd { vote, last_log_id: Some(id(9)), membership: StoredMembership::default() },
         RaftRequest::MayLead,

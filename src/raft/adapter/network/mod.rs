@@ -1,4 +1,8 @@
 //! The openraft network adapter.
+mod appends;
+
+pub(crate) use appends::Appends;
+
 use super::{
     commit_coalescing,
     types::{LogId, Member, TypeConfig, Vote},
@@ -8,10 +12,10 @@ use crate::raft::{
     recovery::rollback::{ROLLED_BACK, Rollbacks},
     transport::{
         connection::{Connection, PeerError},
-        handshake::{self, Hello, HelloRefusal, MIN_PEER_VERSION, NodeInfo, Purpose},
+        handshake::{self, Hello, HelloRefusal, NodeInfo, Purpose},
         health::PeerHealth,
         message::{RaftRequest, RaftResponse},
-        rpc::AppendResponse,
+        pipelined::PipelinedConnection,
         socket::PeerTransport,
     },
 };
@@ -21,10 +25,10 @@ use openraft::{
     OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     base::{BoxFuture, BoxStream},
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
-    network::{RPCOption, stream_append_sequential},
+    network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        VoteRequest, VoteResponse,
     },
     type_config::alias::SnapshotOf,
 };
@@ -41,7 +45,7 @@ use std::{
 use tokio::time::timeout;
 
 /// A follower's responses to a stream of append requests.
-type AppendResponses<'a> = BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type AppendResponses<'a> = BoxStream<'a, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 /// Maximum size of a snapshot chunk, in bytes.
 const SNAPSHOT_PART_BYTES: usize = 1 << 20;
@@ -150,15 +154,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> Peer {
-        let local_identity = Arc::clone(&self.local_identity);
-        Peer {
-            local_identity,
-            target,
-            member: node.clone(),
-            append_limit: Some(APPEND_TIMEOUT),
-            connection: None,
-            connecting: Mutex::default(),
-        }
+        Peer::new(Arc::clone(&self.local_identity), target, node.clone())
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Peer {
@@ -173,7 +169,7 @@ pub(crate) struct Peer {
     member: Member,
     /// The append timeout, or `None` to use openraft's.
     append_limit: Option<Duration>,
-    connection: Option<Connection>,
+    connection: Option<PipelinedConnection>,
     /// The connection attempt in progress. The mutex only makes the type `Sync` and is never contended.
     connecting: Mutex<Option<Connecting>>,
 }
@@ -219,38 +215,75 @@ fn unexpected(response: &RaftResponse) -> RPCError<TypeConfig> {
 }
 
 impl Peer {
+    pub(crate) fn new(local_identity: Arc<LocalIdentity>, target: u64, member: Member) -> Self {
+        Self {
+            local_identity,
+            target,
+            member,
+            append_limit: Some(APPEND_TIMEOUT),
+            connection: None,
+            connecting: Mutex::default(),
+        }
+    }
+
     async fn send_request(
         &mut self,
         call: &RaftRequest,
         limit: Duration,
     ) -> Result<RaftResponse, RPCError<TypeConfig>> {
+        self.discard_unfinished();
+        self.push(call, limit).await?;
+        self.response().await
+    }
+
+    /// Drops a connection on which a caller has stopped waiting, because its responses would reach the next caller.
+    fn discard_unfinished(&mut self) {
+        self.connection.take_if(|connection| !connection.is_idle());
+    }
+
+    /// Queues a request, and connects first if necessary.
+    async fn push(&mut self, call: &RaftRequest, limit: Duration) -> Result<(), RPCError<TypeConfig>> {
         if self.local_identity.rollbacks.is_quarantined() {
             return Err(rolled_back());
         }
-        let response = self.exchange(call, limit).await;
-        match &response {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.connect(limit).await.map_err(|error| self.fail(&error))?.into(),
+        };
+        connection.push(call, limit).map_err(|error| self.fail(&error))?;
+        self.connection = Some(connection);
+        Ok(())
+    }
+
+    fn fail(&mut self, error: &PeerError) -> RPCError<TypeConfig> {
+        self.connection = None;
+        if !self.local_identity.is_stopping.load(Ordering::Relaxed) {
+            self.local_identity.health.failed(self.target, error);
+        }
+        rpc_error(error)
+    }
+
+    /// Waits for the response to the oldest request, or forever if there is none. Cancel safe.
+    async fn response(&mut self) -> Result<RaftResponse, RPCError<TypeConfig>> {
+        if let Some(idle) = self.connection.as_mut().filter(|connection| connection.is_idle()) {
+            // Noticing a restart of the peer now saves the next request from failing.
+            idle.response().await.ok();
+            self.connection = None;
+        }
+        let Some(connection) = &mut self.connection else { return std::future::pending().await };
+        let response = connection.response().await.map_err(|error| self.fail(&error))?;
+        let failure = if let RaftResponse::Failed(reason) = &response { Some(reason) } else { None };
+        match failure {
             _ if self.local_identity.is_stopping.load(Ordering::Relaxed) => {}
-            Ok(RaftResponse::Failed(reason)) if reason == ROLLED_BACK => {
+            Some(reason) if reason == ROLLED_BACK => {
                 self.local_identity.rollbacks.report_follower(self.target);
             }
-            Ok(RaftResponse::Failed(reason)) => {
+            Some(reason) => {
                 let (address, source) = (self.member.peer.clone(), io::Error::other(reason.clone()));
                 self.local_identity.health.failed(self.target, &PeerError::Unreachable { address, source });
             }
-            Ok(_) => self.local_identity.health.succeeded(self.target),
-            Err(error) => self.local_identity.health.failed(self.target, error),
+            None => self.local_identity.health.succeeded(self.target),
         }
-        response.map_err(|error| rpc_error(&error))
-    }
-
-    async fn exchange(&mut self, call: &RaftRequest, limit: Duration) -> Result<RaftResponse, PeerError> {
-        let mut connection = match self.connection.take() {
-            Some(connection) => connection,
-            None => self.connect(limit).await?,
-        };
-        let response = connection.send_request(call, limit).await?;
-        // Kept only after a complete exchange: a cancelled one would leave its response for the next request.
-        self.connection = Some(connection);
         Ok(response)
     }
 
@@ -261,18 +294,6 @@ impl Peer {
                 vote.leader_id.term,
                 matched.index,
             );
-        }
-    }
-
-    /// Notifies the follower that it lost acknowledged entries. If that fails, the next conflict retries.
-    async fn report_rollback(&mut self, acknowledged: u64) {
-        self.local_identity.rollbacks.report_follower(self.target);
-        // The connection is dropped, so that the next one offers the current protocol version.
-        if let Some(mut connection) = self.connection.take().filter(|open| open.version > MIN_PEER_VERSION) {
-            connection
-                .send_request::<_, RaftResponse>(&RaftRequest::RolledBack { acknowledged }, APPEND_TIMEOUT)
-                .await
-                .ok();
         }
     }
 
@@ -335,41 +356,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // After this error, openraft purges the log and falls back to sending a snapshot.
-        if !rpc.entries.is_empty()
-            && !self.local_identity.replicates_after(rpc.prev_log_id.map_or(0, |id| id.index))
-        {
-            return Err(RPCError::Network(NetworkError::from_string(
-                "the follower is too far behind and needs a snapshot",
-            )));
-        }
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let limit = self.append_limit.unwrap_or_else(|| option.soft_ttl());
-        let (vote, previous) = (rpc.vote, rpc.prev_log_id);
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
-        // Read before sending: an acknowledgement on another connection may overtake this request's conflict.
-        let acknowledged = self.local_identity.rollbacks.acknowledged(self.target, vote.leader_id.term);
-        let reply = self.send_request(&RaftRequest::Append(rpc.into()), limit).await?;
-        let RaftResponse::Append(response) = &reply else { return Err(unexpected(&reply)) };
-        match *response {
-            AppendResponse::Success => {
-                self.record_acknowledgement(vote, last);
-                Ok(AppendEntriesResponse::Success)
-            }
-            AppendResponse::PartialSuccess(matched) => {
-                self.record_acknowledgement(vote, matched);
-                Ok(AppendEntriesResponse::PartialSuccess(matched))
-            }
-            AppendResponse::HigherVote(vote) => Ok(AppendEntriesResponse::HigherVote(vote)),
-            AppendResponse::Conflict => {
-                let conflict = previous.ok_or_else(|| unexpected(&reply))?;
-                if let Some(acknowledged) = acknowledged.filter(|index| conflict.index <= *index) {
-                    self.report_rollback(acknowledged).await;
-                    return Err(rolled_back());
-                }
-                Ok(AppendEntriesResponse::Conflict)
-            }
-        }
+        let mut appends = Appends::new(self, limit);
+        appends.send(rpc).await?;
+        let response = appends.receive().await?;
+        appends.interpret(response).await
     }
 
     fn stream_append<'s, S>(
@@ -380,7 +372,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        stream_append_sequential(self, commit_coalescing::coalesce_commits(requests), option)
+        let limit = self.append_limit.unwrap_or_else(|| option.soft_ttl());
+        let responses = Appends::new(self, limit).stream(commit_coalescing::coalesce_commits(requests));
+        Box::pin(std::future::ready(Ok(responses)))
     }
 
     async fn vote(
@@ -439,9 +433,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
 mod tests {
     use super::*;
     use crate::raft::{
-        adapter::types::Entry,
+        adapter::types::{Entry, Payload},
         transport::handshake::{HelloResponse, Welcome},
     };
+    use futures_util::StreamExt;
     use openraft::{entry::RaftEntry as _, testing::log_id};
     use serde::{Serialize, de::DeserializeOwned};
     use tokio::{
@@ -485,6 +480,49 @@ mod tests {
         let bytes = postcard::to_allocvec(value).unwrap();
         stream.write_u32_le(u32::try_from(bytes.len()).unwrap()).await.unwrap();
         stream.write_all(&bytes).await.unwrap();
+    }
+
+    /// Returns the number of requests that a follower that never responds takes from an endless log.
+    async fn sent_to_stalled_follower(entry_bytes: usize) -> u64 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let member = Member { peer: listener.local_addr().unwrap().to_string(), ..Member::default() };
+        let local = NodeInfo::numbered(1);
+        let mut peer =
+            Peer::new(Arc::new(LocalIdentity::new(local.clone(), PeerTransport::Plain)), 2, member);
+        let welcome = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            hear::<Hello>(&mut stream).await;
+            say(&mut stream, &HelloResponse::Welcome(Welcome::of(&local))).await;
+            stream
+        };
+        let (_stalled, connection) = join!(welcome, peer.connect(Duration::from_secs(60)));
+        peer.connection = Some(connection.unwrap().into());
+
+        let taken = Arc::new(AtomicU64::new(0));
+        let next = Arc::clone(&taken);
+        let log = futures_util::stream::repeat_with(move || {
+            let previous = next.fetch_add(1, Ordering::Relaxed);
+            assert!(previous < 1000, "the window has no limit");
+            let payload = openraft::EntryPayload::Normal(Payload(vec![0; entry_bytes].into()));
+            AppendEntriesRequest {
+                vote: Vote::new_committed(1, 1),
+                prev_log_id: Some(log_id::<TypeConfig>(1, 1, previous)),
+                entries: vec![Entry::new(log_id::<TypeConfig>(1, 1, previous + 1), payload)],
+                leader_commit: None,
+            }
+        });
+        tokio::time::pause();
+        let mut responses = peer.stream_append(log, RPCOption::new(APPEND_TIMEOUT)).await.unwrap();
+        assert!(matches!(responses.next().await, Some(Err(RPCError::Network(_)))));
+        assert!(responses.next().await.is_none());
+        tokio::time::resume();
+        taken.load(Ordering::Relaxed)
+    }
+
+    #[tokio::test]
+    async fn stalled_follower_gets_one_window_of_requests_or_bytes() {
+        assert_eq!(sent_to_stalled_follower(10).await, 32);
+        assert_eq!(sent_to_stalled_follower(300 << 10).await, 4);
     }
 
     #[tokio::test]

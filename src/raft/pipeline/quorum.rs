@@ -1,0 +1,159 @@
+//! Confirmation of leadership by a round of heartbeats that does not wait for earlier rounds.
+//!
+//! openraft has one heartbeat in flight for each follower, so its own ReadIndex takes up to two round trips. These
+//! rounds send the same heartbeat on a pipelined connection of their own.
+use crate::{
+    raft::{
+        adapter::{
+            network::{Appends, Peer},
+            types::{TypeConfig, Vote},
+        },
+        shared::Shared,
+        transport::pipelined::WINDOW_REQUESTS,
+    },
+    tasks::{ExitPolicy, Tasks},
+};
+use futures_util::{StreamExt, TryFutureExt, stream::FuturesUnordered};
+use openraft::{async_runtime::watch::WatchReceiver, errors::RPCError, raft::AppendEntriesRequest};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+use tokio::sync::{mpsc, oneshot};
+
+/// Pause after a failure, so that reads do not flood a node that is down with connection attempts.
+const RECONNECT_DELAY: Duration = Duration::from_millis(20);
+
+#[cfg(test)]
+thread_local! {
+    /// An injected bug for the simulation on this thread: a response also confirms the later heartbeats.
+    pub(crate) static OLD_RESPONSE_CONFIRMS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+struct Heartbeat {
+    request: AppendEntriesRequest<TypeConfig>,
+    acknowledged: oneshot::Sender<()>,
+}
+
+/// The leader's connections to the other voters, which open on first use.
+pub(super) struct Quorum {
+    shared: Arc<Shared>,
+    tasks: Tasks,
+    followers: Mutex<BTreeMap<u64, mpsc::Sender<Heartbeat>>>,
+}
+
+impl Quorum {
+    pub(super) fn new(shared: Arc<Shared>, tasks: Tasks) -> Self {
+        Self { shared, tasks, followers: Mutex::default() }
+    }
+
+    /// Returns whether a majority, with this node, accepts a heartbeat of `term` that is sent after this call.
+    pub(super) async fn confirm(&self, term: u64) -> bool {
+        let mut responses = FuturesUnordered::new();
+        let me = self.shared.local_identity.node();
+        let vote = Vote::new_committed(term, me);
+        let membership = {
+            let metrics = self.shared.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let Some(matched) = metrics.replication.as_ref().filter(|_| metrics.vote == vote) else {
+                return false;
+            };
+
+            // The metrics can lag by one membership entry. That is safe, because the majorities of two consecutive
+            // configurations intersect.
+            let membership = &metrics.membership_config;
+            let is_voter =
+                |node: &u64| membership.get_joint_config().iter().any(|voters| voters.contains(node));
+            let mut followers = self.followers.lock().unwrap_or_else(PoisonError::into_inner);
+            followers.retain(|node, _| is_voter(node));
+            for (&node, member) in membership.nodes().filter(|(node, _)| **node != me && is_voter(node)) {
+                let follower = followers.entry(node).or_insert_with(|| {
+                    self.spawn(Peer::new(Arc::clone(&self.shared.local_identity), node, member.clone()))
+                });
+                // A follower that has lost this entry may have lost its vote too, and reports a conflict.
+                let prev_log_id = matched.get(&node).copied().flatten();
+                let request =
+                    AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
+                let (acknowledged, response) = oneshot::channel();
+                // A stalled follower's queue is full, and the round does without it.
+                if follower.try_send(Heartbeat { request, acknowledged }).is_ok() {
+                    responses.push(response.map_ok(move |()| node));
+                }
+            }
+            Arc::clone(membership)
+        };
+
+        let mut confirmed = vec![me];
+        while !is_quorum(membership.get_joint_config(), &confirmed) {
+            let Some(response) = responses.next().await else { return false };
+            confirmed.extend(response);
+        }
+        true
+    }
+
+    fn spawn(&self, mut peer: Peer) -> mpsc::Sender<Heartbeat> {
+        let (sender, mut queue) = mpsc::channel(WINDOW_REQUESTS);
+        let limit = self.shared.silence_limit;
+        self.tasks.spawn("read heartbeats", ExitPolicy::Fine, async move {
+            while send_heartbeats(Appends::new(&mut peer, limit), &mut queue).await.is_err() {
+                tokio::time::sleep(RECONNECT_DELAY).await;
+            }
+        });
+        sender
+    }
+}
+
+/// Whether `nodes` has a majority of each configuration.
+fn is_quorum(configs: &[BTreeSet<u64>], nodes: &[u64]) -> bool {
+    configs
+        .iter()
+        .all(|voters| 2 * voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len())
+}
+
+/// Runs until the queue closes or the connection fails.
+async fn send_heartbeats(
+    mut appends: Appends<'_>,
+    queue: &mut mpsc::Receiver<Heartbeat>,
+) -> Result<(), RPCError<TypeConfig>> {
+    let mut waiting = VecDeque::<oneshot::Sender<()>>::new();
+    loop {
+        let has_room = appends.has_room();
+        tokio::select! {
+            biased;
+            response = appends.receive() => {
+                let is_accepted = appends.interpret(response?).await?.is_ok();
+                // A response may be older than the later heartbeats, so it confirms only its own.
+                if let Some(round) = waiting.pop_front().filter(|_| is_accepted) {
+                    round.send(()).ok();
+                }
+                #[cfg(test)]
+                if is_accepted && OLD_RESPONSE_CONFIRMS.get() {
+                    waiting.drain(..).for_each(|round| round.send(()).unwrap_or_default());
+                }
+            }
+            heartbeat = queue.recv(), if has_room => match heartbeat {
+                None => return Ok(()),
+                Some(finished) if finished.acknowledged.is_closed() => {}
+                Some(Heartbeat { request, acknowledged }) => {
+                    appends.send(request).await?;
+                    waiting.push_back(acknowledged);
+                }
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quorum_is_a_majority_of_every_configuration() {
+        let joint = [BTreeSet::from([1, 2, 3]), BTreeSet::from([2, 3, 4, 5])];
+        assert!(is_quorum(&joint[..1], &[1, 2]));
+        assert!(!is_quorum(&joint[..1], &[1, 4]), "node 4 is not a voter");
+        assert!(!is_quorum(&joint, &[1, 2, 3]));
+        assert!(is_quorum(&joint, &[2, 3, 4]));
+    }
+}
