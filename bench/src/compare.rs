@@ -20,8 +20,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Round-trip time between nodes for [`Placement::Delayed`].
-const PEER_DELAY: Duration = Duration::from_millis(2);
 /// Time that the systems stay idle before their memory is read.
 const IDLE_TIME: Duration = Duration::from_secs(3);
 /// Interval over which the servers' CPU time is read between two measurements.
@@ -52,16 +50,20 @@ pub(crate) async fn compare(plan: &Plan, place: &BenchConfig) -> Result<PathBuf>
     tokio::time::sleep(IDLE_TIME).await;
     let mut results = Results::default();
     results.contestants.extend(systems.iter().map(|system| SystemInfo::of(&**system, &plan.loads)));
-    let (delayed, direct): (Vec<_>, Vec<_>) =
-        plan.loads.iter().partition(|load| load.placement == Placement::Delayed);
+    let mut by_round_trip = BTreeMap::<_, Vec<_>>::new();
+    for load in &plan.loads {
+        by_round_trip.entry(load.placement.round_trip()).or_default().push(*load);
+    }
+    let direct = by_round_trip.remove(&Duration::ZERO).unwrap_or_default();
     results.busy = run_loads(&mut results, plan, &direct, &systems).await;
     for round in 1..=plan.kills {
         print_progress(&format!("failover {round} of {}", plan.kills));
         kill_leaders(&mut results, &mut systems).await;
     }
     stop(systems).await;
-    if !delayed.is_empty() {
-        let systems = systems::start(place, &only_etcd(place), "delayed", PEER_DELAY).await?;
+    for (round_trip, delayed) in by_round_trip {
+        let name = format!("delayed-{}", round_trip.as_millis());
+        let systems = systems::start(place, &only_etcd(place), &name, round_trip).await?;
         run_loads(&mut results, plan, &delayed, &systems).await;
         stop(systems).await;
     }
@@ -238,5 +240,5 @@ pub(crate) async fn sample(system: &dyn System, load: Load, window: Duration) ->
     let Load { work, clients, placement } = load;
     let connect = |(client, resources)| system.connect(work, resources, placement.node_of(client));
     let clients = try_join_all(work.resources(clients).into_iter().enumerate().map(connect)).await?;
-    measure(clients, window, &system.servers()).await
+    measure(clients, window, placement.max_pause(), &system.servers()).await
 }

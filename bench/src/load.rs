@@ -99,12 +99,13 @@ impl Sample {
 pub(crate) async fn measure(
     clients: Vec<Box<dyn Client>>,
     window: Duration,
+    max_pause: Duration,
     servers: &[u32],
 ) -> Result<Sample> {
     let phase = Arc::new(AtomicU8::new(WARMING_UP));
     let mut tasks: JoinSet<Result<Completions>> = JoinSet::new();
     for client in clients {
-        tasks.spawn(work(client, Arc::clone(&phase)));
+        tasks.spawn(work(client, max_pause, Arc::clone(&phase)));
     }
     tokio::time::sleep(WARM_UP).await;
     let before = (cpu::server_time(servers)?, cpu::client_time()?);
@@ -149,9 +150,12 @@ pub(crate) async fn timed_step(client: &mut dyn Client) -> Result<(Instant, Dura
     Ok((started, started.elapsed(), operations))
 }
 
-async fn work(mut client: Box<dyn Client>, phase: Arc<AtomicU8>) -> Result<Completions> {
+async fn work(mut client: Box<dyn Client>, max_pause: Duration, phase: Arc<AtomicU8>) -> Result<Completions> {
     let mut done = Completions::default();
     while phase.load(Ordering::Relaxed) != FINISHED {
+        if !max_pause.is_zero() {
+            tokio::time::sleep(max_pause.mul_f64(rand::random())).await;
+        }
         let (_, took, operations) = timed_step(&mut *client).await?;
         if phase.load(Ordering::Relaxed) == MEASURED {
             done.latencies.push(took);
@@ -189,7 +193,7 @@ mod tests {
     async fn operations_of_all_clients_count_once_each() {
         let nap = Duration::from_millis(20);
         let clients = (0..4).map(|_| Box::new(SleepingClient(nap)) as Box<dyn Client>).collect();
-        let sample = measure(clients, Duration::from_millis(400), &[]).await.unwrap();
+        let sample = measure(clients, Duration::from_millis(400), Duration::ZERO, &[]).await.unwrap();
         // Each of 4 clients completes at most 21 steps of 20 ms, including one started before the window. A
         // step is 2 operations.
         assert!((8..=168).contains(&sample.operations), "{sample:?}");
@@ -201,7 +205,7 @@ mod tests {
     async fn client_failure_fails_the_measurement() {
         let clients: Vec<Box<dyn Client>> =
             vec![Box::new(SleepingClient(Duration::from_millis(1))), Box::new(Failing)];
-        let error = measure(clients, Duration::from_millis(50), &[]).await.unwrap_err();
+        let error = measure(clients, Duration::from_millis(50), Duration::ZERO, &[]).await.unwrap_err();
         assert_eq!(error.to_string(), "refused");
     }
 

@@ -64,6 +64,7 @@ impl Plan {
         let both = |load| [place(load, Placement::Leader), place(load, Placement::Spread)];
         let mut loads: Vec<_> = everywhere.into_iter().chain(without_delay).flat_map(both).collect();
         loads.extend(everywhere.map(|load| place(load, Placement::Delayed)));
+        loads.extend([Placement::Near, Placement::Far].into_iter().flat_map(summary::network_loads));
         Self {
             loads,
             rounds: 3,
@@ -76,9 +77,10 @@ impl Plan {
         }
     }
 
-    /// Selects the rows of the README, which take about ten minutes with etcd and ZooKeeper.
+    /// Selects the rows of the README, which take about twelve minutes with etcd and ZooKeeper.
     pub(crate) fn quick() -> Self {
-        let loads = summary::LOADS.map(|(_, work, clients)| summary::spread(work, clients)).into();
+        let loads = summary::LOADS.map(|(_, work, clients)| summary::spread(work, clients));
+        let loads = loads.into_iter().chain(summary::network_loads(Placement::Far)).collect();
         Self { loads, rounds: 3, passes: 5, window: Duration::from_secs(1), kills: 3, ..Self::empty() }
     }
 

@@ -86,7 +86,8 @@ fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error
         "\nValues are medians over the rounds, with the range in parentheses. CPU time is in \
          seconds per 1,000 operations.\nThe load generator has one thread: at a client utilization \
          of 1.0, it limits throughput before the server does.\n\nClients connect to the *leader* or are *spread* \
-         evenly over all nodes; a single spread client uses a follower. *2 ms* is a round trip added between nodes."
+         evenly over all nodes; a single spread client uses a follower. *2 ms* and *10 ms* are round trips added \
+         between nodes. A *pausing* client waits for a random time of up to 50 ms before each request."
     )?;
     let mut works: Vec<_> = results.loads().iter().map(|load| load.work).collect();
     works.dedup();
@@ -110,6 +111,9 @@ fn title(work: Workload) -> (String, &'static str) {
             "Each client acquires and releases an exclusive lease on its own resource, with a TTL \
              of 10 s.",
         ),
+        Workload::Write => {
+            ("Single writes".to_owned(), "Each of the two writes of a lease cycle is timed on its own.")
+        }
         Workload::CycleOfNewLease => (
             "Lease cycles with a new lease per cycle".to_owned(),
             "For systems that normally share one lease across a session: each cycle creates its \

@@ -20,6 +20,10 @@ pub(crate) enum Placement {
     Spread,
     /// Like `Spread`, with a round trip of 2 ms between nodes.
     Delayed,
+    /// Clients at the leader that pause between requests, with a round trip of 2 ms between nodes.
+    Near,
+    /// Like `Near`, with a round trip of 10 ms.
+    Far,
 }
 
 impl Placement {
@@ -28,13 +32,29 @@ impl Placement {
             Self::Leader => "leader",
             Self::Spread => "spread",
             Self::Delayed => "spread, 2 ms",
+            Self::Near => "leader, pausing, 2 ms",
+            Self::Far => "leader, pausing, 10 ms",
         }
+    }
+
+    /// Returns the round-trip time that is added between nodes.
+    pub(crate) const fn round_trip(self) -> Duration {
+        Duration::from_millis(match self {
+            Self::Leader | Self::Spread => 0,
+            Self::Delayed | Self::Near => 2,
+            Self::Far => 10,
+        })
+    }
+
+    /// Returns the longest pause between a client's steps.
+    pub(crate) const fn max_pause(self) -> Duration {
+        Duration::from_millis(if matches!(self, Self::Near | Self::Far) { 50 } else { 0 })
     }
 
     /// Returns the node of a client, counting from the leader. A single client gets a follower, as two of three do.
     pub(crate) const fn node_of(self, client: usize) -> usize {
         match self {
-            Self::Leader => 0,
+            Self::Leader | Self::Near | Self::Far => 0,
             Self::Spread | Self::Delayed => (client + 1) % 3,
         }
     }
@@ -57,6 +77,7 @@ impl FromStr for Load {
         let (clients, placement) = rest.split_once(':').unwrap_or((rest, "leader"));
         let work = match work {
             "cycle" => Workload::Cycle,
+            "write" => Workload::Write,
             "hand-off" => Workload::HandOff,
             "owner" => Workload::Owner,
             "renew" => Workload::Renew { live: 1_000 },
@@ -66,11 +87,11 @@ impl FromStr for Load {
             "operation" => Workload::Operation,
             _ => bail!(
                 "unknown workload; use `cycle`, `hand-off`, `owner`, `renew`, `renew-unsigned`, `renew-together`, \
-                 `verify` or `operation`"
+                 `write`, `verify` or `operation`"
             ),
         };
         let Ok(placement) = clap::ValueEnum::from_str(placement, false) else {
-            bail!("unknown placement; use `leader`, `spread` or `delayed`");
+            bail!("unknown placement; use `leader`, `spread`, `delayed`, `near` or `far`");
         };
         Ok(Self { work, clients: clients.parse()?, placement })
     }

@@ -15,6 +15,13 @@ pub(crate) const LOADS: [(&str, Workload, usize); 5] = [
     ("Single renewals", Workload::Renew { live: 1_000 }, 64),
 ];
 
+/// Returns the loads that show whether a request waits for those of other clients.
+pub(crate) fn network_loads(placement: Placement) -> impl Iterator<Item = Load> {
+    [Workload::Write, Workload::Owner]
+        .into_iter()
+        .flat_map(move |work| [1, 8].map(|clients| Load { work, clients, placement }))
+}
+
 pub(crate) const fn spread(work: Workload, clients: usize) -> Load {
     Load { work, clients, placement: Placement::Spread }
 }
@@ -34,7 +41,11 @@ fn column(results: &Results, system: &'static str) -> Vec<(String, Option<f64>)>
     });
     let cycles = spread(Workload::Cycle, 64);
     let outage = |system| Some(results.outage(system, |outage| outage.first)?.median);
+    let far =
+        |work| ratio(Load { work, clients: 8, placement: Placement::Far }, |sample| sample.p50.as_secs_f64());
     let costs = [
+        ("p50 latency of a write, 8 clients, 10 ms between nodes", far(Workload::Write)),
+        ("p50 latency of a read, 8 clients, 10 ms between nodes", far(Workload::Owner)),
         ("p99 latency of a cycle, 64 clients", ratio(cycles, |sample| sample.p99.as_secs_f64())),
         ("Server CPU time per cycle, 64 clients", ratio(cycles, Sample::server_cost)),
         (
@@ -56,7 +67,8 @@ pub(crate) fn write(out: &mut String, results: &Results) -> fmt::Result {
     if let Some(first) = columns.first() {
         writeln!(
             out,
-            "Clients are spread over all nodes. Ratios are computed per round, and their median is reported.\n"
+            "Clients are spread over all nodes, except that they use the leader and pause in the rows with a delay.\n\
+             Ratios are computed per round, and their median is reported.\n"
         )?;
         writeln!(
             out,

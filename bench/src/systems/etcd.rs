@@ -70,6 +70,7 @@ impl Etcd {
             Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
                 bail!("unsupported workload")
             }
+            Workload::Write => Job::Write { key, session, exists: false },
             Workload::HandOff => Job::HandOff { key, session },
             Workload::Owner => {
                 api.put(key.clone(), "owner", Some(PutOptions::new().with_lease(session))).await?;
@@ -116,7 +117,9 @@ impl System for Etcd {
 
     fn describe_workload(&self, work: Workload) -> Option<&'static str> {
         match work {
-            Workload::Cycle => Some("put a key if absent under the client's session lease, then delete it"),
+            Workload::Cycle | Workload::Write => {
+                Some("put a key if absent under the client's session lease, then delete it")
+            }
             Workload::CycleOfNewLease => {
                 Some("grant a lease, put a key under it if absent, then revoke the lease")
             }
@@ -199,6 +202,7 @@ enum Job {
     Cycle { keys: Vec<Vec<u8>>, next: usize, session: i64 },
     CycleOfNewLease { key: Vec<u8> },
     HandOff { key: Vec<u8>, session: i64 },
+    Write { key: Vec<u8>, session: i64, exists: bool },
     Owner { key: Vec<u8> },
     Renew { leases: Vec<(LeaseKeeper, LeaseKeepAliveStream)>, next: usize },
 }
@@ -211,6 +215,14 @@ impl Session {
                 let key = &keys[*next];
                 create(api, key, *session).await?;
                 api.delete(key.clone(), None).await?;
+            }
+            Job::Write { key, session, exists } => {
+                if *exists {
+                    api.delete(key.clone(), None).await?;
+                } else {
+                    create(api, key, *session).await?;
+                }
+                *exists = !*exists;
             }
             Job::CycleOfNewLease { key } => {
                 let lease = grant(api, TTL).await?;

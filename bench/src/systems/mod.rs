@@ -44,6 +44,8 @@ const FAILOVER_RESOURCES: usize = 1_000;
 pub(crate) enum Workload {
     /// Acquires and releases an exclusive lease on an uncontended resource.
     Cycle,
+    /// Makes one of the two writes of a cycle, in turn.
+    Write,
     /// Runs each cycle with a new lease, on systems that separate leases from the keys held under them.
     CycleOfNewLease,
     /// Waits for, acquires and releases one contended resource.
@@ -73,7 +75,12 @@ impl Workload {
         let own = |one: usize| format!("bench/own-{load}-{one}");
         let of_client = |nth: usize| match self {
             Self::HandOff => vec!["bench/contended".to_owned()],
-            Self::Cycle | Self::CycleOfNewLease | Self::Owner | Self::Verify | Self::Operation => {
+            Self::Cycle
+            | Self::Write
+            | Self::CycleOfNewLease
+            | Self::Owner
+            | Self::Verify
+            | Self::Operation => {
                 vec![own(nth)]
             }
             Self::Renew { live } | Self::RenewUnsigned { live } | Self::RenewTogether { live } => {

@@ -85,7 +85,11 @@ impl Postgres {
             work,
         };
         match work {
-            Workload::Cycle | Workload::CycleOfNewLease | Workload::HandOff | Workload::Failover => {}
+            Workload::Cycle
+            | Workload::CycleOfNewLease
+            | Workload::Write
+            | Workload::HandOff
+            | Workload::Failover => {}
             Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
                 bail!("unsupported workload")
             }
@@ -165,6 +169,7 @@ impl System for Postgres {
             Workload::Renew { .. } => Some("`UPDATE` of one row"),
             Workload::RenewTogether { .. } => Some("`UPDATE` of many rows"),
             Workload::CycleOfNewLease
+            | Workload::Write
             | Workload::Failover
             | Workload::RenewUnsigned { .. }
             | Workload::Verify
@@ -220,7 +225,11 @@ impl Session {
             Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
                 bail!("unsupported workload")
             }
-            Workload::Cycle | Workload::CycleOfNewLease | Workload::HandOff | Workload::Failover => {
+            Workload::Cycle
+            | Workload::CycleOfNewLease
+            | Workload::Write
+            | Workload::HandOff
+            | Workload::Failover => {
                 let fence = loop {
                     match self.acquire(TTL).await? {
                         Some(fence) => break fence,

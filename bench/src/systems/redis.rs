@@ -64,7 +64,11 @@ impl Redis {
             work,
         };
         match work {
-            Workload::Cycle | Workload::CycleOfNewLease | Workload::HandOff | Workload::Failover => {}
+            Workload::Cycle
+            | Workload::CycleOfNewLease
+            | Workload::Write
+            | Workload::HandOff
+            | Workload::Failover => {}
             Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
                 bail!("unsupported workload")
             }
@@ -106,6 +110,7 @@ impl System for Redis {
             Workload::Owner => Some("`GET`"),
             Workload::Renew { .. } => Some("a script with `PEXPIRE` if the owner matches"),
             Workload::CycleOfNewLease
+            | Workload::Write
             | Workload::RenewTogether { .. }
             | Workload::Failover
             | Workload::RenewUnsigned { .. }
@@ -160,7 +165,11 @@ impl Session {
             Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
                 bail!("unsupported workload")
             }
-            Workload::Cycle | Workload::CycleOfNewLease | Workload::HandOff | Workload::Failover => {
+            Workload::Cycle
+            | Workload::CycleOfNewLease
+            | Workload::Write
+            | Workload::HandOff
+            | Workload::Failover => {
                 while self.acquire(TTL).await?.is_none() {
                     pause().await;
                 }

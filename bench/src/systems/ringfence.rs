@@ -120,6 +120,7 @@ impl Ringfence {
         let mut api = self.agent(node).await?;
         let job = match work {
             Workload::Cycle | Workload::Failover => Job::Cycle(lease_request(&resources[0], TTL, None)?),
+            Workload::Write => Job::Write(lease_request(&resources[0], TTL, None)?, None),
             Workload::HandOff => Job::Cycle(lease_request(&resources[0], TTL, Some(WAIT))?),
             Workload::Owner => {
                 api.acquire(&lease_request(&resources[0], LONG_TTL, None)?, None).await?;
@@ -228,7 +229,7 @@ impl System for Ringfence {
             return (!waits_for_release).then_some("the same requests as ringfence");
         }
         match work {
-            Workload::Cycle => {
+            Workload::Cycle | Workload::Write => {
                 Some("`POST /v1/leases`, which returns a signed grant, then `DELETE /v1/leases/…`")
             }
             Workload::HandOff => Some("as for lease cycles, with `wait_ms`, in FIFO order"),
@@ -350,6 +351,7 @@ struct Agent {
 
 enum Job {
     Cycle(AcquireLease),
+    Write(AcquireLease, Option<LeaseId>),
     Owner(ResourceId),
     Renew { leases: Vec<LeaseId>, next: usize, body: RenewLease },
     RenewTogether(RenewLeases),
@@ -364,6 +366,10 @@ impl Agent {
                 let lease = self.api.acquire(spec, None).await?.body;
                 self.api.release(lease.id).await?;
             }
+            Job::Write(spec, held) => match held.take() {
+                Some(lease) => drop(self.api.release(lease).await?),
+                None => *held = Some(self.api.acquire(spec, None).await?.body.id),
+            },
             Job::Owner(resource) => {
                 let found = self.api.resource(resource).await?.body;
                 ensure!(!found.holders.is_empty(), "a lease ended unexpectedly");

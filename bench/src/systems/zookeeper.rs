@@ -121,6 +121,7 @@ impl System for ZooKeeper {
             }
             Workload::Failover => Some("the client uses all nodes and retries until it succeeds"),
             Workload::CycleOfNewLease
+            | Workload::Write
             | Workload::RenewTogether { .. }
             | Workload::RenewUnsigned { .. }
             | Workload::Verify
@@ -164,7 +165,7 @@ impl Session {
             Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
                 bail!("unsupported workload")
             }
-            Workload::Cycle | Workload::CycleOfNewLease | Workload::Failover => {
+            Workload::Cycle | Workload::CycleOfNewLease | Workload::Write | Workload::Failover => {
                 self.api.create(path, b"owner", &EPHEMERAL).await?;
                 self.api.delete(path, None).await?;
             }
