@@ -93,7 +93,12 @@ export function summarize(operations, records) {
  */
 export function changedOnlyInJournal(operations, records) {
   const retained = new Set(operations.map(({ id }) => id));
-  const others = records.filter(({ operation }) => !retained.has(operation));
+  // A guard's receipt does not name the operation that it belongs to.
+  const written = summarize(operations, []).filter(({ kind }) => ["changed", "unknown"].includes(kind));
+  const planned = new Set(written.map(({ resource }) => resource));
+  const others = records.filter(({ operation, resource }) =>
+    operation ? !retained.has(operation) : !planned.has(resource ?? ""),
+  );
   const changed = summarize([], others).filter(({ kind }) => kind === "changed");
   return [...new Set(changed.map(({ resource }) => resource))];
 }

@@ -60,8 +60,8 @@ function entry({ resource, verdict, later_writer: writer, reason, lost, command,
       ${reason && html`: <${Text} value=${reason} />`}
     </p>
     ${writer && laterWriter(writer)}
-    ${lost && html`<p class="tone-warning">Stays lost: <${Text} value=${lost} /></p>`}
-    ${command && html`<p><code><${Text} ordered value=${command} /></code></p>`}
+    ${lost && html`<p class="tone-warning">Not restored: <${Text} value=${lost} /></p>`}
+    ${command && html`<p>Instead, run <code><${Text} ordered value=${command} /></code></p>`}
     ${diff && diff.length > 0 && html`<${Diff} lines=${diff} />`}
   </li>`;
 }
@@ -69,7 +69,7 @@ function entry({ resource, verdict, later_writer: writer, reason, lost, command,
 /** @param {{id: string, isActive: boolean}} props */
 const Instructions = ({ id, isActive }) => html`<p>
   ${isActive && html`The run is active, so end it first with <code>ringfence run revoke ${id} --reason REASON</code>. `}
-  To apply the plan, run <code>ringfence run undo ${id} --apply</code>. The command also checks the rules, and
+  To apply the plan, run <code>ringfence run undo ${id} --apply</code>. The command also
   checks for changes made outside the gateway, which this page cannot see.
 </p>`;
 
