@@ -22,12 +22,19 @@ fn demo_tells_its_story_briefly_and_cleans_up() {
     let output = stdout(&done);
     assert!(done.status.success(), "{output}\n{}", stderr(&done));
     assert_eq!(output.lines().filter(|line| line.starts_with("PASS  ")).count(), 5, "{output}");
-    for result in
-        ["412 stale_version", "409 stale_fence", "is the new leader", "approval_pending", "fence 9, replayed"]
-    {
+    for result in [
+        "409 stale_fence",
+        "B skips mail",
+        r#"["mail","chat","pager"]"#,
+        "412 stale_version",
+        "restored notes/plan",
+        "is the new leader",
+        ", replayed",
+        "approval_pending",
+    ] {
         assert!(output.contains(result), "{result} is not in {output}");
     }
-    assert!(output.lines().count() <= 55 && !output.contains("http://"), "{output}");
+    assert!(output.lines().count() <= 65 && !output.contains("http://"), "{output}");
     assert!(fs::read_dir(temporary.path()).unwrap().next().is_none(), "a directory is left");
 }
 
@@ -47,8 +54,8 @@ fn verbose_demo_shows_the_requests_but_no_credential_and_can_be_run_again() {
     let output = stdout(&done);
     assert!(done.status.success(), "{output}");
     assert!(output.contains("Ringfence-Grant: eyJh…") && output.contains("PASS  5"), "{output}");
-    // The holder is another process.
-    assert!(output.contains(r#"{"severity":"overwritten"}"#), "{output}");
+    // The first worker is another process.
+    assert!(output.contains(r#"{"destinations":["mail"]}"#), "{output}");
     for word in output.split(|character: char| !character.is_ascii_alphanumeric() && character != '_') {
         assert!(!(word.starts_with("eyJ") && word.len() > 4), "{word}");
         assert!(!word.starts_with("rft_") || word.len() == 4, "{word}");

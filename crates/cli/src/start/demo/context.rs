@@ -1,11 +1,20 @@
 //! State shared by the scenarios: runs, their leases, and the notification policy that they update.
-use super::wire::{Request, Response, print_detail};
+use super::{
+    testbed::executable,
+    wire::{Request, Response, print_detail},
+};
 use crate::shared::{
     failure::Failure,
     local::{ClusterFile, LocalNode},
 };
+use ringfence_client::Client;
 use ringfence_protocol::Role;
 use serde_json::json;
+use std::{
+    path::{Path, PathBuf},
+    process::Stdio,
+};
+use tokio::process::Command;
 
 /// ID of the notification policy that the scenarios update.
 pub(super) const POLICY: &str = "prod-alerts";
@@ -18,6 +27,7 @@ pub(super) struct DemoContext {
     /// The running nodes.
     pub(super) nodes: Vec<LocalNode>,
     orchestrator: String,
+    dir: PathBuf,
     /// The target's address.
     pub(super) target: String,
 }
@@ -39,10 +49,10 @@ pub(super) struct GrantedLease {
 }
 
 impl DemoContext {
-    pub(super) fn new(file: &ClusterFile, target: String) -> Result<Self, Failure> {
+    pub(super) fn new(file: &ClusterFile, dir: &Path, target: String) -> Result<Self, Failure> {
         let missing = || Failure::Local("cluster.json has no orchestrator token; use a new --dir".to_owned());
         let orchestrator = file.token(Role::Orchestrator).ok_or_else(missing)?;
-        Ok(Self { nodes: file.nodes.clone(), orchestrator, target })
+        Ok(Self { nodes: file.nodes.clone(), orchestrator, dir: dir.to_owned(), target })
     }
 
     /// Returns the URL of `path` on the first running node.
@@ -54,6 +64,24 @@ impl DemoContext {
     /// Returns the URL of the policy on the target.
     pub(super) fn policy(&self) -> String {
         format!("{}/v1/notification-policies/{POLICY}", self.target)
+    }
+
+    /// Returns a client with the orchestrator token.
+    pub(super) fn client(&self) -> Result<Client, Failure> {
+        Client::new(self.nodes.iter().map(|node| node.api.clone()), &self.orchestrator)
+            .map_err(|error| Failure::local("failed to create the API client", error))
+    }
+
+    /// Prepares a `ringfence` command that uses the demo's cluster.
+    pub(super) fn command(&self) -> Result<Command, Failure> {
+        let mut command = Command::new(executable()?);
+        // The user's environment may name another cluster, gateway or run.
+        for name in ["RINGFENCE_URL", "RINGFENCE_TOKEN", "RINGFENCE_GATEWAY_URL", "RINGFENCE_JOIN"] {
+            command.env_remove(name);
+        }
+        command.env("RINGFENCE_DIR", &self.dir).current_dir(&self.dir);
+        command.process_group(0).kill_on_drop(true).stdin(Stdio::null());
+        Ok(command)
     }
 
     /// Builds a request with the orchestrator token.
@@ -72,24 +100,9 @@ impl DemoContext {
         Ok(Actor { name, run: run.text("id").to_owned(), token: run.text("token").to_owned() })
     }
 
-    /// Requests a lease and prints the exchange.
-    ///
-    /// # Errors
-    /// Fails if no response arrives.
-    pub(super) async fn acquire(
-        &self,
-        actor: &Actor,
-        scope: &str,
-        mode: &str,
-        ttl_ms: u64,
-    ) -> Result<Response, Failure> {
-        let step = format!("{} requests an {mode} lease on {scope}", actor.name);
-        self.acquire_request(actor, scope, mode, ttl_ms).show_with_retry(&step).await
-    }
-
     /// Builds an acquire request with a new idempotency key.
-    pub(super) fn acquire_request(&self, actor: &Actor, scope: &str, mode: &str, ttl_ms: u64) -> Request {
-        let body = json!({"write_set": [{"scope": scope, "mode": mode}], "ttl_ms": ttl_ms});
+    pub(super) fn acquire_request(&self, actor: &Actor, scope: &str) -> Request {
+        let body = json!({"write_set": [{"scope": scope, "mode": "exclusive"}], "ttl_ms": LONG_TTL_MS});
         Request::new("POST", self.api("/v1/leases"))
             .bearer(&actor.token)
             .with("Idempotency-Key", fresh_key())
@@ -100,8 +113,10 @@ impl DemoContext {
     ///
     /// # Errors
     /// Fails if the lease is not granted.
-    pub(super) async fn hold(&self, actor: &Actor, scope: &str, mode: &str) -> Result<GrantedLease, Failure> {
-        GrantedLease::from(&expect(self.acquire(actor, scope, mode, LONG_TTL_MS).await?, 201, "acquiring")?)
+    pub(super) async fn hold(&self, actor: &Actor, scope: &str) -> Result<GrantedLease, Failure> {
+        let step = format!("{} requests an exclusive lease on {scope}", actor.name);
+        let response = self.acquire_request(actor, scope).show_with_retry(&step).await?;
+        GrantedLease::from(&expect(response, 201, "acquiring")?)
     }
 
     /// Releases a lease, so that it does not affect the next scenario.

@@ -17,7 +17,7 @@ pub(super) async fn run_scenario(context: &mut DemoContext) -> Result<Verdict, F
     print_line("\n== 3. The leader is killed while a lease is held: the lease survives with the same fence")?;
     let a = context.actor("A", "roll out a1b2c3").await?;
     let b = context.actor("B", "rotate the certificate").await?;
-    let held = context.hold(&a, "release/prod-eu", "exclusive").await?;
+    let held = context.hold(&a, "release/prod-eu").await?;
     let dead = kill_leader(context).await?;
     let leader = wait_for_leader(context, dead).await?;
     print_line(&format!("   Node {leader} is the new leader."))?;
@@ -28,7 +28,7 @@ pub(super) async fn run_scenario(context: &mut DemoContext) -> Result<Verdict, F
         .await?;
     let renew = Request::new("POST", context.api(&format!("{path}/renew"))).bearer(&a.token).json(json!({}));
     let renewed = renew.show_with_retry("A renews its lease").await?;
-    let next = context.hold(&b, "release/prod-us", "exclusive").await?;
+    let next = context.hold(&b, "release/prod-us").await?;
     finish(context, [(&a, &held), (&b, &next)]).await?;
 
     let fence = held.fence;

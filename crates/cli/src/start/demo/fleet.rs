@@ -47,7 +47,7 @@ pub(crate) async fn run(args: FleetArgs, cluster: &ConnectionArgs) -> Result<Exi
     let mut file = ClusterFile::read(dir)?;
     file.nodes.retain(|node| cluster.url.contains(&node.api));
     let fleet = Fleet {
-        context: DemoContext::new(&file, args.target)?,
+        context: DemoContext::new(&file, dir, args.target)?,
         file,
         order: 10_000 + rand::random::<u128>() % 80_000,
     };
@@ -148,7 +148,7 @@ impl Fleet {
         ];
         let request =
             |method| Request::new(method, self.context.api("/v1/policies")).bearer(&self.token(Role::Admin));
-        let version = super::collision::etag(&succeed(request("GET"), "reading the policies").await?)?;
+        let version = succeed(request("GET"), "reading the policies").await?.etag()?;
         let put = request("PUT").with("If-Match", version).json(json!({"rules": rules}));
         succeed(put, "setting the policies").await.map(drop)
     }
@@ -158,7 +158,7 @@ impl Fleet {
         let agent = self.agent("lower the severity of the prod alerts").await?;
         let held = self.hold(&agent, &format!("notification-policy/{POLICY}")).await?;
         let read = succeed(Request::new("GET", self.context.policy()), "reading the policy").await?;
-        let write = self.context.patch(&held, &super::collision::etag(&read)?, json!({"severity": "medium"}));
+        let write = self.context.patch(&held, &read.etag()?, json!({"severity": "medium"}));
         succeed(write.clone(), "the write").await?;
         succeed(write, "the retry").await?;
         self.context.release(&agent, &held).await

@@ -1,7 +1,7 @@
 //! Scenario 4: the response to an acquire request is lost, and the client retries.
 use super::{
     Verdict,
-    context::{Actor, DemoContext, GrantedLease, LONG_TTL_MS, expect},
+    context::{Actor, DemoContext, GrantedLease, expect},
     wire::print_line,
 };
 use crate::shared::failure::Failure;
@@ -17,7 +17,7 @@ pub(super) async fn run_scenario(context: &DemoContext) -> Result<Verdict, Failu
     print_line("\n== 4. The response to an acquire request is lost: a retry returns the same lease")?;
     let a = context.actor("A", "roll out d4e5f6").await?;
     let b = context.actor("B", "update another policy").await?;
-    let request = context.acquire_request(&a, SCOPE, "exclusive", LONG_TTL_MS);
+    let request = context.acquire_request(&a, SCOPE);
     let connection = request.start().await.map_err(|error| Failure::local("sending", error))?;
     let granted = wait_for_grant(context, &a).await?;
     drop(connection);
@@ -26,7 +26,7 @@ pub(super) async fn run_scenario(context: &DemoContext) -> Result<Verdict, Failu
         expect(request.show_with_retry("A retries with the same idempotency key").await?, 201, "the retry")?;
     let replayed = again.header("idempotency-replayed") == Some("true");
     let leases = leases(context, &a).await?;
-    let next = context.hold(&b, "release/prod-sa", "exclusive").await?;
+    let next = context.hold(&b, "release/prod-sa").await?;
     context.release(&a, &GrantedLease::from(&again)?).await?;
     context.release(&b, &next).await?;
 

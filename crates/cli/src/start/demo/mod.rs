@@ -7,24 +7,26 @@ mod context;
 mod failover;
 pub(crate) mod fleet;
 mod lost_response;
-mod paused;
 mod refund;
+mod takeover;
 pub(crate) mod target;
 mod testbed;
 mod wire;
+mod worker;
 
 use crate::shared::{connection::ConnectionArgs, failure::Failure};
-use clap::Args;
+use clap::{Args, Subcommand};
 use context::DemoContext;
+use ringfence_protocol::RunId;
 use std::{path::PathBuf, process::ExitCode};
 use testbed::Testbed;
 use wire::print_line;
 
 const INTRODUCTION: &str = "
-A and B are agents. A lease reserves a resource for a limited time, and each has a higher fence than the last.
-Exclusive leases cannot overlap. Optimistic ones can, and rely on versions. Each line ends with the HTTP status.";
+A and B are agents. A lease reserves a resource for a limited time, and each has a higher fencing token (fence)
+than the last. An arrow shows the HTTP status of a request.";
 
-/// Demonstrate a lost update, a stale holder, a leader failure, a lost response and an approval.
+/// Demonstrate a takeover, a collision and its undo, a leader failure, a lost response and an approval.
 ///
 /// Starts a local cluster, a guarded service and a gateway, prints each step with its result, and ends with one
 /// verdict per scenario. Exits with 0 only if all scenarios pass.
@@ -48,15 +50,32 @@ pub(crate) struct DemoArgs {
     target_bin: Option<PathBuf>,
 }
 
-/// Run the lease holder of scenario 2 as a separate process.
+/// Run one of the demo's agents as a separate process.
 #[derive(Debug, Args)]
 pub(crate) struct AgentArgs {
-    /// URL of the target.
-    #[arg(long)]
-    target: String,
-    /// Also print each HTTP request and response.
-    #[arg(long)]
-    verbose: bool,
+    #[command(subcommand)]
+    agent: Agent,
+}
+
+#[derive(Debug, Subcommand)]
+enum Agent {
+    /// Work on a job until the demo pauses this process.
+    #[command(hide = true)]
+    Worker {
+        /// ID of the assignment.
+        job: RunId,
+        /// URL of the policy on the target.
+        policy: String,
+        /// Also print each HTTP request and response.
+        #[arg(long)]
+        verbose: bool,
+    },
+    /// Read or write a note of the sample store, under `exec`.
+    #[command(hide = true)]
+    Note {
+        /// Text to write. Default: read the note.
+        text: Option<String>,
+    },
 }
 
 /// The result of a scenario.
@@ -128,11 +147,11 @@ pub(crate) async fn run(args: DemoArgs) -> Result<ExitCode, Failure> {
 /// Runs the scenarios and returns the number that failed.
 async fn run_scenarios(args: &DemoArgs, testbed: &mut Testbed) -> Result<usize, Failure> {
     let (file, target) = testbed.start(args).await?;
-    let mut context = DemoContext::new(&file, target)?;
+    let mut context = DemoContext::new(&file, testbed.dir(), target)?;
     print_line(INTRODUCTION)?;
     let verdicts = [
-        to_verdict("lost update", collision::run_scenario(&context).await),
-        to_verdict("stale holder", paused::run_scenario(&context).await),
+        to_verdict("takeover", takeover::run_scenario(&context).await),
+        to_verdict("lost update and undo", collision::run_scenario(&context).await),
         to_verdict("leader lost", failover::run_scenario(&mut context).await),
         to_verdict("lost response", lost_response::run_scenario(&context).await),
         to_verdict("gateway and approval", refund::run_scenario(&context, &file, testbed.dir()).await),
@@ -152,12 +171,20 @@ fn to_verdict(scenario: &'static str, result: Result<Verdict, Failure>) -> Verdi
     result.unwrap_or_else(|failure| Verdict::failed(scenario, &failure))
 }
 
-/// Runs the lease holder of scenario 2.
+/// Runs one of the demo's agents.
 ///
 /// # Errors
-/// Fails if the holder cannot acquire its lease or send its write.
-pub(crate) async fn agent(args: AgentArgs, target: &ConnectionArgs) -> Result<ExitCode, Failure> {
-    wire::set_verbose(args.verbose);
-    paused::run_holder(&args, target).await?;
+/// Fails if the agent cannot take its job or send its request.
+pub(crate) async fn agent(args: AgentArgs, cluster: &ConnectionArgs) -> Result<ExitCode, Failure> {
+    match args.agent {
+        Agent::Worker { job, policy, verbose } => {
+            wire::set_verbose(verbose);
+            worker::run_first(job, &policy, cluster).await?;
+        }
+        Agent::Note { text } => {
+            let result = collision::request_note(text).await;
+            print_line(&result.map_err(|error| Failure::local("the request for the note failed", error))?)?;
+        }
+    }
     Ok(ExitCode::SUCCESS)
 }

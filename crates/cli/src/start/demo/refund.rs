@@ -41,7 +41,7 @@ pub(super) async fn run_scenario(
     let gateway = start_gateway(context, dir, &api, &mut servers).await?;
 
     let a = context.actor("A", "refund order 1001").await?;
-    let held = context.hold(&a, "orders/1001", "exclusive").await?;
+    let held = context.hold(&a, "orders/1001").await?;
     let refund = Request::new("POST", format!("{gateway}/payments/orders/1001/refunds"))
         .bearer(&a.token)
         .with("Idempotency-Key", fresh_key())

@@ -81,7 +81,7 @@ impl Testbed {
         print_line(&format!("Starting a cluster of three nodes in {} …", self.dir.display()))?;
         let me = executable()?;
         let mut up = Command::new(&me);
-        up.args(["up", "--port", "0", "--dir"]).arg(&self.dir);
+        up.args(["up", "--sample", "--port", "0", "--dir"]).arg(&self.dir);
         let ready = start(&mut self.up, up, &self.dir.join("up.log"), "ready ").await?;
         let file = ClusterFile::read(&self.dir)?;
         print_line("Starting a service that checks its writes with the guard …")?;
@@ -183,7 +183,7 @@ impl Testbed {
     }
 }
 
-fn executable() -> Result<PathBuf, Failure> {
+pub(super) fn executable() -> Result<PathBuf, Failure> {
     std::env::current_exe()
         .map_err(|error| Failure::local("failed to locate the ringfence executable", error))
 }

@@ -2,7 +2,7 @@
 //!
 //! Only the deliberate disconnect writes to a socket directly.
 use crate::shared::{failure::Failure, output};
-use axum::BoxError;
+use axum::{BoxError, body::Bytes};
 use http_body_util::BodyExt;
 use ringfence_connect::{Body, HttpClient, plain_connector};
 use serde_json::Value;
@@ -199,6 +199,22 @@ impl Request {
 impl Response {
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
+    }
+
+    /// Returns the version, in the form that `If-Match` takes.
+    ///
+    /// # Errors
+    /// Fails if the response has none.
+    pub(super) fn etag(&self) -> Result<String, Failure> {
+        let tag = self.header("etag").map(str::to_owned);
+        tag.ok_or_else(|| Failure::Local(format!("the response ({}) has no ETag", self.verdict())))
+    }
+
+    pub(super) fn into_http(self) -> http::Response<Bytes> {
+        let mut response = http::Response::new(Bytes::from(self.body.to_string()));
+        *response.status_mut() = http::StatusCode::from_u16(self.status).expect("a received status");
+        *response.headers_mut() = self.headers;
+        response
     }
 
     /// Returns a string field of the body, or an empty string.
