@@ -1,4 +1,4 @@
-"""The examples of `ringfence exec` in the README and the guides print what the pages show."""
+"""The examples of `ringfence exec` in the guides print what the pages show."""
 
 import os
 import re
@@ -12,13 +12,6 @@ from harness import reserve_port, wait_until
 
 from .pages import blocks
 
-ID_OR_TIME = r"(?<=_)[0-9A-Z]{26}|\d{4}-\S+Z"
-# Replaces `sleep`. Each agent waits for the other's output, so a slow machine cannot reorder them.
-SLEEP = """#!/bin/sh
-case $1 in 2) word=Monday ;; *) word=saved ;; esac
-until grep -q $word output; do /bin/sleep 0.05; done
-"""
-
 
 def pattern(text):
     return ".+".join(map(re.escape, text.split("…")))
@@ -28,7 +21,7 @@ def pattern(text):
 def shell(tmp_path, binaries, spawn, cleanup):
     """Start a script in an empty home. Both of its streams go to the file `output`."""
     env = {
-        "PATH": f"{tmp_path}/bin:{binaries.ringfence.parent}:{os.environ['PATH']}",
+        "PATH": f"{binaries.ringfence.parent}:{os.environ['PATH']}",
         "HOME": str(tmp_path),
         "XDG_STATE_HOME": str(tmp_path / "state"),
         "no_proxy": "*",
@@ -66,27 +59,11 @@ def up(tmp_path, binaries, spawn):
         cluster = spawn(binaries.ringfence, "up", *options, "--port", 0, cwd=tmp_path, env=env)
         wait_until("the gateway listens", lambda: "listening" in cluster.stdout or not cluster.running)
         assert cluster.running, cluster.stderr
-        return cluster.stdout.split()[1].split(",")[0]
 
     return start
 
 
-def test_readme(tmp_path, binaries, up, run):
-    setup, _, example, guarded, *_ = blocks("../README.md", "sh")
-    (tmp_path / "target").mkdir()
-    (tmp_path / "target/debug").symlink_to(binaries.ringfence.parent)
-    (tmp_path / "bin").mkdir()
-    (tmp_path / "bin/sleep").write_text(SLEEP)
-    (tmp_path / "bin/sleep").chmod(0o755)
-    node = up(setup)
-    output, shown = run(example), blocks("../README.md", "text")[1]
-    assert re.fullmatch(pattern(re.sub(ID_OR_TIME, "…", shown)), output), output
-    assert run("ringfence exec -- curl -s https://notes.test/plan") == "Do not release."
-    guarded = guarded.replace("8080", str(reserve_port())).replace("http://127.0.0.1:7101", node)
-    assert run(guarded) == blocks("../README.md", "text")[2]
-
-
-@pytest.mark.parametrize("page", ["guides/exec.md", "guides/confine.md", "guides/rules.md"])
+@pytest.mark.parametrize("page", ["guides/exec.md", "guides/confine.md", "guides/rules.md", "guides/undo.md"])
 def test_guide_on_the_sample_store(tmp_path, up, run, page):
     start = blocks("guides/exec.md", "sh")[0]
     commands = [block for block in blocks(page, "sh") if block != start]

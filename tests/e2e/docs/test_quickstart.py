@@ -1,25 +1,74 @@
-"""The quickstart's commands print what it shows. Only the ports and `scripts/run` are substituted."""
+"""The examples of the README and the quickstart print what those pages show."""
 
-from harness import wait_until
+import os
+import re
+import shlex
+import shutil
+import sys
 
-from .pages import blocks
+import pytest
+
+from first_use.project import Project
+from gateway.collisions.runner import finish, succeeded
+from harness import REPOSITORY
+
+from .pages import blocks, read
+
+README, QUICKSTART = "../README.md", "quickstart.md"
+MAX_README_WORDS = 900
+INSTALL = "python3 -m venv target/venv && target/venv/bin/pip install -q ./sdk/python\n"
 
 
-def test_quickstart(tmp_path, binaries, spawn):
-    up, *commands = blocks("quickstart.md", "sh")
-    (tmp_path / "target").mkdir()
-    (tmp_path / "target/debug").symlink_to(binaries.ringfence.parent)
+@pytest.fixture
+def clone(tmp_path, binaries, cleanup):
+    """A clone after `scripts/run`, which builds `ringfence` but none of the Rust examples."""
+    project = Project.create(tmp_path, binaries, cleanup)
+    (project.directory / "target/debug").mkdir(parents=True)
+    (project.directory / "target/debug/ringfence").symlink_to(binaries.ringfence)
+    (project.directory / "examples").symlink_to(REPOSITORY / "examples")
+    return project
 
-    assert up.startswith("scripts/run ")
-    cluster = spawn(binaries.ringfence, *up.split()[1:], "--port", 0, cwd=tmp_path)
-    wait_until("the cluster starts", lambda: "\n" in cluster.stdout or not cluster.running)
-    assert cluster.stdout.startswith("ready"), cluster.stderr
-    node = cluster.stdout.split()[1].split(",")[0]
 
-    def run(script):
-        script = script.replace("http://127.0.0.1:7101", node)
-        shell = spawn("bash", "-euo", "pipefail", "-c", script, cwd=tmp_path, env={"no_proxy": "*"})
-        assert shell.wait(120) == 0, shell.stderr
-        return shell.stdout
+def start(clone, page, options=""):
+    """Start the page's cluster, and return the commands that the page runs on it."""
+    up, *commands = blocks(page, "sh")
+    clone.up(f"{options} {up.splitlines()[0].removeprefix('scripts/run up')}")
+    # first_use/test_repository.py runs the commands for the reader's own repositories.
+    return "".join(block for block in commands if "--global" not in block)
 
-    assert run("".join(commands)) == "".join(blocks("quickstart.md", "text"))
+
+def assert_output(clone, page, script):
+    # As in a terminal, a rejected write does not end the script.
+    shell = clone.start(f"PATH={os.defpath} bash -c {shlex.quote(script)} 2>&1")
+    output = succeeded(finish(shell, 300)).strip()
+    shown = "".join(block for block in blocks(page, "text") if "┌" not in block).strip()
+    assert re.fullmatch(".+".join(map(re.escape, shown.split("…"))), output), output
+
+
+@pytest.mark.parametrize("page", [README, QUICKSTART])
+def test_examples_print_what_the_page_shows(clone, page):
+    script = start(clone, page, "--nodes 1")
+    assert INSTALL in script
+    assert_output(clone, page, script.replace(INSTALL, "").replace("target/venv/bin/python", sys.executable))
+
+    assert clone.run("ringfence exec -- curl -s https://notes.test/plan") == "Release on Monday."
+    assert "/ui/" in clone.run("ringfence ui")
+
+
+@pytest.mark.long
+def test_the_readme_works_with_three_nodes_and_a_new_virtual_environment(clone):
+    shutil.copytree(REPOSITORY / "sdk/python", clone.directory / "sdk/python")
+    settings = [f"{name}={value}" for name, value in os.environ.items() if name.startswith("PIP_")]
+    export = shlex.join(["export", "PIP_DISABLE_PIP_VERSION_CHECK=1", *settings])
+    assert_output(clone, README, f"{export}\n{start(clone, README).replace('python3', sys.executable)}")
+
+
+def test_the_readme_quotes_the_example():
+    [quoted] = blocks(README, "python")
+    source = (REPOSITORY / "examples/takeover.py").read_text()
+    lines = {line.strip() for line in quoted.splitlines() if not line.startswith("#")}
+    assert lines <= set(map(str.strip, source.splitlines()))
+
+
+def test_the_readme_stays_short():
+    assert len(read(README).split()) <= MAX_README_WORDS, "move details to the manual"

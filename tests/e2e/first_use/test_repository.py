@@ -28,17 +28,15 @@ def assert_main_is_protected(project):
     project.run(f"{GIT} push --force origin main:agent/fix")
 
 
-def test_the_commands_of_the_readme(project, git_server):
-    add, up, push = blocks("../README.md", "sh")[1].splitlines()
+def test_the_commands_of_the_readme(newcomer, git_server):
+    add, start = blocks("../README.md", "sh")[-1].splitlines()
     git_server.create("readme")
-    path = f"{OWNER}/readme.git"
-    project.run(f"git clone {git_server.root}/{path} .")
-    project.run("git commit --allow-empty -m one; git commit --allow-empty -m two; git push origin HEAD:main")
-    project.run(f"git remote set-url origin {git_server.url.replace('//', f'//{OWNER}@')}/{path}")
-    project.run(f"echo {git_server.password} | {add}")
-    project.up(up.removeprefix("ringfence up"))
-    assert blocks("../README.md", "text")[0].partition("…")[0] in project.attempt(push).stderr
-    assert project.run(f"git -C {git_server.root}/{path} rev-list --count main") == "2"
+    origin = f"{git_server.url.replace('//', f'//{OWNER}@')}/{OWNER}/readme.git"
+    newcomer.run(f"git init -qb main; git commit --allow-empty -m first; git remote add origin {origin}")
+
+    newcomer.run(f"echo {git_server.password} | {add}")
+    newcomer.run(start.replace("my-agent", "git push origin main"))
+    newcomer.assert_protected()
 
 
 def test_a_force_push_is_rejected_and_other_pushes_pass(running):

@@ -14,7 +14,7 @@ from harness import REPOSITORY
 from .commands import run
 from .contents import assert_has_migrations
 
-QUICKSTARTS = ["guides/python.md", "../README.md", "../sdk/python/README.md"]
+QUICKSTARTS = ["guides/python.md", "../sdk/python/README.md"]
 
 
 def build_wheel(source):
