@@ -5,6 +5,7 @@
 //! never loses records.
 use super::{
     archive::ArchiveBatch,
+    changes::ChangeCipher,
     error::OpenError,
     record::AppliedEntry,
     view::View,
@@ -166,6 +167,7 @@ pub(crate) struct Journal {
     /// Whether no secret key is configured.
     is_open: bool,
     field_key: Arc<FieldKey>,
+    change_cipher: Arc<ChangeCipher>,
     pub(super) shared: Arc<Shared>,
     writer: Arc<Mutex<Option<WriterHandle>>>,
 }
@@ -198,11 +200,12 @@ impl Journal {
     ) -> Result<Self, OpenError> {
         let (is_open, shared) = (config.key == AuditKey::OPEN, Arc::new(Shared::default()));
         let field_key = Arc::new(config.key.field_key());
+        let change_cipher = Arc::new(ChangeCipher::new(&config.key));
         let writer = Writer::open(directory, config, start, Arc::clone(&shared))?;
         #[cfg(test)]
         if crate::simulated::is_active() {
             let writer = Arc::new(Mutex::new(Some(WriterHandle::Here(Box::new(writer)))));
-            return Ok(Self { is_open, field_key, shared, writer });
+            return Ok(Self { is_open, field_key, change_cipher, shared, writer });
         }
         let (sender, items) = mpsc::channel();
         let thread = thread::Builder::new()
@@ -212,6 +215,7 @@ impl Journal {
         Ok(Self {
             is_open,
             field_key,
+            change_cipher,
             shared,
             writer: Arc::new(Mutex::new(Some(WriterHandle::Thread(sender, thread)))),
         })
@@ -219,6 +223,10 @@ impl Journal {
 
     pub(crate) fn field_key(&self) -> &FieldKey {
         &self.field_key
+    }
+
+    pub(crate) fn change_cipher(&self) -> &ChangeCipher {
+        &self.change_cipher
     }
 
     /// Returns whether records can be read without a secret key.

@@ -11,6 +11,7 @@
 //! unless the write queue is full.
 mod archive;
 mod block;
+mod changes;
 mod checkpoint;
 mod compression;
 mod error;

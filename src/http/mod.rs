@@ -43,7 +43,7 @@ pub use middleware::auth::{SecretHash, TOKEN_PREFIX};
 use handlers::{
     approvals, assignments, audit, cluster, cluster_health, gateway, health, jwks, leases, metrics, openapi,
     operations, overview, plan, policies, problems, renewals, resources, runs, sessions, stream, tokens,
-    verify,
+    undo, verify,
 };
 use std::sync::Arc;
 use utoipa_axum::{router::UtoipaMethodRouter, routes};
@@ -101,6 +101,9 @@ const PATHS: &[fn() -> UtoipaMethodRouter<Arc<App>>] = &[
     || routes!(gateway::transparent::lock),
     || routes!(gateway::transparent::session),
     || routes!(gateway::transparent::commits),
+    || routes!(undo::plan),
+    || routes!(undo::histories),
+    || routes!(undo::rules),
     || routes!(gateway::start),
     || routes!(gateway::begin),
     || routes!(gateway::replicas::announce, gateway::replicas::list),

@@ -384,6 +384,8 @@ pub(crate) static ROUTES: &[Route] = &[
     write("POST", "/v1/gateway/lock", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/session", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/commits", Permission::UseGateway).errors(GATEWAY_ERRORS),
+    write("POST", "/v1/gateway/undo", Permission::UseGateway).errors(GATEWAY_ERRORS),
+    write("POST", "/v1/gateway/rules", Permission::UseGateway).errors(GATEWAY_ERRORS),
     write("POST", "/v1/gateway/observations", Permission::UseGateway)
         .errors(&[InvalidResource, InvalidTransition]),
     write("POST", "/v1/gateway/statement", Permission::UseGateway).errors(GATEWAY_ERRORS),
@@ -407,6 +409,10 @@ pub(crate) static ROUTES: &[Route] = &[
     read("/v1/runs/{run}/journal", Permission::ReadRunJournal)
         .for_sessions()
         .query(&["order", "after", "limit", "cursor"])
+        .errors(&[IndexRebuilding, NotFound]),
+    read("/v1/runs/{run}/undo", Permission::ReadTenant)
+        .for_sessions()
+        .query(&["cursor"])
         .errors(&[IndexRebuilding, NotFound]),
     read("/v1/cluster", Permission::ReadCluster).for_sessions(),
     read("/v1/cluster/health", Permission::ReadCluster).for_sessions(),

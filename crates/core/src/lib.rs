@@ -70,7 +70,10 @@ pub use command::{
     retention::Retention,
 };
 pub use format::DecodeError;
-pub use gateway::operation_request;
+pub use gateway::{
+    operation_request,
+    undo::history::{ObjectWrite, object_history},
+};
 pub use operation::lookup::OperationRef;
 pub use operation::read::{OperationFilter, OperationListing, StoredOperation, fill_operation_details};
 pub use outcome::operation::ApprovalRefusal;

@@ -182,6 +182,7 @@ impl ClientWrite {
             outcome,
             result: OperationResult::default(),
             effect,
+            changes: Vec::new(),
         };
         call(world, GatewayRequest::Report(report)).ok()
     }

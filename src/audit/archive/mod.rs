@@ -43,6 +43,7 @@ impl ArchiveBatch {
         let operations = self.operations.iter().map(|ArchivedOperation { operation, .. }| {
             let result = operation.result.iter().flat_map(|result| &result.body);
             size_of::<Operation>()
+                + operation.recorded_bytes()
                 + result.chain(&operation.command).map(|json| json.as_str().len()).sum::<usize>()
         });
         FIXED + operations.sum::<usize>()

@@ -96,7 +96,7 @@ pub(super) fn list_keys(cipher: &RecordCipher, operation: &Operation) -> Vec<u64
     let mut all = vec![IndexedField::Tenant];
     all.extend(operation.run.map(IndexedField::Run));
     all.extend(operation.business_key.as_ref().map(IndexedField::Business));
-    all.extend(operation.resources().map(IndexedField::Resource));
+    all.extend(operation.resources().chain(operation.generated_resource()).map(IndexedField::Resource));
     let mut lists: Vec<_> = all
         .iter()
         .flat_map(|by| {

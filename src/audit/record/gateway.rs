@@ -31,6 +31,7 @@ pub(super) fn record(
         run: Some(run),
         resource: Some(claim.resource.scope()),
         action: Some(claim.action),
+        undoes: claim.undo.map(|undo| undo.undoes),
         key_hash: Some(cipher.key_hash(who.map(|who| &who.tenant), &claim.key)),
         fingerprint: Some(fingerprint.to_string()),
         precondition: claim.expected_version.and_then(|version| version.as_str().parse().ok()),

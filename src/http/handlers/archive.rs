@@ -104,6 +104,20 @@ pub(crate) async fn merge_archived(
     filter: OperationFilter,
     page: &PageRequest<OperationId>,
 ) -> Result<Vec<Operation>, ApiError> {
+    let mut operations = merge_unredacted(call, listed, filter, page).await?;
+    for operation in &mut operations {
+        present(call, operation).await?;
+    }
+    Ok(operations)
+}
+
+/// Like [`merge_archived`], for operations that the caller does not get.
+pub(crate) async fn merge_unredacted(
+    call: &Call,
+    listed: OperationListing,
+    filter: OperationFilter,
+    page: &PageRequest<OperationId>,
+) -> Result<Vec<Operation>, ApiError> {
     let OperationListing { tenant, mut operations, archived: numbers, cutoff_ms } = listed;
     // The archive holds only finished operations.
     let numbers = if filter.state.is_none_or(|state| state.is_terminal()) { numbers } else { 0..0 };
@@ -116,9 +130,6 @@ pub(crate) async fn merge_archived(
         operations.reverse();
     }
     operations.truncate(page.fetch_limit());
-    for operation in &mut operations {
-        present(call, operation).await?;
-    }
     Ok(operations)
 }
 

@@ -22,5 +22,6 @@ pub(crate) mod runs;
 pub(crate) mod sessions;
 pub(crate) mod stream;
 pub(crate) mod tokens;
+pub(crate) mod undo;
 pub(crate) mod verify;
 pub(crate) mod waiting;

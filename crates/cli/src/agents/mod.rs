@@ -12,5 +12,6 @@ pub(crate) mod run;
 mod run_changes;
 #[cfg(feature = "mcp")]
 mod run_file;
+mod run_undo;
 pub(crate) mod terms;
 pub(crate) mod watch;

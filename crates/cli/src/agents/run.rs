@@ -55,6 +55,7 @@ pub(crate) enum RunCommand {
         run: RunId,
     },
     Changes(super::run_changes::ChangesArgs),
+    Undo(super::run_undo::UndoArgs),
     /// Renew all leases of a run.
     Heartbeat {
         /// ID of the run whose leases to renew.
@@ -121,6 +122,7 @@ pub(crate) async fn run(
     let client = || target.client(Role::Orchestrator);
     match command {
         RunCommand::Changes(args) => super::run_changes::run(&args, target, how).await,
+        RunCommand::Undo(args) => super::run_undo::run(args, target, how).await,
         RunCommand::Create { name, allow, labels, lifetime_ms, propose, key } => {
             for (index, (key, value)) in labels.iter().enumerate() {
                 if labels[..index].iter().any(|other| other.0 == *key && other.1 != *value) {

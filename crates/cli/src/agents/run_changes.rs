@@ -9,11 +9,11 @@ use crate::{
     },
 };
 use clap::{Args, ValueEnum};
-use ringfence_client::{Client, OperationFilter, PageOf};
+use ringfence_client::{Call, Client, OperationFilter, PageOf};
 use ringfence_core::limits::{MAX_ALLOW, MIN_SEGMENTS};
 use ringfence_protocol::{
-    Action, OperationId, OperationState, Role, RunId, Scope,
-    api::{AuditRecord, Operation, Stage},
+    Action, ErrorCode, OperationId, OperationState, ResourceId, Role, RunId, Scope,
+    api::{AuditRecord, Operation, Page, Stage, UndoItem},
     gateway::ADMISSION_PREFIX,
 };
 use serde::Serialize;
@@ -71,6 +71,8 @@ struct Changes {
     counts: BTreeMap<Item, u64>,
     /// The operations that an audit record has shown as changed or rejected.
     recorded: BTreeSet<(Kind, OperationId)>,
+    /// The histories of the written objects.
+    objects: BTreeMap<Scope, UndoItem>,
 }
 
 impl Changes {
@@ -97,8 +99,7 @@ impl Changes {
             (Stage::Rejected, _) => Kind::Rejected,
             (_, "gateway.read") => Kind::Read,
             (_, "lease.acquire") => Kind::Leased,
-            (Stage::Completed, RECEIPT) if !is_retained && record.error.is_none() => Kind::Changed,
-            _ if !is_retained && record.to_state.as_deref() == Some("succeeded") => Kind::Changed,
+            _ if !is_retained && is_change(record) => Kind::Changed,
             _ => return,
         };
         if record.operation.is_none_or(|id| self.recorded.insert((kind, id))) {
@@ -173,17 +174,39 @@ impl Changes {
         scopes
     }
 
+    fn object_of(&self, item: &Item) -> Option<&UndoItem> {
+        self.objects.get(&item.resource).filter(|_| item.kind == Kind::Changed)
+    }
+
+    fn json(&self, item: &Item, count: u64) -> serde_json::Value {
+        let (mut fields, mut object) = (json!(item), json!(self.object_of(item)));
+        fields["count"] = count.into();
+        for name in ["effect", "written_at", "later_writer"] {
+            if let Some(value) = object.get_mut(name) {
+                fields[name] = value.take();
+            }
+        }
+        fields
+    }
+
     fn table(&self) -> String {
         let row = |(item, count): (&Item, &u64)| {
+            let object = self.object_of(item);
             vec![
                 wire_name(&item.kind),
                 item.resource.to_string(),
                 optional(item.action.as_ref()),
                 count.to_string(),
                 optional(item.detail.as_ref()),
+                optional(object.and_then(|it| it.effect.as_ref()).map(wire_name).as_ref()),
+                optional(object.and_then(|it| it.written_at.as_ref())),
+                optional(object.and_then(|it| it.later_writer.as_ref())),
             ]
         };
-        columns(&["KIND", "RESOURCE", "ACTION", "TIMES", "DETAIL"], self.counts.iter().map(row).collect())
+        columns(
+            &["KIND", "RESOURCE", "ACTION", "TIMES", "DETAIL", "EFFECT", "AT", "LATER WRITER"],
+            self.counts.iter().map(row).collect(),
+        )
     }
 }
 
@@ -198,23 +221,77 @@ async fn operations(client: &Client, run: RunId) -> Result<BTreeMap<OperationId,
     }
 }
 
+async fn objects(client: &Client, run: RunId) -> Result<BTreeMap<Scope, UndoItem>, Failure> {
+    let (mut all, mut query) = (BTreeMap::new(), String::new());
+    loop {
+        let page: Page<UndoItem> = match client.ask(Call::get(format!("/v1/runs/{run}/undo{query}"))).await {
+            // An older node lacks the route, and only the journal may still have the run.
+            Err(error) if error.code() == Some(ErrorCode::NotFound) => return Ok(all),
+            result => result?.body,
+        };
+        all.extend(
+            page.items
+                .into_iter()
+                .map(|item| (item.collection.as_ref().unwrap_or(&item.resource).scope(), item)),
+        );
+        let Some(cursor) = page.next_cursor else { return Ok(all) };
+        query = format!("?cursor={cursor}");
+    }
+}
+
+fn journal_reader(target: &ConnectionArgs) -> Result<Client, Failure> {
+    target.client(target.available_role(&[Role::Auditor, Role::Orchestrator]))
+}
+
+/// Visits the run's audit records, and returns their number.
+async fn read_journal(
+    client: &Client,
+    run: RunId,
+    mut visit: impl FnMut(&AuditRecord),
+) -> Result<usize, Failure> {
+    let (mut position, mut count) = (PageOf { limit: Some(PAGE_SIZE), ..PageOf::default() }, 0);
+    loop {
+        let page = client.run_journal(run, &position).await?.body;
+        count += page.items.len();
+        page.items.iter().for_each(&mut visit);
+        let Some(cursor) = page.next_cursor else { return Ok(count) };
+        position.cursor = Some(cursor);
+    }
+}
+
+fn is_change(record: &AuditRecord) -> bool {
+    match (record.stage, record.event.as_str()) {
+        (Stage::Replayed | Stage::Rejected, _) => false,
+        (Stage::Completed, RECEIPT) if record.error.is_none() => true,
+        _ => record.to_state.as_deref() == Some("succeeded"),
+    }
+}
+
+/// Returns the resources that the journal shows a run to have written.
+pub(super) async fn written_resources(
+    target: &ConnectionArgs,
+    run: RunId,
+) -> Result<BTreeSet<ResourceId>, Failure> {
+    let mut written = BTreeSet::new();
+    let visit = |record: &AuditRecord| {
+        let scopes = record
+            .scopes()
+            .iter()
+            .filter(|scope| is_change(record) && !scope.as_str().starts_with(ADMISSION_PREFIX));
+        written.extend(scopes.filter_map(|scope| scope.as_str().parse::<ResourceId>().ok()));
+    };
+    read_journal(&journal_reader(target)?, run, visit).await?;
+    Ok(written)
+}
+
 pub(super) async fn run(
     args: &ChangesArgs,
     target: &ConnectionArgs,
     how: Output,
 ) -> Result<ExitCode, Failure> {
-    let (client, run) =
-        (target.client(target.available_role(&[Role::Auditor, Role::Orchestrator]))?, args.run);
-    let (operations, mut changes, mut records) = (operations(&client, run).await?, Changes::default(), 0);
-    let mut position = PageOf { limit: Some(PAGE_SIZE), ..PageOf::default() };
-    loop {
-        let page = client.run_journal(run, &position).await?.body;
-        records += page.items.len();
-        page.items.iter().for_each(|record| changes.add_record(record, &operations));
-        let Some(cursor) = page.next_cursor else { break };
-        position.cursor = Some(cursor);
-    }
-    if records == 0 {
+    let (client, run) = (journal_reader(target)?, args.run);
+    let (operations, mut changes) = (operations(&client, run).await?, Changes::default());
+    if read_journal(&client, run, |record| changes.add_record(record, &operations)).await? == 0 {
         client.api().run(run).await?;
         output::note(
             "note: the audit journal no longer has this run, so its reads and rejections are missing",
@@ -224,11 +301,8 @@ pub(super) async fn run(
     let scopes = if args.form.is_some() { changes.scopes() } else { BTreeMap::new() };
     match args.form {
         None => {
-            let items = changes.counts.iter().map(|(item, count)| {
-                let mut item = json!(item);
-                item["count"] = json!(count);
-                item
-            });
+            changes.objects = objects(&client, run).await?;
+            let items = changes.counts.iter().map(|(item, count)| changes.json(item, *count));
             print_result(how, &json!({"run": run, "items": items.collect::<Vec<_>>()}), || changes.table())
         }
         Some(Form::Allow) if scopes.is_empty() => {

@@ -58,14 +58,16 @@ pub(crate) async fn secret(name: &str) -> Result<String, Failure> {
     }
 }
 
-/// Asks a question whose default is yes. Without a terminal, the default applies.
-pub(crate) async fn confirm(question: &str) -> Result<bool, Failure> {
+/// Asks a question. Without a terminal, the default applies.
+pub(crate) async fn confirm(question: &str, default: bool) -> Result<bool, Failure> {
+    let choices = if default { "Y/n" } else { "y/N" };
     while stdin().is_terminal() {
-        match read(&format!("{question} [Y/n] ")).await?.trim().to_ascii_lowercase().as_str() {
-            "" | "y" | "yes" => break,
+        match read(&format!("{question} [{choices}] ")).await?.trim().to_ascii_lowercase().as_str() {
+            "" => break,
+            "y" | "yes" => return Ok(true),
             "n" | "no" => return Ok(false),
             _ => {}
         }
     }
-    Ok(true)
+    Ok(default)
 }

@@ -21,7 +21,7 @@ pub struct Resumed<'a> {
 }
 
 impl StrictJob {
-    /// Returns the history, in which unknown outcomes have been settled where that is possible.
+    /// Returns the history, in which unknown outcomes have been determined where that is possible.
     ///
     /// # Errors
     /// Fails if this attempt has called a step, or if a guarded service that has writes of the job is unreachable.

@@ -175,7 +175,7 @@ impl StrictJob {
     /// without running if the original has had no effect.
     ///
     /// # Errors
-    /// Returns `outcome_unknown` if the original's outcome cannot be settled. See also [`Self::step`].
+    /// Returns `outcome_unknown` if the original's outcome cannot be determined. See also [`Self::step`].
     pub async fn undo<T: Serialize + DeserializeOwned, E: From<JobError>>(
         &self,
         name: &str,
@@ -239,7 +239,7 @@ impl StrictJob {
     /// Checks that the guarded services still have the job's writes, and finishes it.
     ///
     /// # Errors
-    /// Returns `outcome_unknown` if a step's write is unsettled, and `invalid_transition` with the field `redo` if a
+    /// Returns `outcome_unknown` if a step's write is still unknown, and `invalid_transition` with the field `redo` if a
     /// restore has lost a write. See also [`TakenAssignment::finish`].
     pub async fn finish(self) -> Result<(), JobError> {
         let job = self.settle().await?;
@@ -268,7 +268,7 @@ impl StrictJob {
         self.taken.client().update_history(self.id, sequence, event).await
     }
 
-    /// Records an event that the cluster may reject until an unknown write has been settled.
+    /// Records an event that the cluster may reject until the outcome of an unknown write has been determined.
     async fn record_settled(&self, event: HistoryEvent) -> Result<HistoryUpdate, JobError> {
         match self.record(event.clone()).await {
             Err(error) if error.code() == Some(ErrorCode::OutcomeUnknown) => {

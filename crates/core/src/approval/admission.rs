@@ -92,6 +92,7 @@ impl State {
             effect,
             rules: Vec::new(),
             holds: Vec::new(),
+            by_default: ApprovalRule::None,
         };
         self.tables.keys.insert(key_of(&operation), operation.id);
         self.request_approval(operation, ApprovalId::from_bits(id.bits()), &requirements, apply);

@@ -72,7 +72,10 @@ impl State {
             decision: None,
             moved: None,
         };
-        match allowed.or_else(|| self.lock_approval(&operation, apply)) {
+        match allowed
+            .or_else(|| self.lock_approval(&operation, apply))
+            .or_else(|| self.undo_approval(&operation, apply))
+        {
             Some(allowed) => record = record.approved(allowed),
             None => operation.state = OperationState::AwaitingApproval,
         }
@@ -170,6 +173,7 @@ impl State {
             until_ms: self.log_ms.saturating_add(valid_for_ms),
             expires_at: apply.wall.plus_ms(valid_for_ms),
         };
+        self.approve_undo(&operation, &yes.decision);
         self.store_approval(id, record.approved(yes), apply);
         operation.state = OperationState::Queued;
         self.store_operation(operation, apply);

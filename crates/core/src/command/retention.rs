@@ -37,7 +37,8 @@ impl Retention {
     }
 
     /// Returns the eviction time of an operation that ended at log time `ended_ms`.
-    pub(crate) fn until_ms(self, ended_ms: u64) -> u64 {
+    #[must_use]
+    pub fn until_ms(self, ended_ms: u64) -> u64 {
         ended_ms.saturating_add(u64::from(self.0) * DAY_MS)
     }
 }

@@ -22,7 +22,7 @@ record_layout!(binary LeaseRecord {
 
 record_layout!(binary CallRecord {
     released { needs_approval, needs_subtree, starts, attempts, resend_until_ms, checked, [deadline_ms] }
-    tagged { 1 => write since 9, 2 => check since 10, 3 => reach since 10, 4 => charges since 10 }
+    tagged { 1 => write since 9, 2 => check since 10, 3 => reach since 10, 4 => charges since 10, 5 => undo_plan since 11 }
 });
 
 macro_rules! tagged_tables {
@@ -69,4 +69,5 @@ tagged_tables! {
     26 => jobs,
     27 => commit_owners,
     28 => origins,
+    29 => approved_undos,
 }

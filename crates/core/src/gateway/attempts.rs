@@ -227,6 +227,9 @@ impl State {
         let was_sending = is_latest && self.finish_sending(id);
         let was_unknown = operation.state == Unknown;
         operation.set_detail(None);
+        if !report.changes.is_empty() {
+            operation.changes = report.changes;
+        }
         let (is_rejected, has_ended) =
             (report.effect == Some(AttemptEffect::Rejected), report.effect == Some(AttemptEffect::Ended));
         self.update_check(id, |record| record.effect = report.effect.filter(|_| !has_ended));
@@ -238,7 +241,10 @@ impl State {
             AttemptOutcome::Failed if is_only || (is_latest && is_rejected) => {
                 self.end_operation(operation, Failed, Some(report.result), apply);
             }
-            AttemptOutcome::NoEffect if is_only => self.requeue(operation, apply),
+            AttemptOutcome::NoEffect if is_only => {
+                operation.changes.clear();
+                self.requeue(operation, apply);
+            }
             _ if is_latest => {
                 self.explain_unknown(&mut operation, &report.result);
                 self.keep_unconfirmed(&mut operation, report.result);

@@ -27,11 +27,13 @@ pub fn operation_request(claim: GatewayClaim) -> CreateOperation {
         other_resources,
         sources,
         aliases,
+        undo,
         ..
     } = claim;
     let mut request = CreateOperation::new(resource, action, Some(command));
     (request.expected_version, request.business_key) = (expected_version, business_key);
     (request.other_resources, request.sources, request.aliases) = (other_resources, sources, aliases);
+    request.undoes = undo.map(|undo| undo.undoes);
     request
 }
 
@@ -39,6 +41,9 @@ impl State {
     /// Whether a new operation for this claim would need approval under the current policy.
     #[must_use]
     pub fn needs_approval(&self, owner: (&Tenant, RunId), claim: &GatewayClaim) -> bool {
+        if claim.undo.is_some_and(|undo| self.undo_decision(owner, undo.plan).is_some()) {
+            return false;
+        }
         claim.needs_approval
             || self
                 .claim_requirements(owner, claim)
@@ -67,6 +72,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         let (key, needs_approval, needs_subtree) =
             (claim.key.clone(), claim.needs_approval, claim.needs_subtree);
+        let undo_plan = claim.undo.map(|undo| undo.plan);
         let reach = core::mem::take(&mut claim.reach);
         let claim = Claim { id, approval, fingerprint, spec: operation_request(claim) };
         let CreateOperation { resource, action, other_resources, sources, .. } = &claim.spec;
@@ -97,6 +103,7 @@ impl State {
             call.needs_subtree |= needs_subtree;
             if known.is_none() {
                 call.reach = reach;
+                call.undo_plan = undo_plan;
             }
         });
         context.key = Some(RequestKey { key, fingerprint: [0; 32] });

@@ -9,6 +9,7 @@ mod ordering;
 mod results;
 mod run_state;
 mod transparent;
+pub(crate) mod undo;
 
 pub use claim::operation_request;
 
@@ -116,6 +117,7 @@ impl State {
             return;
         }
         self.freezes.insert(tenant.clone(), freeze.reason);
+        self.void_undo_approvals(tenant);
         for state in [ApprovalState::Pending, ApprovalState::Approved] {
             let open = self.tables.approvals_listed(ApprovalIndex::State(tenant.clone(), state), None);
             for id in open.map(|(id, _)| id).collect::<Vec<_>>() {

@@ -200,6 +200,7 @@ impl State {
         self.upstream_sessions.remove(&run);
         self.budgets.remove(&run);
         self.origins.remove(&run);
+        self.approved_undos.remove(&run);
         let locks = self.locks.get(tenant).into_iter().flatten().filter(|(_, lock)| lock.run == run);
         self.remove_locks(tenant, &locks.map(|(resource, _)| resource.clone()).collect::<Vec<_>>());
     }

@@ -39,7 +39,7 @@ fn references<'a>(
         let of_claim = |run, claim: &'a GatewayClaim, key| {
             let business =
                 claim.business_key.as_ref().map(|key| BusinessKey(key, &claim.resource, &claim.action));
-            Some((Actor::Run(run), [Some(Key(key)), business, None]))
+            Some((Actor::Run(run), [Some(Key(key)), business, claim.undo.map(|undo| Id(undo.undoes))]))
         };
         return match &**call {
             GatewayRequest::Claim(run, claim, ..) => of_claim(*run, claim, &claim.key),

@@ -71,7 +71,9 @@ impl OperationFilter {
                 .is_none_or(|scopes| first_outside(scopes, &operation.resource, &operation.steps).is_none())
             && self.state.is_none_or(|state| operation.state == state)
             && self.run.is_none_or(|run| operation.run == Some(run))
-            && self.resource.as_ref().is_none_or(|wanted| operation.resources().any(|has| has == wanted))
+            && self.resource.as_ref().is_none_or(|wanted| {
+                operation.resources().chain(operation.generated_resource()).any(|has| has == wanted)
+            })
     }
 
     /// Returns whether an ID comes after the cursor in the order of this filter.

@@ -28,7 +28,9 @@ impl State {
         self.tables.retention
     }
 
-    pub(crate) fn retention_of(&self, tenant: &Tenant) -> Retention {
+    /// Returns the retention period of a tenant.
+    #[must_use]
+    pub fn retention_of(&self, tenant: &Tenant) -> Retention {
         self.policies(tenant).and_then(retention_in).unwrap_or(self.tables.retention)
     }
 

@@ -51,7 +51,7 @@ impl State {
                     && call.charges.iter().all(|(own, _)| *own != key)
             });
             requirements.approval =
-                requirements.holds.iter().map(|hold| hold.approval).fold(ApprovalRule::None, stricter);
+                requirements.holds.iter().map(|hold| hold.approval).fold(requirements.by_default, stricter);
         }
         if call.needs_approval {
             requirements.approval = ApprovalRule::PerOperation;

@@ -63,6 +63,9 @@ pub struct Requirements {
     pub rules: Vec<usize>,
     #[serde(skip)]
     pub(crate) holds: Vec<effects::Hold>,
+    /// The part of `approval` that comes from no rule.
+    #[serde(skip)]
+    pub(crate) by_default: ApprovalRule,
 }
 
 /// One action on one resource.
@@ -386,6 +389,7 @@ fn demand(
         effect: String::new(),
         rules: Vec::new(),
         holds: Vec::new(),
+        by_default: ApprovalRule::None,
     };
     let conditions = Conditions::new(policies, input.parts.first().and_then(|part| part.command), reach);
     let (mut within_ms, mut reversible) = (Vec::new(), Vec::new());
@@ -418,8 +422,10 @@ fn demand(
         if !part.takes_back {
             reversible.push(rule.and_then(|rule| rule.reversible));
         }
-        let wanted =
-            rule.and_then(PolicyRule::required_approval).unwrap_or(default_approval_rule(input.is_rollback));
+        let wanted = rule.and_then(PolicyRule::required_approval).unwrap_or_else(|| {
+            demand.by_default = default_approval_rule(input.is_rollback);
+            demand.by_default
+        });
         demand.approval = stricter(demand.approval, wanted);
         describe(&mut demand.effect, part, &shown);
     }

@@ -26,6 +26,8 @@ pub(crate) struct CallRecord {
     pub(crate) reach: ringfence_protocol::gateway::WriteReach,
     /// The budgets against which its start was counted, and by how much.
     pub(crate) charges: Vec<(super::digest::Digest, u32)>,
+    /// The plan, if the write is part of an undo.
+    pub(crate) undo_plan: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

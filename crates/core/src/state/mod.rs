@@ -159,6 +159,9 @@ pub struct State {
     /// The agents that have pushed the latest commits of each tenant.
     #[serde(skip)]
     pub(crate) commit_owners: OrdMap<Tenant, commit_owners::CommitOwners>,
+    /// The latest approved undo plan of each active run.
+    #[serde(skip)]
+    pub(crate) approved_undos: OrdMap<RunId, (u64, operation_tables::Decision)>,
     /// The objects that each active run has created or copied.
     #[serde(skip)]
     pub(crate) origins: OrdMap<RunId, OrdMap<Digest, transparent_writes::Origin>>,

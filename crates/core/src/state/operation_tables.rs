@@ -108,7 +108,7 @@ pub(crate) fn index_keys_of(operation: &Operation) -> Vec<OperationIndex> {
         Vec::from([OperationIndex::Tenant(tenant()), OperationIndex::State(tenant(), operation.state)]);
     lists.extend(operation.run.map(OperationIndex::Run));
     lists.extend(operation.business_key.clone().map(|key| OperationIndex::Business(tenant(), key)));
-    for resource in operation.resources() {
+    for resource in operation.resources().chain(operation.generated_resource()) {
         lists.push(OperationIndex::Resource(tenant(), resource.clone()));
         if operation.approval.is_some() && operation.has_not_begun() {
             lists.push(OperationIndex::Judged(tenant(), resource.clone()));
@@ -143,7 +143,7 @@ pub(crate) fn weight(operation: &Operation) -> u64 {
         .iter()
         .map(|step| STEP_BYTES + step.command.as_str().len() + step.compensation.command.as_str().len());
     let result = operation.result.as_ref().map_or(0, |result| text(&result.body));
-    let texts = text(&operation.command) + text(&operation.evidence) + result;
+    let texts = text(&operation.command) + text(&operation.evidence) + result + operation.recorded_bytes();
     let others = (operation.other_resources.len() + operation.sources.len()) * STEP_BYTES;
     (OPERATION_BYTES + texts + others + steps.sum::<usize>()) as u64
 }

@@ -48,6 +48,7 @@ fn flood(world: &mut World, gateway: Actor, run: RunId) {
             outcome,
             result,
             effect: None,
+            changes: Vec::new(),
         }));
     }
 }

@@ -145,6 +145,7 @@ impl Model {
             outcome,
             result: OperationResult::default(),
             effect: None,
+            changes: Vec::new(),
         };
         self.call(GatewayRequest::Report(report));
         assert_eq!(self.call(GatewayRequest::Start(self.run, start)), None);

@@ -1,10 +1,17 @@
 //! The connection to the gateway, and its list of upstreams.
 use axum::body::Body;
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, header::AUTHORIZATION};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use ringfence_connect::HttpClient;
-use ringfence_protocol::Problem;
+use ringfence_protocol::{
+    Problem,
+    gateway::{UNDO_PATH, UndoEvent, UndoRequest},
+};
 use ringfence_syntax::exec::{Entrance, Entrances, UPSTREAMS_PATH, WITH_ORIGINS};
 use serde::de::DeserializeOwned;
 use std::{error::Error, path::Path, time::Duration};
@@ -12,6 +19,8 @@ use std::{error::Error, path::Path, time::Duration};
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Well below the time after which the gateway closes an idle connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The gateway sends an event at least every ten seconds.
+const MAX_UNDO_SILENCE: Duration = Duration::from_secs(60);
 const MAX_LIST_BYTES: usize = 1 << 20;
 
 /// A gateway, as one run uses it.
@@ -123,6 +132,44 @@ impl Gateway {
                 "it does not list its upstreams; use the main listener of a gateway of 0.1.2 or later",
             )),
         }
+    }
+
+    /// Starts an undo, and returns its events. They end without [`UndoEvent::Ended`] if the connection fails.
+    ///
+    /// # Errors
+    /// If the gateway cannot be reached, or rejects the request.
+    pub async fn undo(&self, request: &UndoRequest) -> Result<BoxStream<'static, UndoEvent>, GatewayError> {
+        let body = serde_json::to_vec(request).unwrap_or_default().into();
+        let sent = tokio::time::timeout(
+            DISCOVERY_TIMEOUT,
+            self.send(Method::POST, UNDO_PATH, HeaderMap::new(), body),
+        )
+        .await;
+        let response = sent
+            .unwrap_or_else(|late| Err(late.into()))
+            .map_err(|error| GatewayError::Unreachable(self.url.clone(), describe(&*error)))?;
+        if !response.status().is_success() {
+            let body = Limited::new(response.into_body(), MAX_LIST_BYTES).collect().await.unwrap_or_default();
+            return Err(match serde_json::from_slice::<Problem>(&body.to_bytes()) {
+                Ok(problem) if problem.status != 404 => GatewayError::Rejected(Box::new(problem)),
+                Ok(_) | Err(_) => {
+                    self.invalid("it cannot undo a run; use the main listener of a gateway of 0.1.4 or later")
+                }
+            });
+        }
+
+        let events =
+            stream::unfold((response.into_body(), Vec::new()), |(mut body, mut unread)| async move {
+                loop {
+                    if let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
+                        let event = serde_json::from_slice(unread.drain(..=end).as_slice()).ok()?;
+                        return Some((event, (body, unread)));
+                    }
+                    let frame = tokio::time::timeout(MAX_UNDO_SILENCE, body.frame()).await.ok()??.ok()?;
+                    unread.extend_from_slice(frame.data_ref()?);
+                }
+            });
+        Ok(events.boxed())
     }
 
     /// Sends a request once, with the run's credential.

@@ -2,11 +2,13 @@
 //!
 //! Each preset has a [`Model`] that states what a response shows, reads an object before its write, and binds the write
 //! to that state. The default methods describe an API of which only the routes are known.
+mod documents;
 pub(crate) mod etag;
 pub(crate) mod fields;
 pub(crate) mod preview;
 pub(crate) mod reach;
 pub(crate) mod reader;
+pub(crate) mod record;
 pub(crate) mod routes;
 
 pub(crate) use preview::Review;
@@ -199,6 +201,11 @@ pub(crate) trait Model: Sync {
     /// Reads the object of a write whose response was lost.
     async fn landing(&self, reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {
         routes::landing(reader, first).await
+    }
+
+    /// Returns the means to undo writes, if the protocol has any.
+    fn undoable(&self) -> Option<&'static dyn record::Undoable> {
+        None
     }
 
     /// Whether a write deletes a list of objects, which its client cannot be expected to read one by one.

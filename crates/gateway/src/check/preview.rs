@@ -18,13 +18,13 @@ use similar::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::{ControlFlow, Range},
+    ops::Range,
     sync::Arc,
     time::Duration,
 };
 
 /// A larger object is not compared.
-const MAX_OBJECT_BYTES: usize = 1 << 20;
+pub(crate) const MAX_OBJECT_BYTES: usize = 1 << 20;
 const MAX_DIFF_BYTES: usize = 16 << 10;
 const MAX_LINE_BYTES: usize = 500;
 /// After this, the diff is still correct but no longer the shortest.
@@ -76,18 +76,17 @@ impl Content {
         target: &str,
         headers: HeaderMap,
     ) -> Result<(Self, Option<String>), Problem> {
-        let mut bytes = Vec::new();
-        let collect = |chunk: &[u8]| {
-            bytes.extend(chunk);
-            if bytes.len() > MAX_OBJECT_BYTES { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        };
-        let response = reader.stream((Method::GET, target), headers, Bytes::new(), collect).await?;
+        let (response, bytes) = reader.download(target, headers, MAX_OBJECT_BYTES).await?;
         let content = match response.status {
             status if is_missing(status) => Self::Missing,
-            status if status.is_success() && bytes.len() <= MAX_OBJECT_BYTES => Self::Bytes(bytes.into()),
+            status if status.is_success() => bytes.map_or(Self::Unknown, Self::Bytes),
             _ => Self::Unknown,
         };
         Ok((content, super::etag::tag_of(&response).map(str::to_owned)))
+    }
+
+    pub(crate) fn into_bytes(self) -> Option<Bytes> {
+        if let Self::Bytes(bytes) = self { Some(bytes) } else { None }
     }
 
     pub(crate) fn text(&self) -> Option<&str> {

@@ -88,6 +88,22 @@ impl<'a> Reader<'a> {
         self.conclusive(self.send(method, target, headers, Payload::Memory(Bytes::new())).await?)
     }
 
+    /// Sends a GET, and returns the response and its content, unless that exceeds `max_bytes`.
+    pub(crate) async fn download(
+        self,
+        target: &str,
+        headers: HeaderMap,
+        max_bytes: usize,
+    ) -> Result<(Buffered, Option<Bytes>), Problem> {
+        let mut bytes = Vec::new();
+        let collect = |chunk: &[u8]| {
+            bytes.extend(chunk);
+            if bytes.len() > max_bytes { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        let response = self.stream((Method::GET, target), headers, Bytes::new(), collect).await?;
+        Ok((response, (bytes.len() <= max_bytes).then(|| bytes.into())))
+    }
+
     /// Passes a body to `consume` until it ends or that breaks, and returns the response without it.
     pub(crate) async fn stream(
         self,

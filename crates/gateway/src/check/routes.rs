@@ -19,10 +19,14 @@ use tracing::debug;
 
 pub(crate) struct Routes;
 
-impl Model for Routes {}
+impl Model for Routes {
+    fn undoable(&self) -> Option<&'static dyn super::record::Undoable> {
+        Some(&Self)
+    }
+}
 
 /// Returns the client's headers that can select the object or its representation.
-fn selecting_headers(call: &Call<'_>) -> HeaderMap {
+pub(super) fn selecting_headers(call: &Call<'_>) -> HeaderMap {
     let selects = |name: &str| name == "accept" || call.route.reads_header(name);
     let kept = call.headers.iter().filter(|(name, _)| selects(name.as_str()));
     kept.map(|(name, value)| (name.clone(), value.clone())).collect()
@@ -162,7 +166,7 @@ pub(crate) async fn preview(reader: Reader<'_>) -> Result<Review, Problem> {
     })
 }
 
-fn has_read_route(call: &Call<'_>) -> bool {
+pub(super) fn has_read_route(call: &Call<'_>) -> bool {
     call.upstream.routes.iter().any(|route| {
         route.method == "GET"
             && route.checks_stale_reads()

@@ -107,6 +107,9 @@ impl Cluster<'_> {
         loop {
             match send(self.client, "report", Call::renewal("/v1/gateway/report", &report)).await {
                 Ok(status) => return Ok(status),
+                Err(error) if error.code() == Some(ErrorCode::BodyTooLarge) && !report.changes.is_empty() => {
+                    report.changes.clear();
+                }
                 Err(error)
                     if error.code() == Some(ErrorCode::BodyTooLarge) && report.result.body.is_some() =>
                 {
@@ -155,6 +158,7 @@ impl Cluster<'_> {
                     outcome,
                     result,
                     effect: None,
+                    changes: Vec::new(),
                 })
                 .await
                 .ok();

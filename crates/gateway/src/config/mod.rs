@@ -157,6 +157,10 @@ pub(crate) struct Upstream {
     /// object that the run has only probed or written. `gateway init` writes `reject`, and `gateway check` warns if the
     /// key is missing. Default: `warn`.
     pub(crate) unseen_changes: Option<UnseenChanges>,
+    /// Whether to read each object before a write, and store its state on the nodes for `ringfence run undo`. For the
+    /// presets `s3` and `kubernetes`, and for hand-written routes in transparent mode. Pushes are always recorded. Default: `false`.
+    #[serde(default)]
+    pub(crate) record_earlier_states: bool,
     /// A built-in set of routes and defaults. Implies transparent mode.
     pub(crate) preset: Option<Preset>,
     /// The actions of the preset that are enabled. Others get 403. `[]` leaves only your own routes. Default: all.

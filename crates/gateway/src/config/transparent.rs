@@ -182,6 +182,7 @@ pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigErro
         ("stale_check", route.stale_check.is_some()),
         ("etag", route.etag.is_some()),
         ("unseen_changes", upstream.unseen_changes.is_some()),
+        ("record_earlier_states", upstream.record_earlier_states),
         ("also", !route.also.is_empty()),
         ("ignore_headers", !route.ignore_headers.is_empty()),
         ("key_header", route.key_header.is_some()),
@@ -194,6 +195,11 @@ pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigErro
             Err(ConfigError::invalid(format!("`{key}` needs `mode = \"transparent\"` on the upstream")))
         });
     }
+    ensure(
+        !upstream.record_earlier_states
+            || upstream.preset.map_or(upstream.is_faithful(), crate::preset::Preset::is_undoable),
+        "the writes of this kind of upstream cannot be undone; remove `record_earlier_states`",
+    )?;
     ensure(
         upstream.approval != Approval::EveryCall,
         "transparent mode never blocks a read; use `approval = \"writes\"`, and `kind = \"write\"` for a sensitive read",
@@ -220,6 +226,10 @@ pub(super) fn check(upstream: &Upstream, route: &Route) -> Result<(), ConfigErro
         route.is_read() || !(requires_read && route.stale_check == Some(false)),
         "`version.required` needs the stale check; remove `stale_check = false`, or set `version.source`",
     )?;
+    check_headers(route)
+}
+
+fn check_headers(route: &Route) -> Result<(), ConfigError> {
     for name in route.headers.iter().chain(&route.ignore_headers).chain(&route.key_header) {
         ensure(name.parse::<HeaderName>().is_ok(), &format!("`{name}` is not a header name"))?;
     }

@@ -25,6 +25,16 @@ impl Preset {
         self.description().credential != CredentialKind::Bearer
     }
 
+    pub(crate) fn is_undoable(self) -> bool {
+        self.model().undoable().is_some()
+    }
+
+    /// Whether its writes can be undone only with `record_earlier_states`.
+    #[must_use]
+    pub fn offers_recording(self) -> bool {
+        self.model().undoable().is_some_and(|protocol| protocol.is_optional())
+    }
+
     /// Whether there is no usual server.
     #[must_use]
     pub fn needs_url(self) -> bool {

@@ -76,6 +76,7 @@ impl Call<'_> {
             business_key: business_key.transpose()?,
             needs_approval: self.upstream.approval != crate::config::Approval::Policy,
             needs_subtree: self.route.is_free_form(),
+            undo: None,
             reach: ringfence_protocol::gateway::WriteReach::default(),
             other_resources: self.further_resources().0.to_vec(),
             sources: self.further_resources().1.to_vec(),

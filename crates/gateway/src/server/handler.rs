@@ -22,7 +22,7 @@ use crate::{
 use axum::response::{IntoResponse, Response};
 use http::{Method, Request, request::Parts};
 use hyper::body::Incoming;
-use ringfence_protocol::{ErrorCode, Problem};
+use ringfence_protocol::{ErrorCode, Problem, gateway::UNDO_PATH};
 use ringfence_trace::Span;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -201,6 +201,11 @@ impl Exchange<'_> {
             UPSTREAMS_PATH if address.is_none() => {
                 shared.credentials.check(&cluster).await?;
                 return Ok(read::list_upstreams(&active.config, self.head.uri.query()));
+            }
+            UNDO_PATH if address.is_none() && self.head.method == Method::POST => {
+                shared.credentials.check(&cluster).await?;
+                let upload = self.receive(None, &cluster, &mut body).await?;
+                return super::undo::start(shared, active, credential.clone(), upload.start().0);
             }
             DIRECTORY_PATH if address.is_none() => {
                 shared.credentials.check(&cluster).await?;

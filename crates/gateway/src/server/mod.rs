@@ -9,6 +9,7 @@ mod reload;
 mod status;
 pub(crate) mod survey;
 mod telemetry;
+mod undo;
 mod upload;
 mod writes;
 

@@ -112,7 +112,7 @@ impl Writer<'_> {
         )
         .await?;
         if run.has_finer_kinds {
-            session.refine_kind(call);
+            session.use_level_11(call);
         }
         let lock = match protocol {
             Some(protocol) => protocol.required_lease(pending).await?,

@@ -18,7 +18,7 @@ use tracing::debug;
 pub(super) const REPORT_MARGIN_MS: u64 = 2000;
 
 /// Returns a number that JSON represents exactly.
-pub(super) fn random_id() -> u64 {
+pub(crate) fn random_id() -> u64 {
     rand::random::<u64>() >> (u64::BITS - f64::MANTISSA_DIGITS)
 }
 
@@ -90,6 +90,14 @@ impl Write<'_> {
     /// Sends the write at most once, and reports the outcome.
     pub(super) async fn send(&self, started: Box<Started<'_>>) -> (Sent, GatewayStatus) {
         let Started { connection, operation, status, attempt, deadline } = *started;
+        if let Some((recording, reader)) = self.recording().filter(|_| !self.is_in_doubt()) {
+            let read = tokio::time::timeout_at(deadline, Box::pin(recording.read_before(reader))).await;
+            if !matches!(read, Ok(Ok(true))) {
+                debug!("the write is not sent: its earlier state could not be read, or is not as planned");
+                return (Sent::NOTHING, self.report(&operation, Some(attempt), &Sent::NOTHING).await);
+            }
+        }
+
         let is_wanted = Instant::now() < deadline && !self.session.is_some_and(Session::is_abandoned);
         let required_lease = self.session.and_then(|session| session.required_lease);
         let pinned = self.pinned(&status);
@@ -148,9 +156,9 @@ impl Write<'_> {
             .increment(1);
 
         let needs_version = sent.outcome == AttemptOutcome::Succeeded && self.has_gateway_version();
-        // The response repeats the fields that a preset hides, and approvers can read a stored one.
+        // The response repeats the fields that a preset hides or that an undo restores, and approvers can read a stored one.
         let result = |response: &Buffered| match self.context.call.facts.hidden {
-            [] => response.to_result(needs_version),
+            [] if operation.undoes.is_none() => response.to_result(needs_version),
             _ => Buffered { body: None, ..response.clone() }.to_result(needs_version),
         };
         let mut report = GatewayReport {
@@ -160,6 +168,10 @@ impl Write<'_> {
             outcome: sent.outcome,
             result: sent.response.as_ref().map(result).unwrap_or_default(),
             effect: self.effect(sent, attempt.is_some()).await,
+            changes: match self.recording() {
+                Some((recording, reader)) => Box::pin(recording.changes(reader, sent)).await,
+                None => Vec::new(),
+            },
         };
 
         // An unknown outcome is stored with its cause.

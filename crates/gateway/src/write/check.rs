@@ -1,5 +1,5 @@
 //! The steps of the check for lost updates during one write: inspect its objects, pin it, and report its result.
-use super::Write;
+use super::{Write, recording::Recording};
 use crate::{
     check::{FirstCopy, Found, Landing, Model, Reader, etag, model_of},
     config::UnseenChanges,
@@ -69,6 +69,14 @@ impl Check {
         Ok(Self { model, rules, stated, progress: Mutex::default() })
     }
 
+    /// Binds the write to a state that was read before its claim.
+    pub(super) fn pin_to(&mut self, pin: Option<String>) {
+        if pin.is_some() {
+            self.progress().before = Some(Found { pin: pin.clone(), ..Found::default() });
+            self.stated = Some(Inspection { depth: InspectionDepth::State, pin, ..Inspection::default() });
+        }
+    }
+
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -124,6 +132,10 @@ impl<'a> Write<'a> {
         let check = self.session?.check.as_ref()?;
         let http = self.backend.as_http()?;
         Some((check, Reader { context: self.context, http }))
+    }
+
+    pub(super) fn recording(&self) -> Option<(&'a Recording, Reader<'a>)> {
+        Some((self.session?.recording.as_ref()?, self.check_and_reader()?.1))
     }
 
     /// Whether an earlier copy may have taken effect.

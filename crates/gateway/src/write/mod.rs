@@ -4,6 +4,7 @@ mod begin;
 mod check;
 pub(crate) mod decide;
 pub(crate) mod keys;
+mod recording;
 mod recover;
 pub(crate) mod responses;
 mod transparent;

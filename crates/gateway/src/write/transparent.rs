@@ -5,6 +5,7 @@ use super::{
     Write,
     attempt::{Begun, REPORT_MARGIN_MS, Started, random_id},
     check::Check,
+    recording::Recording,
     verdict,
 };
 use crate::{
@@ -20,7 +21,7 @@ use ringfence_protocol::{
     api::{CancelReason, Operation},
     gateway::{
         CheckStatus, GatewayClaim, GatewayStatus, GatewayWait, GatewayWrite, Inspection, PushedCommits,
-        WriteWait,
+        ReadCheck, WriteWait,
     },
 };
 use std::{
@@ -63,6 +64,8 @@ pub(crate) struct Session {
     pub(crate) required_lease: Option<LeaseId>,
     /// `None` below feature level 10.
     pub(super) check: Option<Check>,
+    /// `None` below feature level 11.
+    pub(super) recording: Option<Recording>,
     /// The amount that `claim` states. `None` below feature level 10.
     depth: Option<ReviewDepth>,
     identity: Fingerprint,
@@ -98,6 +101,7 @@ impl Session {
             claim,
             has_key: key.is_some(),
             required_lease: None,
+            recording: None,
             request: random_id(),
             arrived: Instant::now(),
             check: if checks_objects { Some(Check::new(call).await?) } else { None },
@@ -107,10 +111,33 @@ impl Session {
         })
     }
 
-    pub(crate) fn refine_kind(&mut self, call: &Call<'_>) {
+    /// Uses what a cluster with feature level 11 offers.
+    pub(crate) fn use_level_11(&mut self, call: &Call<'_>) {
+        self.recording = Recording::of(call, None);
         if let Some(check) = &mut self.check {
             check.rules.kind = model_of(call).finer_kind(call, check.rules.kind);
         }
+    }
+
+    /// Makes this a write of an undo, which is sent only while its object has the digest `expected`. The claim is final,
+    /// because the plan has reviewed it. Returns `None` if the routes no longer allow that check.
+    pub(crate) fn for_undo(
+        mut self,
+        call: &Call<'_>,
+        claim: GatewayClaim,
+        expected: u64,
+        pin: Option<String>,
+    ) -> Option<Self> {
+        self.use_level_11(call);
+        self.recording = Some(Recording::of(call, Some(expected))?);
+        self.check.as_mut()?.pin_to(pin);
+        Some(Self { claim, depth: Some(ReviewDepth::Preview), ..self })
+    }
+
+    /// Returns the operation, unless it has ended.
+    pub(crate) fn open_operation(&self) -> Option<OperationId> {
+        let progress = self.progress();
+        Some(progress.operation.as_ref().filter(|_| progress.finished.is_none())?.0)
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
@@ -283,11 +310,23 @@ impl Write<'_> {
         claim.key = key.unwrap_or(claim.key);
 
         let commits = session.progress().commits.clone().filter(|_| depth.is_some());
+        // The plan of an undo has examined what its push drops, and the push adds no commit.
+        let commits = commits.or_else(|| {
+            claim
+                .undo
+                .and(session.check.as_ref()?.rules.repository.as_ref())
+                .map(|_| PushedCommits::default())
+        });
         let model = model_of(call);
         let check = session.check.as_ref();
         let is_checked =
             if check.is_some() { model.is_checked(call) } else { model.is_checked_at_level_9(call) };
         let permits_resend = check.is_none() || model.permits_resend(call, inspection.as_ref());
+        let mut rules = call.write_rules(is_checked);
+        // An undo reads its object itself.
+        if claim.undo.is_some() && rules.read_check == ReadCheck::Required {
+            rules.read_check = ReadCheck::IfRead;
+        }
         let write = GatewayWrite {
             claim,
             commits,
@@ -295,7 +334,7 @@ impl Write<'_> {
             review: depth.or(session.depth),
             identity: session.identity,
             route: call.route_name(),
-            rules: call.write_rules(is_checked),
+            rules,
             request: session.request,
             step,
             operation,

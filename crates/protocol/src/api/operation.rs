@@ -435,6 +435,10 @@ pub struct Operation {
     /// The idempotency key that the gateway sent to the upstream. Omitted unless it is the client's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upstream_key: Option<String>,
+    /// The encrypted records from which a gateway write can be undone. Only the cluster uses them.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub changes: Vec<crate::gateway::StoredChange>,
 }
 
 impl Operation {
@@ -484,6 +488,7 @@ impl Operation {
             cause: None,
             check: None,
             upstream_key: None,
+            changes: Vec::new(),
             aliases: request.aliases,
         }
     }
@@ -504,6 +509,21 @@ impl Operation {
     pub fn resources(&self) -> impl Iterator<Item = &ResourceId> {
         let steps = self.steps.iter().map(|step| &step.resource);
         core::iter::once(&self.resource).chain(steps).chain(&self.other_resources)
+    }
+
+    /// Returns the object of a recorded create, if the upstream chose its name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn generated_resource(&self) -> Option<&ResourceId> {
+        let [only] = &self.changes[..] else { return None };
+        self.resources().all(|own| *own != only.resource).then_some(&only.resource)
+    }
+
+    /// Returns the size of `changes`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recorded_bytes(&self) -> usize {
+        self.changes.iter().map(|change| change.content.len()).sum()
     }
 
     /// Returns the resources on which the operation is ordered with others: those that it writes, and its sources.

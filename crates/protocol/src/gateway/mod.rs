@@ -8,6 +8,7 @@ mod reach;
 mod replica;
 mod run_state;
 mod transparent;
+mod undo;
 mod view;
 
 pub use check::{
@@ -27,6 +28,10 @@ pub use transparent::{
     CanceledRequest, GatewayDeliveries, GatewayWait, GatewayWrite, MAX_DELIVERIES, MAX_WRITE_RESOURCES,
     ReadAccess, ReadCheck, ReadDelivery, ResourceReport, ResourceWrite, WriteDelivery, WriteEffect,
     WriteRole, WriteRules, WriteWait,
+};
+pub use undo::{
+    GatewayUndo, ObjectHistory, ObjectRecords, RecordedChange, Reversal, RuleDecision, StoredChange,
+    UNDO_PATH, UndoClaim, UndoEvent, UndoOutcome, UndoRequest, Validators,
 };
 pub use view::{AllowanceOffer, RequestView};
 
@@ -137,6 +142,9 @@ pub struct GatewayClaim {
     /// Further effects, whose policy rules also apply.
     #[serde(default, skip_serializing_if = "WriteReach::is_empty")]
     pub reach: WriteReach,
+    /// Set for a write of an undo.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo: Option<UndoClaim>,
 }
 
 /// Starts one attempt to send a write.
@@ -244,6 +252,9 @@ pub struct GatewayReport {
     /// The effect on the objects of a checked write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub effect: Option<AttemptEffect>,
+    /// The records from which the write can be undone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<StoredChange>,
 }
 
 /// Authorizes and audits a read.
@@ -314,7 +325,7 @@ pub struct GatewayStatus {
     /// Whether the cluster takes the `check` of a write. Only a wait states it.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub checks_objects: bool,
-    /// Whether it also takes the kinds `patch` and `create`.
+    /// Whether it also takes the kinds `patch` and `create`, and the `changes` of a report.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub has_finer_kinds: bool,
     /// The description of an unseen change that the write replaces.

@@ -26,6 +26,9 @@ use ringfence_protocol::{
     idempotency::IdempotencyKey,
 };
 
+/// A report can have the earlier states of 1,000 objects.
+const MAX_REPORT_BYTES: usize = 4 << 20;
+
 /// Claim a write on behalf of a run.
 #[utoipa::path(post, path = "/v1/gateway/claim", operation_id = "gateway_claim", tag = "gateway",
     request_body = ForRun<GatewayClaim>,
@@ -167,8 +170,10 @@ async fn add_grant(call: &Call, status: &mut GatewayStatus) -> Result<(), ApiErr
     responses((status = 200, body = GatewayStatus, description = "The current state.")))]
 pub(crate) async fn report(
     call: Call,
-    Json(body): Json<GatewayReport>,
+    Json(mut body): Json<GatewayReport, MAX_REPORT_BYTES>,
 ) -> Result<ApiResponse<GatewayStatus>, ApiError> {
+    let cipher = call.app.consensus.journal().change_cipher();
+    body.changes.iter_mut().for_each(|change| cipher.encrypt(body.operation, change));
     write(&call, GatewayRequest::Report(body)).await
 }
 
@@ -251,7 +256,7 @@ fn inexact() -> ApiError {
     ApiError::new(ErrorCode::InexactNumber, "the command contains a number beyond 2^53; send it as a string")
 }
 
-async fn run_of(call: &Call, credential: &str) -> Result<RunId, ApiError> {
+pub(super) async fn run_of(call: &Call, credential: &str) -> Result<RunId, ApiError> {
     let Actor::Run(run) =
         auth::actor(&call.app, credential, call.cluster_incarnation()).await.map_err(ApiError::of_run)?
     else {

@@ -79,7 +79,7 @@ pub(crate) struct CheckArgs {
     /// The operation's business key.
     #[arg(long, requires = "operation")]
     business_key: Option<BusinessKey>,
-    /// Condition that holds for the operation: force, delete or conflict. May be repeated.
+    /// Condition that holds for the operation: force, discard, delete or conflict. May be repeated.
     #[arg(long, value_name = "CONDITION", value_parser = condition, requires = "operation")]
     when: Vec<RuleCondition>,
     /// ID of the operation that the evaluated one rolls back.

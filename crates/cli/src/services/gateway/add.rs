@@ -58,6 +58,10 @@ pub(super) struct AddArgs {
     /// Decline the starter policy. Default: ask on a terminal, and otherwise accept it.
     #[arg(long)]
     no_policy: bool,
+    /// For s3 and kubernetes, store the state of each object before a write, for `run undo`. Default: ask on a
+    /// terminal, and otherwise do not.
+    #[arg(long)]
+    record_earlier_states: bool,
     /// Do not test the secret against the upstream.
     #[arg(long)]
     offline: bool,
@@ -99,6 +103,9 @@ impl AddArgs {
         Err(Failure::Usage(match (self.preset, user) {
             (preset, _) if !preset.signs_requests() && self.region.is_some() => {
                 "only s3 has a region; remove --region".to_owned()
+            }
+            (preset, _) if self.record_earlier_states && !preset.offers_recording() => {
+                format!("{preset} has no earlier states to store; remove --record-earlier-states")
             }
             (preset, None | Some(""))
                 if preset.signs_requests() && self.renewable.credential_process.is_none() =>
@@ -166,11 +173,29 @@ impl AddArgs {
         Ok(())
     }
 
+    /// Adds the setting to the upstream's table, if the user wants it.
+    async fn offer_recording(&self, table: &mut String) -> Result<(), Failure> {
+        let question = "Record earlier states for `run undo`? That adds a read to each write, and stores encrypted copies on the nodes.";
+        if self.record_earlier_states
+            || (self.preset.offers_recording() && prompt::confirm(question, false).await?)
+        {
+            *table += &format!(
+                "record_earlier_states = true{}",
+                if table.ends_with("\r\n") { "\r\n" } else { "\n" }
+            );
+        } else if self.preset.offers_recording() {
+            output::note(
+                "note: `run undo` cannot undo its writes unless you set `record_earlier_states = true`",
+            );
+        }
+        Ok(())
+    }
+
     async fn offer_policy(&self, address: &Address, entry: &NewEntry<'_>) -> Result<(), Failure> {
         let policy = self.preset.starter_policy_for(self.name(), address.repository.as_deref());
         PolicyFile::parse(&entry.file(POLICY), policy.clone())?;
         output::note(&format!("The starter policy has these {policy}"));
-        if prompt::confirm("Use this policy?").await? {
+        if prompt::confirm("Use this policy?", true).await? {
             entry.write(POLICY, &policy)?;
         }
         Ok(())
@@ -221,7 +246,7 @@ async fn add(
 
     let name = args.name();
     let mut entry = store.new_entry(name)?;
-    let addition =
+    let mut addition =
         args.addition(&old, &address, &entry, if is_global { UNCHOSEN_LISTENER } else { LISTENER })?;
     let kind = if args.preset.signs_requests() { "Secret access key" } else { "Token or password" };
     let secret = match source {
@@ -247,6 +272,7 @@ async fn add(
     if !args.no_policy {
         args.offer_policy(&address, &entry).await?;
     }
+    args.offer_recording(&mut addition).await?;
     // The rules must be in force before the gateway serves the upstream.
     let running = connection.dir.as_deref().filter(|dir| runs_gateway(dir, &store));
     if let Some(dir) = running {

@@ -28,7 +28,7 @@ use crate::{
         transparent_writes::{WriteProgress, WriteRecord},
     },
 };
-use alloc::{boxed::Box, string::String, sync::Arc};
+use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use core::ops::ControlFlow;
 use ringfence_protocol::{
     Fingerprint, LeaseId, OperationId, OperationState, Reason, RunId, Tenant,
@@ -99,7 +99,7 @@ impl State {
     }
 
     /// Whether a run can still have a history. That of an ended run was deleted, and must not return.
-    fn is_active_in(&self, tenant: &Tenant, run: RunId) -> bool {
+    pub(super) fn is_active_in(&self, tenant: &Tenant, run: RunId) -> bool {
         self.runs.get(&run).is_some_and(|run| run.tenant == *tenant && run.state == RunState::Active)
     }
 
@@ -273,6 +273,7 @@ impl State {
                 outcome: AttemptOutcome::NoEffect,
                 result: OperationResult::default(),
                 effect: None,
+                changes: Vec::new(),
             };
             return self.report_attempt(step.context, report, apply);
         }

@@ -53,7 +53,7 @@ fn invalid_list(why: &dyn std::fmt::Display) -> Problem {
 }
 
 /// Rejects deep XML before it is parsed. The parser is recursive, and a valid list has three levels.
-fn check_xml_depth(text: &str) -> Result<(), Problem> {
+pub(super) fn check_xml_depth(text: &str) -> Result<(), Problem> {
     let mut depth = 0_usize;
     for tag in text.split('<').skip(1).filter(|tag| !tag.starts_with('?')) {
         // A `/>` can be part of a quoted attribute, so a tag with quotes counts as open.

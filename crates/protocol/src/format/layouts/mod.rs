@@ -56,6 +56,7 @@ record_layout!(with_json Operation {
         8 => check since 10,
         9 => aliases since 10,
         10 => upstream_key since 10,
+        11 => changes since 11,
     }
     after_read { with_typed_reason }
 });
@@ -107,6 +108,7 @@ record_layout!(with_json GatewayClaim {
         2 => sources since 9,
         3 => aliases since 10,
         4 => reach since 10,
+        5 => undo since 11,
     }
 });
 
@@ -123,7 +125,7 @@ record_layout!(with_json GatewayStart {
 #[cfg(feature = "json")]
 record_layout!(with_json GatewayReport {
     released { operation, resource, [attempt], outcome, result }
-    tagged { 1 => effect since 10 }
+    tagged { 1 => effect since 10, 2 => changes since 11 }
 });
 
 #[cfg(feature = "json")]

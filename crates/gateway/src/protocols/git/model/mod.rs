@@ -5,6 +5,7 @@ mod pack;
 mod review;
 mod server;
 mod trace;
+mod undo;
 
 use super::Git;
 use crate::check::{FirstCopy, Found, Landing, Model, Reader, digest, words};
@@ -80,9 +81,11 @@ fn pack_problem(error: &io::Error) -> Problem {
     Problem::invalid_field("body", detail)
 }
 
-/// Returns the path of a push without its endpoint.
+/// Returns the path of a push, or of a listing of refs, without its endpoint.
 fn repository_path<'a>(call: &'a Call<'_>) -> &'a str {
-    call.path().rsplit_once('/').unwrap_or_default().0
+    call.path()
+        .strip_suffix("/info/refs")
+        .unwrap_or_else(|| call.path().rsplit_once('/').unwrap_or_default().0)
 }
 
 #[async_trait]
@@ -243,6 +246,10 @@ impl Model for Git {
 
         debug!("the lost push has landed: every ref is in its pushed state");
         Ok(Landing::with_body(StatusCode::OK, PUSH_RESULT, push.report(None)))
+    }
+
+    fn undoable(&self) -> Option<&'static dyn crate::check::record::Undoable> {
+        Some(&Self)
     }
 
     fn read_command(&self, call: &Call<'_>, resource: &ResourceId) -> Option<Vec<String>> {

@@ -25,7 +25,7 @@ const MAX_NEGOTIATION_BYTES: usize = 128 << 10;
 /// A pack begins with its commits.
 const MAX_HISTORY_BYTES: usize = 1 << 20;
 const MAX_BASE_BYTES: usize = 64 << 10;
-const EMPTY_PACK: &[u8] = b"PACK\0\0\0\x02\0\0\0\0";
+pub(super) const EMPTY_PACK: &[u8] = b"PACK\0\0\0\x02\0\0\0\0";
 
 /// The first ref that a server lists, which is `HEAD` if it has a default branch.
 #[derive(Clone, Default)]

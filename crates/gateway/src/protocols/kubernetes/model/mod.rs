@@ -1,9 +1,11 @@
 //! Kubernetes: an object's state is its fields, and a dry run shows which of them a write alters.
 mod landing;
+mod merge;
 mod object;
 mod preconditions;
 mod preview;
 mod reads;
+mod undo;
 
 use super::Kubernetes;
 use crate::check::{
@@ -358,6 +360,10 @@ impl Model for Kubernetes {
             Method::POST => false,
             _ => preconditions::update_has_version(call),
         }
+    }
+
+    fn undoable(&self) -> Option<&'static dyn crate::check::record::Undoable> {
+        Some(&Self)
     }
 
     fn read_command(&self, call: &Call<'_>, _resource: &ResourceId) -> Option<Vec<String>> {

@@ -40,7 +40,7 @@ const MAX_PAIRED_ITEMS: usize = 12;
 const MAX_PAIRED_VARIABLES: usize = 200;
 
 /// Returns the names of a list's items, if each has its own.
-fn item_names(items: &[Value]) -> Option<Vec<&str>> {
+pub(super) fn item_names(items: &[Value]) -> Option<Vec<&str>> {
     let names: Vec<_> = items.iter().map(|item| item["name"].as_str()).collect::<Option<_>>()?;
     (BTreeSet::from_iter(&names).len() == names.len()).then_some(names)
 }
@@ -183,6 +183,33 @@ pub(super) fn modified_s(object: &Value) -> Option<u64> {
         .filter(|manager| manager["subresource"] != "status")
         .filter_map(|manager| unix_seconds(&manager["time"]))
         .max()
+}
+
+/// The annotation in which `kubectl apply` keeps its manifest.
+pub(super) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+/// Returns the part of an object from which it can be created again.
+pub(super) fn manifest_of(object: &Value) -> Option<Value> {
+    let mut manifest = without_reactions(object).into_owned();
+    manifest.as_object_mut()?.remove("status");
+    for (_, path) in
+        BINDINGS.iter().filter(|(kind, _)| object["kind"] == *kind && *kind != "PersistentVolume")
+    {
+        manifest.get_mut("spec")?.as_object_mut()?.remove(path.trim_start_matches("spec."));
+    }
+
+    let metadata = manifest.get_mut("metadata")?.as_object_mut()?;
+    if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {
+        annotations.retain(|name, _| name == LAST_APPLIED || !is_listed(ANNOTATIONS, name));
+    }
+    metadata.retain(|name, value| {
+        let is_empty = value.as_object().is_some_and(serde_json::Map::is_empty)
+            || value.as_array().is_some_and(Vec::is_empty);
+        is_listed("annotations finalizers generateName labels name namespace ownerReferences", name)
+            && !is_empty
+    });
+    manifest.sort_all_objects();
+    Some(manifest)
 }
 
 #[cfg(test)]

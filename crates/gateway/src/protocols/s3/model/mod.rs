@@ -1,6 +1,7 @@
 //! S3: an object's state is its `ETag`, and a listing stands for the state of its keys at the time of its `Date`.
 mod landing;
 mod settings;
+mod undo;
 
 use super::S3;
 use crate::check::preview::{Content, Review};
@@ -77,7 +78,8 @@ fn resource_of(call: &Call<'_>, placeholder: &str, key: &str) -> Result<Resource
     }
 }
 
-fn written_objects(call: &Call<'_>) -> Result<Vec<Object>, Problem> {
+/// Returns the keys of a write, each once.
+fn named_objects(call: &Call<'_>) -> Result<Vec<Object>, Problem> {
     let (bucket, key) = bucket_and_key(call);
     let mut objects = Vec::new();
     if let Some(key) = key {
@@ -90,8 +92,12 @@ fn written_objects(call: &Call<'_>) -> Result<Vec<Object>, Problem> {
 
     // A batch can name the same key twice.
     let mut seen = BTreeSet::new();
-    objects.retain(|object| has_content(&object.key) && seen.insert(object.resource.clone()));
+    objects.retain(|object| seen.insert(object.resource.clone()));
     Ok(objects)
+}
+
+fn written_objects(call: &Call<'_>) -> Result<Vec<Object>, Problem> {
+    Ok(named_objects(call)?.into_iter().filter(|object| has_content(&object.key)).collect())
 }
 
 fn deletes(call: &Call<'_>) -> bool {
@@ -482,6 +488,10 @@ impl Model for S3 {
 
     fn deletes_many(&self, call: &Call<'_>) -> bool {
         call.facts.has(Fact::DeletedKey)
+    }
+
+    fn undoable(&self) -> Option<&'static dyn crate::check::record::Undoable> {
+        Some(&Self)
     }
 
     fn read_command(&self, call: &Call<'_>, resource: &ResourceId) -> Option<Vec<String>> {

@@ -1,0 +1,238 @@
+//! `ringfence run undo`: has a gateway plan or apply the undo of a run, and shows its progress.
+use super::{exec::args::gateway_url, own_run, run_changes};
+use crate::shared::{
+    connection::ConnectionArgs,
+    failure::Failure,
+    output::{self, escape},
+    progress,
+    show::Output,
+    signals,
+};
+use clap::Args;
+use futures_util::StreamExt;
+use indicatif::ProgressBar;
+use ringfence_client::{Client, Error};
+use ringfence_exec::Gateway;
+use ringfence_protocol::{
+    ApprovalId, OperationId, Reason, ResourceId, Role, RunId, Scope,
+    api::{ApproveOperation, Run, UndoItem, UndoVerdict},
+    gateway::{UndoEvent, UndoOutcome, UndoRequest},
+};
+use serde::Serialize;
+use serde_json::json;
+use std::{collections::BTreeSet, process::ExitCode};
+
+/// Put back what an ended run has changed, without erasing later work.
+///
+/// Prints the plan, and changes nothing without --apply. With it, the exit code is 0 only if everything is back.
+/// With `--output json`, each line is one event.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  ringfence run undo RUN
+  ringfence run undo RUN --apply --scope 'files/reports/**'")]
+pub(crate) struct UndoArgs {
+    /// ID of the run to undo.
+    run: RunId,
+    /// Execute the plan. If the cluster directory or profile has an approver's token, this also approves it.
+    #[arg(long)]
+    apply: bool,
+    /// Resource, or subtree that ends in `/**`, to which the undo is limited; may be repeated. Default: all.
+    #[arg(long, value_parser = crate::shared::input::flags::explained::<Scope>)]
+    scope: Vec<Scope>,
+    /// URL of the gateway. Default: the content of gateway.url in the cluster directory or profile.
+    #[arg(long, value_name = "URL", env = "RINGFENCE_GATEWAY_URL")]
+    gateway: Option<String>,
+}
+
+struct Undo<'a> {
+    args: UndoArgs,
+    target: &'a ConnectionArgs,
+    how: Output,
+    bar: ProgressBar,
+    /// The resources that the journal shows as written, until the plan lists them.
+    unlisted: BTreeSet<ResourceId>,
+    /// The objects of which a part stays lost.
+    incomplete: BTreeSet<ResourceId>,
+    /// The write that has asked for approval, until it has ended.
+    held: Option<OperationId>,
+    objects: u64,
+    writes: u64,
+    back: u64,
+}
+
+pub(super) async fn run(
+    mut args: UndoArgs,
+    target: &ConnectionArgs,
+    how: Output,
+) -> Result<ExitCode, Failure> {
+    let client = target.client(Role::Orchestrator)?;
+    let url = gateway_url(args.gateway.take(), target)?.ok_or_else(|| {
+        Failure::Usage(
+            "no gateway specified, and an undo goes through it; set --gateway or RINGFENCE_GATEWAY_URL"
+                .into(),
+        )
+    })?;
+    let bar = progress::steps("reading the journal", 0);
+    let mut unlisted = run_changes::written_resources(target, args.run).await?;
+    unlisted
+        .retain(|resource| args.scope.is_empty() || args.scope.iter().any(|scope| scope.covers(resource)));
+    bar.set_length(unlisted.len() as u64);
+    bar.set_message("planning");
+
+    let mut signals = signals::listen()?;
+    let name = format!("{} {}", if args.apply { "undo" } else { "plan to undo" }, args.run);
+    let own = own_run::create(&client, Reason::shortened(&name), &[], None).await?;
+    let mut undo = Undo {
+        args,
+        target,
+        how,
+        bar,
+        unlisted,
+        incomplete: BTreeSet::new(),
+        held: None,
+        objects: 0,
+        writes: 0,
+        back: 0,
+    };
+    let result = tokio::select! {
+        result = undo.follow(&url, &own, &client) => result,
+        signal = signals.next() => Ok(signals::signal_exit_code(signal)),
+        never = own_run::keep(&client, Some(&own), false) => match never {},
+    };
+    if let Some(operation) = undo.held {
+        client.api().cancel_operation(operation).await.ok();
+    }
+    own_run::end(&client, &own).await;
+    result
+}
+
+fn describe(item: &UndoItem) -> String {
+    let reason = item.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    let mut lines = vec![format!("{} {}{reason}", item.verdict.label(), item.resource)];
+    lines.extend(item.lost.as_ref().map(|lost| format!("  not restored: {lost}")));
+    lines.extend(item.command.as_ref().map(|command| format!("  instead, run: {command}")));
+    lines.extend(item.diff.iter().map(|line| format!("  {line}")));
+    Vec::from_iter(lines.iter().map(|line| escape(line))).join("\n")
+}
+
+impl Undo<'_> {
+    fn print(&self, event: &impl Serialize, text: &str) -> Result<(), Failure> {
+        let line = if matches!(self.how, Output::Json) { &json!(event).to_string() } else { text };
+        progress::suspend(|| output::line(line))
+            .map_err(|error| Failure::local("failed to print, so the undo has stopped", error))
+    }
+
+    async fn follow(&mut self, url: &str, own: &Run, client: &Client) -> Result<ExitCode, Failure> {
+        let gateway =
+            Gateway::new(url, own.token.as_deref().unwrap_or_default(), self.target.ca_path().as_deref())?;
+        let request =
+            UndoRequest { run: self.args.run, scopes: self.args.scope.clone(), apply: self.args.apply };
+        let mut events = gateway.undo(&request).await?;
+        while let Some(event) = events.next().await {
+            match event {
+                UndoEvent::Planned(item) => self.list(*item)?,
+                UndoEvent::PlanEnded => self.end_plan()?,
+                UndoEvent::Approval { approval, operation } => {
+                    self.held = Some(operation);
+                    self.ask_for_approval(&event, approval, client).await?;
+                }
+                UndoEvent::Applied { ref resource, outcome, ref reason } => {
+                    let (label, is_back) = match outcome {
+                        UndoOutcome::Restored => ("restored", true),
+                        UndoOutcome::Deleted => ("deleted", true),
+                        UndoOutcome::AsBefore => ("already as before", true),
+                        UndoOutcome::Skipped => ("skipped", false),
+                        UndoOutcome::Failed => ("failed", false),
+                    };
+                    self.back += u64::from(is_back && !self.incomplete.contains(resource));
+                    self.bar.inc(1);
+                    let reason =
+                        reason.as_ref().map(|reason| format!(": {}", escape(reason))).unwrap_or_default();
+                    self.print(&event, &format!("{label} {resource}{reason}"))?;
+                }
+                UndoEvent::Waiting if self.bar.is_hidden() && self.held.is_none() => {
+                    output::note("note: still waiting for an upstream, or for an earlier write to settle");
+                }
+                UndoEvent::Waiting => {}
+                UndoEvent::Ended { problem } => {
+                    self.held = None;
+                    return problem.map_or_else(
+                        || self.summarize(own.id),
+                        |problem| Err(Error::Refused { problem, unanswered: None }.into()),
+                    );
+                }
+            }
+        }
+        Err(Failure::NoGateway(
+            "the connection to the gateway was lost; repeat the command, which undoes nothing twice".into(),
+        ))
+    }
+
+    fn list(&mut self, item: UndoItem) -> Result<(), Failure> {
+        self.unlisted.remove(item.collection.as_ref().unwrap_or(&item.resource));
+        self.unlisted.remove(&item.resource);
+        self.incomplete.extend(item.lost.as_ref().map(|_| item.resource.clone()));
+        self.objects += 1;
+        self.writes += u64::from(item.verdict.writes());
+        self.back += u64::from(item.verdict == UndoVerdict::AsBefore && item.lost.is_none());
+        self.bar.inc(1);
+        let text = describe(&item);
+        self.print(&UndoEvent::Planned(Box::new(item)), &text)
+    }
+
+    fn end_plan(&mut self) -> Result<(), Failure> {
+        while let Some(resource) = self.unlisted.pop_first() {
+            let mut item = UndoItem::new(resource, UndoVerdict::Irreversible);
+            item.reason = Some("only the journal has a record of this write".into());
+            self.list(item)?;
+        }
+        self.bar.set_message("undoing");
+        self.bar.set_length(self.writes);
+        self.bar.set_position(0);
+        Ok(())
+    }
+
+    async fn ask_for_approval(
+        &self,
+        event: &UndoEvent,
+        approval: ApprovalId,
+        client: &Client,
+    ) -> Result<(), Failure> {
+        let fingerprint = client.approval(approval).await?.body.fingerprint;
+        let token =
+            self.target.stored_token(Role::Approver).ok().flatten().filter(|_| self.target.role.is_none());
+        if let Some((approver, fingerprint)) =
+            token.and_then(|token| client.with_token(token.trim()).ok()).zip(fingerprint)
+        {
+            match approver.approve(approval, &ApproveOperation { fingerprint, valid_for_ms: None }).await {
+                Ok(_) => return self.print(event, &format!("approved the plan ({approval})")),
+                Err(error) => {
+                    output::note(&format!("note: your approver's token cannot approve the plan: {error}"));
+                }
+            }
+        }
+        self.print(event, &format!("waiting for approval of the plan; an approver can see it with `ringfence approval show {approval}`"))
+    }
+
+    fn summarize(&self, own: RunId) -> Result<ExitCode, Failure> {
+        let Self { objects, writes, back, args: UndoArgs { run, apply, scope, .. }, .. } = self;
+        // A misspelled scope must not look like a finished undo.
+        if *objects == 0 && !scope.is_empty() {
+            return Err(Failure::Local(format!(
+                "{run} wrote nothing in that scope; end it with `/**` for a subtree, or leave out --scope to see the objects"
+            )));
+        }
+        let text = match (apply, writes) {
+            _ if *objects == 0 => format!("{run} has no recorded writes."),
+            (true, 0) => format!("{back} of {objects} back as before. Nothing was written."),
+            (true, _) => format!("{back} of {objects} back as before. This undo is {own}."),
+            (false, 0) => format!("{back} of {objects} as before, and nothing to write."),
+            (false, _) => format!("Nothing was changed. Add --apply to undo {writes} of {objects}."),
+        };
+        self.print(
+            &json!({"event": "summary", "run": run, "undo_run": own, "objects": objects, "back": back}),
+            &text,
+        )?;
+        Ok(if !apply || back == objects { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+}

@@ -1,0 +1,66 @@
+//! The cluster's part of an undo: one approval for a whole plan, and the rules for a write before its claim.
+pub(crate) mod history;
+
+use crate::{
+    approval::GrantedApproval,
+    limits,
+    outcome::Refusal,
+    state::{ApplyContext, State, operation_tables::Decision},
+};
+use alloc::vec::Vec;
+use ringfence_protocol::{
+    RunId, Tenant,
+    api::{CreateOperation, Operation},
+    gateway::WriteReach,
+};
+
+impl State {
+    /// Whether a gateway write needs approval, at least once its run's budgets are spent.
+    ///
+    /// # Errors
+    /// The policy error with which the write would be rejected.
+    pub fn may_need_approval(
+        &self,
+        tenant: &Tenant,
+        request: &CreateOperation,
+        reach: &WriteReach,
+    ) -> Result<bool, Refusal> {
+        Ok(!self.requirements_for(tenant, request, Some(reach))?.needs_no_approval())
+    }
+
+    /// Extends the approval of a write to its plan. The gateway has shown the whole plan as that write's view.
+    pub(crate) fn approve_undo(&mut self, operation: &Operation, decision: &Decision) {
+        if let Some(plan) = self.calls.get(operation.id).and_then(|call| call.undo_plan)
+            && let Some(run) = operation.run.filter(|run| self.is_active_in(&operation.tenant, *run))
+        {
+            self.approved_undos.insert(run, (plan, decision.clone()));
+        }
+    }
+
+    pub(super) fn undo_decision(&self, (tenant, run): (&Tenant, RunId), plan: u64) -> Option<&Decision> {
+        let (approved, decision) = self.approved_undos.get(&run)?;
+        (*approved == plan && self.has_valid_token(tenant, &decision.by)).then_some(decision)
+    }
+
+    /// Returns the approval that a write has through its plan.
+    pub(crate) fn undo_approval(
+        &self,
+        operation: &Operation,
+        apply: &ApplyContext,
+    ) -> Option<GrantedApproval> {
+        let plan = self.calls.get(operation.id)?.undo_plan?;
+        Some(GrantedApproval {
+            decision: self.undo_decision((&operation.tenant, operation.run?), plan)?.clone(),
+            until_ms: self.log_ms.saturating_add(limits::PENDING_APPROVAL_MS),
+            expires_at: apply.wall.plus_ms(limits::PENDING_APPROVAL_MS),
+        })
+    }
+
+    pub(super) fn void_undo_approvals(&mut self, tenant: &Tenant) {
+        let runs =
+            self.approved_undos.iter().map(|(run, _)| *run).filter(|run| self.is_active_in(tenant, *run));
+        for run in Vec::from_iter(runs) {
+            self.approved_undos.remove(&run);
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! The undo of S3 writes. The earlier state is a version that the store keeps, or else a copy.
+use super::{COPY_SOURCE, S3, deletes, etag_in_result, named_objects, names_version, settings::setting};
+use crate::{
+    check::{
+        Reader, digest, etag,
+        preview::Content,
+        reader::is_missing,
+        record::{
+            ChangeData, Locator, MAX_COPY_BYTES, Reverting, Snapshot, States, Undoable, by_action,
+            header_map, listed_headers,
+        },
+    },
+    protocols::s3::facts::{Fact, check_xml_depth},
+    request::Call,
+    response::Buffered,
+    syntax::encoding::encode,
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use http::{HeaderMap, Method, StatusCode};
+use ringfence_protocol::{Problem, gateway::RecordedChange};
+
+/// The headers that a store returns with an object, and takes with an upload.
+const METADATA: &str = "cache-control content-disposition content-encoding content-language content-type expires x-amz-meta-* \
+    x-amz-server-side-encryption x-amz-server-side-encryption-aws-kms-key-id x-amz-server-side-encryption-bucket-key-enabled \
+    x-amz-storage-class x-amz-website-redirect-location";
+/// A customer's encryption key is not among them, so such an object is never read.
+const ACCESS: &str = "x-amz-expected-bucket-owner x-amz-request-payer";
+/// The version of an object that was stored without versioning.
+const UNVERSIONED: &str = "null";
+
+fn version_of(response: &Buffered) -> Option<String> {
+    Some(response.header("x-amz-version-id")).filter(|id| !["", UNVERSIONED].contains(id)).map(str::to_owned)
+}
+
+/// Identifies a state by its version, or else by the user's metadata, unless a store might return that in another spelling.
+fn revision_of(version: Option<&str>, headers: Option<&HeaderMap>) -> Option<u64> {
+    version.map(digest).or_else(|| {
+        let metadata = format!("{:?}", listed_headers("x-amz-meta-*", headers?));
+        (metadata.is_ascii() && !metadata.contains(['_', '%', '?'])).then(|| digest(&metadata))
+    })
+}
+
+async fn download(reader: Reader<'_>, object: &Locator, target: &str) -> Result<Option<Snapshot>, Problem> {
+    let (response, content) = reader.download(target, header_map(&object.headers), MAX_COPY_BYTES).await?;
+    if response.status != StatusCode::OK {
+        return Ok(is_missing(response.status).then(Snapshot::default));
+    }
+    Ok(etag::tag_of(&response).map(|tag| Snapshot {
+        content,
+        headers: listed_headers(METADATA, &response.headers),
+        version: version_of(&response),
+        revision: revision_of(version_of(&response).as_deref(), Some(&response.headers)),
+        pin: Some(tag.to_owned()),
+        modified_s: etag::seconds(&response.headers, "last-modified"),
+        has_other_parts: !matches!(response.header("x-amz-tagging-count"), "" | "0"),
+        ..Snapshot::identified_by(tag.trim_matches('"'))
+    }))
+}
+
+/// Whether the result of a batch delete has an error for a key.
+fn has_failed(result: &str, key: &str) -> Option<bool> {
+    if !result.contains("<Error>") {
+        return Some(false);
+    }
+    check_xml_depth(result).ok()?;
+    let document = roxmltree::Document::parse(result).ok()?;
+    let errors = document.descendants().filter(|node| node.tag_name().name() == "Error");
+    Some(
+        errors
+            .flat_map(|error| error.children())
+            .any(|it| it.tag_name().name() == "Key" && it.text() == Some(key)),
+    )
+}
+
+#[async_trait]
+impl Undoable for S3 {
+    fn objects(&self, call: &Call<'_>) -> Option<Vec<Locator>> {
+        // A deleted version is gone for good.
+        if setting(call).is_some() || (deletes(call) && names_version(call)) {
+            return None;
+        }
+
+        let located = named_objects(call).ok()?.into_iter().map(|object| {
+            let resource = if call.facts.has(Fact::DeletedKey) {
+                call.resource_with("deleted_key", &object.key)
+            } else {
+                call.resource()
+            };
+            Some(Locator {
+                resource: resource.ok()?,
+                target: object.path,
+                headers: listed_headers(ACCESS, &call.headers),
+                name: object.key,
+            })
+        });
+        located.collect()
+    }
+
+    async fn read(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem> {
+        download(reader, object, &object.target).await
+    }
+
+    async fn state_after(
+        &self,
+        reader: Reader<'_>,
+        data: &mut ChangeData,
+        response: &Buffered,
+    ) -> Option<Snapshot> {
+        let (call, version) = (reader.call(), version_of(response));
+        let body = response.decompressed()?;
+        let body = String::from_utf8_lossy(&body);
+
+        // The object is older than the bucket's versioning, which has now kept it.
+        if version.is_some() && !data.before.is_missing() && data.before.content.is_none() {
+            data.before.version.get_or_insert_with(|| UNVERSIONED.into());
+        }
+        if deletes(call) {
+            return Some(if has_failed(&body, &data.object.name)? {
+                data.before.clone()
+            } else {
+                Snapshot::default()
+            });
+        }
+
+        let is_upload = call.method == Method::PUT && !call.headers.contains_key(COPY_SOURCE);
+        let tag = etag_in_result(&body).or_else(|| etag::tag_of(response).map(str::to_owned))?;
+        Some(Snapshot {
+            content: (is_upload && version.is_none())
+                .then(|| Content::of_request(reader))
+                .and_then(Content::into_bytes),
+            revision: revision_of(version.as_deref(), is_upload.then_some(&call.headers)),
+            version,
+            modified_s: etag::seconds(&response.headers, "date"),
+            sets_other_parts: !is_upload
+                || !listed_headers("x-amz-acl x-amz-grant-* x-amz-tagging", &call.headers).is_empty(),
+            has_other_parts: !is_upload || call.headers.contains_key("x-amz-tagging"),
+            ..Snapshot::identified_by(tag.trim_matches('"'))
+        })
+    }
+
+    fn describe(&self, _call: &Call<'_>, data: &ChangeData, change: &mut RecordedChange) {
+        change.if_missing = by_action("put");
+        change.if_present = by_action(if data.before.is_missing() { "delete" } else { "put" });
+        // An `ETag` does not cover the metadata.
+        change.is_inexact = true;
+        change.lost =
+            (data.before.has_other_parts && data.before.version.is_none()).then(|| "its tags".into());
+    }
+
+    /// A later write of equal content shows only in the version, the metadata or the time.
+    fn goal(&self, states: &States) -> Option<Snapshot> {
+        let (expected, current) = (states.expected.as_ref()?, &states.current);
+        let times = expected.modified_s.zip(current.modified_s).filter(|_| expected.version.is_none());
+        let is_rewritten = expected.revision.zip(current.revision).is_some_and(|(left, found)| left != found)
+            || times.is_some_and(|(written, modified)| modified > written + 1);
+        let has_new_tags = current.has_other_parts && !expected.has_other_parts;
+        (states.is_as_expected() && !is_rewritten && !has_new_tags).then(|| states.before.clone())
+    }
+
+    async fn revert(
+        &self,
+        reader: Reader<'_>,
+        states: &States,
+        goal: &mut Snapshot,
+    ) -> Result<Result<Reverting, String>, Problem> {
+        let mut write = Reverting::whole(states, goal);
+        let Some(version) = &goal.version else { return Ok(Ok(write)) };
+
+        let source = format!("{}?versionId={}", states.object.target.replace('+', "%2B"), encode(version));
+        let Some(kept) =
+            download(reader, &states.object, &source).await?.filter(|it| it.validators == goal.validators)
+        else {
+            return Ok(Err(format!(
+                "the store no longer has its version {version}, or the gateway may not read it"
+            )));
+        };
+        goal.content = kept.content;
+
+        // A copy takes the metadata and the tags from its source, but not the encryption or the storage class.
+        write.headers.retain(|name, _| name.starts_with("x-amz-") && !name.starts_with("x-amz-meta-"));
+        write.headers.insert(COPY_SOURCE.into(), source);
+        Ok(Ok(Reverting { body: Bytes::new(), ..write }))
+    }
+}

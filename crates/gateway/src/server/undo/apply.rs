@@ -1,0 +1,200 @@
+//! The write of one object of an undo, as an ordinary write in transparent mode.
+use super::{
+    Planned, Undo,
+    plan::{Step, impossible},
+};
+use crate::{
+    cluster::rejection,
+    response,
+    write::{Session, Write},
+};
+use axum::response::Response;
+use futures_util::TryStreamExt;
+use http::StatusCode;
+use ringfence_protocol::{
+    ErrorCode, OperationId, OperationState, Problem,
+    api::{UndoItem, UndoVerdict},
+    gateway::{DETAILS, ObjectHistory, RequestView, ReviewDepth, UndoEvent, UndoOutcome},
+};
+use serde_json::json;
+use std::sync::Arc;
+
+/// A condition also fails after a change that does not matter, such as that of a status.
+const MAX_WRITES: u32 = 4;
+const CHANGED: &str = "it changed after the plan";
+const MAX_QUOTED_BYTES: usize = 64 << 10;
+
+fn has_state(response: &Response, state: OperationState) -> bool {
+    response.headers().get("ringfence-state").is_some_and(|value| value == state.as_str())
+}
+
+/// Explains a write that has not succeeded.
+async fn failure_of(response: Response) -> String {
+    if let Some(problem) = response.extensions().get::<Problem>() {
+        return problem.detail.clone();
+    }
+    let doubt = if has_state(&response, OperationState::Unknown) { "the outcome is unknown; " } else { "" };
+    let status = response.status().as_u16();
+    let body = axum::body::to_bytes(response.into_body(), MAX_QUOTED_BYTES).await.unwrap_or_default();
+    format!(
+        "{doubt}the upstream responded with {status}: {:.400}",
+        String::from_utf8_lossy(&body).replace(char::is_control, " ")
+    )
+}
+
+impl Undo<'_> {
+    /// Returns the outcome, and its reason unless the object is back.
+    pub(super) async fn apply(
+        &self,
+        history: &ObjectHistory,
+        planned: &Planned,
+        plan: &RequestView,
+    ) -> Result<(UndoOutcome, Option<String>), Problem> {
+        let mut gate = None;
+        if planned.may_need_approval {
+            gate = Some(self.is_approved.lock().await).filter(|is_approved| !**is_approved);
+        }
+
+        // After a failure, the object shows whether it has changed, or whether the write has landed after all.
+        let (mut rejected, mut writes) = (None::<Response>, 0);
+        loop {
+            self.check_running()?;
+            let mut item = history.item.clone();
+            let step = self.step(history.records.as_deref(), &mut item).await?;
+            let Some(step) = step.filter(|step| step.current.digest() == planned.state) else {
+                return Ok(match item.verdict {
+                    UndoVerdict::AsBefore => (UndoOutcome::AsBefore, None),
+                    UndoVerdict::Irreversible => (UndoOutcome::Skipped, item.reason),
+                    UndoVerdict::Changed | UndoVerdict::Restore | UndoVerdict::Delete => {
+                        (UndoOutcome::Skipped, Some(CHANGED.into()))
+                    }
+                });
+            };
+            let may_pass = |response: &Response| {
+                response.status() == StatusCode::CONFLICT && has_state(response, OperationState::Failed)
+            };
+            if let Some(response) =
+                rejected.take().filter(|response| writes == MAX_WRITES || !may_pass(response))
+            {
+                return Ok((UndoOutcome::Failed, Some(failure_of(response).await)));
+            }
+
+            let (response, is_approved) = self.write(&step, &item, gate.is_some().then_some(plan)).await?;
+            if let Some(mut gate) = gate.take_if(|_| is_approved) {
+                *gate = true;
+            }
+            let Some(response) = response else { return Ok((UndoOutcome::Skipped, Some(CHANGED.into()))) };
+            if has_state(&response, OperationState::Succeeded) {
+                return Ok((
+                    if item.verdict == UndoVerdict::Delete {
+                        UndoOutcome::Deleted
+                    } else {
+                        UndoOutcome::Restored
+                    },
+                    None,
+                ));
+            }
+            (rejected, writes) = (Some(response), writes + 1);
+        }
+    }
+
+    /// Only a write that shows the `plan` waits for approval. Also returns whether it has been approved.
+    /// There is no response if another run wrote the object during that wait.
+    async fn write(
+        &self,
+        step: &Step<'_>,
+        item: &UndoItem,
+        plan: Option<&RequestView>,
+    ) -> Result<(Option<Response>, bool), Problem> {
+        let call = &step.call;
+        let (mut claim, _) = self.claim(call, item, ReviewDepth::Targets).await?;
+        let summary = format!("Undo {}: {} {}", self.request.run, item.verdict.label(), item.resource);
+        let mut command = claim.command.value();
+        command[DETAILS]["view"] = plan.map_or_else(|| json!({"summary": summary}), |plan| json!(plan));
+        claim.command = (&command).into();
+
+        let mut is_approved = false;
+        loop {
+            let session = Session::new(
+                call,
+                Some(&claim.key),
+                self.stop.clone(),
+                Arc::clone(&self.shared.deliveries),
+                true,
+            )
+            .await?;
+            let session = session.for_undo(call, claim.clone(), step.current.digest(), step.pin.clone());
+            let session = session
+                .ok_or_else(|| impossible("its routes have changed, so the write cannot be checked"))?;
+            let write = Write {
+                context: self.reader(call)?.context,
+                backend: &self.active.backends[call.name],
+                session: Some(&session),
+            };
+            let response =
+                Box::pin(write.run_transparent(&session)).await.unwrap_or_else(|it| response::problem(&it));
+            let Some(operation) = session.open_operation() else { return Ok((Some(response), is_approved)) };
+
+            let mut is_overtaken = false;
+            if response
+                .extensions()
+                .get::<Problem>()
+                .is_some_and(|problem| problem.error == ErrorCode::ApprovalPending)
+            {
+                let decision = match plan {
+                    Some(_) => self.await_approval(operation).await,
+                    None => Err(impossible(
+                        "the rules or the approval have changed since the plan; repeat the undo",
+                    )),
+                };
+                is_approved = decision.map_err(|problem| self.fail(problem)).is_ok();
+                if is_approved && self.is_still_planned(item).await? {
+                    continue;
+                }
+                is_overtaken = is_approved;
+            }
+
+            // No client has the key, so a write that has not started would stay queued.
+            if let Ok(client) = self.cluster.client.with_token(self.cluster.credential)
+                && !has_state(&response, OperationState::Unknown)
+            {
+                client.api().cancel_operation(operation).await.ok();
+            }
+            return Ok(((!is_overtaken).then_some(response), is_approved));
+        }
+    }
+
+    /// A write of equal content shows only in the cluster's records.
+    async fn is_still_planned(&self, item: &UndoItem) -> Result<bool, Problem> {
+        let history = std::pin::pin!(self.histories(vec![item.resource.scope()])).try_next().await?;
+        Ok(history.is_some_and(|history| history.item.reason.is_none()))
+    }
+
+    async fn await_approval(&self, operation: OperationId) -> Result<(), Problem> {
+        let client = self
+            .cluster
+            .client
+            .with_token(self.cluster.credential)
+            .map_err(|error| impossible(error.to_string()))?;
+        let mut announced = None;
+        loop {
+            self.check_running()?;
+            let found = client.api().operation(operation).await.map_err(|error| rejection(&error))?.body;
+            if found.state == OperationState::Queued {
+                return Ok(());
+            }
+            let Some(approval) = found.approval.filter(|_| found.state == OperationState::AwaitingApproval)
+            else {
+                let why = found.detail.as_ref().map_or("it was canceled", |detail| detail.as_str());
+                return Err(Problem::new(
+                    ErrorCode::ApprovalDenied,
+                    format!("the undo was not approved: {why}"),
+                ));
+            };
+            if announced.replace(approval) != Some(approval) {
+                self.emit(UndoEvent::Approval { approval, operation }).await;
+            }
+            self.stop.run_until_cancelled(self.cluster.decision(Some(operation))).await;
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! The search for the objects of a run, and for every write of each, in memory and in the archive.
+use crate::http::{
+    extract::{
+        call::{Call, Consistency},
+        query::PageRequest,
+    },
+    handlers::archive,
+    response::ApiError,
+};
+use ringfence_core::{ObjectWrite, OperationFilter, Subject, object_history};
+use ringfence_protocol::{
+    OperationId, OperationState, ResourceId, RunId, Scope,
+    api::{LaterWriter, ObjectEffect, Operation, Page, UndoItem, UndoVerdict},
+    gateway::{ADMISSION_PREFIX, MARKER, ObjectHistory, OperationKind},
+};
+use std::{collections::BTreeSet, str::FromStr};
+
+/// Number of operations that are loaded at a time, and of objects that one page examines.
+const BATCH: usize = 48;
+/// Limits on the history of one object.
+const MAX_OPERATIONS: usize = 10_000;
+const MAX_RECORDED_BYTES: usize = 64 << 20;
+
+/// An operation of the run, and the number of its objects that earlier pages have examined.
+#[derive(Clone, Copy)]
+pub(super) struct Cursor(OperationId, usize);
+
+impl FromStr for Cursor {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parsed =
+            text.split_once('.').and_then(|(id, done)| Some(Self(id.parse().ok()?, done.parse().ok()?)));
+        parsed.ok_or("invalid cursor; use the `next_cursor` of the previous page")
+    }
+}
+
+const fn preceding(id: OperationId) -> OperationId {
+    OperationId::from_bits(id.bits().saturating_sub(1))
+}
+
+fn executor_of(operation: &Operation) -> Option<RunId> {
+    operation.executor.map(|executor| executor.run).or(operation.run)
+}
+
+/// Whether a process, an SSH command or an MCP tool ran and then failed. It may have done part of its work.
+fn may_be_partial(operation: &Operation) -> bool {
+    let has_run = |stored: serde_json::Value| {
+        stored["headers"]["mcp-member"] == "result"
+            || stored["text"].as_str().is_some_and(|text| text.contains("\"exit_status\""))
+    };
+    let stored = || Some(operation.result.as_ref()?.body.as_ref()?.value());
+    operation.state == OperationState::Failed
+        && (operation.kind() == OperationKind::Exec || stored().is_some_and(has_run))
+}
+
+/// Returns the objects that an operation has written, or may have.
+fn objects_of(operation: &Operation) -> Vec<&ResourceId> {
+    let has_run = matches!(
+        operation.state,
+        OperationState::Succeeded | OperationState::Running | OperationState::Unknown
+    );
+    if !(has_run || may_be_partial(operation)) || operation.resource.as_str().starts_with(ADMISSION_PREFIX) {
+        return Vec::new();
+    }
+    operation
+        .generated_resource()
+        .map_or_else(|| BTreeSet::from_iter(operation.resources()).into_iter().collect(), |it| vec![it])
+}
+
+/// Returns the effect that an HTTP request or its status states.
+fn stated_effect(operation: &Operation) -> Option<ObjectEffect> {
+    if operation.result.as_ref()?.status == Some(201) {
+        return Some(ObjectEffect::Created);
+    }
+    let command = operation.command.as_ref()?.value();
+    let request = command[MARKER]["request"].as_str()?;
+    let deletes =
+        operation.action.as_str() == "delete" || (request.starts_with("DELETE ") && !request.contains('?'));
+    deletes.then_some(ObjectEffect::Deleted)
+}
+
+pub(super) struct Search<'a> {
+    call: &'a Call,
+    subject: &'a Subject,
+    run: RunId,
+    /// No earlier operation is examined. If one was held and took effect later, it counts as an outside change.
+    since: OperationId,
+    /// Whether the run began so long ago that its first writes may have been forgotten.
+    is_past_retention: bool,
+}
+
+impl<'a> Search<'a> {
+    /// The caller must have made a linearizable read.
+    pub(super) async fn new(call: &'a Call, subject: &'a Subject, run: RunId) -> Result<Self, ApiError> {
+        // IDs begin with their time.
+        let (tenant, began_ms) = (call.tenant().await?, u64::try_from(run.bits() >> 80).unwrap_or_default());
+        let read = call.read(Consistency::Stale, |state, _, now| {
+            Ok(state.retention_of(&tenant).until_ms(began_ms) < now.wall.unix_ms())
+        });
+        let (is_past_retention, _) = read.await?;
+        let mut search =
+            Self { call, subject, run, since: OperationId::from_bits(run.bits()), is_past_retention };
+        match search.operations(search.of_run(), None, 1).await?.first() {
+            Some(first) => search.since = search.since.min(preceding(first.id)),
+            // Operations are retained for longer than their runs.
+            None => {
+                drop(call.read(Consistency::Stale, |state, _, now| state.read_run(subject, run, now)).await?);
+            }
+        }
+        Ok(search)
+    }
+
+    fn of_run(&self) -> OperationFilter {
+        OperationFilter { run: Some(self.run), ..OperationFilter::default() }
+    }
+
+    async fn operations(
+        &self,
+        filter: OperationFilter,
+        after: Option<OperationId>,
+        count: usize,
+    ) -> Result<Vec<Operation>, ApiError> {
+        let read = self.call.read(Consistency::Stale, |state, _, _| {
+            state.read_operations(self.subject, &filter, after, count)
+        });
+        let (listed, _) = read.await?;
+        // A page fetches one more than its limit.
+        archive::merge_unredacted(self.call, listed, filter, &PageRequest { after, limit: count - 1 }).await
+    }
+
+    /// Lists each object once, at the run's first operation on it.
+    pub(super) async fn page(
+        &self,
+        cursor: Option<Cursor>,
+        scopes: &[Scope],
+    ) -> Result<Page<ObjectHistory>, ApiError> {
+        let operations =
+            self.operations(self.of_run(), cursor.map(|cursor| preceding(cursor.0)), BATCH + 1).await?;
+        let is_wanted = |resource: &ResourceId| {
+            (scopes.is_empty() || scopes.iter().any(|scope| scope.covers(resource)))
+                && self
+                    .call
+                    .app
+                    .consensus
+                    .read(|state, _| state.check_allowed(self.subject, resource, &[]).is_ok())
+        };
+
+        let (mut items, mut examined) = (Vec::new(), BTreeSet::new());
+        for operation in operations.iter().take(BATCH).filter(|it| executor_of(it) == Some(self.run)) {
+            let done = cursor.filter(|cursor| cursor.0 == operation.id).map_or(0, |cursor| cursor.1);
+            for (position, resource) in objects_of(operation).into_iter().enumerate().skip(done) {
+                if examined.len() == BATCH {
+                    return Ok(Page { items, next_cursor: Some(format!("{}.{position}", operation.id)) });
+                }
+                if is_wanted(resource) && examined.insert(resource) {
+                    if let Some(mut history) = self.history(resource, operation.id).await? {
+                        history.item.collection =
+                            operation.generated_resource().map(|_| operation.resource.clone());
+                        if self.is_past_retention {
+                            history.item.lost.get_or_insert_with(|| {
+                                "any write of the run that is past the retention of operations".into()
+                            });
+                        }
+                        items.push(history);
+                    }
+                    // This thread also runs Raft.
+                    tokio::task::yield_now().await;
+                }
+            }
+        }
+        Ok(Page { items, next_cursor: operations.get(BATCH).map(|next| format!("{}.0", next.id)) })
+    }
+
+    /// Returns `None` unless `first` is the run's first operation on the object.
+    async fn history(
+        &self,
+        resource: &ResourceId,
+        first: OperationId,
+    ) -> Result<Option<ObjectHistory>, ApiError> {
+        let filter = OperationFilter { resource: Some(resource.clone()), ..OperationFilter::default() };
+        let (mut writes, mut after, mut bytes) = (Vec::new(), self.since, 0);
+        for _ in 0..MAX_OPERATIONS / BATCH {
+            let operations = self.operations(filter.clone(), Some(after), BATCH).await?;
+            for operation in operations.iter().filter(|operation| objects_of(operation).contains(&resource)) {
+                if operation.id < first
+                    && operation.run == Some(self.run)
+                    && executor_of(operation) == operation.run
+                {
+                    return Ok(None);
+                }
+                let write = self.write_of(operation, resource);
+                bytes += write.change.as_ref().map_or(0, |change| change.data.len());
+                writes.push(write);
+            }
+
+            match operations.get(BATCH - 1) {
+                Some(_) if bytes > MAX_RECORDED_BYTES => break,
+                Some(last) => after = last.id,
+                None => {
+                    writes.sort_by_key(|write| write.writer.at);
+                    return Ok(object_history(self.run, resource.clone(), &writes));
+                }
+            }
+        }
+
+        let mut item = UndoItem::new(resource.clone(), UndoVerdict::Irreversible);
+        item.reason = Some("it has been written too often since the run began".to_owned());
+        Ok(Some(ObjectHistory { item, records: None }))
+    }
+
+    fn write_of(&self, operation: &Operation, resource: &ResourceId) -> ObjectWrite {
+        let (consensus, run) = (&self.call.app.consensus, executor_of(operation));
+        let mut records = operation.changes.iter().filter(|change| change.resource == *resource);
+        let only = records.next().filter(|_| records.next().is_none());
+        let is_unknown = matches!(operation.state, OperationState::Running | OperationState::Unknown);
+        ObjectWrite {
+            writer: LaterWriter {
+                run,
+                run_name: consensus.read(|state, _| state.run_name(run?)),
+                operation: operation.id,
+                at: operation.started_at.unwrap_or(operation.created_at),
+            },
+            // Any client can name `undoes` in an operation of its own, whatever that does.
+            undoes: operation.undoes.filter(|_| operation.kind() == OperationKind::Gateway),
+            is_unknown,
+            may_land: is_unknown && !operation.is_settled,
+            effect: stated_effect(operation),
+            change: only.and_then(|change| consensus.journal().change_cipher().decrypt(operation.id, change)),
+        }
+    }
+}
