@@ -35,7 +35,7 @@ pub fn ulid_bits() -> u128 {
 /// Returns `prefix` followed by a new ID in 32 hexadecimal digits.
 #[must_use]
 pub fn hex_id(prefix: &str) -> String {
-    [prefix, &ringfence_audit::hex(&ulid_bits().to_be_bytes())].concat()
+    ringfence_audit::prefixed_hex(prefix, &ulid_bits().to_be_bytes())
 }
 
 /// Returns a random port in `range`, which must not be empty.

@@ -7,6 +7,7 @@ use ringfence_core::Event;
 use ringfence_protocol::{
     OperationState,
     api::{AuditRecord, Stage},
+    problem::EndReason,
 };
 use std::{
     collections::HashMap,
@@ -43,6 +44,10 @@ pub(crate) fn events(term: u64, events: &[Event]) {
 fn count(event: &Event, times: u64) {
     match event {
         Event::Granted { .. } => metrics::counter!("ringfence_leases_granted_total").increment(times),
+        // A literal label makes the key static, so the most frequent case allocates nothing.
+        Event::Ended { reason: EndReason::Released, .. } => {
+            metrics::counter!("ringfence_leases_ended_total", "reason" => "released").increment(times);
+        }
         Event::Ended { reason, .. } => {
             metrics::counter!("ringfence_leases_ended_total", "reason" => reason.as_str()).increment(times);
         }
@@ -66,16 +71,19 @@ fn count(event: &Event, times: u64) {
 /// Counts audit records by event and stage, which distinguishes new writes from replays. Counter handles are
 /// cached to avoid a registry lookup per record.
 #[derive(Default)]
-pub(crate) struct AuditCounters(HashMap<(Stage, String), Counter>);
+pub(crate) struct AuditCounters(HashMap<Stage, HashMap<String, Counter>>);
 
 impl AuditCounters {
     pub(crate) fn count(&mut self, record: &AuditRecord) {
-        let kind = (record.stage, record.event.clone());
+        let of_stage = self.0.entry(record.stage).or_default();
+        if let Some(counter) = of_stage.get(&record.event) {
+            return counter.increment(1);
+        }
         let look_up = || {
             let (event, stage) = (record.event.clone(), record.stage.as_str());
             metrics::counter!("ringfence_audit_stages_total", "event" => event, "stage" => stage)
         };
-        self.0.entry(kind).or_insert_with(look_up).increment(1);
+        of_stage.entry(record.event.clone()).or_insert_with(look_up).increment(1);
     }
 }
 

@@ -211,7 +211,14 @@ fn associated_data(seq: u64, prev: &Hash) -> [u8; 40] {
 /// Encodes bytes as lowercase hexadecimal.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(2 * bytes.len());
+    prefixed_hex("", bytes)
+}
+
+/// Encodes bytes as lowercase hexadecimal after a prefix.
+#[must_use]
+pub fn prefixed_hex(prefix: &str, bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(prefix.len() + 2 * bytes.len());
+    text.push_str(prefix);
     for half in bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]) {
         text.push(char::from(b"0123456789abcdef"[usize::from(half)]));
     }

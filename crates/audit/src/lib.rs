@@ -16,9 +16,11 @@ mod sha256;
 pub mod verify;
 
 pub use chain::{BrokenChain, Chain, Origin};
-pub use encryption::{AuditKey, FieldKey, KeyError, KeyName, RecordCipher, hex};
+pub use encryption::{AuditKey, FieldKey, KeyError, KeyName, RecordCipher, hex, prefixed_hex};
 pub use link::{Body, Link};
 pub use merkle::Hash;
+#[doc(hidden)]
+pub use sha256::hash as sha256;
 pub use verify::{Fault, Trust, Verified, decrypt, verify};
 
 /// The 0.1.0 name of [`BrokenChain`].

@@ -7,7 +7,8 @@ use ring::{digest, hkdf, hmac};
 use std::fmt;
 
 /// Hashes the concatenation of `parts`.
-pub(crate) fn hash(parts: &[&[u8]]) -> Hash {
+#[must_use]
+pub fn hash(parts: &[&[u8]]) -> Hash {
     let mut hasher = Hasher::default();
     for part in parts {
         hasher.update(part);

@@ -97,8 +97,7 @@ impl IdempotencyKey {
     #[cfg(feature = "headers")]
     pub fn from_header(value: &[u8]) -> Result<Self, KeyError> {
         let text = core::str::from_utf8(value).map_err(|_| KeyError::Syntax)?.trim_matches([' ', '\t']);
-        let key = if text.starts_with('"') { quoted(text)? } else { bare(text)? };
-        Self::from_text(&key)
+        if text.starts_with('"') { Self::from_text(&quoted(text)?) } else { Self::from_text(bare(text)?) }
     }
 
     /// Creates a key from unquoted text, as returned by [`Self::as_str`].
@@ -177,9 +176,9 @@ fn quoted(text: &str) -> Result<String, KeyError> {
 }
 
 #[cfg(feature = "headers")]
-fn bare(text: &str) -> Result<String, KeyError> {
+fn bare(text: &str) -> Result<&str, KeyError> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b':' | b'-');
-    if text.bytes().all(allowed) { Ok(text.to_owned()) } else { Err(KeyError::Syntax) }
+    if text.bytes().all(allowed) { Ok(text) } else { Err(KeyError::Syntax) }
 }
 
 impl fmt::Debug for IdempotencyKey {

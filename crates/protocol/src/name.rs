@@ -3,7 +3,7 @@ use crate::text::checked_text;
 use alloc::{format, string::String};
 use arcstr::ArcStr;
 use core::{fmt, str::FromStr};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Error parsing a name, with the rule that was violated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -206,7 +206,9 @@ impl FromStr for Principal {
     fn from_str(text: &str) -> Result<Self, NameError> {
         let (role, name) =
             text.split_once(':').ok_or(NameError("a principal must have the form `role:name`"))?;
-        Ok(Self::new(role.parse()?, &name.parse()?))
+        role.parse::<Role>()?;
+        name.parse::<Name>()?;
+        Ok(Self(text.into()))
     }
 }
 
@@ -230,7 +232,7 @@ impl Serialize for Principal {
 
 impl<'de> Deserialize<'de> for Principal {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
+        crate::text::parsed(deserializer, str::parse)
     }
 }
 

@@ -10,7 +10,8 @@ use ringfence_protocol::{
 /// Returns a record's index keys.
 pub(in crate::audit) fn lookup_keys(record: &AuditRecord, cipher: &RecordCipher) -> Vec<u64> {
     let Some(tenant) = &record.tenant else { return Vec::new() };
-    let mut keys = vec![by_tenant(cipher, tenant)];
+    let mut keys = Vec::with_capacity(4);
+    keys.push(by_tenant(cipher, tenant));
     keys.extend(record.run.map(|run| by_run(cipher, tenant, run)));
     keys.extend(record.scopes().iter().map(|scope| by_scope(cipher, tenant, scope.as_str())));
     keys.extend(record.operation.map(|operation| by_operation(cipher, tenant, operation)));

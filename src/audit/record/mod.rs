@@ -6,7 +6,7 @@ mod assignment;
 mod gateway;
 pub(super) mod keys;
 
-use ringfence_audit::{RecordCipher, hex};
+use ringfence_audit::{RecordCipher, prefixed_hex};
 use ringfence_core::{
     Actor, ClientRequest, Command, Denial, Event, GrantedLease, Identity, OperationReply, OperationRequest,
     Recovery, Refusal, Reply, Request, RequestKey, RequestKind, RetentionClasses, SessionRequest, Success,
@@ -237,10 +237,9 @@ pub(super) fn records(
             (_, Event::Granted { .. }) if step.is_some() => None,
             _ => records.first_mut().filter(|record| covers_event(record, event)),
         };
-        let caused = event_record(at, event);
         match own {
-            Some(own) => merge_event(own, caused),
-            None => records.push(caused),
+            Some(own) => merge_event(own, event),
+            None => records.push(event_record(at, event)),
         }
     }
     creation.iter_mut().chain(&mut records).for_each(|record| classify(record, &classes));
@@ -278,7 +277,7 @@ fn client_records(
     if let Some(RequestKey { key, fingerprint }) = client.key {
         record.key_hash = Some(cipher.key_hash(record.tenant.as_ref(), &key));
         // Keep an operation's own fingerprint, which is the one that the approver saw.
-        record.fingerprint.get_or_insert_with(|| format!("sha256:{}", hex(&fingerprint)));
+        record.fingerprint.get_or_insert_with(|| prefixed_hex("sha256:", &fingerprint));
     }
     let receipt = receipt.map(|receipt| AuditRecord {
         tenant: record.tenant.clone(),
@@ -333,16 +332,25 @@ fn covers_event(own: &AuditRecord, event: &Event) -> bool {
 
 /// Merges fields known only to the event into the request's record, such as the resources of the lease, or of
 /// the operation and its steps.
-fn merge_event(own: &mut AuditRecord, caused: AuditRecord) {
+fn merge_event(own: &mut AuditRecord, event: &Event) {
+    // These two are in every lease cycle, so only the fields that are merged are built.
+    let caused = if let Event::Granted { run, .. } | Event::Ended { run, .. } = event {
+        // A lease that was granted immediately was never waiting.
+        let from_state = matches!(event, Event::Ended { .. }).then(|| "held".to_owned());
+        let mut caused = AuditRecord { run: Some(*run), from_state, ..blank(own.at, Stage::Completed, "") };
+        set_resources(&mut caused, event.write_set());
+        caused
+    } else {
+        event_record(own.at, event)
+    };
+
     if own.resource.is_none() || caused.resources.len() > own.resources.len() {
         (own.resource, own.resources) = (caused.resource, caused.resources);
     }
     own.action = own.action.take().or(caused.action);
     own.run = own.run.or(caused.run);
     own.operation = own.operation.or(caused.operation);
-    // A lease that was granted immediately was never waiting.
-    let from_state = caused.from_state.filter(|_| caused.event != "lease.granted");
-    own.from_state = own.from_state.take().or(from_state);
+    own.from_state = own.from_state.take().or(caused.from_state);
 }
 
 /// Maximum recorded length of the evidence for an operation's resolution, in bytes.
@@ -465,7 +473,10 @@ fn ends_an_operation(event: &str) -> bool {
 }
 
 fn set_resources(record: &mut AuditRecord, write_set: &[WriteSetEntry]) {
-    set_scopes(record, write_set.iter().map(|entry| entry.scope.clone()).collect());
+    match write_set {
+        [only] => record.resource = Some(only.scope.clone()),
+        all => set_scopes(record, all.iter().map(|entry| entry.scope.clone()).collect()),
+    }
 }
 
 fn set_scopes(record: &mut AuditRecord, scopes: Vec<Scope>) {

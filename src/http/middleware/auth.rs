@@ -13,12 +13,12 @@ use crate::http::{
     routes::{Access, Route},
 };
 use axum::http::{HeaderMap, header::AUTHORIZATION};
+use ringfence_audit::sha256;
 use ringfence_core::{Actor, Caller, Denial, Permission, Refusal, SessionHash, State};
 use ringfence_protocol::{
     ErrorCode, Problem, Tenant, TokenId,
     claims::{RUN_TYPE, RunClaims},
 };
-use sha2::{Digest, Sha256};
 use std::time::Duration;
 use subtle::ConstantTimeEq;
 use tokio::time::timeout;
@@ -38,7 +38,7 @@ impl SecretHash {
     /// Hashes a secret.
     #[must_use]
     pub fn of(secret: &str) -> Self {
-        Self(Sha256::digest(secret.as_bytes()).into())
+        Self(sha256(&[secret.as_bytes()]))
     }
 
     /// Returns the hash bytes.
@@ -65,7 +65,7 @@ impl OperatorToken {
 
     /// Hashes a session secret together with the operator token, so that changing the token ends all sessions.
     pub(crate) fn session_hash(&self, secret: &str) -> SessionHash {
-        Sha256::new_with_prefix(self.0.0).chain_update(secret).finalize().into()
+        sha256(&[&self.0.0, secret.as_bytes()])
     }
 
     /// Compares in constant time to prevent timing attacks.

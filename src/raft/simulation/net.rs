@@ -134,7 +134,7 @@ async fn relay(from: Net, to: Net, mut out: ReadHalf<DuplexStream>, mut into: Wr
             sender.send((from.wires.arrival(), buffer[..count].to_vec())).await.ok();
         }
         drop(sender);
-        std::future::pending().await
+        std::future::pending::<()>().await;
     };
     let deliver = async {
         while let Some((arrival, segment)) = in_transit.recv().await {

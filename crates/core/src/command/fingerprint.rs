@@ -18,10 +18,7 @@ impl RequestKind {
             hash.update(part);
             hash.update(b"\n");
         }
-        hash.update(
-            postcard::to_allocvec(&normalized(self.clone(), caller)).expect("requests are encodable"),
-        );
-        hash.finalize().into()
+        crate::stored::digest::hash_encoded(hash, &normalized(self.clone(), caller)).finalize().into()
     }
 }
 

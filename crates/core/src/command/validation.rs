@@ -116,6 +116,9 @@ pub(super) fn check_allow(scopes: &[Scope]) -> Result<(), Refusal> {
 pub(crate) fn check_write_set(entries: &[WriteSetEntry]) -> Result<(), Refusal> {
     check_count("write_set", entries.len(), 1..=MAX_WRITE_SET)?;
     entries.iter().try_for_each(|entry| check_min_segments(&entry.scope))?;
+    if entries.len() == 1 {
+        return Ok(());
+    }
     let scopes: Vec<_> = entries.iter().map(|entry| &entry.scope).collect();
     match first_overlap(&scopes) {
         None => Ok(()),

@@ -2,7 +2,6 @@
 //!
 //! Digest form 1 is the first 16 bytes of SHA-256 over the postcard encoding. State formats 15 and 16 imply
 //! it. It is frozen, because a stored digest cannot be migrated without its input.
-use alloc::vec::Vec;
 use ringfence_protocol::{Principal, RunId, Tenant};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -16,13 +15,7 @@ impl Digest {
     pub(crate) const NONE: Self = Self([0; 16]);
 
     pub(crate) fn of(value: &impl Serialize) -> Self {
-        Self::of_bytes(&bytes_of(value))
-    }
-
-    fn of_bytes(bytes: &[u8]) -> Self {
-        let mut digest = [0; 16];
-        digest.copy_from_slice(&Sha256::digest(bytes)[..16]);
-        Self(digest)
+        Self::from_hash(&hash_encoded(Sha256::new(), value).finalize().into())
     }
 
     pub(crate) const fn to_bytes(self) -> [u8; 16] {
@@ -37,8 +30,12 @@ impl Digest {
     }
 }
 
-fn bytes_of(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("encoding to memory cannot fail")
+/// Adds the encoding of a value to a hash. A small value takes no allocation.
+pub(crate) fn hash_encoded(hash: Sha256, value: &impl Serialize) -> Sha256 {
+    match postcard::to_slice(value, &mut [0; 256]) {
+        Ok(bytes) => hash.chain_update(bytes),
+        Err(_) => hash.chain_update(postcard::to_allocvec(value).expect("encoding to memory cannot fail")),
+    }
 }
 
 /// The hash of an `Idempotency-Key` and its owner. Most leases have a key, and its text would use as much
@@ -59,9 +56,7 @@ impl KeyId {
     pub(crate) fn new(owner: &Owner, key: &str) -> Self {
         // The owner's encoding is self-delimiting. A length prefix for the key would overflow the first hash
         // block and cost a second one.
-        let mut bytes = bytes_of(owner);
-        bytes.extend_from_slice(key.as_bytes());
-        Self(Digest::of_bytes(&bytes))
+        Self(Digest::from_hash(&hash_encoded(Sha256::new(), owner).chain_update(key).finalize().into()))
     }
 }
 

@@ -3,7 +3,7 @@ use crate::{
     Action, Fence, LeaseId, Mode, OperationId, Reason, RunId, Scope, Timestamp,
     problem::{EndReason, ErrorCode},
 };
-use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
+use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// Maximum number of entries in a write set.
@@ -12,18 +12,21 @@ pub const MAX_WRITE_SET: usize = 256;
 pub const MAX_ACTIONS: usize = 32;
 
 /// The actions that a grant allows on a scope: any action, or a list.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Actions(
-    #[expect(
-        clippy::box_collection,
-        reason = "most entries have no list, and there can be a million entries"
-    )]
-    Option<Box<Vec<Action>>>,
-);
+#[derive(Clone, PartialEq, Eq, Hash, Default)]
+pub struct Actions(ActionList);
+
+/// Every response clones its write set, which must not allocate for each entry.
+#[derive(Clone, PartialEq, Eq, Hash, Default)]
+enum ActionList {
+    #[default]
+    Any,
+    One(Action),
+    Several(Arc<Vec<Action>>),
+}
 
 impl Actions {
     /// Any action.
-    pub const ANY: Self = Self(None);
+    pub const ANY: Self = Self(ActionList::Any);
 
     /// Creates a sorted list. Returns `None` if the list is empty, too long, or mixes `*` with other actions.
     #[must_use]
@@ -36,25 +39,50 @@ impl Actions {
         }
         actions.sort();
         actions.dedup();
-        Some(Self(Some(Box::new(actions))))
+        Some(Self(match &actions[..] {
+            [only] => ActionList::One(only.clone()),
+            _ => ActionList::Several(Arc::new(actions)),
+        }))
     }
 
     /// Whether the action is allowed.
     #[must_use]
     pub fn allows(&self, action: &Action) -> bool {
-        self.0.as_ref().is_none_or(|actions| actions.contains(action))
+        self.list().is_none_or(|actions| actions.contains(action))
     }
 
     /// Returns the list, or `None` if any action is allowed.
     #[must_use]
     pub fn list(&self) -> Option<&[Action]> {
-        self.0.as_ref().map(|actions| actions.as_slice())
+        match &self.0 {
+            ActionList::Any => None,
+            ActionList::One(only) => Some(core::slice::from_ref(only)),
+            ActionList::Several(all) => Some(all),
+        }
+    }
+}
+
+impl core::fmt::Debug for Actions {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_tuple("Actions").field(&self.list()).finish()
+    }
+}
+
+impl Ord for Actions {
+    fn cmp(&self, other: &Self) -> core::cmp::Ordering {
+        self.list().cmp(&other.list())
+    }
+}
+
+impl PartialOrd for Actions {
+    fn partial_cmp(&self, other: &Self) -> Option<core::cmp::Ordering> {
+        Some(self.cmp(other))
     }
 }
 
 impl Serialize for Actions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match &self.0 {
+        match self.list() {
             Some(actions) => actions.serialize(serializer),
             None => ["*"].as_slice().serialize(serializer),
         }
@@ -63,8 +91,33 @@ impl Serialize for Actions {
 
 impl<'de> Deserialize<'de> for Actions {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let actions = Vec::deserialize(deserializer)?;
-        Self::new(actions).ok_or_else(|| {
+        struct Visitor;
+
+        impl<'de> de::Visitor<'de> for Visitor {
+            type Value = Option<Actions>;
+
+            fn expecting(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+                f.write_str("a sequence")
+            }
+
+            fn visit_seq<A: de::SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
+                let Some(first) = items.next_element::<Action>()? else { return Ok(None) };
+                let Some(second) = items.next_element()? else {
+                    return Ok(Some(if first.is_any() {
+                        Actions::ANY
+                    } else {
+                        Actions(ActionList::One(first))
+                    }));
+                };
+                let mut all = alloc::vec![first, second];
+                while let Some(next) = items.next_element()? {
+                    all.push(next);
+                }
+                Ok(Actions::new(all))
+            }
+        }
+
+        deserializer.deserialize_seq(Visitor)?.ok_or_else(|| {
             de::Error::custom(
                 "expected 1 to 32 actions; to allow any action, use `*` alone or omit the field",
             )

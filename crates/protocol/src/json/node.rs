@@ -6,7 +6,7 @@ use serde::{
     Deserialize, Deserializer,
     de::{
         self, DeserializeSeed, IntoDeserializer, MapAccess, SeqAccess, Unexpected, Visitor,
-        value::StringDeserializer,
+        value::StrDeserializer,
     },
     forward_to_deserialize_any,
 };
@@ -324,9 +324,10 @@ impl<'de> MapAccess<'de> for Members {
         let Some((name, value)) = self.members.next() else {
             return Ok(None);
         };
-        self.value = Some((name.clone(), value));
-        let reader: StringDeserializer<Rejection> = name.clone().into_deserializer();
-        seed.deserialize(reader).map(Some).map_err(|rejection| rejection.at_key(name))
+        let (name, _) = self.value.insert((name, value));
+        seed.deserialize(StrDeserializer::<Rejection>::new(name))
+            .map(Some)
+            .map_err(|rejection| rejection.at_key(name.clone()))
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Rejection> {
