@@ -14,7 +14,7 @@ use ringfence_core::limits::{MAX_ALLOW, MIN_SEGMENTS};
 use ringfence_protocol::{
     Action, ErrorCode, OperationId, OperationState, ResourceId, Role, RunId, Scope,
     api::{AuditRecord, Operation, Page, Stage, UndoItem},
-    gateway::ADMISSION_PREFIX,
+    gateway::{ADMISSION_PREFIX, OperationKind},
 };
 use serde::Serialize;
 use serde_json::json;
@@ -267,20 +267,41 @@ fn is_change(record: &AuditRecord) -> bool {
     }
 }
 
-/// Returns the resources that the journal shows a run to have written.
+/// Returns the resources that the journal shows a run to have written, or that it may have.
 pub(super) async fn written_resources(
     target: &ConnectionArgs,
     run: RunId,
 ) -> Result<BTreeSet<ResourceId>, Failure> {
-    let mut written = BTreeSet::new();
+    let (mut written, mut unfinished) = (BTreeSet::new(), BTreeSet::new());
     let visit = |record: &AuditRecord| {
+        if let Some(operation) = record.operation {
+            if is_change(record) {
+                unfinished.remove(&operation);
+            } else if record.stage == Stage::Accepted
+                && record.route.as_deref() == Some("/v1/operations/{operation}/start")
+            {
+                unfinished.insert(operation);
+            }
+        }
         let scopes = record
             .scopes()
             .iter()
             .filter(|scope| is_change(record) && !scope.as_str().starts_with(ADMISSION_PREFIX));
         written.extend(scopes.filter_map(|scope| scope.as_str().parse::<ResourceId>().ok()));
     };
-    read_journal(&journal_reader(target)?, run, visit).await?;
+    let client = journal_reader(target)?;
+    read_journal(&client, run, visit).await?;
+
+    // The cluster lists an operation under the run that claimed it, which need not be the one that executed it.
+    for id in unfinished {
+        let operation = match client.api().operation(id).await {
+            Err(error) if error.code() == Some(ErrorCode::NotFound) => continue,
+            result => result?.body,
+        };
+        if operation.kind() == OperationKind::Exec || operation.state != OperationState::Failed {
+            written.insert(operation.resource);
+        }
+    }
     Ok(written)
 }
 

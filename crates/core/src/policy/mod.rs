@@ -422,11 +422,12 @@ fn demand(
         if !part.takes_back {
             reversible.push(rule.and_then(|rule| rule.reversible));
         }
-        let wanted = rule.and_then(PolicyRule::required_approval).unwrap_or_else(|| {
+        let wanted = rule.and_then(PolicyRule::required_approval);
+        // A budget does not waive the approval of an undo.
+        if wanted.is_none() || rule.is_some_and(|rule| rule.approval_after.is_some()) {
             demand.by_default = default_approval_rule(input.is_rollback);
-            demand.by_default
-        });
-        demand.approval = stricter(demand.approval, wanted);
+        }
+        demand.approval = stricter(demand.approval, wanted.unwrap_or(demand.by_default));
         describe(&mut demand.effect, part, &shown);
     }
     let own = demand.rules.len();

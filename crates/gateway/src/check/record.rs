@@ -81,6 +81,13 @@ impl Snapshot {
         self.validators.is_missing()
     }
 
+    /// Whether this state can be restored after a write has replaced it.
+    pub(crate) fn is_recoverable(&self) -> bool {
+        let has_copy =
+            self.no_copy.is_none() && self.content.as_ref().is_some_and(|it| it.len() <= MAX_COPY_BYTES);
+        self.is_missing() || self.version.is_some() || has_copy
+    }
+
     /// Returns a digest that differs between two reads if they show any change.
     pub(crate) fn digest(&self) -> u64 {
         let Self { validators, headers, version, modified_s, has_other_parts, .. } = self;
@@ -204,6 +211,11 @@ pub(crate) trait Undoable: Sync {
 
     /// Returns the objects of a write, or none if it cannot be undone.
     fn objects(&self, call: &Call<'_>) -> Option<Vec<Locator>>;
+
+    /// Whether the write leaves its objects missing. Its result is then known without a response.
+    fn deletes(&self, call: &Call<'_>) -> bool {
+        call.method == Method::DELETE
+    }
 
     /// Returns the current state, or `None` if the upstream does not show it.
     async fn read(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem>;

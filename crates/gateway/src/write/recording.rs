@@ -125,6 +125,8 @@ impl Recording {
         };
         if let Some(response) = response.filter(|_| validators.is_some()) {
             data.after = self.protocol.state_after(reader, &mut data, response).await;
+        } else if self.protocol.deletes(call) {
+            data.after = Some(Snapshot::default());
         }
 
         let before = &data.before;

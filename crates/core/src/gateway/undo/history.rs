@@ -144,7 +144,10 @@ fn interruption(chain: &[&ObjectWrite], between: Option<&ObjectWrite>) -> Option
     if let Some(write) = chain.iter().find(|write| write.after().is_none()) {
         return Some((
             UndoVerdict::Irreversible,
-            format!("the state in which {} left it is unknown", write.writer.operation),
+            format!(
+                "the state in which {} left it is unknown, so a later change cannot be ruled out",
+                write.writer.operation
+            ),
         ));
     }
     let has_gap = chain.windows(2).any(|pair| !pair[0].leads_to(pair[1]));

@@ -83,7 +83,12 @@ impl Undo<'_> {
             if let Some(mut gate) = gate.take_if(|_| is_approved) {
                 *gate = true;
             }
-            let Some(response) = response else { return Ok((UndoOutcome::Skipped, Some(CHANGED.into()))) };
+            let is_stale = |it: &Response| {
+                it.extensions().get::<Problem>().is_some_and(|it| it.error == ErrorCode::StaleVersion)
+            };
+            let Some(response) = response.filter(|it| !is_stale(it)) else {
+                return Ok((UndoOutcome::Skipped, Some(CHANGED.into())));
+            };
             if has_state(&response, OperationState::Succeeded) {
                 return Ok((
                     if item.verdict == UndoVerdict::Delete {

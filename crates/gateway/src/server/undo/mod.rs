@@ -19,7 +19,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use ringfence_client::Call;
 use ringfence_protocol::{
     Problem, ResourceId, Scope,
-    api::{Page, UndoItem, UndoVerdict},
+    api::{ObjectEffect, Page, UndoItem, UndoVerdict},
     gateway::{ForRun, GatewayUndo, ObjectHistory, RequestView, UndoEvent, UndoOutcome, UndoRequest},
 };
 use std::{
@@ -60,6 +60,8 @@ struct Planned {
     /// The digest of its object.
     state: u64,
     may_need_approval: bool,
+    /// Whether it discards content that no later undo can restore.
+    is_final: bool,
 }
 
 #[derive(Default)]
@@ -182,16 +184,42 @@ impl Undo<'_> {
         pages.try_flatten().boxed()
     }
 
-    async fn run(&self) -> Result<(), Problem> {
-        let mut plan = Plan::default();
+    async fn plan_all(&self) -> Result<Plan, Problem> {
+        let (mut plan, mut final_steps, mut lost) = (Plan::default(), Vec::new(), None);
         let mut items = pin!(
             self.histories(self.request.scopes.clone()).map_ok(|it| self.plan(it)).try_buffered(CONCURRENCY)
         );
         while let Some((item, write)) = items.try_next().await? {
-            write.into_iter().for_each(|write| plan.add(&item, write));
+            match write {
+                Some(write) if write.is_final => {
+                    final_steps.push((item, write));
+                    continue;
+                }
+                Some(write) => plan.add(&item, write),
+                None if item.verdict != UndoVerdict::AsBefore
+                    && matches!(item.effect, Some(ObjectEffect::Deleted | ObjectEffect::Replaced)) =>
+                {
+                    lost = Some(item.resource.clone());
+                }
+                None => {}
+            }
+            self.emit(UndoEvent::Planned(Box::new(item))).await;
+        }
+
+        // The run may have renamed an object, or saved it before replacing it.
+        for (mut item, write) in final_steps {
+            match &lost {
+Some(lost) => item.leave(UndoVerdict::Irreversible, format!("it may hold the only copy of an object that is not restored, such as {lost}; if it does not, undo it on its own with --scope")),
+None => plan.add(&item, write),
+}
             self.emit(UndoEvent::Planned(Box::new(item))).await;
         }
         self.emit(UndoEvent::PlanEnded).await;
+        Ok(plan)
+    }
+
+    async fn run(&self) -> Result<(), Problem> {
+        let mut plan = self.plan_all().await?;
         if !self.request.apply {
             return Ok(());
         }

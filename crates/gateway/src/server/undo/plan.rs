@@ -238,7 +238,14 @@ impl<'a> Undo<'a> {
             return Err(impossible(denial));
         }
 
-        item.diff = [step.current.diff(self.reader(&step.call)?, &step.goal), own_diff].concat();
-        Ok(Some(Planned { state: step.current.digest(), may_need_approval }))
+        item.diff = step.current.diff(self.reader(&step.call)?, &step.goal);
+        if step.current.content.is_none() && step.goal.content.is_none() {
+            item.diff.extend(own_diff);
+        }
+        let is_final = !step.current.is_recoverable();
+        item.diff.extend(
+            is_final.then(|| "@@ its current content gets no copy, so this step is final".to_owned()),
+        );
+        Ok(Some(Planned { state: step.current.digest(), may_need_approval, is_final }))
     }
 }

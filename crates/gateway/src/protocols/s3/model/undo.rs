@@ -46,9 +46,17 @@ async fn download(reader: Reader<'_>, object: &Locator, target: &str) -> Result<
     if response.status != StatusCode::OK {
         return Ok(is_missing(response.status).then(Snapshot::default));
     }
+
+    // Some stores keep the coding of the upload, which would make them misread the next one.
+    let mut headers = listed_headers(METADATA, &response.headers);
+    if let Some((name, codings)) = headers.remove_entry("content-encoding") {
+        let kept =
+            Vec::from_iter(codings.split(',').map(str::trim).filter(|it| *it != "aws-chunked")).join(",");
+        headers.extend((!kept.is_empty()).then_some((name, kept)));
+    }
     Ok(etag::tag_of(&response).map(|tag| Snapshot {
         content,
-        headers: listed_headers(METADATA, &response.headers),
+        headers,
         version: version_of(&response),
         revision: revision_of(version_of(&response).as_deref(), Some(&response.headers)),
         pin: Some(tag.to_owned()),
@@ -95,6 +103,10 @@ impl Undoable for S3 {
             })
         });
         located.collect()
+    }
+
+    fn deletes(&self, call: &Call<'_>) -> bool {
+        deletes(call)
     }
 
     async fn read(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem> {
@@ -177,8 +189,8 @@ impl Undoable for S3 {
         };
         goal.content = kept.content;
 
-        // A copy takes the metadata and the tags from its source, but not the encryption or the storage class.
-        write.headers.retain(|name, _| name.starts_with("x-amz-") && !name.starts_with("x-amz-meta-"));
+        // Some stores copy an object onto its own key only if the request states the metadata. The tags come from the source.
+        write.headers.insert("x-amz-metadata-directive".into(), "REPLACE".into());
         write.headers.insert(COPY_SOURCE.into(), source);
         Ok(Ok(Reverting { body: Bytes::new(), ..write }))
     }
