@@ -44,6 +44,14 @@ def _is_contested(writes: Sequence[Write]) -> bool:
     return any(other.overlaps(writes[index]) for other in others for index in own)
 
 
+def _is_only_extended(writes: Sequence[Write]) -> bool:
+    """Return whether others have only patched other fields, which a recreated object can keep too."""
+    own = _own(writes)
+    fields = {name for index in own for name in writes[index].state or ()}
+    patches = (it.is_patch and fields.isdisjoint(it.state or ()) for it in writes[own[-1] + 1 :])
+    return own[-1] - own[0] + 1 == len(own) and all(patches)
+
+
 def must_be_undone(writes: Sequence[Write]) -> bool:
     own = _own(writes)
     return bool(own) and own[-1] - own[0] + 1 == len(own) and not _is_contested(writes)
@@ -58,7 +66,7 @@ def violation(
         return "the report does not list exactly the run's objects"
 
     kept, undone = replay(everything), without_bad_run(everything)
-    may_be_undone = bool(own) and not _is_contested(writes)
+    may_be_undone = bool(own) and (not _is_contested(writes) or _is_only_extended(writes))
     if found != kept and not (may_be_undone and found == undone):
         return "another writer's change is lost"
 

@@ -21,6 +21,7 @@ OUR_PATCH, THEIR_PATCH = Write(BAD, {"a": BAD}, True), Write("rival", {"b": "riv
         ([OLD, OURS, THEIRS, OURS], [], (OURS.state, False), (OLD.state, True), "lost"),
         ([OURS, THEIR_PATCH], [], ({"a": BAD, "b": "rival"}, False), (None, True), "lost"),
         ([OLD, OUR_PATCH, THEIR_PATCH], [], ({"a": "old", "b": "rival"}, True), (OLD.state, True), "lost"),
+        ([OLD, OURS, THEIR_PATCH], [], ({"a": "old", "b": "rival"}, True), (OLD.state, True), "lost"),
     ],
 )
 def test_a_wrong_result_is_noticed(writes, during_undo, right, wrong, message):
