@@ -62,6 +62,8 @@ pub(crate) struct Session {
     pub(super) has_key: bool,
     /// The only lease under which the write may be sent, if it names a lock.
     pub(crate) required_lease: Option<LeaseId>,
+    /// Set by an undo that has found its basis stale only because of an interrupted undo. Its own check and its pin remain.
+    pub(crate) ignores_basis: bool,
     /// `None` below feature level 10.
     pub(super) check: Option<Check>,
     /// `None` below feature level 11.
@@ -102,6 +104,7 @@ impl Session {
             has_key: key.is_some(),
             required_lease: None,
             recording: None,
+            ignores_basis: false,
             request: random_id(),
             arrived: Instant::now(),
             check: if checks_objects { Some(Check::new(call).await?) } else { None },
@@ -322,7 +325,7 @@ impl Write<'_> {
         let is_checked =
             if check.is_some() { model.is_checked(call) } else { model.is_checked_at_level_9(call) };
         let permits_resend = check.is_none() || model.permits_resend(call, inspection.as_ref());
-        let mut rules = call.write_rules(is_checked);
+        let mut rules = call.write_rules(is_checked && !session.ignores_basis);
         // An undo reads its object itself.
         if claim.undo.is_some() && rules.read_check == ReadCheck::Required {
             rules.read_check = ReadCheck::IfRead;

@@ -28,6 +28,11 @@ fn has_state(response: &Response, state: OperationState) -> bool {
     response.headers().get("ringfence-state").is_some_and(|value| value == state.as_str())
 }
 
+/// The write of an interrupted undo also makes an approval stale, even if it never lands.
+fn is_stale(response: &Response) -> bool {
+    response.extensions().get::<Problem>().is_some_and(|problem| problem.error == ErrorCode::StaleVersion)
+}
+
 /// Explains a write that has not succeeded.
 async fn failure_of(response: Response) -> String {
     if let Some(problem) = response.extensions().get::<Problem>() {
@@ -56,7 +61,7 @@ impl Undo<'_> {
         }
 
         // After a failure, the object shows whether it has changed, or whether the write has landed after all.
-        let (mut rejected, mut writes) = (None::<Response>, 0);
+        let (mut rejected, mut writes, mut was_stale) = (None::<Response>, 0, false);
         loop {
             self.check_running()?;
             let mut item = history.item.clone();
@@ -71,7 +76,9 @@ impl Undo<'_> {
                 });
             };
             let may_pass = |response: &Response| {
-                response.status() == StatusCode::CONFLICT && has_state(response, OperationState::Failed)
+                is_stale(response)
+                    || (response.status() == StatusCode::CONFLICT
+                        && has_state(response, OperationState::Failed))
             };
             if let Some(response) =
                 rejected.take().filter(|response| writes == MAX_WRITES || !may_pass(response))
@@ -79,16 +86,19 @@ impl Undo<'_> {
                 return Ok((UndoOutcome::Failed, Some(failure_of(response).await)));
             }
 
-            let (response, is_approved) = self.write(&step, &item, gate.is_some().then_some(plan)).await?;
+            let (response, is_approved) =
+                self.write(&step, &item, gate.is_some().then_some(plan), was_stale).await?;
             if let Some(mut gate) = gate.take_if(|_| is_approved) {
                 *gate = true;
             }
-            let is_stale = |it: &Response| {
-                it.extensions().get::<Problem>().is_some_and(|it| it.error == ErrorCode::StaleVersion)
-            };
-            let Some(response) = response.filter(|it| !is_stale(it)) else {
+            let Some(response) = response else { return Ok((UndoOutcome::Skipped, Some(CHANGED.into()))) };
+            was_stale |= is_stale(&response);
+            if was_stale
+                && !has_state(&response, OperationState::Succeeded)
+                && !self.is_still_planned(&item).await?
+            {
                 return Ok((UndoOutcome::Skipped, Some(CHANGED.into())));
-            };
+            }
             if has_state(&response, OperationState::Succeeded) {
                 return Ok((
                     if item.verdict == UndoVerdict::Delete {
@@ -110,6 +120,7 @@ impl Undo<'_> {
         step: &Step<'_>,
         item: &UndoItem,
         plan: Option<&RequestView>,
+        was_stale: bool,
     ) -> Result<(Option<Response>, bool), Problem> {
         let call = &step.call;
         let (mut claim, _) = self.claim(call, item, ReviewDepth::Targets).await?;
@@ -129,8 +140,9 @@ impl Undo<'_> {
             )
             .await?;
             let session = session.for_undo(call, claim.clone(), step.current.digest(), step.pin.clone());
-            let session = session
+            let mut session = session
                 .ok_or_else(|| impossible("its routes have changed, so the write cannot be checked"))?;
+            session.ignores_basis = was_stale;
             let write = Write {
                 context: self.reader(call)?.context,
                 backend: &self.active.backends[call.name],
