@@ -77,7 +77,7 @@ impl Plan {
         }
     }
 
-    /// Selects the rows of the README, which take about twelve minutes with etcd and ZooKeeper.
+    /// Selects the main rows, which take about twelve minutes with etcd and ZooKeeper.
     pub(crate) fn quick() -> Self {
         let loads = summary::LOADS.map(|(_, work, clients)| summary::spread(work, clients));
         let loads = loads.into_iter().chain(summary::network_loads(Placement::Far)).collect();

@@ -6,7 +6,7 @@ use crate::{
 };
 use std::fmt::{self, Write};
 
-/// The loads of the README, with their numbers of spread clients.
+/// The main loads, with their numbers of spread clients.
 pub(crate) const LOADS: [(&str, Workload, usize); 5] = [
     ("Lease cycles", Workload::Cycle, 64),
     ("Lease cycles", Workload::Cycle, 256),
