@@ -140,15 +140,34 @@ impl Archive {
     /// # Errors
     /// [`FindError`]
     pub(crate) async fn find(&self, wanted: ArchiveQuery) -> Result<Vec<Operation>, FindError> {
+        let filter = wanted.filter.clone();
+        Ok(self.find_each(wanted, vec![filter]).await?.pop().unwrap_or_default())
+    }
+
+    /// Runs a query once with each of `filters`. Neighbouring operations share a compressed block, which is then read once.
+    pub(crate) async fn find_each(
+        &self,
+        mut wanted: ArchiveQuery,
+        filters: Vec<OperationFilter>,
+    ) -> Result<Vec<Vec<Operation>>, FindError> {
         if wanted.numbers.is_empty() {
-            return Ok(Vec::new());
+            return Ok(vec![Vec::new(); filters.len()]);
         }
         let view = self.view(wanted.numbers.end - 1).await?;
         if !view.reaches_back_to(wanted.numbers.start) {
             return Err(FindError::Incomplete);
         }
         let index = Arc::clone(&self.index);
-        view.search(move |search| find(search, &index, wanted)).await
+        view.search(move |search| {
+            if wanted.numbers.end - wanted.numbers.start > 1 {
+                wanted.skip_expired(search)?;
+            }
+            filters
+                .into_iter()
+                .map(|filter| find(search, &index, ArchiveQuery { filter, ..wanted.clone() }))
+                .collect()
+        })
+        .await
     }
 }
 
@@ -157,7 +176,6 @@ fn find(search: &Search, index: &Index, mut wanted: ArchiveQuery) -> Result<Vec<
     if wanted.numbers.end - wanted.numbers.start == 1 {
         return Ok(wanted.read(search, wanted.numbers.start)?.into_iter().collect());
     }
-    wanted.skip_expired(search)?;
     let list = stored::best_list_key(&search.view.cipher, &wanted.tenant, &wanted.filter);
     let mut found = Vec::new();
     while found.len() < wanted.limit {

@@ -3,9 +3,9 @@ use super::{AuditOutcome, RECEIPT, blank, http_record, reason_text, with_result}
 use ringfence_audit::RecordCipher;
 use ringfence_core::{Event, GatewayRequest, Identity, RequestKind};
 use ringfence_protocol::{
-    Fingerprint, OperationId, RunId, Timestamp,
+    Fingerprint, OperationId, ResourceId, RunId, Timestamp,
     api::{AuditRecord, Stage},
-    gateway::{AttemptOutcome, GatewayClaim},
+    gateway::{AttemptOutcome, GatewayClaim, GatewayRead},
     refusal::Refusal,
 };
 
@@ -84,18 +84,20 @@ pub(super) fn record(
                 ..with_result(post(event, "/v1/gateway/report"), Some(report.result))
             }
         }
-        GatewayRequest::Read(run, read) => {
-            let (method, route) = read.route.as_str().split_once(' ').unwrap_or_default();
-            AuditRecord {
-                run: Some(run),
-                resource: read.resource.map(|resource| resource.scope()),
-                ..http_record(at, "gateway.read", method, route)
-            }
-        }
+        GatewayRequest::Read(run, read) => read_record(at, run, &read),
         GatewayRequest::Freeze(freeze) => AuditRecord {
             reason: reason_text(Some(freeze.reason)),
             ..post(if freeze.frozen { "gateway.freeze" } else { "gateway.unfreeze" }, "/v1/gateway/freeze")
         },
+    }
+}
+
+fn read_record(at: Timestamp, run: RunId, read: &GatewayRead) -> AuditRecord {
+    let (method, route) = read.route.as_str().split_once(' ').unwrap_or_default();
+    AuditRecord {
+        run: Some(run),
+        resource: read.resource.as_ref().map(ResourceId::scope),
+        ..http_record(at, "gateway.read", method, route)
     }
 }
 

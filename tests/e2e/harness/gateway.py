@@ -173,7 +173,7 @@ class MockUpstream:
         self.default: Responder = self._numbered
         self._script: deque[Responder] = deque()
         self._gates: list[threading.Event] = []
-        self._connections: list[socket.socket] = []
+        self._connections: dict[socket.socket, int] = {}
         self._lock = threading.Lock()
         self._server = _Server(("127.0.0.1", 0), _Handler)
         self._server.mock = self
@@ -209,7 +209,7 @@ class MockUpstream:
 
     def disconnect(self) -> None:
         """Close all open connections."""
-        for connection in self._connections:
+        for connection in list(self._connections):
             with suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
 
@@ -238,9 +238,7 @@ class MockUpstream:
         body = _read_body(handler)
         headers = httpx.Headers(handler.headers.items(), encoding="latin-1")
         with self._lock:
-            if handler.connection not in self._connections:
-                self._connections.append(handler.connection)
-            connection = self._connections.index(handler.connection)
+            connection = self._connections.setdefault(handler.connection, len(self._connections))
             request = Received(handler.command, handler.path, headers, body, connection)
             responder = self._script.popleft() if self._script else self.default
             self.requests.append(request)

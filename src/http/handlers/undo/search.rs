@@ -1,13 +1,16 @@
 //! The search for the objects of a run, and for every write of each, in memory and in the archive.
-use crate::http::{
-    extract::{
-        call::{Call, Consistency},
-        query::PageRequest,
+use crate::{
+    audit::ArchiveQuery,
+    http::{
+        extract::{
+            call::{Call, Consistency},
+            query::PageRequest,
+        },
+        handlers::archive,
+        response::ApiError,
     },
-    handlers::archive,
-    response::ApiError,
 };
-use ringfence_core::{ObjectWrite, OperationFilter, Subject, object_history};
+use ringfence_core::{ObjectWrite, OperationFilter, OperationListing, Subject, object_history};
 use ringfence_protocol::{
     OperationId, OperationState, ResourceId, RunId, Scope,
     api::{LaterWriter, ObjectEffect, Operation, Page, UndoItem, UndoVerdict},
@@ -17,6 +20,8 @@ use std::{collections::BTreeSet, str::FromStr};
 
 /// Number of operations that are loaded at a time, and of objects that one page examines.
 const BATCH: usize = 48;
+/// Most objects have fewer operations than this.
+const PREFETCHED: usize = 3;
 /// Limits on the history of one object.
 const MAX_OPERATIONS: usize = 10_000;
 const MAX_RECORDED_BYTES: usize = 64 << 20;
@@ -37,6 +42,10 @@ impl FromStr for Cursor {
 
 const fn preceding(id: OperationId) -> OperationId {
     OperationId::from_bits(id.bits().saturating_sub(1))
+}
+
+fn of_resource(resource: &ResourceId) -> OperationFilter {
+    OperationFilter { resource: Some(resource.clone()), ..OperationFilter::default() }
 }
 
 fn executor_of(operation: &Operation) -> Option<RunId> {
@@ -146,30 +155,68 @@ impl<'a> Search<'a> {
                     .read(|state, _| state.check_allowed(self.subject, resource, &[]).is_ok())
         };
 
-        let (mut items, mut examined) = (Vec::new(), BTreeSet::new());
-        for operation in operations.iter().take(BATCH).filter(|it| executor_of(it) == Some(self.run)) {
+        let (mut objects, mut examined) = (Vec::new(), BTreeSet::new());
+        let mut next_cursor = operations.get(BATCH).map(|next| format!("{}.0", next.id));
+        'page: for operation in operations.iter().take(BATCH).filter(|it| executor_of(it) == Some(self.run)) {
             let done = cursor.filter(|cursor| cursor.0 == operation.id).map_or(0, |cursor| cursor.1);
             for (position, resource) in objects_of(operation).into_iter().enumerate().skip(done) {
                 if examined.len() == BATCH {
-                    return Ok(Page { items, next_cursor: Some(format!("{}.{position}", operation.id)) });
+                    next_cursor = Some(format!("{}.{position}", operation.id));
+                    break 'page;
                 }
                 if is_wanted(resource) && examined.insert(resource) {
-                    if let Some(mut history) = self.history(resource, operation.id).await? {
-                        history.item.collection =
-                            operation.generated_resource().map(|_| operation.resource.clone());
-                        if self.is_past_retention {
-                            history.item.lost.get_or_insert_with(|| {
-                                "any write of the run that is past the retention of operations".into()
-                            });
-                        }
-                        items.push(history);
-                    }
-                    // This thread also runs Raft.
-                    tokio::task::yield_now().await;
+                    objects.push((resource, operation));
                 }
             }
         }
-        Ok(Page { items, next_cursor: operations.get(BATCH).map(|next| format!("{}.0", next.id)) })
+
+        let filters = Vec::from_iter(objects.iter().map(|(resource, _)| of_resource(resource)));
+        let mut items = Vec::new();
+        for ((resource, operation), oldest) in objects.into_iter().zip(self.oldest_of_each(filters).await?) {
+            if let Some(mut history) = self.history(resource, operation.id, oldest).await? {
+                history.item.collection = operation.generated_resource().map(|_| operation.resource.clone());
+                if self.is_past_retention {
+                    history.item.lost.get_or_insert_with(|| {
+                        "any write of the run that is past the retention of operations".into()
+                    });
+                }
+                items.push(history);
+            }
+            // This thread also runs Raft.
+            tokio::task::yield_now().await;
+        }
+        Ok(Page { items, next_cursor })
+    }
+
+    /// Lists the first [`PREFETCHED`] operations for each filter, in one search of the archive.
+    async fn oldest_of_each(&self, filters: Vec<OperationFilter>) -> Result<Vec<Vec<Operation>>, ApiError> {
+        let after = Some(self.since);
+        let read = self.call.read(Consistency::Stale, |state, _, _| {
+            filters
+                .iter()
+                .map(|filter| state.read_operations(self.subject, filter, after, PREFETCHED))
+                .collect::<Result<Vec<_>, _>>()
+        });
+        let (listings, _) = read.await?;
+        let Some(OperationListing { tenant, archived, cutoff_ms, .. }) = listings.first() else {
+            return Ok(Vec::new());
+        };
+        let wanted = ArchiveQuery {
+            tenant: tenant.clone(),
+            filter: OperationFilter::default(),
+            numbers: archived.clone(),
+            cutoff_ms: *cutoff_ms,
+            after,
+            limit: PREFETCHED,
+        };
+
+        let mut found = self.call.app.consensus.archive().find_each(wanted, filters).await?;
+        for (operations, listing) in found.iter_mut().zip(listings) {
+            operations.extend(listing.operations);
+            operations.sort_unstable_by_key(|operation| operation.id);
+            operations.truncate(PREFETCHED);
+        }
+        Ok(found)
     }
 
     /// Returns `None` unless `first` is the run's first operation on the object.
@@ -177,11 +224,10 @@ impl<'a> Search<'a> {
         &self,
         resource: &ResourceId,
         first: OperationId,
+        mut operations: Vec<Operation>,
     ) -> Result<Option<ObjectHistory>, ApiError> {
-        let filter = OperationFilter { resource: Some(resource.clone()), ..OperationFilter::default() };
-        let (mut writes, mut after, mut bytes) = (Vec::new(), self.since, 0);
+        let (mut writes, mut limit, mut bytes) = (Vec::new(), PREFETCHED, 0);
         for _ in 0..MAX_OPERATIONS / BATCH {
-            let operations = self.operations(filter.clone(), Some(after), BATCH).await?;
             for operation in operations.iter().filter(|operation| objects_of(operation).contains(&resource)) {
                 if operation.id < first
                     && operation.run == Some(self.run)
@@ -194,9 +240,12 @@ impl<'a> Search<'a> {
                 writes.push(write);
             }
 
-            match operations.get(BATCH - 1) {
+            match operations.get(limit - 1) {
                 Some(_) if bytes > MAX_RECORDED_BYTES => break,
-                Some(last) => after = last.id,
+                Some(last) => {
+                    (operations, limit) =
+                        (self.operations(of_resource(resource), Some(last.id), BATCH).await?, BATCH);
+                }
                 None => {
                     writes.sort_by_key(|write| write.writer.at);
                     return Ok(object_history(self.run, resource.clone(), &writes));
