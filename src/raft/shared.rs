@@ -194,9 +194,15 @@ impl Shared {
         self.server.borrow_watched().membership_config.get_node(&node).cloned()
     }
 
-    /// Returns a node's storage ID according to the membership.
+    /// Returns a node's storage ID according to the membership. A node counts until its removal is committed,
+    /// because until then it can win an election, and its log then replaces that entry.
     pub(crate) fn storage_of(&self, node: u64) -> Option<String> {
-        self.member(node).map(|member| member.storage)
+        let server = self.server.borrow_watched();
+        let member = server
+            .membership_config
+            .get_node(&node)
+            .or_else(|| server.committed_membership_config.get_node(&node));
+        member.map(|member| member.storage.clone())
     }
 }
 

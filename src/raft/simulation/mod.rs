@@ -169,6 +169,11 @@ fn seeds() {
     }
 }
 
+#[test]
+fn node_whose_removal_is_uncommitted_can_lead_the_node_that_proposed_it() {
+    assert!(run_all(&(162..163)).exchanges > 0);
+}
+
 /// The cluster is otherwise idle, so only ticks advance log time.
 #[test]
 fn unrenewed_lease_expires_within_half_a_second_of_its_deadline() {
