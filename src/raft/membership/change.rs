@@ -14,7 +14,7 @@ use crate::{
     tasks::{ExitPolicy, Tasks},
 };
 use openraft::{
-    ChangeMembers, Instant as _, RaftMetrics,
+    ChangeMembers, EntryPayload, Instant as _, Membership, Precondition, RaftMetrics,
     async_runtime::watch::WatchReceiver,
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
     raft::ClientWriteResponse,
@@ -96,10 +96,39 @@ impl MembershipManager {
             return;
         }
         tracing::info!("completing a membership change started by a previous leader");
-        let nothing_more = ChangeMembers::AddVoterIds(BTreeSet::new());
-        if let Err(error) = self.shared.raft.change_membership(nothing_more, false).await {
+        if let Err(error) = self.leave_joint_consensus().await {
             tracing::warn!(%error, "failed to complete the membership change; retrying");
         }
+    }
+
+    /// Promotes a learner or removes a voter, through joint consensus.
+    ///
+    /// openraft would change one voter in a single step. If that step were interrupted, the removed node could win an
+    /// election and stay in the cluster, and a node of 0.1.3 or earlier that has the entry would reject it for good.
+    async fn set_voter(&self, id: u64, votes: bool) -> Result<(), MembersError> {
+        let observed = self.metrics().membership_config;
+        match observed.get_joint_config().as_slice() {
+            [current] => {
+                let others = current.iter().copied().filter(|voter| *voter != id);
+                let next = others.chain(votes.then_some(id)).collect();
+                let nodes = BTreeMap::from_iter(observed.nodes().map(|(id, member)| (*id, member.clone())));
+                let joint = Membership::new(vec![current.clone(), next], nodes)
+                    .map_err(|_| MembersError::NotAMember(id))?;
+                let unchanged =
+                    Precondition::LastMembershipLogId { last_membership_log_id: *observed.log_id() };
+                map_write_result(
+                    self.shared.raft.append_membership(joint, EntryPayload::Blank, [unchanged]).await,
+                )?;
+            }
+            // An earlier attempt at this change was interrupted.
+            [.., next] if next.contains(&id) == votes => {}
+            _ => return Err(MembersError::InProgress),
+        }
+        map_write_result(self.leave_joint_consensus().await)
+    }
+
+    async fn leave_joint_consensus(&self) -> Result<ClientWriteResponse<TypeConfig>, WriteError> {
+        self.shared.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false).await
     }
 
     fn has_joint_change(&self) -> bool {
@@ -132,8 +161,7 @@ impl MembershipManager {
             // remaining node has.
             (false, false) if !self.has_journals(id).await => Ok(self.change_progress(id, false)),
             (false, false) => {
-                let promoted = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
-                map_write_result(self.shared.raft.change_membership(promoted, true).await)?;
+                self.set_voter(id, true).await?;
                 tracing::info!(node = id, "learner caught up and was promoted to voter");
                 Ok(self.change_progress(id, true))
             }
@@ -237,10 +265,13 @@ impl MembershipManager {
             return self.step_down_for_removal(id).await;
         }
         self.retire(id).await?;
-        let ids = BTreeSet::from([id]);
-        let change = if votes { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
+        let removed = if votes {
+            self.set_voter(id, false).await
+        } else {
+            let change = ChangeMembers::RemoveNodes(BTreeSet::from([id]));
+            map_write_result(self.shared.raft.change_membership(change, false).await)
+        };
         // The ID is already retired, so a failure must not be reported as having had no effect.
-        let removed = map_write_result(self.shared.raft.change_membership(change, false).await);
         if matches!(removed, Err(MembersError::Unavailable(_))) {
             return Err(Unavailable::Uncertain.into());
         }

@@ -8,6 +8,7 @@
 mod checker;
 mod client;
 mod cluster;
+mod membership;
 mod net;
 mod node;
 mod pipelining;
@@ -167,11 +168,6 @@ fn seeds() {
         assert!(total.exchanges > runs as u64 / 4, "too few node replacements: {total:?}");
         assert!(total.terms > runs as u64, "too few leader changes: {total:?}");
     }
-}
-
-#[test]
-fn node_whose_removal_is_uncommitted_can_lead_the_node_that_proposed_it() {
-    assert!(run_all(&(162..163)).exchanges > 0);
 }
 
 /// The cluster is otherwise idle, so only ticks advance log time.

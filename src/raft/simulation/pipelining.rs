@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 const ROUND_TRIP_MS: u64 = 20;
 
 /// Runs a scenario with the leader of an idle cluster whose disks take no time.
-fn with_leader<T>(scenario: impl AsyncFnOnce(&Cluster, &Consensus) -> T) -> T {
+pub(super) fn with_leader<T>(scenario: impl AsyncFnOnce(&Cluster, &Consensus) -> T) -> T {
     simulate(0, async |directory, tasks| {
         let cluster = Cluster::begin(directory, tasks.clone()).await;
         cluster.wires.latency_ms.store(ROUND_TRIP_MS / 2, Ordering::Relaxed);
