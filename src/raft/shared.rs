@@ -3,7 +3,7 @@ use super::{
     adapter::{
         network::LocalIdentity,
         state_machine::{Position, Replica, StateMachine},
-        types::{Member, TypeConfig},
+        types::{LogId, Member, TypeConfig, Vote},
         watch,
     },
     disk::DiskHealth,
@@ -211,6 +211,7 @@ pub(crate) async fn follow_leadership(shared: Arc<Shared>) {
     let mut led_term = None;
     let mut server = shared.server.clone();
     loop {
+        let seen = leader_and_members(&server.borrow_watched());
         shared.local_identity.set_addresses(
             super::peer_status::others(&shared).into_iter().map(|(id, member)| (id, member.peer)).collect(),
         );
@@ -236,10 +237,20 @@ pub(crate) async fn follow_leadership(shared: Arc<Shared>) {
             }
             tracing::info!(leader, term = now.term, this_node = now.mine, "the leader has changed");
         }
-        if server.changed().await.is_err() {
-            return;
+
+        // A follower's metrics also change with every append.
+        while leader_and_members(&server.borrow_watched()) == seen {
+            if server.changed().await.is_err() {
+                return;
+            }
         }
     }
+}
+
+fn leader_and_members(
+    server: &RaftServerMetrics<TypeConfig>,
+) -> (Vote, ServerState, Option<u64>, Option<LogId>) {
+    (server.vote, server.state, server.current_leader, *server.membership_config.log_id())
 }
 
 impl Shared {

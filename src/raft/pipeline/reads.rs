@@ -8,7 +8,7 @@ use crate::{
     raft::{Consensus, ReadPoint, Unavailable, shared::Shared},
     tasks::Tasks,
 };
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future::try_join, stream};
 use openraft::raft::linearizable_read::LinearizerOption;
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -103,18 +103,22 @@ async fn confirm(shared: &Shared, quorum: &Quorum) -> Result<ReadPoint, Unavaila
     metrics::counter!("ringfence_read_rounds_total").increment(1);
 
     // This only fetches the commit index, and shows that this node has not voted for another. The quorum does the rest.
-    let linearizer =
+    // Each must begin after the reads arrived, in any order.
+    let commit_index = async {
         shared.raft.get_read_linearizer(LinearizerOption::new(None, true)).await.map_err(|error| {
             tracing::debug!(%error, "leadership could not be confirmed");
             Unavailable::NoLeader
-        })?;
-    let is_confirmed = linearizer.read_log_id().committed_leader_id().term == term
-        && tokio::select! {
+        })
+    };
+    let heartbeats = async {
+        tokio::select! {
             biased;
-            is_confirmed = quorum.confirm(term) => is_confirmed,
-            () = shared.wait_for_other_leader(shared.local_identity.node()) => false,
-        };
-    if !is_confirmed {
+            is_confirmed = quorum.confirm(term) => is_confirmed.then_some(()).ok_or(Unavailable::NoLeader),
+            () = shared.wait_for_other_leader(shared.local_identity.node()) => Err(Unavailable::NoLeader),
+        }
+    };
+    let ((), linearizer) = try_join(heartbeats, commit_index).await?;
+    if linearizer.read_log_id().committed_leader_id().term != term {
         return Err(Unavailable::NoLeader);
     }
 

@@ -51,6 +51,23 @@ fn write_and_read_take_one_round_trip_while_others_are_in_flight() {
 }
 
 #[test]
+fn read_turns_to_the_other_follower_if_one_is_silent() {
+    with_leader(async |cluster, leader| {
+        let me = leader.status().node;
+        for silent in (1..=3).filter(|node| *node != me) {
+            cluster.wires.partition(silent, me);
+            for max_ms in [ROUND_TRIP_MS + 2, ROUND_TRIP_MS] {
+                let started = elapsed_ms();
+                leader.read_point().await.unwrap();
+                assert!(elapsed_ms() - started <= max_ms);
+            }
+            cluster.wires.heal();
+            pause(100).await;
+        }
+    });
+}
+
+#[test]
 fn batches_grow_under_a_heavy_load() {
     let mut finished_ms = with_leader(async |_, leader| {
         let write = async |nth: u64| {
@@ -85,7 +102,8 @@ fn second_read_is_stale() -> bool {
             let written = new.tick().await.unwrap();
 
             let deliver = async {
-                pause(1).await;
+                // By now, the second read has asked both followers.
+                pause(5).await;
                 cluster.wires.reconnect(followers[1], old_id);
                 pause(ROUND_TRIP_MS).await;
                 cluster.wires.heal();
