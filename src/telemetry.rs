@@ -11,7 +11,10 @@ use ringfence_protocol::{
 };
 use std::{
     collections::HashMap,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        LazyLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 /// Whether this node is the leader. Only the leader logs events, to avoid a duplicate line from every node.
@@ -42,12 +45,14 @@ pub(crate) fn events(term: u64, events: &[Event]) {
 }
 
 fn count(event: &Event, times: u64) {
+    // Every lease cycle counts these two, so they are looked up once.
+    static GRANTED: LazyLock<Counter> = LazyLock::new(|| metrics::counter!("ringfence_leases_granted_total"));
+    static RELEASED: LazyLock<Counter> =
+        LazyLock::new(|| metrics::counter!("ringfence_leases_ended_total", "reason" => "released"));
+
     match event {
-        Event::Granted { .. } => metrics::counter!("ringfence_leases_granted_total").increment(times),
-        // A literal label makes the key static, so the most frequent case allocates nothing.
-        Event::Ended { reason: EndReason::Released, .. } => {
-            metrics::counter!("ringfence_leases_ended_total", "reason" => "released").increment(times);
-        }
+        Event::Granted { .. } => GRANTED.increment(times),
+        Event::Ended { reason: EndReason::Released, .. } => RELEASED.increment(times),
         Event::Ended { reason, .. } => {
             metrics::counter!("ringfence_leases_ended_total", "reason" => reason.as_str()).increment(times);
         }

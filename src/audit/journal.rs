@@ -62,6 +62,7 @@ pub(crate) struct JournalChunk {
 
 /// A message to the writer thread.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub(super) enum WriterMessage {
     /// An entry was applied.
     Applied(AppliedEntry),

@@ -369,12 +369,12 @@ pub(super) fn build_index(segment: &Segment, cipher: &RecordCipher) -> SegmentIn
 }
 
 /// Adds the next record of a segment to its index.
-pub(super) fn index_record(index: &mut SegmentIndex, offset: u64, keys: Vec<u64>) {
+pub(super) fn index_record(index: &mut SegmentIndex, offset: u64, keys: keys::IndexKeys) {
     let marker = (index.records() == 0).then_some(INDEXES_KEYS);
     index.add(offset, keys.into_iter().chain(marker));
 }
 
 /// Returns the index keys of an encoded record.
-pub(super) fn keys_of(encoded: &[u8], cipher: &RecordCipher) -> Vec<u64> {
-    open(encoded, cipher).map_or_else(Vec::new, |record| keys::lookup_keys(&record, cipher))
+pub(super) fn keys_of(encoded: &[u8], cipher: &RecordCipher) -> keys::IndexKeys {
+    open(encoded, cipher).map_or_else(keys::IndexKeys::new, |record| keys::lookup_keys(&record, cipher))
 }

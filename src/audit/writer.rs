@@ -5,11 +5,11 @@ use super::{
     error::OpenError,
     journal::{JournalChunk, JournalConfig, Progress, Shared, WriterMessage},
     open::OpenJournal,
-    record::{AppliedEntry, AuditOutcome},
+    record::{AppliedEntry, AuditOutcome, QueuedCommand},
 };
 use crate::storage::journal::{JournalDirectory, JournalError};
 use ringfence_audit::Origin;
-use ringfence_core::{Command, Request};
+use ringfence_core::Request;
 use std::{
     collections::VecDeque,
     mem,
@@ -187,8 +187,7 @@ impl Writer {
 
     fn record(&mut self, mut applied: AppliedEntry) -> Result<(), JournalError> {
         let log_index = applied.log_index;
-        // The state machine has already decoded this command once.
-        let command = applied.command.take().and_then(|bytes| Command::from_bytes(&bytes).ok());
+        let command = applied.command.take().and_then(QueuedCommand::into_command);
         if let Some(Request::Genesis(genesis)) = command.as_ref().map(|command| &command.request)
             && matches!(applied.came, AuditOutcome::Done { .. })
         {

@@ -206,7 +206,7 @@ impl App {
     pub(crate) fn revision(&self, index: u64) -> Option<String> {
         let cluster = self.cluster_incarnation()?;
         let prefix = self.revision_prefix.get_or_init(|| format!("{}-", cluster.incarnation));
-        Some([prefix.as_str(), &index.to_string()].concat())
+        Some([prefix.as_str(), itoa::Buffer::new().format(index)].concat())
     }
 }
 

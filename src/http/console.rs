@@ -1,7 +1,9 @@
 //! Mounts the web console, and gives it in-process access to the public API.
-use super::{connection::ConnectionHandle, router::dispatch};
+use super::{
+    connection::ConnectionHandle,
+    router::{Router, dispatch},
+};
 use axum::{
-    Router,
     extract::Request,
     http::header::ACCEPT,
     response::{IntoResponse, Redirect, Response},
@@ -9,15 +11,17 @@ use axum::{
 };
 use ringfence_console::Console;
 use std::{collections::BTreeSet, sync::Arc};
-use tower::ServiceExt;
 
-/// Adds `/ui` to the API's router.
-pub(super) fn mount(api: &Router, console: &Arc<Console>) -> Router {
+/// Returns the routes of `/ui`. The API responds to any other path.
+pub(super) fn routes(api: &Router, console: &Arc<Console>) -> axum::Router {
     let (inner, own) = (api.clone(), Arc::clone(console));
     let ui = any(move |request| serve(inner.clone(), Arc::clone(&own), request));
     let (inner, prefix) = (api.clone(), console.prefix());
     let home = format!("{prefix}/ui");
-    let mut router = api.clone().route("/", any(move |request| root(inner.clone(), home.clone(), request)));
+    let fallback = api.clone();
+    let mut router = axum::Router::new()
+        .fallback(move |request| pass_to_api(fallback.clone(), request))
+        .route("/", any(move |request| root(inner.clone(), home.clone(), request)));
     // A proxy may or may not remove the prefix.
     for prefix in BTreeSet::from(["", prefix]) {
         for path in ["/ui", "/ui/", "/ui/{*page}"] {
@@ -28,8 +32,7 @@ pub(super) fn mount(api: &Router, console: &Arc<Console>) -> Router {
 }
 
 async fn serve(api: Router, console: Arc<Console>, mut request: Request) -> Response {
-    let connection: Arc<ConnectionHandle> =
-        request.extensions_mut().remove().expect("`dispatch` adds the connection");
+    let connection = take_connection(&mut request);
     let api = move |request| Box::pin(dispatch(api.clone(), Arc::clone(&connection), request)) as _;
     console.handle(request, &api).await
 }
@@ -40,6 +43,13 @@ async fn root(api: Router, home: String, request: Request) -> Response {
     if accept.is_some_and(|accept| accept.contains("text/html")) {
         return Redirect::to(&home).into_response();
     }
-    let Ok(response) = api.oneshot(request).await;
-    response
+    pass_to_api(api, request).await
+}
+
+async fn pass_to_api(api: Router, mut request: Request) -> Response {
+    dispatch(api, take_connection(&mut request), request).await
+}
+
+fn take_connection(request: &mut Request) -> Arc<ConnectionHandle> {
+    request.extensions_mut().remove().expect("`dispatch` adds the connection")
 }

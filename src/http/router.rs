@@ -1,4 +1,4 @@
-//! The axum router. One match selects both the handler and the required permission, so they cannot disagree.
+//! The router. One match selects both the handler and the required permission, so they cannot disagree.
 use super::{
     app::App,
     connection::ConnectionHandle,
@@ -7,20 +7,21 @@ use super::{
     routes::{ROUTES, Route},
 };
 use axum::{
-    Router,
     extract::Request,
     http::Method,
     response::Response,
     routing::{MethodRouter, any, future::RouteFuture},
 };
-use futures_util::FutureExt;
+use percent_encoding::percent_decode_str;
 use std::{
+    borrow::Cow,
     convert::Infallible,
     sync::{Arc, Mutex, PoisonError},
 };
-use tower::{Service, ServiceExt, service_fn};
+use tower::{Service, ServiceExt};
 
 /// The entries of the route table for one path.
+#[derive(Debug)]
 pub(crate) struct Endpoint {
     pub(crate) app: Arc<App>,
     routes: Vec<&'static Route>,
@@ -28,22 +29,30 @@ pub(crate) struct Endpoint {
     handlers: Mutex<MethodRouter>,
 }
 
+/// The endpoints by their paths. axum's router would box each request's service, future and parameters, so only the
+/// console uses it.
+#[derive(Debug, Clone)]
+pub(crate) struct Router {
+    endpoints: Arc<matchit::Router<Endpoint>>,
+    not_found: Arc<Endpoint>,
+    console: Option<axum::Router>,
+}
+
 pub(crate) fn build(app: &Arc<App>) -> Router {
-    let service = |path: &str, handlers: MethodRouter<Arc<App>>| {
-        let routes = ROUTES.iter().filter(|route| route.path == path).collect();
-        let handlers = Mutex::new(handlers.with_state(Arc::clone(app)));
-        let endpoint = Arc::new(Endpoint { app: Arc::clone(app), routes, handlers });
-        service_fn(move |request| middleware::handle_request(Arc::clone(&endpoint), request).map(Ok).boxed())
+    let endpoint = |path: &str, handlers: MethodRouter<Arc<App>>| Endpoint {
+        app: Arc::clone(app),
+        routes: ROUTES.iter().filter(|route| route.path == path).collect(),
+        handlers: Mutex::new(handlers.with_state(Arc::clone(app))),
     };
-    let mut router = Router::new().fallback_service(service("", any(problems::path_not_found)));
+    let mut endpoints = matchit::Router::new();
     for (_, described, handlers) in super::api_handlers() {
         let path = described.paths.into_keys().next().expect("a handler has a path");
-        router = router.route_service(&path, service(&path, handlers.fallback(problems::method_not_allowed)));
+        let endpoint = endpoint(&path, handlers.fallback(problems::method_not_allowed));
+        endpoints.insert(path, endpoint).expect("the paths of the API are distinct");
     }
-    match &app.console {
-        Some(console) => super::console::mount(&router, console),
-        None => router,
-    }
+    let not_found = Arc::new(endpoint("", any(problems::path_not_found)));
+    let api = Router { endpoints: Arc::new(endpoints), not_found, console: None };
+    Router { console: app.console.as_ref().map(|console| super::console::routes(&api, console)), ..api }
 }
 
 /// Serves one request of a connection.
@@ -52,9 +61,19 @@ pub(crate) async fn dispatch(
     connection: Arc<ConnectionHandle>,
     mut request: Request,
 ) -> Response {
-    request.extensions_mut().insert(connection);
-    let Ok(response) = router.oneshot(request).await;
-    response
+    let found = router.endpoints.at(request.uri().path()).ok().map(|found| {
+        // No route has more than one parameter.
+        let parameter =
+            found.params.iter().next().and_then(|(_, value)| percent_decode_str(value).decode_utf8().ok());
+        (found.value, parameter.map(Cow::into_owned))
+    });
+    if let (None, Some(console)) = (&found, router.console) {
+        request.extensions_mut().insert(connection);
+        let Ok(response) = console.oneshot(request).await;
+        return response;
+    }
+    let (endpoint, parameter) = found.unwrap_or((&*router.not_found, None));
+    middleware::handle_request(endpoint, parameter, connection, request).await
 }
 
 impl Endpoint {

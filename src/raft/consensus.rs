@@ -405,8 +405,9 @@ impl Consensus {
         call: ForwardRequest,
     ) -> Result<ForwardResponse, Unavailable> {
         let shared = &self.inner.shared;
-        let member = shared.member(leader).ok_or(Unavailable::NoLeader)?;
-        let hello = || shared.local_identity.hello(leader, &member, Purpose::Forward);
+        let membership = Arc::clone(&shared.server.borrow_watched().membership_config);
+        let member = membership.get_node(&leader).ok_or(Unavailable::NoLeader)?;
+        let hello = || shared.local_identity.hello(leader, member, Purpose::Forward);
         let another = shared.wait_for_other_leader(leader);
         tokio::select! {
             biased;

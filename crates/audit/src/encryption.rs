@@ -149,17 +149,24 @@ impl RecordCipher {
     /// Encrypts record `seq`, whose predecessor has the hash `prev`.
     #[must_use]
     pub fn seal(&self, seq: u64, prev: &Hash, plaintext: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(NONCE + plaintext.len() + TAG);
+        self.encrypt_into(seq, prev, plaintext, &mut out);
+        out
+    }
+
+    /// Like [`Self::seal`], but replaces the contents of `out`.
+    #[doc(hidden)]
+    pub fn encrypt_into(&self, seq: u64, prev: &Hash, plaintext: &[u8], out: &mut Vec<u8>) {
         let place = associated_data(seq, prev);
         let full = self.nonces.mac(&[&place, plaintext]);
         let mut nonce = [0; NONCE];
         nonce.copy_from_slice(&full[..NONCE]);
         // Encrypt in place: this runs on every node for every change.
-        let mut out = Vec::with_capacity(NONCE + plaintext.len() + TAG);
+        out.clear();
         out.extend_from_slice(&nonce);
         out.extend_from_slice(plaintext);
         let tag = self.encrypt(&nonce, &place, &mut out[NONCE..]);
         out.extend_from_slice(&tag);
-        out
     }
 
     fn encrypt(&self, nonce: &[u8; NONCE], place: &[u8], text: &mut [u8]) -> [u8; TAG] {

@@ -41,18 +41,26 @@ impl Link {
     /// Encodes the record for storage.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.encode_into(&mut out);
+        out
+    }
+
+    /// Like [`Self::encode`], but replaces the contents of `out`.
+    #[doc(hidden)]
+    pub fn encode_into(&self, out: &mut Vec<u8>) {
         let (kind, body) = match &self.body {
             Body::Sealed(bytes) => (SEALED, bytes.as_slice()),
             Body::Setting(bytes) => (SETTING, bytes.as_slice()),
             Body::Head(signed) => (HEAD, signed.as_bytes()),
             Body::Operation(bytes) => (OPERATION, bytes.as_slice()),
         };
-        let mut out = Vec::with_capacity(FIXED + body.len());
+        out.clear();
+        out.reserve(FIXED + body.len());
         out.extend_from_slice(&[FORMAT, kind]);
         out.extend_from_slice(&self.seq.to_le_bytes());
         out.extend_from_slice(&self.prev);
         out.extend_from_slice(body);
-        out
     }
 
     /// Decodes the output of [`Self::encode`]. Returns `None` for any other input.

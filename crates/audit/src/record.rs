@@ -19,11 +19,19 @@ pub fn encode(record: &AuditRecord) -> Vec<u8> {
 #[doc(hidden)]
 #[must_use]
 pub fn encode_with_cause(record: &AuditRecord, cause: Option<&Cause>) -> Vec<u8> {
-    let room = Vec::with_capacity(TYPICAL_RECORD_BYTES);
-    let mut bytes = postcard::to_extend(&(record, cause), room).expect("a record is always serializable");
+    let mut bytes = Vec::with_capacity(TYPICAL_RECORD_BYTES);
+    encode_into(record, cause, &mut bytes);
+    bytes
+}
+
+/// Like [`encode_with_cause`], but replaces the contents of `bytes`.
+#[doc(hidden)]
+pub fn encode_into(record: &AuditRecord, cause: Option<&Cause>, bytes: &mut Vec<u8>) {
+    bytes.clear();
+    *bytes = postcard::to_extend(&(record, cause), std::mem::take(bytes))
+        .expect("a record is always serializable");
     let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     bytes.truncate(end);
-    bytes
 }
 
 /// Maximum number of omitted trailing bytes. Allows more than one per field.

@@ -142,14 +142,15 @@ impl Signer25519 {
     /// # Errors
     /// [`JwsError::BadClaims`] if the claims cannot be serialized as JSON.
     pub fn sign<T: Serialize>(&self, typ: &str, claims: &T) -> Result<String, JwsError> {
-        let claims = serde_json::to_vec(claims).map_err(|_| JwsError::BadClaims)?;
+        const TYPICAL_CLAIMS_BYTES: usize = 512;
+        let mut json = Vec::with_capacity(TYPICAL_CLAIMS_BYTES);
+        serde_json::to_writer(&mut json, claims).map_err(|_| JwsError::BadClaims)?;
         let header = header(typ, &self.id);
         // Three parts of base64, each rounded up, and two dots.
-        let mut token =
-            String::with_capacity((header.len() + claims.len() + Signature::BYTE_SIZE) * 4 / 3 + 5);
+        let mut token = String::with_capacity((header.len() + json.len() + Signature::BYTE_SIZE) * 4 / 3 + 5);
         URL_SAFE_NO_PAD.encode_string(header, &mut token);
         token.push('.');
-        URL_SAFE_NO_PAD.encode_string(claims, &mut token);
+        URL_SAFE_NO_PAD.encode_string(json, &mut token);
         let signature = self.signature(token.as_bytes());
         token.push('.');
         URL_SAFE_NO_PAD.encode_string(signature, &mut token);

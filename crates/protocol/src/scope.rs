@@ -185,12 +185,17 @@ impl Scope {
     /// Calls `look` with each covering subtree, reusing one buffer.
     pub fn each_covering_subtree(&self, mut look: impl FnMut(&str)) {
         let resource = self.resource();
-        let mut text = String::with_capacity(resource.len() + SUBTREE_SUFFIX.len());
+        // The intersection of two patterns can be longer than a valid resource.
+        if resource.len() > MAX_RESOURCE_BYTES {
+            return self.covering_subtrees().for_each(|text| look(&text));
+        }
+
+        let mut buffer = [0; MAX_RESOURCE_BYTES + SUBTREE_SUFFIX.len()];
         for end in self.covering_ends() {
-            text.clear();
-            text.push_str(&resource[..end]);
-            text.push_str(SUBTREE_SUFFIX);
-            look(&text);
+            let text = &mut buffer[..end + SUBTREE_SUFFIX.len()];
+            text[..end].copy_from_slice(&resource.as_bytes()[..end]);
+            text[end..].copy_from_slice(SUBTREE_SUFFIX.as_bytes());
+            look(core::str::from_utf8(text).expect("a scope is split only at slashes"));
         }
     }
 
@@ -248,6 +253,15 @@ mod tests {
         assert!(tree.overlaps(&scope("config/**")));
         assert!(!tree.overlaps(&scope("config")));
         assert!(!scope("config/eu").overlaps(&scope("config/eu/x")));
+    }
+
+    #[test]
+    fn covering_subtrees_are_visited_at_and_past_the_length_limit() {
+        for length in [MAX_RESOURCE_BYTES, MAX_RESOURCE_BYTES + 1] {
+            let (long, mut seen) = (Scope(["a/", &"b".repeat(length - 2)].concat().into()), Vec::new());
+            long.each_covering_subtree(|text| seen.push(text.to_owned()));
+            assert_eq!(seen, long.covering_subtrees().collect::<Vec<_>>());
+        }
     }
 
     #[test]

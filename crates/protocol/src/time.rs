@@ -1,6 +1,5 @@
 //! Wall-clock timestamps, for display and logging only.
-use alloc::string::String;
-use chrono::{DateTime, SecondsFormat};
+use chrono::{DateTime, Datelike, Timelike};
 use core::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -33,25 +32,39 @@ impl Timestamp {
         Self::from_unix_ms(self.0.saturating_add(ms))
     }
 
-    fn text(self) -> String {
-        i64::try_from(self.0)
-            .ok()
-            .and_then(DateTime::from_timestamp_millis)
-            .map(|at| at.to_rfc3339_opts(SecondsFormat::Millis, true))
-            .unwrap_or_default()
+    /// Calls `write` with the RFC 3339 form. chrono's own formatting allocates, and most responses have timestamps.
+    fn with_text<T>(self, write: impl FnOnce(&str) -> T) -> T {
+        let at = DateTime::from_timestamp_millis(self.0.cast_signed()).unwrap_or_default().naive_utc();
+        let fields = [
+            at.year().cast_unsigned(),
+            at.month(),
+            at.day(),
+            at.hour(),
+            at.minute(),
+            at.second(),
+            at.nanosecond() / 1_000_000,
+        ];
+        let mut text = *b"0000-00-00T00:00:00.000Z";
+        for (digits, mut value) in text.split_mut(|byte| *byte != b'0').zip(fields) {
+            for digit in digits.iter_mut().rev() {
+                *digit += (value % 10) as u8;
+                value /= 10;
+            }
+        }
+        write(core::str::from_utf8(&text).expect("the text is ASCII"))
     }
 }
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&self.text())
+        self.with_text(|text| f.pad(text))
     }
 }
 
 impl Serialize for Timestamp {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
-            serializer.serialize_str(&self.text())
+            self.with_text(|text| serializer.serialize_str(text))
         } else {
             self.0.serialize(serializer)
         }
@@ -95,6 +108,17 @@ mod tests {
         let json = serde_json::to_string(&at).unwrap();
         assert_eq!(serde_json::from_str::<Timestamp>(&json).unwrap(), at);
         assert_eq!(postcard::from_bytes::<Timestamp>(&postcard::to_allocvec(&at).unwrap()).unwrap(), at);
+    }
+
+    #[test]
+    fn text_equals_that_of_chrono() {
+        for ms in (0..MAX_UNIX_MS).step_by(99_999_999_977) {
+            let expected = DateTime::from_timestamp_millis(ms.cast_signed()).unwrap();
+            assert_eq!(
+                Timestamp(ms).to_string(),
+                expected.to_rfc3339_opts(chrono::SecondsFormat::Millis, true)
+            );
+        }
     }
 
     #[test]

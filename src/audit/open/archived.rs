@@ -4,6 +4,7 @@ use crate::{
     audit::{
         archive::{ArchiveBatch, encode},
         journal::Shared,
+        record::keys::IndexKeys,
     },
     storage::journal::JournalError,
 };
@@ -31,7 +32,7 @@ impl OpenJournal {
         plain: &[u8],
     ) -> Result<(), JournalError> {
         let link = self.chain.next(|seq, prev| Body::Operation(self.cipher.seal(seq, prev, plain)));
-        self.add(shared, log_index, &link, &link.encode(), Vec::new())
+        self.add(shared, log_index, &link, &link.encode(), IndexKeys::new())
     }
 
     /// Retires segments whose operations have all expired.

@@ -7,7 +7,7 @@ mod retired;
 use super::{
     checkpoint::JournalCheckpoint,
     journal::{JournalConfig, Shared},
-    record::{self, AppliedEntry},
+    record::{self, AppliedEntry, keys::IndexKeys},
     search::{IndexRebuilds, build_index, index_record, keys_of},
     segments::SegmentReader,
     view::{SegmentStart, View},
@@ -22,10 +22,12 @@ use crate::{
 };
 use chain_history::ChainHistory;
 use retired::RetiredSegment;
-use ringfence_audit::{Body, Chain, Link, Origin, RecordCipher, chain::claims, record::encode_with_cause};
+use ringfence_audit::{Body, Chain, Link, Origin, RecordCipher, chain::claims, record::encode_into};
 use ringfence_core::{Command, Request};
+use ringfence_protocol::api::AuditRecord;
 use std::{
     collections::VecDeque,
+    mem,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -45,7 +47,7 @@ pub(super) struct OpenJournal {
     leaving: VecDeque<RetiredSegment>,
     lookup: Arc<SegmentIndex>,
     /// Offsets and keys of records that are not yet indexed.
-    added: Vec<(u64, Vec<u64>)>,
+    added: Vec<(u64, IndexKeys)>,
     trail: ChainHistory,
     /// The segments that were active at the last two snapshots. A peer that installs one of these snapshots
     /// needs at least one record from before it to find its position in the journal.
@@ -58,7 +60,20 @@ pub(super) struct OpenJournal {
     forgotten: u64,
     repairs: Arc<IndexRebuilds>,
     recorded: AuditCounters,
+    buffers: RecordBuffers,
 }
+
+/// Memory for each stage of a record, which is reused from one entry to the next.
+#[derive(Default)]
+struct RecordBuffers {
+    records: Vec<AuditRecord>,
+    plaintext: Vec<u8>,
+    ciphertext: Vec<u8>,
+    encoded: Vec<u8>,
+}
+
+/// Number of records whose memory is kept. A mass expiry has thousands in one entry.
+const MAX_BUFFERED_RECORDS: usize = 64;
 
 impl OpenJournal {
     /// Creates a journal, discarding any existing one in the directory.
@@ -103,6 +118,7 @@ impl OpenJournal {
             forgotten: 0,
             repairs: Arc::default(),
             recorded: AuditCounters::default(),
+            buffers: RecordBuffers::default(),
         };
         if let Some(place) = place {
             let numbers = open.segments.iter().map(|segment| segment.number);
@@ -192,18 +208,30 @@ impl OpenJournal {
         if let Request::JournalHead(signed) = command.request {
             self.check_tree_head(shared, &signed);
             let link = self.chain.next(|_, _| Body::Head(signed));
-            self.add(shared, log_index, &link, &link.encode(), Vec::new())?;
+            self.add(shared, log_index, &link, &link.encode(), IndexKeys::new())?;
             self.mark_entry_complete();
             return Ok(());
         }
-        for (record, cause) in record::records(command, applied, &self.cipher) {
+
+        let mut buffers = mem::take(&mut self.buffers);
+        for (record, cause) in record::records(command, applied, &self.cipher, &mut buffers.records) {
             self.recorded.count(&record);
-            let plain = encode_with_cause(&record, cause.as_ref());
+            encode_into(&record, cause.as_ref(), &mut buffers.plaintext);
             let body = if record::changes_configuration(&record) { Body::Setting } else { Body::Sealed };
-            let link = self.chain.next(|seq, prev| body(self.cipher.seal(seq, prev, &plain)));
+            let link = self.chain.next(|seq, prev| {
+                self.cipher.encrypt_into(seq, prev, &buffers.plaintext, &mut buffers.ciphertext);
+                body(mem::take(&mut buffers.ciphertext))
+            });
+            link.encode_into(&mut buffers.encoded);
             let keys = record::keys::lookup_keys(&record, &self.cipher);
-            self.add(shared, log_index, &link, &link.encode(), keys)?;
+            self.add(shared, log_index, &link, &buffers.encoded, keys)?;
+            if let Body::Setting(ciphertext) | Body::Sealed(ciphertext) = link.body {
+                buffers.ciphertext = ciphertext;
+            }
         }
+        buffers.records.shrink_to(MAX_BUFFERED_RECORDS);
+        self.buffers = buffers;
+
         self.mark_entry_complete();
         Ok(())
     }
@@ -240,7 +268,7 @@ impl OpenJournal {
         log_index: u64,
         link: &Link,
         encoded: &[u8],
-        keys: Vec<u64>,
+        keys: IndexKeys,
     ) -> Result<(), JournalError> {
         if !self.files.has_room_for(encoded.len()) {
             let beginning = self.chain.to_bytes();

@@ -6,11 +6,15 @@ use ringfence_protocol::{
     OperationId, RunId, Scope, Tenant,
     api::{AuditRecord, Stage},
 };
+use smallvec::SmallVec;
+
+/// A record's index keys. Most records have a tenant, a run and one scope.
+pub(in crate::audit) type IndexKeys = SmallVec<[u64; 4]>;
 
 /// Returns a record's index keys.
-pub(in crate::audit) fn lookup_keys(record: &AuditRecord, cipher: &RecordCipher) -> Vec<u64> {
-    let Some(tenant) = &record.tenant else { return Vec::new() };
-    let mut keys = Vec::with_capacity(4);
+pub(in crate::audit) fn lookup_keys(record: &AuditRecord, cipher: &RecordCipher) -> IndexKeys {
+    let mut keys = IndexKeys::new();
+    let Some(tenant) = &record.tenant else { return keys };
     keys.push(by_tenant(cipher, tenant));
     keys.extend(record.run.map(|run| by_run(cipher, tenant, run)));
     keys.extend(record.scopes().iter().map(|scope| by_scope(cipher, tenant, scope.as_str())));

@@ -3,8 +3,11 @@
 //! All nodes must produce identical records, even across versions. A change here must be gated on a feature
 //! level or a new peer protocol version.
 mod assignment;
+mod command;
 mod gateway;
 pub(super) mod keys;
+
+pub(crate) use command::QueuedCommand;
 
 use ringfence_audit::{RecordCipher, prefixed_hex};
 use ringfence_core::{
@@ -30,8 +33,8 @@ use std::sync::Arc;
 pub(crate) struct AppliedEntry {
     /// The entry's index.
     pub(crate) log_index: u64,
-    /// The encoded command, or `None` for Raft's internal entries.
-    pub(crate) command: Option<bytes::Bytes>,
+    /// The command, or `None` for Raft's internal entries.
+    pub(crate) command: Option<QueuedCommand>,
     /// The feature level at which the entry was applied.
     pub(crate) level: u32,
     /// The caller.
@@ -50,7 +53,8 @@ impl AppliedEntry {
     pub(super) fn estimated_bytes(&self) -> usize {
         const FIXED: usize = 256;
         let outcomes = if let AuditOutcome::Each(each) = &self.came { each.len() } else { 1 };
-        self.command.as_ref().map_or(0, bytes::Bytes::len) + FIXED * (self.events.len() + outcomes)
+        self.command.as_ref().map_or(0, QueuedCommand::estimated_bytes)
+            + FIXED * (self.events.len() + outcomes)
     }
 }
 
@@ -178,15 +182,16 @@ impl ReplySummary {
 }
 
 /// Builds an entry's records in order, without sequence numbers or hashes. A cause stands for its record's `reason`.
-pub(super) fn records(
+/// `records` is an empty buffer.
+pub(super) fn records<'a>(
     command: Command,
     applied: AppliedEntry,
     cipher: &RecordCipher,
-) -> impl Iterator<Item = (AuditRecord, Option<Cause>)> + use<> {
+    records: &'a mut Vec<AuditRecord>,
+) -> impl Iterator<Item = (AuditRecord, Option<Cause>)> + use<'a> {
     let AppliedEntry { level, who, came, events, classes, .. } = applied;
     let at = command.wall;
-    let (mut records, mut creation) = (Vec::with_capacity(events.len().max(1)), None);
-    let mut step = None;
+    let (mut creation, mut step) = (None, None);
     match command.request {
         Request::Client(client) if gateway::is_unaudited(&client.operation) => {}
         Request::Client(client) => {
@@ -242,9 +247,9 @@ pub(super) fn records(
             None => records.push(event_record(at, event)),
         }
     }
-    creation.iter_mut().chain(&mut records).for_each(|record| classify(record, &classes));
+    creation.iter_mut().chain(records.iter_mut()).for_each(|record| classify(record, &classes));
     let mut cause = step.and_then(|step| store_rejection(&mut records[0], step.rejection?, level));
-    let records = records.into_iter().map(move |record| (record, cause.take()));
+    let records = records.drain(..).map(move |record| (record, cause.take()));
     creation.map(|record| (record, None)).into_iter().chain(records)
 }
 

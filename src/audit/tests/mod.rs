@@ -53,7 +53,7 @@ fn applied(log_index: u64, request: Request) -> AppliedEntry {
     let came = AuditOutcome::Done { replayed: false, made: ReplySummary::default() };
     AppliedEntry {
         log_index,
-        command: Some(command.to_bytes().into()),
+        command: Some(super::QueuedCommand::Encoded(command.to_bytes().into())),
         level: ringfence_core::level::supported(),
         who: None,
         came,

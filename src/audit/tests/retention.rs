@@ -19,7 +19,7 @@ fn kept_for_a_month() -> AppliedEntry {
     let (tenant, name) = ("default".parse().ok(), "root".parse().unwrap());
     let policies = serde_json::from_value(json!({"retention_days": {"default": 30}})).unwrap();
     for request in [
-        Command::from_bytes(&entry(1).command.unwrap()).unwrap().request,
+        entry(1).command.unwrap().into_command().unwrap().request,
         Request::RaiseLevel(level::supported()),
         ask(
             Actor::Operator,

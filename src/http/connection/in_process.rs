@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 #[derive(Debug, Clone)]
 pub(crate) struct InProcess {
-    router: axum::Router,
+    router: router::Router,
     tasks: Tasks,
 }
 

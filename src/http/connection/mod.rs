@@ -171,7 +171,7 @@ fn configure_socket(stream: &TcpStream, silence: Duration) -> io::Result<()> {
 /// The state needed to serve one connection.
 struct ConnectionContext {
     tls: Option<Arc<Reloader<ApiSource>>>,
-    router: axum::Router,
+    router: router::Router,
     line: Arc<ConnectionState>,
     link: Arc<ConnectionHandle>,
     draining: CancellationToken,
@@ -234,7 +234,7 @@ impl ConnectionContext {
 
 async fn handle_http(
     request: hyper::Request<Incoming>,
-    router: axum::Router,
+    router: router::Router,
     line: Arc<ConnectionState>,
     link: Arc<ConnectionHandle>,
 ) -> Result<hyper::Response<ResponseBody>, Infallible> {
@@ -253,7 +253,7 @@ async fn handle_http(
 /// Like [`handle_http`], for a request received as a complete frame.
 async fn handle_frame(
     request: hyper::Request<Body>,
-    router: axum::Router,
+    router: router::Router,
     line: Arc<ConnectionState>,
     link: Arc<ConnectionHandle>,
 ) -> hyper::Response<Body> {

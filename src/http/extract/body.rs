@@ -4,7 +4,7 @@ use crate::{
     stages::Stage,
 };
 use axum::{
-    body::Body,
+    body::{Body, HttpBody},
     extract::{FromRef, FromRequest, Request},
     http::{HeaderMap, header::CONTENT_TYPE},
 };
@@ -107,6 +107,10 @@ async fn collect(mut body: Body, max: usize) -> Result<Bytes, ApiError> {
             ApiError::new(ErrorCode::MalformedJson, "the request body is incomplete; send the request again")
         })?;
         let Ok(data) = frame.into_data() else { continue };
+        // A body in one piece needs no copy.
+        if total == 0 && data.len() <= max && body.is_end_stream() {
+            return Ok(data);
+        }
         total = total.saturating_add(data.len());
         if total <= max {
             bytes.extend_from_slice(&data);

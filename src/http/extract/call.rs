@@ -18,7 +18,7 @@ use crate::{
 };
 use axum::{
     extract::FromRequestParts,
-    http::{Method, request::Parts},
+    http::{Method, Uri, request::Parts},
 };
 use ringfence_core::{
     Actor, ClientRequest, Now, OperationRefusal, Refusal, Reply, RequestKey, RequestKind, SessionHash, State,
@@ -47,8 +47,7 @@ pub(crate) struct Call {
     entry: Arc<RequestMetadata>,
     route: &'static Route,
     method: Method,
-    path: String,
-    query: Option<String>,
+    uri: Uri,
     key: Option<IdempotencyKey>,
     prefers_async: bool,
     prefers_compact: bool,
@@ -82,8 +81,7 @@ impl FromRequestParts<Arc<App>> for Call {
             entry,
             route,
             method: parts.method.clone(),
-            path: parts.uri.path().to_owned(),
-            query: parts.uri.query().map(str::to_owned),
+            uri: parts.uri.clone(),
             key,
             prefers_async: prefers(parts, "respond-async"),
             prefers_compact: prefers(parts, "compact-grant"),
@@ -154,7 +152,7 @@ impl Call {
 
     /// Returns the query parameters, whose names have already been validated for the route.
     pub(crate) fn parameters(&self) -> Result<Parameters, ApiError> {
-        Parameters::parse(self.query.as_deref())
+        Parameters::parse(self.uri.query())
     }
 
     /// Returns the named run, defaulting to the caller's own.
@@ -224,7 +222,11 @@ impl Call {
         self.wait_for_level(&operation).await?;
         let key = self.key.as_ref().map(|key| RequestKey {
             key: key.as_str().to_owned(),
-            fingerprint: operation.fingerprint(self.method.as_str(), &self.path, self.effective_run(None)),
+            fingerprint: operation.fingerprint(
+                self.method.as_str(),
+                self.uri.path(),
+                self.effective_run(None),
+            ),
         });
         let is_keyed = key.is_some();
         let request_id = (!is_renewal(&operation)).then(|| self.entry.id.clone());

@@ -18,9 +18,8 @@ use super::{
 use crate::{clock, ids};
 use auth::{AuthRequest, Authentication, AuthorizedCaller};
 use axum::{
-    RequestExt,
     body::{Body, HttpBody},
-    extract::{RawPathParams, Request},
+    extract::Request,
     http::{
         HeaderMap, HeaderName, HeaderValue, Method,
         header::{CACHE_CONTROL, CONNECTION, CONTENT_LENGTH},
@@ -131,17 +130,20 @@ impl RequestMetadata {
 }
 
 /// Handles a request from admission to response.
-pub(crate) async fn handle_request(endpoint: Arc<Endpoint>, mut request: Request) -> Response {
+pub(crate) async fn handle_request(
+    endpoint: &Endpoint,
+    parameter: Option<String>,
+    link: Arc<ConnectionHandle>,
+    mut request: Request,
+) -> Response {
     let (app, started) = (&*endpoint.app, clock::monotonic());
-    // No route has more than one parameter.
-    let parameters = request.extract_parts::<RawPathParams>().await;
-    let parameter = parameters.iter().flatten().next().map(|(_, value)| value);
+
     let entry = Arc::new(RequestMetadata {
         id: request_id(request.headers()),
         received: clock::wall(),
-        parameter: parameter.map(str::to_owned),
+        parameter,
         progress: Progress::default(),
-        link: request.extensions_mut().remove().expect("`dispatch` adds the connection"),
+        link,
         admitted: OnceLock::new(),
         grant_warning: OnceLock::new(),
     });

@@ -6,7 +6,7 @@ use super::{
     watch,
 };
 use crate::{
-    audit::{AuditOutcome, StartPosition},
+    audit::{AuditOutcome, QueuedCommand, StartPosition},
     clock,
     raft::{
         background::{blocking, in_background},
@@ -184,9 +184,9 @@ pub(super) struct CommandResult {
     compares: bool,
 }
 
-pub(super) fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<CommandResult> {
+pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<CommandResult> {
     // Skipping an entry that other nodes can decode would make the state diverge, so the node stops instead.
-    let command = Command::from_bytes(&bytes).map_err(|error| {
+    let mut command = Command::from_bytes(&bytes).map_err(|error| {
         io::Error::new(io::ErrorKind::InvalidData, format!("failed to decode a log entry: {error}"))
     })?;
     let compares = command.request == Request::Compare;
@@ -215,6 +215,7 @@ pub(super) fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<Comma
     let (level, classes) = (state.level(), state.classes());
     let decided =
         decided_approval(&command.request).and_then(|(actor, id)| state.operation_under_decision(actor, id));
+    let queued = QueuedCommand::new(&mut command, bytes);
     let Outcome { mut reply, events, archived } = state.apply(command);
     expect_known_level(state)?;
     let compares = compares && reply.is_ok();
@@ -227,7 +228,7 @@ pub(super) fn apply_command(state: &mut State, bytes: Bytes) -> io::Result<Comma
     if let Some(detail) = reply.as_mut().err().and_then(Refusal::detail_mut) {
         *detail = ringfence_messages::text::of_detail(detail).into();
     }
-    let (events, command) = (events.into(), Some(bytes));
+    let (events, command) = (events.into(), Some(queued));
     let began = origin_of(state).filter(|_| begins && reply.is_ok());
     let forgotten = state.evicted_operations();
     let caused = EntryEffects { at, events, command, level, who, came, classes, archived, forgotten, began };

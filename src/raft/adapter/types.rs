@@ -1,8 +1,7 @@
 //! The openraft type configuration.
-use bytes::Bytes;
 use ringfence_core::{Refusal, Success};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 openraft::declare_raft_types!(
     /// Standard Raft with one leader per term, numeric node IDs and commands as encoded bytes.
@@ -22,7 +21,7 @@ pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershi
 
 /// An encoded command: encoded once by the leader, then only copied until it is applied.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Payload(pub(crate) Bytes);
+pub(crate) struct Payload(pub(crate) Arc<[u8]>);
 
 impl fmt::Debug for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -54,7 +53,7 @@ impl<'de> Deserialize<'de> for Payload {
             }
 
             fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Payload, E> {
-                Ok(Payload(Bytes::copy_from_slice(bytes)))
+                Ok(Payload(bytes.into()))
             }
         }
 

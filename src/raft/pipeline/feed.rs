@@ -1,10 +1,9 @@
 //! Delivers the effects of applied entries to local waiters, the event history and the journals.
 use super::{grant_reports::GrantReports, history::History, waiters::WaiterRegistry};
 use crate::{
-    audit::{AppliedEntry, ArchiveBatch, AuditOutcome},
+    audit::{AppliedEntry, ArchiveBatch, AuditOutcome, QueuedCommand},
     raft::recovery::journal_transfer::Journals,
 };
-use bytes::Bytes;
 use ringfence_audit::Origin;
 use ringfence_core::{Event, Identity, RetentionClasses};
 use ringfence_protocol::Timestamp;
@@ -32,8 +31,8 @@ pub(crate) struct EntryEffects {
     /// The leader's wall-clock timestamp.
     pub(crate) at: Timestamp,
     pub(crate) events: Arc<[Event]>,
-    /// The encoded command, or `None` for Raft-internal entries.
-    pub(crate) command: Option<Bytes>,
+    /// The command, or `None` for Raft-internal entries.
+    pub(crate) command: Option<QueuedCommand>,
     /// The feature level at which the entry was applied.
     pub(crate) level: u32,
     /// The identity of the caller.

@@ -16,7 +16,6 @@ use crate::{
     stages::Stage,
     tasks::{ExitPolicy, Tasks},
 };
-use bytes::Bytes;
 use futures_util::StreamExt;
 use openraft::{errors::ClientWriteError, raft::WriteOption};
 use ringfence_core::{Command, Reply, RequestKind, Success, command::Request};
@@ -155,7 +154,7 @@ async fn submit(shared: &Arc<Shared>, batch: &mut Vec<Proposal>, tasks: &Tasks, 
     for Proposal { request, since, responder } in batch.drain(..) {
         operations += if let Request::Renewals(merged) = &request { merged.len() } else { 1 };
         Stage::Queue.record_since(since);
-        payloads.push(Payload(Bytes::from(Command { log_ms, wall, request }.to_bytes())));
+        payloads.push(Payload(Command { log_ms, wall, request }.encode()));
         waiting.push(responder);
     }
     metrics::counter!("ringfence_operations_total").increment(operations as u64);
@@ -191,7 +190,7 @@ async fn skip_lost_fences(shared: &Shared) -> io::Result<()> {
     let (has_begun, log_ms) = shared.replica.read(|state, _| (state.identity().is_some(), state.log_ms()));
     if has_begun {
         let command = Command { log_ms, wall: clock::wall(), request: Request::SkipFences };
-        shared.raft.client_write(Payload(command.to_bytes().into())).await.map_err(io::Error::other)?;
+        shared.raft.client_write(Payload(command.encode())).await.map_err(io::Error::other)?;
         tracing::warn!("the log had an incomplete tail and no peer has a copy; fencing tokens jump ahead");
     }
     crate::raft::background::blocking(move || truncated.clear()).await??;

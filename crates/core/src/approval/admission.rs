@@ -2,6 +2,7 @@
 //!
 //! The decision is an ordinary approval of the action `admit` on `ringfence/runs/CREATOR`. The operation and its
 //! approval reuse the bits of the run's ID.
+use crate::stored::digest::Sha256;
 use crate::{
     level, limits,
     outcome::{Refusal, operation::OperationRefusal},
@@ -16,7 +17,6 @@ use ringfence_protocol::{
     format::cancel_text::stored_detail,
     gateway::ADMISSION_PREFIX,
 };
-use sha2::{Digest, Sha256};
 
 const ADMIT: &str = "admit";
 

@@ -6,8 +6,8 @@
 //! The form is frozen: fingerprints are stored, and a retry after an upgrade must produce the same one.
 //! That holds as long as a new field is tagged, and unset in every request that does not use it.
 use super::RequestKind;
+use crate::stored::digest::Sha256;
 use ringfence_protocol::{LeaseId, RunId, TokenId};
-use sha2::{Digest, Sha256};
 
 impl RequestKind {
     /// Computes the request fingerprint. `caller` is the run whose credential was presented, if any.
@@ -15,10 +15,9 @@ impl RequestKind {
     pub fn fingerprint(&self, method: &str, path: &str, caller: Option<RunId>) -> [u8; 32] {
         let mut hash = Sha256::new();
         for part in ["ringfence/request/1", method, path] {
-            hash.update(part);
-            hash.update(b"\n");
+            hash = hash.with(part).with("\n");
         }
-        crate::stored::digest::hash_encoded(hash, &normalized(self.clone(), caller)).finalize().into()
+        hash.with_encoded(&normalized(self.clone(), caller)).finish()
     }
 }
 

@@ -103,13 +103,19 @@ impl Command {
     /// Encodes the command as a log entry.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
+        self.encode()
+    }
+
+    /// Like [`Self::to_bytes`], for any owner of bytes.
+    #[must_use]
+    pub fn encode<B: for<'a> From<&'a [u8]> + From<Vec<u8>>>(&self) -> B {
         // Allocate the exact size, because the log keeps entries in memory. Shrinking a larger buffer
         // fragments the heap: a lease takes the freed tail, and the remainder is too small to reuse for
         // another command.
         let mut usual = [COMMAND_VERSION; STACK_BUFFER_BYTES];
         match postcard::to_slice(self, &mut usual[1..]).map(|body| body.len()) {
-            Ok(length) => usual[..=length].to_vec(),
-            Err(_) => encode(COMMAND_VERSION, self),
+            Ok(length) => B::from(&usual[..=length]),
+            Err(_) => B::from(encode(COMMAND_VERSION, self)),
         }
     }
 

@@ -1,4 +1,5 @@
 //! The order of reads and writes on overlapping resources.
+use crate::stored::digest::Sha256;
 use crate::{
     auth::Subject,
     collections::OrdSet,
@@ -19,7 +20,6 @@ use ringfence_protocol::{
     name::Version,
     refusal::{BlockingWrite, WriteCause, WriteRefusal},
 };
-use sha2::{Digest, Sha256};
 
 /// Returns the members of an index at, above and below a resource. `key` and `parts` convert its keys.
 fn overlapping_in<'a, K: Ord + Clone>(

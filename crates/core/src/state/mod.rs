@@ -50,6 +50,7 @@ use run_history::RunHistories;
 use scope_index::ScopeIndex;
 use serde::{Deserialize, Serialize};
 use sessions::Sessions;
+use smallvec::SmallVec;
 use transparent_writes::TransparentWrites;
 use versions::Versions;
 use wait_queue::Seq;
@@ -204,16 +205,24 @@ pub(crate) struct ApplyContext {
     pub(crate) wall: Timestamp,
     pub(crate) events: Vec<Event>,
     /// Freed scopes whose wait queues have not been checked yet.
-    pub(crate) freed: Vec<(Tenant, Arc<[WriteSetEntry]>)>,
+    pub(crate) freed: SmallVec<[FreedScopes; 1]>,
     /// Assignments that may have lost their lease or their run.
     pub(crate) interrupted: Vec<RunId>,
     /// Operations to archive.
     pub(crate) archived: Vec<ArchivedOperation>,
 }
 
+type FreedScopes = (Tenant, Arc<[WriteSetEntry]>);
+
 impl ApplyContext {
-    pub(crate) const fn at(wall: Timestamp) -> Self {
-        Self { wall, events: Vec::new(), freed: Vec::new(), interrupted: Vec::new(), archived: Vec::new() }
+    pub(crate) fn at(wall: Timestamp) -> Self {
+        Self {
+            wall,
+            events: Vec::new(),
+            freed: SmallVec::new(),
+            interrupted: Vec::new(),
+            archived: Vec::new(),
+        }
     }
 }
 

@@ -2,9 +2,9 @@
 //!
 //! Digest form 1 is the first 16 bytes of SHA-256 over the postcard encoding. State formats 15 and 16 imply
 //! it. It is frozen, because a stored digest cannot be migrated without its input.
+use ring::digest::{Context, SHA256};
 use ringfence_protocol::{Principal, RunId, Tenant};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 /// A hash truncated to 128 bits, enough to distinguish client-supplied values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -15,7 +15,7 @@ impl Digest {
     pub(crate) const NONE: Self = Self([0; 16]);
 
     pub(crate) fn of(value: &impl Serialize) -> Self {
-        Self::from_hash(&hash_encoded(Sha256::new(), value).finalize().into())
+        Self::from_hash(&Sha256::new().with_encoded(value).finish())
     }
 
     pub(crate) const fn to_bytes(self) -> [u8; 16] {
@@ -30,11 +30,33 @@ impl Digest {
     }
 }
 
-/// Adds the encoding of a value to a hash. A small value takes no allocation.
-pub(crate) fn hash_encoded(hash: Sha256, value: &impl Serialize) -> Sha256 {
-    match postcard::to_slice(value, &mut [0; 256]) {
-        Ok(bytes) => hash.chain_update(bytes),
-        Err(_) => hash.chain_update(postcard::to_allocvec(value).expect("encoding to memory cannot fail")),
+/// An incremental hash.
+pub(crate) struct Sha256(Context);
+
+impl Sha256 {
+    pub(crate) fn new() -> Self {
+        Self(Context::new(&SHA256))
+    }
+
+    pub(crate) fn digest(bytes: impl AsRef<[u8]>) -> [u8; 32] {
+        Self::new().with(bytes).finish()
+    }
+
+    pub(crate) fn with(mut self, bytes: impl AsRef<[u8]>) -> Self {
+        self.0.update(bytes.as_ref());
+        self
+    }
+
+    /// Adds the encoding of a value. A small value takes no allocation.
+    pub(crate) fn with_encoded(self, value: &impl Serialize) -> Self {
+        match postcard::to_slice(value, &mut [0; 256]) {
+            Ok(bytes) => self.with(bytes),
+            Err(_) => self.with(postcard::to_allocvec(value).expect("encoding to memory cannot fail")),
+        }
+    }
+
+    pub(crate) fn finish(self) -> [u8; 32] {
+        self.0.finish().as_ref().try_into().expect("a SHA-256 digest has 32 bytes")
     }
 }
 
@@ -56,7 +78,7 @@ impl KeyId {
     pub(crate) fn new(owner: &Owner, key: &str) -> Self {
         // The owner's encoding is self-delimiting. A length prefix for the key would overflow the first hash
         // block and cost a second one.
-        Self(Digest::from_hash(&hash_encoded(Sha256::new(), owner).chain_update(key).finalize().into()))
+        Self(Digest::from_hash(&Sha256::new().with_encoded(owner).with(key).finish()))
     }
 }
 

@@ -33,7 +33,7 @@ pub fn value_from_slice(bytes: &[u8]) -> Result<serde_json::Value, Problem> {
     serde::Deserialize::deserialize(parse(bytes)?).map_err(Rejection::into_problem)
 }
 
-fn parse(bytes: &[u8]) -> Result<Node, Problem> {
+fn parse(bytes: &[u8]) -> Result<Node<'_>, Problem> {
     if bytes.starts_with("\u{feff}".as_bytes()) {
         return Err(Problem::new(
             ErrorCode::MalformedJson,

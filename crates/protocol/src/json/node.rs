@@ -1,6 +1,12 @@
 //! A minimal JSON tree whose parser rejects duplicate keys.
 use super::rejection::Rejection;
-use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
+use alloc::{
+    borrow::Cow,
+    collections::BTreeSet,
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
 use core::fmt;
 use serde::{
     Deserialize, Deserializer,
@@ -11,17 +17,17 @@ use serde::{
     forward_to_deserialize_any,
 };
 
-/// A JSON value.
+/// A JSON value, which borrows the strings that have no escapes.
 #[derive(Debug)]
-pub(super) enum Node {
+pub(super) enum Node<'de> {
     Null,
     Bool(bool),
     Unsigned(u64),
     Signed(i64),
     Float(f64),
-    Text(String),
+    Text(Cow<'de, str>),
     Array(Vec<Self>),
-    Object(Vec<(String, Self)>),
+    Object(Vec<(Cow<'de, str>, Self)>),
 }
 
 /// Error parsing JSON into a tree.
@@ -46,7 +52,7 @@ const RESERVED_PREFIX: &str = "$serde_json::private::";
 /// Reads one value.
 pub(super) fn read<'de, R: serde_json::de::Read<'de>>(
     reader: &mut serde_json::Deserializer<R>,
-) -> Result<Node, ParseError> {
+) -> Result<Node<'de>, ParseError> {
     let node = Node::deserialize(reader).map_err(|error| {
         // serde_json has its own depth limit, and reports it only in the message.
         if format!("{error}").starts_with("recursion limit") {
@@ -65,7 +71,7 @@ pub(super) fn read<'de, R: serde_json::de::Read<'de>>(
 }
 
 /// Returns the nesting depth of a value.
-fn depth(node: &Node) -> usize {
+fn depth(node: &Node<'_>) -> usize {
     match node {
         Node::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
         Node::Object(members) => 1 + members.iter().map(|(_, value)| depth(value)).max().unwrap_or(0),
@@ -76,19 +82,19 @@ fn depth(node: &Node) -> usize {
 }
 
 /// Returns the path of the first duplicate key.
-fn duplicate(node: &Node) -> Option<String> {
+fn duplicate(node: &Node<'_>) -> Option<String> {
     match node {
         Node::Array(items) => items
             .iter()
             .enumerate()
             .find_map(|(at, item)| duplicate(item).map(|rest| join(format!("[{at}]"), &rest))),
         Node::Object(members) => {
-            let mut seen = BTreeSet::new();
+            let mut seen = BTreeSet::<&str>::new();
             members.iter().find_map(|(name, value)| {
-                if seen.insert(name.as_str()) {
-                    duplicate(value).map(|rest| join(name.clone(), &rest))
+                if seen.insert(name.as_ref()) {
+                    duplicate(value).map(|rest| join(name.to_string(), &rest))
                 } else {
-                    Some(name.clone())
+                    Some(name.to_string())
                 }
             })
         }
@@ -107,7 +113,7 @@ pub(super) fn join(mut first: String, rest: &str) -> String {
     first
 }
 
-impl<'de> Deserialize<'de> for Node {
+impl<'de> Deserialize<'de> for Node<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(NodeVisitor)
     }
@@ -116,41 +122,41 @@ impl<'de> Deserialize<'de> for Node {
 struct NodeVisitor;
 
 impl<'de> Visitor<'de> for NodeVisitor {
-    type Value = Node;
+    type Value = Node<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a JSON value")
     }
 
-    fn visit_unit<E>(self) -> Result<Node, E> {
+    fn visit_unit<E>(self) -> Result<Node<'de>, E> {
         Ok(Node::Null)
     }
 
-    fn visit_bool<E>(self, value: bool) -> Result<Node, E> {
+    fn visit_bool<E>(self, value: bool) -> Result<Node<'de>, E> {
         Ok(Node::Bool(value))
     }
 
-    fn visit_u64<E>(self, value: u64) -> Result<Node, E> {
+    fn visit_u64<E>(self, value: u64) -> Result<Node<'de>, E> {
         Ok(Node::Unsigned(value))
     }
 
-    fn visit_i64<E>(self, value: i64) -> Result<Node, E> {
+    fn visit_i64<E>(self, value: i64) -> Result<Node<'de>, E> {
         Ok(Node::Signed(value))
     }
 
-    fn visit_f64<E>(self, value: f64) -> Result<Node, E> {
+    fn visit_f64<E>(self, value: f64) -> Result<Node<'de>, E> {
         Ok(Node::Float(value))
     }
 
-    fn visit_str<E>(self, value: &str) -> Result<Node, E> {
-        Ok(Node::Text(value.into()))
+    fn visit_str<E>(self, value: &str) -> Result<Node<'de>, E> {
+        Ok(Node::Text(Cow::Owned(value.into())))
     }
 
-    fn visit_string<E>(self, value: String) -> Result<Node, E> {
-        Ok(Node::Text(value))
+    fn visit_borrowed_str<E>(self, value: &'de str) -> Result<Node<'de>, E> {
+        Ok(Node::Text(Cow::Borrowed(value)))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Node, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Node<'de>, A::Error> {
         let mut items = Vec::new();
         while let Some(item) = access.next_element()? {
             items.push(item);
@@ -158,15 +164,18 @@ impl<'de> Visitor<'de> for NodeVisitor {
         Ok(Node::Array(items))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Node, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Node<'de>, A::Error> {
         let mut members = Vec::new();
-        while let Some(member) = access.next_entry::<String, Node>()? {
-            if member.0.starts_with(RESERVED_PREFIX) {
+        while let Some((name, value)) = access.next_entry::<Node<'de>, Node<'de>>()? {
+            let Node::Text(name) = name else {
+                return Err(de::Error::invalid_type(name.unexpected(), &"a member name"));
+            };
+            if name.starts_with(RESERVED_PREFIX) {
                 return Err(de::Error::custom(format!(
                     "member names that start with `{RESERVED_PREFIX}` are reserved"
                 )));
             }
-            members.push(member);
+            members.push((name, value));
         }
         Ok(Node::Object(members))
     }
@@ -180,7 +189,7 @@ macro_rules! deserialize_integers {
     )*};
 }
 
-impl Node {
+impl Node<'_> {
     /// JSON Schema treats `30000.0` and `3e4` as integers.
     fn into_integer(self) -> Result<Self, Rejection> {
         const MAX_EXACT: f64 = 9_007_199_254_740_991.0;
@@ -214,7 +223,7 @@ impl Node {
     }
 }
 
-impl<'de> Deserializer<'de> for Node {
+impl<'de> Deserializer<'de> for Node<'de> {
     type Error = Rejection;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Rejection> {
@@ -224,7 +233,8 @@ impl<'de> Deserializer<'de> for Node {
             Self::Unsigned(value) => visitor.visit_u64(value),
             Self::Signed(value) => visitor.visit_i64(value),
             Self::Float(value) => visitor.visit_f64(value),
-            Self::Text(value) => visitor.visit_string(value),
+            Self::Text(Cow::Borrowed(value)) => visitor.visit_borrowed_str(value),
+            Self::Text(Cow::Owned(value)) => visitor.visit_string(value),
             Self::Array(items) => visitor.visit_seq(Items { items: items.into_iter(), at: 0 }),
             Self::Object(members) => visitor.visit_map(Members { members: members.into_iter(), value: None }),
         }
@@ -262,8 +272,8 @@ impl<'de> Deserializer<'de> for Node {
         visitor: V,
     ) -> Result<V::Value, Rejection> {
         // Only a variant with data is an object, so `{"exclusive": null}` is not a second spelling of a mode.
-        let has_data = |(name, value): &(String, Self)| {
-            variants.contains(&name.as_str()) && !matches!(value, Self::Null)
+        let has_data = |(name, value): &(Cow<'de, str>, Self)| {
+            variants.contains(&name.as_ref()) && !matches!(value, Self::Null)
         };
         match self {
             Self::Text(text) => visitor.visit_enum(text.into_deserializer()),
@@ -294,12 +304,12 @@ impl<'de> Deserializer<'de> for Node {
     }
 }
 
-struct Items {
-    items: alloc::vec::IntoIter<Node>,
+struct Items<'de> {
+    items: alloc::vec::IntoIter<Node<'de>>,
     at: usize,
 }
 
-impl<'de> SeqAccess<'de> for Items {
+impl<'de> SeqAccess<'de> for Items<'de> {
     type Error = Rejection;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Rejection> {
@@ -312,12 +322,12 @@ impl<'de> SeqAccess<'de> for Items {
     }
 }
 
-struct Members {
-    members: alloc::vec::IntoIter<(String, Node)>,
-    value: Option<(String, Node)>,
+struct Members<'de> {
+    members: alloc::vec::IntoIter<(Cow<'de, str>, Node<'de>)>,
+    value: Option<(Cow<'de, str>, Node<'de>)>,
 }
 
-impl<'de> MapAccess<'de> for Members {
+impl<'de> MapAccess<'de> for Members<'de> {
     type Error = Rejection;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Rejection> {
@@ -327,12 +337,12 @@ impl<'de> MapAccess<'de> for Members {
         let (name, _) = self.value.insert((name, value));
         seed.deserialize(StrDeserializer::<Rejection>::new(name))
             .map(Some)
-            .map_err(|rejection| rejection.at_key(name.clone()))
+            .map_err(|rejection| rejection.at_key(name.to_string()))
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Rejection> {
         let (name, value) =
             self.value.take().ok_or_else(|| de::Error::custom("a map value was requested before its key"))?;
-        seed.deserialize(value).map_err(|rejection| rejection.within(name))
+        seed.deserialize(value).map_err(|rejection| rejection.within(name.into_owned()))
     }
 }

@@ -11,7 +11,6 @@ use crate::{
         },
     },
 };
-use bytes::Bytes;
 use openraft::{
     entry::RaftEntry as _,
     raft::{AppendEntriesRequest, VoteRequest},
@@ -70,7 +69,7 @@ fn fuzzed_raft_messages_are_decoded_or_rejected() {
     let id = |index| log_id::<TypeConfig>(3, 1, index);
     let entries = vec![
         Entry::new_blank(id(8)),
-        Entry::new(id(9), openraft::EntryPayload::Normal(Payload(Bytes::from_static(b"a command")))),
+        Entry::new(id(9), openraft::EntryPayload::Normal(Payload(b"a command"[..].into()))),
     ];
     let vote = Vote::new_committed(3, 1);
     frames(&[
