@@ -20,7 +20,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{env, fs, sync::Arc, time::Duration};
 use tokio::sync::Mutex;
-use tokio_postgres::{Client, Config, Error, NoTls, types::Type};
+use tokio_postgres::{
+    Client, Config, Error, NoTls, Row,
+    types::{ToSql, Type},
+};
 
 const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS notes (id text PRIMARY KEY, version bigint NOT NULL, text text NOT NULL);
@@ -55,11 +58,10 @@ struct Charge {
 #[derive(Clone)]
 struct Service {
     guard: Guard,
-    database: Config,
-    provider: Config,
+    database: Arc<Pool>,
+    provider: Arc<Pool>,
 }
 
-/// Each request has its own connection, so that concurrent requests really race.
 async fn connect(database: &Config) -> Result<Client, Failure> {
     let (client, connection) = database.connect(NoTls).await?;
     #[expect(clippy::disallowed_methods, reason = "the task ends when the client is dropped")]
@@ -67,21 +69,44 @@ async fn connect(database: &Config) -> Result<Client, Failure> {
     Ok(client)
 }
 
-/// The connections of the guard's background tasks. One whose task fails or is canceled is not used again.
+/// Opens a connection for each concurrent user, so that requests really race. That of a canceled user is closed.
 struct Pool {
     database: Config,
     idle: Mutex<Vec<Client>>,
 }
 
+impl Pool {
+    fn new(database: Config) -> Self {
+        Self { database, idle: Mutex::default() }
+    }
+
+    async fn take(&self) -> Result<Client, Failure> {
+        let idle = self.idle.lock().await.pop();
+        match idle {
+            Some(db) if !db.is_closed() => Ok(db),
+            Some(_) | None => connect(&self.database).await,
+        }
+    }
+
+    async fn release(&self, db: Client) {
+        self.idle.lock().await.push(db);
+    }
+
+    async fn query(&self, sql: &str, values: &[&str]) -> Result<Vec<Row>, Failure> {
+        let db = self.take().await?;
+        let values: Vec<_> = values.iter().map(|value| (value as &(dyn ToSql + Sync), Type::TEXT)).collect();
+        // Outside a transaction, `Client::query` could reach two server connections of a pooler.
+        let rows = db.query_typed(sql, &values).await?;
+        self.release(db).await;
+        Ok(rows)
+    }
+}
+
 impl cluster::SharedStore for Pool {
     async fn run(&self, task: cluster::StoreTask) -> cluster::TaskResult {
-        let idle = self.idle.lock().await.pop();
-        let mut db = match idle {
-            Some(db) => db,
-            None => connect(&self.database).await?,
-        };
+        let mut db = self.take().await?;
         let result = task.run(postgres::begin(&mut db)).await?;
-        self.idle.lock().await.push(db);
+        self.release(db).await;
         Ok(result)
     }
 }
@@ -90,14 +115,15 @@ async fn connect_guard(database: Config) -> Result<Guard, Box<dyn std::error::Er
     let nodes = env::var("RINGFENCE_URL")?;
     let Ok(token_file) = env::var("TOKEN_FILE") else {
         let keys = cluster::keys(cluster::Client::builder().nodes(nodes.split(',')).build()?).await?;
-        return Ok(Guard::new(Verifier::new(Arc::new(keys), "default".parse()?))
-            .with_lookups(Pool { database, idle: Mutex::default() }));
+        return Ok(
+            Guard::new(Verifier::new(Arc::new(keys), "default".parse()?)).with_lookups(Pool::new(database))
+        );
     };
     let client = move || -> Result<cluster::Client, Box<dyn std::error::Error + Send + Sync>> {
         let token = fs::read_to_string(&token_file)?;
         Ok(cluster::Client::builder().nodes(nodes.split(',')).token(token.trim()).build()?)
     };
-    Ok(Guard::connect_with(client, "default".parse()?, Pool { database, idle: Mutex::default() }).await?)
+    Ok(Guard::connect_with(client, "default".parse()?, Pool::new(database)).await?)
 }
 
 #[tokio::main]
@@ -115,6 +141,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let grant = guard.authenticate(&grant).await?;
         guard.reseed_all_in(postgres::begin(&mut db), &grant).await?;
     }
+    let [database, provider] = [database, provider].map(Pool::new).map(Arc::new);
     let service = Service { guard: guard.clone(), database, provider };
     let route = |method, path| Route::new(method, path, "note/{id}").command_headers(&["X-Mode"]);
     let routes = [
@@ -133,9 +160,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 async fn read(service: State<Service>, Path(id): Path<String>) -> Result<Response, Rejection> {
-    // Outside a transaction, `query` could reach two server connections of a pooler.
-    let db = connect(&service.database).await?;
-    let row = db.query_typed(READ, &[(&id, Type::TEXT)]).await.map_err(Failure::from)?.remove(0);
+    let row = service.database.query(READ, &[&id]).await?.remove(0);
     let (version, text, edits): (Option<Version>, Option<String>, i64) = (row.get(0), row.get(1), row.get(2));
     let body = Json(json!({"text": text, "edits": edits}));
     Ok(match version {
@@ -167,9 +192,22 @@ async fn submit(
 }
 
 async fn edit(service: &Service, id: &str, write: GuardedWrite, note: Note) -> Result<Done, Rejection> {
+    let mut db = service.database.take().await?;
+    let result = edit_in(&mut db, &service.guard, id, write, note).await;
+    service.database.release(db).await;
+    result
+}
+
+async fn edit_in(
+    db: &mut Client,
+    guard: &Guard,
+    id: &str,
+    write: GuardedWrite,
+    note: Note,
+) -> Result<Done, Rejection> {
     let attempt = write.attempt(Command::new(&format!("note/{id}"), "edit", &note)?);
-    let (expected, mut db) = (write.expected, connect(&service.database).await?);
-    let mut write = match service.guard.admit(postgres::begin(&mut db), &attempt).await? {
+    let expected = write.expected;
+    let mut write = match guard.admit(postgres::begin(db), &attempt).await? {
         Admitted::Write(write) => write,
         Admitted::Done(done) => return Ok(done),
     };
@@ -201,13 +239,14 @@ async fn inject_fault(db: &Client, fault: Option<&str>) -> Result<Option<u16>, F
 
 async fn list_charges(service: State<Service>, Path(id): Path<String>) -> Result<Json<Value>, Rejection> {
     let sql = "SELECT reference FROM charges WHERE note = $1 ORDER BY number";
-    let rows = connect(&service.provider).await?.query(sql, &[&id]).await.map_err(Failure::from)?;
+    let rows = service.provider.query(sql, &[&id]).await?;
     Ok(Json(json!({"charges": rows.iter().map(|row| row.get(0)).collect::<Vec<String>>()})))
 }
 
 async fn list_unknown(service: State<Service>) -> Result<Json<Vec<String>>, Rejection> {
-    let mut db = connect(&service.database).await?;
+    let mut db = service.database.take().await?;
     let records = service.guard.unknown(postgres::begin(&mut db), 100).await?;
+    service.database.release(db).await;
     Ok(Json(records.into_iter().map(|record| record.id.key.into_string()).collect()))
 }
 
@@ -218,27 +257,33 @@ async fn charge(
     StrictJson(charge): StrictJson<Charge>,
 ) -> Result<Done, Rejection> {
     let attempt = action.attempt(Command::new(&format!("note/{id}"), "charge", &charge)?)?;
-    run_detached(async move { charge_once(&service, &attempt, &id, &charge).await }).await
+    run_detached(async move {
+        let mut db = service.database.take().await?;
+        let result = charge_once(&mut db, &service, &attempt, &id, &charge).await;
+        service.database.release(db).await;
+        result
+    })
+    .await
 }
 
 async fn charge_once(
+    db: &mut Client,
     service: &Service,
     attempt: &Attempt,
     id: &str,
     charge: &Charge,
 ) -> Result<Done, Failure> {
-    let (mut db, provider) = (connect(&service.database).await?, connect(&service.provider).await?);
     let effect = ExternalEffect::within_ms(2000).with_lookup();
-    let claim = match service.guard.claim(postgres::begin(&mut db), attempt, effect).await? {
+    let claim = match service.guard.claim(postgres::begin(db), attempt, effect).await? {
         Claimed::Done(done) => return Ok(done),
         Claimed::Begun(claim) | Claimed::InDoubt(claim) => claim,
     };
     let key = claim.stable_key();
-    if provider.query("SELECT FROM charges WHERE key = $1", &[&key]).await?.is_empty() {
+    if service.provider.query("SELECT FROM charges WHERE key = $1", &[&key]).await?.is_empty() {
         let sql = "INSERT INTO charges (key, note, reference) VALUES ($1, $2, $3)";
-        provider.execute(sql, &[&key, &id, &charge.reference]).await?;
+        service.provider.query(sql, &[&key, id, &charge.reference]).await?;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let outcome = EffectOutcome::Done(WriteResponse::json(201, charge)?);
-    service.guard.settle(postgres::begin(&mut db), claim, outcome).await
+    service.guard.settle(postgres::begin(db), claim, outcome).await
 }
