@@ -5,6 +5,8 @@ tools=$PWD/target/tools
 # Debian installs servers into sbin, which is not on an ordinary user's PATH.
 export PATH=$tools/bin:$PATH:/usr/sbin:/sbin
 export npm_config_update_notifier=false
+# Container images often set this, and scripts/setup installs no bytecode.
+unset PYTHONDONTWRITEBYTECODE
 
 # Cargo reuses a build only if the packages and features match, so every test command selects the same ones.
 # shellcheck disable=SC2034

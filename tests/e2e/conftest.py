@@ -88,7 +88,6 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
-        gc.set_threshold(20_000)
         gc.enable()
 
 
@@ -107,8 +106,8 @@ def pytest_configure(config: pytest.Config) -> None:
     state = tempfile.TemporaryDirectory(prefix="ringfence-state-")
     config.add_cleanup(state.cleanup)
     os.environ["XDG_STATE_HOME"] = state.name
-    # Container images often set PYTHONDONTWRITEBYTECODE. Each worker would then compile the tests again,
-    # and each child process the SDK.
+    # Container images often set PYTHONDONTWRITEBYTECODE. Each process would then compile its imports again.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     sys.dont_write_bytecode = False
     # A background job ignores these signals, and its children would too. A handler is not inherited.
     for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
