@@ -8,12 +8,15 @@ build_cache=$cache/builds
 # has_key ENTRY KEY
 has_key() { [[ -f $1/key && $(<"$1/key") == "$2" ]]; }
 
+# Cargo does not notice a change of the wrapper.
+compiler() { rustc -vV && sha256sum scripts/lib/rustc-for-tests; }
+
 size_kib() { du -skc "$@" | tail -n 1 | cut -f1; }
 
 # Cargo itself finds what another lockfile or profile has outdated. Does nothing in a checkout that has a build already.
 restore_builds() {
   local file
-  [[ ! -e target/debug && ! -e target/lints ]] && has_key "$build_cache" "$(rustc -vV)" || return 0
+  [[ ! -e target/debug && ! -e target/lints ]] && has_key "$build_cache" "$(compiler)" || return 0
   # Cargo never removes unused output, so the cache starts again once it has tripled.
   (($(size_kib "$build_cache"/{debug,lints}) < 3 * $(<"$build_cache/first-size"))) || return 0
   echo "reusing the builds in $build_cache"
@@ -36,7 +39,7 @@ save_builds() {
     mkdir -p "$build_cache/sources" &&
     git ls-files -z | xargs -0 cp -a --parents -t "$build_cache/sources" &&
     cp -a target/{debug,lints,first-size} "$build_cache" &&
-    rustc -vV >"$build_cache/key"
+    compiler >"$build_cache/key"
 }
 
 # each_tool_directory FUNCTION: calls it with a directory that scripts/setup fills, its entry and the key of its pins.
@@ -46,8 +49,9 @@ each_tool_directory() {
   system=$({ python3 -c 'import sys; print(sys.executable, sys.version)'; node --version; dpkg-query --show; } 2>/dev/null || true)
   pinned() { "$visit" "$1" "$cache/${1//\//-}" "$(cat - "${@:2}" <<<"$system" | sha256sum)"; }
 
-  pinned target/tools scripts/setup scripts/lib/debian.sh
-  pinned target/python tests/{requirements,constraints}.txt examples/agents/requirements.txt sdk/python/pyproject.toml
+  pinned target/tools scripts/setup scripts/lib/{debian.sh,quick_start.py}
+  pinned target/python tests/{requirements,constraints}.txt examples/agents/requirements.txt sdk/python/pyproject.toml \
+    scripts/lib/quick_start.py
   for lockfile in $(git ls-files '*/package-lock.json'); do
     pinned "${lockfile%/*}/node_modules" "$lockfile"
   done

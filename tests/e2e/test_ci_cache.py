@@ -10,6 +10,7 @@ from harness import REPOSITORY
 FILES = """
     Cargo.lock scripts/setup scripts/lib/debian.sh tests/requirements.txt tests/constraints.txt
     examples/agents/requirements.txt sdk/python/pyproject.toml web/package-lock.json
+    scripts/lib/quick_start.py scripts/lib/rustc-for-tests
 """
 INSTALL = """
     mkdir -p target/{debug,lints,python,tools/bin} web/node_modules
@@ -54,3 +55,7 @@ def test_builds_survive_a_new_lockfile_until_unused_output_has_piled_up(in_new_c
     grow = "head -c 1M /dev/urandom >target/debug/unused; save_builds"
     assert in_new_checkout("second", f"{script}; {grow}")[-1] == "built"
     assert in_new_checkout("third", "restore_builds; ls target") == []
+
+
+def test_builds_are_dropped_if_the_compilers_wrapper_changes(in_new_checkout):
+    assert in_new_checkout("second", "echo >scripts/lib/rustc-for-tests; restore_builds; ls target") == []
