@@ -31,7 +31,8 @@ def with_literal_names(source: str) -> str:
 def row(source: str, name: str) -> list[str]:
     kind = rust.capture(rf'describe_(\w+)!\(\s*"{name}"', source)
     literal = rust.capture(rf'describe_{kind}!\(\s*"{name}",\s*("[^"]+"),?\s*\)', source)
-    arguments = "".join(re.findall(rf'\b{kind}!\(\s*"{name}"((?:[^()]|\([^()]*\))*)', source))
+    # A pattern that starts with a literal is searched much faster than one that starts with `\b`.
+    arguments = "".join(re.findall(rf'{kind}(?<!\w{kind})!\(\s*"{name}"((?:[^()]|\([^()]*\))*)', source))
     labels = sorted(set(re.findall(r'"(\w+)" =>', arguments)))
     return [f"`{name}`", kind, code_list(labels), json.loads(re.sub(r"\\\n\s*", "", literal))]
 

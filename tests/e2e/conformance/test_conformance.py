@@ -16,6 +16,7 @@ WIRING = ["proper", "first-test", "lost-answer", "altered", "stale-fence", "vari
 # Further combinations of an adapter and a driver that other services also have.
 VARIANTS = {
     "python/django_rest",
+    "python/fastapi_psycopg",
     "python/fastapi_sqlalchemy",
     "python/fastapi_sqlmodel",
     "typescript/express",

@@ -12,9 +12,10 @@ import pytest
 
 from harness import Api, Binaries, Cluster, Postgres
 from harness.cluster import IDLE_TIMERS
+from harness.selection import in_ci
 from sdk_guard.support import temporary_database
 
-from .examples import Example
+from .examples import LANGUAGES, Example
 from .grants import by_enter, by_judge, by_pass
 from .support import Releases, migrations
 
@@ -44,7 +45,7 @@ def dsn(postgres: Postgres) -> Iterator[str]:
     postgres.sql(f"{dsn} dbname=postgres", f"DROP DATABASE {dsn.rpartition('dbname=')[2]} (FORCE)")
 
 
-@pytest.fixture(params=["rust", "fastapi", "express", pytest.param("django", marks=pytest.mark.matrix)])
+@pytest.fixture(params=in_ci(LANGUAGES, "rust", "fastapi", "express"))
 def language(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

@@ -13,6 +13,7 @@ from harness.api import HTTP
 from harness.process import environment
 
 SDK_EXAMPLES = ("fastapi", "django", "express")
+LANGUAGES = ("rust", *SDK_EXAMPLES)
 
 
 def database_url(dsn: str) -> str:

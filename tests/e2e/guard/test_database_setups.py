@@ -5,6 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
+from harness.selection import in_ci
+
+from .examples import LANGUAGES
 from .proxies import pgbouncer
 from .support import CREATE, PREVIEW, attempt_for, error_of, judge, migrations
 
@@ -23,6 +26,8 @@ def write_three_times(releases, run, name):
         assert error_of(releases.put(name, grant, precondition)) == (200, None)
 
 
+# The guards share their migrations.
+@pytest.mark.parametrize("language", in_ci(LANGUAGES, "rust"))
 def test_migration_with_all_tables_published(postgres, dsn, start_releases, language, run, name):
     postgres.sql(dsn, "CREATE PUBLICATION everything FOR ALL TABLES")
     write_three_times(start_releases(language, dsn), run, name)
@@ -52,6 +57,8 @@ def test_lock_timeout_is_only_a_default(postgres, dsn, start_releases, run, name
     assert postgres.sql(dsn, "SELECT setting FROM timeouts").split() == [effective] * 3
 
 
+# The conformance suite runs the Python guard behind a pooler.
+@pytest.mark.parametrize("language", in_ci(LANGUAGES, "rust", "express"))
 def test_three_services_share_a_transaction_pool(cluster, dsn, start_releases, language, run, name, cleanup):
     pooled = cleanup.enter_context(pgbouncer(dsn))
     services = [start_releases(language, pooled, follow=cluster.urls[0]) for _ in range(3)]

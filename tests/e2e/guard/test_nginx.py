@@ -6,6 +6,7 @@ import uuid
 import pytest
 
 from harness.api import HTTP
+from harness.selection import first_in_ci
 
 from .proxies import nginx
 from .support import CREATE, Releases, error_of
@@ -75,7 +76,7 @@ def test_cli_suggests_and_requests_compact_grants(cluster, run):
     assert "--compact-grants" not in compact.stderr
 
 
-@pytest.fixture(params=["/ringfence", "/ringfence/"])
+@pytest.fixture(params=first_in_ci("/ringfence", "/ringfence/"))
 def prefixed_url(request, cluster):
     with nginx(f"location /ringfence/ {{ proxy_pass {cluster.urls[0]}/; }}") as url:
         yield url + request.param

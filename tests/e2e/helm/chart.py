@@ -38,9 +38,8 @@ def render(
     """Return the objects by kind and name."""
     result = helm("template", f"--namespace={namespace}", release, values=values, chart=chart)
     assert result.returncode == 0, result.stderr
-    return {
-        (each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(result.stdout) if each
-    }
+    objects = yaml.load_all(result.stdout, yaml.CSafeLoader)
+    return {(each["kind"], each["metadata"]["name"]): each for each in objects if each}
 
 
 def documented_values(name: str = "node") -> Any:

@@ -59,6 +59,7 @@ def test_openapi_python_client(cluster, tmp_path, monkeypatch):
     assert models.WatchEventGranted.from_dict(json.loads(line.removeprefix("data:"))[0]).lease == lease.id
 
 
+@pytest.mark.matrix
 def test_openapi_typescript(cluster, tmp_path):
     holder = cluster.run()
     (tmp_path / "node_modules").symlink_to(TYPESCRIPT / "node_modules")

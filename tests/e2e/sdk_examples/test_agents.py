@@ -89,6 +89,7 @@ def test_unknown_outcome_stops_the_agent_until_resolved(agent, effects, cluster)
     assert effects() == {"tickets": 1, "pages": 1}
 
 
+@pytest.mark.matrix
 def test_framework_alone_repeats_the_effect(agent, effects, tmp_path):
     examples = shutil.copytree(EXAMPLES, tmp_path / "unprotected")
     tools = examples / "incident_tools.py"

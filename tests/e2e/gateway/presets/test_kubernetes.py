@@ -378,6 +378,7 @@ def test_namespaces_and_cluster_scoped_objects_are_the_same_as_directly(compare,
     assert role.startswith("create k8s/_cluster/clusterroles.rbac.authorization.k8s.io/NS")
 
 
+@pytest.mark.matrix
 def test_patch_scale_replace_and_delete_are_the_same_as_directly(compare, writes, mode):
     compare("kubectl -n $NS create -f first.yaml -f web.yaml")
     patch = "kubectl -n $NS patch configmap settings"

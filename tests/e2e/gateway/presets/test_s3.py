@@ -318,6 +318,7 @@ def test_aws_keeps_metadata(compare):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_aws_creates_lists_and_removes_a_bucket(server, make_client):
     client = make_client()
     name = f"{client.bucket}-new"
@@ -385,6 +386,7 @@ def test_boto3_deletes_1000_keys_in_one_request(compare):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_boto3_sets_reads_and_deletes_tags(compare):
     def scenario(side):
         results = side.boto3("""
@@ -437,6 +439,7 @@ def test_boto3_sends_trailing_checksums(compare):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_boto3_lists_and_aborts_a_multipart_upload(compare):
     def scenario(side):
         results = side.boto3("""

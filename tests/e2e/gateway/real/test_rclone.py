@@ -157,7 +157,7 @@ def test_recipe_has_at_most_40_lines():
     "script",
     [
         copy_and_sync,
-        move_and_delete,
+        pytest.param(move_and_delete, marks=pytest.mark.matrix),
         pytest.param(awkward_names, marks=pytest.mark.matrix),
         pytest.param(large_file, marks=pytest.mark.long),
     ],

@@ -2,12 +2,14 @@
 
 import pytest
 
+from harness.selection import first_in_ci
+
 from .history import History
 from .oracle import violation
 from .site import SETTLES_SOON, Report
 from .stores import Branches, Bucket, ConfigMaps
 
-SEEDS = [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 100))]
+SEEDS = [*first_in_ci(0, 1), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 100))]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
