@@ -1,5 +1,5 @@
 //! Waiting for a lease from the command line.
-use crate::harness::{local::Local, stderr, stdout, wait_for};
+use crate::harness::{is_alive, local::Local, stderr, stdout, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
@@ -197,7 +197,7 @@ fn waiter_is_granted_and_notified_when_a_killed_holders_lease_expires() {
     });
     killed.kill().unwrap();
     killed.wait().unwrap();
-    kill_process(left.unwrap(), Signal::KILL).unwrap();
+    wait_for("its supervisor stops the command", || !is_alive(left.unwrap()));
     let (code, granted, said) = finish(acquire_waiting(&local, &other, SCOPE));
     assert_eq!(code, Some(0), "{said}");
     let granted: Value = serde_json::from_str(&granted).unwrap();
