@@ -1,4 +1,5 @@
 //! The task registry. Each task has a name and a policy for when it exits.
+use futures_util::{FutureExt, future::BoxFuture};
 use std::{
     future::Future,
     io,
@@ -66,6 +67,11 @@ impl Tasks {
         at_end: ExitPolicy,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
+        self.spawn_boxed(name, at_end, task.boxed());
+    }
+
+    /// Not generic, because tokio's task code is compiled again for each type of future.
+    fn spawn_boxed(&self, name: &'static str, at_end: ExitPolicy, task: BoxFuture<'static, ()>) {
         let needed = ExitGuard { name, at_end, stop: self.stop.clone(), ending: Arc::clone(&self.ending) };
         self.tracker.spawn(async move {
             tokio::select! {
@@ -84,7 +90,7 @@ impl Tasks {
 
     /// Spawns a task that handles shutdown itself.
     pub fn spawn_draining(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tracker.spawn(task);
+        self.tracker.spawn(task.boxed());
     }
 
     /// Waits until all tasks have ended.

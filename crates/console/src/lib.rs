@@ -22,6 +22,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use cookies::Cookies;
+use futures_util::future::BoxFuture;
 use http::Method;
 #[cfg(feature = "oidc")]
 use oidc::Oidc;
@@ -95,10 +96,13 @@ impl Console {
     }
 
     /// Serves one request.
-    pub async fn handle(&self, request: Request, api: &Api) -> Response {
-        let mut response = self.route(request, api).await;
-        protection::add_headers(response.headers_mut());
-        response
+    pub fn handle<'a>(&'a self, request: Request, api: &'a Api) -> BoxFuture<'a, Response> {
+        // An unboxed future would be compiled in the caller's crate, with all of single sign-on.
+        Box::pin(async move {
+            let mut response = self.route(request, api).await;
+            protection::add_headers(response.headers_mut());
+            response
+        })
     }
 
     async fn route(&self, request: Request, api: &Api) -> Response {
