@@ -12,7 +12,7 @@
 pub mod audit;
 pub mod cli;
 pub mod clock;
-pub mod config;
+pub use ringfence_config as config;
 pub mod http;
 pub mod ids;
 #[cfg(test)]

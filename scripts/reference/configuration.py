@@ -72,5 +72,5 @@ def render() -> Iterator[str]:
     yield INTRODUCTION
     yield "## Top level"
     yield from keys_and_sections(
-        rust.read("src/config/*.rs") + rust.read("crates/connect/src/proxy.rs"), "Config"
+        rust.read("crates/config/src/*.rs") + rust.read("crates/connect/src/proxy.rs"), "Config"
     )

@@ -28,7 +28,9 @@ def test_exported_metrics_have_the_documented_type(cluster):
 @pytest.mark.parametrize("summary", ["Timeout.", "Timeout. Default: 1."])
 def test_missing_or_wrong_default_is_rejected(summary):
     with pytest.raises(ValueError, match="default"):
-        configuration.row(rust.read("src/config/*.rs"), "LimitsConfig", "idle_timeout_ms", "u64", summary)
+        configuration.row(
+            rust.read("crates/config/src/*.rs"), "LimitsConfig", "idle_timeout_ms", "u64", summary
+        )
 
 
 @pytest.mark.parametrize("expression", ["UNKNOWN", "size_of::<u64>()", "1.5"])

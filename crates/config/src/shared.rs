@@ -31,12 +31,12 @@ fn webhook(config: &WebhookConfig) -> Value {
 
 impl Config {
     /// Returns the outbound proxy, with its password.
-    pub(crate) fn load_proxy(&self) -> Result<Option<Proxy>, ConfigError> {
+    pub fn load_proxy(&self) -> Result<Option<Proxy>, ConfigError> {
         self.proxy.as_ref().map(|settings| settings.load().map_err(ConfigError::Invalid)).transpose()
     }
 
     /// Returns a hash of each shared section. Metrics publish it, so it is keyed, and too short to confirm a secret.
-    pub(crate) fn shared_hashes(&self) -> BTreeMap<String, u32> {
+    pub fn shared_hashes(&self) -> BTreeMap<String, u32> {
         let oidc = self.oidc.as_ref().map(|it| {
             let files = [&it.client_secret_file, &it.ca_file].map(|file| content(file.as_ref()));
             json!([
@@ -64,7 +64,7 @@ impl Config {
     }
 
     /// Adds the sections that differ for a while during a rotation or a rolling restart. Only `doctor` compares them.
-    pub(crate) fn compared_hashes(&self) -> BTreeMap<String, u32> {
+    pub fn compared_hashes(&self) -> BTreeMap<String, u32> {
         let keys = self
             .signing
             .key_files

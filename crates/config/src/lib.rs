@@ -2,9 +2,9 @@
 //! sets `node.id`.
 //!
 //! Unknown keys and conflicting values are rejected with an error that names the keys.
-pub(crate) mod console;
-pub(crate) mod limits;
-pub(crate) mod peer_name;
+pub mod console;
+pub mod limits;
+pub mod peer_name;
 mod shared;
 mod sources;
 mod tls;
@@ -13,7 +13,7 @@ mod webhooks;
 pub use console::{ConsoleConfig, OidcConfig, OidcGroupConfig};
 pub use limits::LimitsConfig;
 pub use ringfence_connect::ProxyConfig;
-pub(crate) use sources::read_file;
+pub use sources::read_file;
 pub use tls::{ApiTlsFiles, PeerTlsFiles, TlsConfig};
 pub use webhooks::{WebhookConfig, WebhookEvent, WebhookFormat};
 

@@ -130,7 +130,7 @@ fn missing_key_error(set: &str, file: &Path, unset: &str) -> ConfigError {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::tests::{GOOD, parse, refused};
+    use crate::tests::{GOOD, parse, refused};
 
     #[test]
     fn incomplete_tls_settings_name_both_keys() {

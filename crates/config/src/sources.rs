@@ -107,7 +107,7 @@ impl Config {
     }
 
     /// [`Self::load`], with keys from the command line that override both. `null` values are ignored.
-    pub(crate) fn load_with(file: &Path, flags: Vec<(&str, serde_json::Value)>) -> Result<Self, ConfigError> {
+    pub fn load_with(file: &Path, flags: Vec<(&str, serde_json::Value)>) -> Result<Self, ConfigError> {
         let flags = flags.into_iter().filter(|(_, value)| !value.is_null());
         let flags =
             flags.map(|(key, value)| Named("the command line".to_owned(), Serialized::default(key, value)));
@@ -115,7 +115,7 @@ impl Config {
     }
 
     /// Reads the file and ignores the environment.
-    pub(crate) fn load_file(file: &Path) -> Result<Self, ConfigError> {
+    pub fn load_file(file: &Path) -> Result<Self, ConfigError> {
         Self::extract(file, Figment::new())
     }
 
@@ -157,7 +157,7 @@ impl Config {
     }
 
     /// Returns the data directory and every file that the configuration names.
-    pub(crate) fn paths_mut(&mut self) -> impl Iterator<Item = &mut std::path::PathBuf> {
+    pub fn paths_mut(&mut self) -> impl Iterator<Item = &mut std::path::PathBuf> {
         let paths = [&mut self.node.data_dir, &mut self.auth.operator_token_file];
         let keys = self.signing.key_files.iter_mut().chain(&mut self.audit.key_file);
         let oidc = self.oidc.iter_mut().flat_map(|oidc| [&mut oidc.client_secret_file, &mut oidc.ca_file]);
@@ -169,7 +169,7 @@ impl Config {
 }
 
 /// Parses the file that a key refers to, without surrounding whitespace.
-pub(crate) fn read_file<T, E: ToString>(
+pub fn read_file<T, E: ToString>(
     key: &'static str,
     file: &Path,
     parse: impl FnOnce(&str) -> Result<T, E>,

@@ -202,7 +202,7 @@ fn web_url(url: &str) -> Option<Uri> {
 }
 
 /// Parses the URL of an outside service. The error never contains the URL, which may be a secret.
-pub(crate) fn secure_url(url: &str) -> Result<Uri, &'static str> {
+pub fn secure_url(url: &str) -> Result<Uri, &'static str> {
     let uri = web_url(url).ok_or("is not a valid URL; write `https://host/path`, without a user name")?;
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
