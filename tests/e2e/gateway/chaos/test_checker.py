@@ -2,6 +2,8 @@
 
 import pytest
 
+from harness import wait_until
+
 from .checker import FAULT_EVENTS, unexercised
 from .ledger import KEYED, LOOKUP, PLAIN, SSH, VERSIONED
 
@@ -65,6 +67,11 @@ def test_lookup_that_confirms_any_write_is_detected(scenario):
 
 def test_ssh_command_that_continues_in_the_background_is_detected(scenario, sshd):
     (sshd.home / "detach").touch()
+    # These commands are acknowledged before they write, so only the ledger shows their progress.
+    history = scenario.ledger.history
     with scenario.held("before send", SSH):
+        fence = int(scenario.network.held.headers["ringfence-fence"])
         scenario.await_write(SSH)
+        wait_until("a later holder writes", lambda: any(effect.fence > fence for effect in history))
+    wait_until("the held command writes", lambda: any(effect.fence == fence for effect in history))
     assert "reordered" in scenario.finish()
