@@ -1,5 +1,9 @@
-// Bun replaces the bare name "undici" with its own module, whose `Agent` cannot send requests.
-import { Agent, buildConnector } from "undici/index.js";
+// Loading undici's entry point would replace the dispatcher of the application's `fetch`. On Node 20, every
+// request that sets `Content-Length` would then fail. Bun also has its own "undici", which cannot send requests.
+import type { Agent } from "undici";
+import request from "undici/lib/api/api-request.js";
+import buildConnector from "undici/lib/core/connect.js";
+import BareAgent from "undici/lib/dispatcher/agent.js";
 import { messageOf, RingfenceError } from "../errors.js";
 import type { Settings } from "./settings.js";
 import { isCertificateRejected, type Tls } from "./tls.js";
@@ -28,8 +32,8 @@ export class Nodes {
     this.compactGrants = compactGrants;
     this.tls = tls;
     const options = { connect: connectorFor(tls), headersTimeout: 0, bodyTimeout: 0 };
-    this.pooled = new Agent({ ...options, connections: POOLED_CONNECTIONS });
-    this.unlimited = new Agent(options);
+    this.pooled = createAgent({ ...options, connections: POOLED_CONNECTIONS });
+    this.unlimited = createAgent(options);
   }
 
   url(node: number): string {
@@ -44,6 +48,10 @@ export class Nodes {
     this.closed = true;
     await Promise.all([this.pooled.destroy(), this.unlimited.destroy()]);
   }
+}
+
+function createAgent(options: Agent.Options): Agent {
+  return Object.assign(new BareAgent(options), { request });
 }
 
 function connectorFor(tls: Tls): buildConnector.connector {

@@ -5,6 +5,7 @@ import { readFileSync } from "node:fs";
 import { createServer } from "node:https";
 import { join } from "node:path";
 import { describe, it } from "node:test";
+import { Process } from "../support/process.js";
 import { serve } from "../support/servers.js";
 import { cluster, keep, token } from "./fixture.js";
 
@@ -23,6 +24,16 @@ async function clientOf(...responders) {
 }
 
 describe("transport", { concurrency: true, timeout: 120_000 }, () => {
+  it("leaves the application's own fetch as it is", async () => {
+    const { url } = await keep(serve(text(201, "")));
+    const script = `require("ringfence");
+      fetch("${url}", { method: "POST", body: "a", headers: { "Content-Length": "1" } })
+        .then(({ status }) => console.log(String(status)));`;
+    const application = new Process(process.execPath, ["-e", script], { cwd: import.meta.dirname });
+    await application.exited;
+    assert.equal(application.output, "201\n");
+  });
+
   it("reports a timeout as unknown only for a write", async () => {
     const client = await clientOf(silence);
     await assert.rejects(client.request("POST", "/v1/runs", { key: "k", timeoutMs: 200 }), {
