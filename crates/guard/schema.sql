@@ -13,7 +13,10 @@
 --   6. The fast path of the Rust guard
 --   7. Restores, failovers and other clusters
 --   8. Triggers
---   9. Migration support
+--   9. Versions of protected tables
+--  10. Guarded writes to protected tables
+--  11. Protecting a table
+--  12. Migration support
 --
 -- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
 -- the service changes its own rows, and `finish` stores the response in the record.
@@ -140,6 +143,10 @@ CREATE TABLE ringfence.operations (
     -- The version that the write produced, and a JSON array of the fields that it changed, if the service reported them.
     changed_to bigint,
     changed_fields jsonb,
+    -- The application's account that sent the request, if the service names one.
+    account text,
+    -- True if the write left a protected resource at the version that it found.
+    is_unchanged boolean,
     PRIMARY KEY (cluster, tenant, principal, key)
 );
 -- A business key belongs to one operation. A failed operation and a `reused` copy do not occupy it.
@@ -180,7 +187,10 @@ CREATE TABLE ringfence.history (
     timeline text,
     -- The time at which the guard last found another timeline.
     failover_unix_ms bigint,
-    has_several_clusters boolean NOT NULL DEFAULT false
+    has_several_clusters boolean NOT NULL DEFAULT false,
+    has_protected_tables boolean NOT NULL DEFAULT false,
+    -- The highest sum of change records that `unprotect` has deleted.
+    unprotected_weight bigint NOT NULL DEFAULT 0
 );
 INSERT INTO ringfence.history (has_several_clusters) SELECT count(*) > 1 FROM ringfence.lives;
 
@@ -224,12 +234,18 @@ DECLARE
     verdict jsonb := ringfence.judge(attempt);
 BEGIN
     IF verdict->>'verdict' = 'refused' THEN
-        RAISE '%', verdict->>'error' USING DETAIL = verdict::text, ERRCODE = 'RF' || CASE verdict->>'error'
-            WHEN 'out_of_scope' THEN '403' WHEN 'action_not_permitted' THEN '403'
-            WHEN 'stale_version' THEN '412' WHEN 'fingerprint_conflict' THEN '422' WHEN 'answer_too_large' THEN '422' WHEN 'key_retired' THEN '422'
-            ELSE '409' END;
+        PERFORM ringfence.reject(verdict);
     END IF;
     RETURN verdict;
+END $$;
+
+-- Raises a `refused` verdict as the error that `admit` describes. Does nothing for null.
+CREATE FUNCTION ringfence.reject(verdict jsonb) RETURNS void LANGUAGE plpgsql STRICT AS $$
+BEGIN
+    RAISE '%', verdict->>'error' USING DETAIL = verdict::text, ERRCODE = 'RF' || CASE verdict->>'error'
+        WHEN 'out_of_scope' THEN '403' WHEN 'action_not_permitted' THEN '403'
+        WHEN 'stale_version' THEN '412' WHEN 'fingerprint_conflict' THEN '422' WHEN 'answer_too_large' THEN '422' WHEN 'key_retired' THEN '422'
+        WHEN 'busy' THEN '503' ELSE '409' END;
 END $$;
 
 -- Decides whether an attempt may write, and returns a verdict. If the attempt is permitted, this inserts its `running` record and
@@ -251,6 +267,7 @@ DECLARE
     now_unix_ms bigint;
     verdict jsonb;
     rejection jsonb;
+    protection jsonb;
     same_key ringfence.operations;
     other ringfence.operations;
     past ringfence.history;
@@ -324,6 +341,9 @@ BEGIN
                 IF other.state IN ('running', 'unknown') THEN
                     RETURN ringfence.unresolved(other, now_unix_ms);
                 END IF;
+                IF other.account <> attempt->>'account' THEN
+                    RETURN ringfence.refusal('fingerprint_conflict', '{"other_account": true}');
+                END IF;
                 -- Its response is reused for as long as it is stored, whatever the retention.
                 verdict := ringfence.told(other, 'reused', 9000000000000000, now_unix_ms);
                 -- Copy the response to the new key. A rejection leaves the new key unused.
@@ -361,6 +381,15 @@ BEGIN
             RETURN rejection;
         END IF;
 
+        -- Is a resource of a protected table at the expected version?
+        IF past.has_protected_tables THEN
+            protection := ringfence.compare_version(attempt);
+            IF protection->>'verdict' = 'refused' THEN
+                RETURN protection;
+            END IF;
+            verdict := verdict || CASE WHEN attempt->'compare' = 'true' THEN protection ELSE '{"tracked": true}' END;
+        END IF;
+
         verdict := verdict || jsonb_build_object('begun', coalesce(same_key.begun, 0) + 1,
             'deadline_unix_ms', now_unix_ms + (attempt->>'deadline_ms')::bigint);
         IF past.version_floor > 0 THEN
@@ -373,6 +402,9 @@ BEGIN
             -- The trigger function `refuse_unguarded` reads this list of resources.
             ignored := set_config('ringfence.admitted',
                 concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), of_resource), true) IS NULL;
+            IF past.has_protected_tables THEN
+                ignored := ringfence.resume(attempt, protection);
+            END IF;
             RETURN verdict;
         END IF;
         -- A concurrent transaction has just committed the same business key or approval. Check again, to report its outcome.
@@ -383,7 +415,8 @@ END $$;
 -- handler's read, version check and write atomic, even if there is no row to lock yet. `spelling` is the same for all IDs that may
 -- name one row, and the exact ID is the name that earlier releases lock. A `permitted` verdict has two more members:
 --   record_deferred   No record was inserted. The caller ends the write with `complete` or `abandon`, not `finish` or `free`.
---   is_latest         No record has a version above `version`, or is a deletion. Present only if `version` is given.
+--   is_latest         No record has a version above `version`, or is a deletion. Present only if `version` is given and the
+--                     resource is not protected.
 --
 -- Other transactions cannot see an uncommitted record, so a copy of the request waits for the key's lock either way. The record is
 -- needed early only to claim an external effect, or to occupy a business key or an approval in its unique index.
@@ -417,7 +450,7 @@ BEGIN
         EXECUTE 'DECLARE ringfence_unfinished NO SCROLL CURSOR WITH HOLD FOR SELECT ringfence.reject_commit()';
         ignored := set_config('ringfence.deferred', concat_ws(' ', of_cluster, of_tenant, of_resource), true) IS NULL;
     END IF;
-    IF version IS NULL THEN
+    IF version IS NULL OR verdict ? 'protected' THEN
         RETURN verdict || deferral;
     END IF;
     -- This query starts after the locks are held. A deletion has no version, and sorts first.
@@ -440,6 +473,8 @@ CREATE FUNCTION ringfence.earlier(
     known ringfence.operations, attempt jsonb, retention_ms bigint, now_unix_ms bigint
 ) RETURNS jsonb LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE
+        -- A record or an attempt without an account matches any, so that retries keep working while a service is upgraded.
+        WHEN known.account <> attempt->>'account' THEN ringfence.refusal('fingerprint_conflict', '{"other_account": true}')
         WHEN known.fingerprint IS DISTINCT FROM attempt->>'fingerprint' OR known.business_key <> attempt->>'business_key' THEN
             ringfence.refusal('fingerprint_conflict',
                 jsonb_build_object('state', ringfence.state_at(known, now_unix_ms)))
@@ -573,7 +608,7 @@ BEGIN
         -- `/` is the character after `.`, so this range has the keys of all steps of the operation.
         WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
             AND key > parts[2] || '.' AND key < parts[2] || '/' AND resource = attempt->>'resource'
-            AND changed_to > step.changed_to AND changed_to <= wanted)
+            AND changed_to > step.changed_to AND changed_to <= wanted AND is_unchanged IS NOT TRUE)
     THEN
         RETURN NULL;
     END IF;
@@ -610,12 +645,12 @@ BEGIN
     END IF;
     INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, business_key, run,
         lease, fence, deadline_unix_ms, approval, state, outcome, reference, status, headers, body, without_answer,
-        ended_unix_ms)
+        ended_unix_ms, account)
     VALUES (claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key', attempt->>'fingerprint',
         attempt->>'resource', attempt->>'action', attempt->>'business_key', claims->>'sub', claims->>'lease',
         (claims->>'fence')::bigint, (verdict->>'deadline_unix_ms')::bigint, verdict->>'approval',
         coalesce(of.state, 'running'), CASE WHEN of.key IS NULL THEN 'created' ELSE 'reused' END, of.reference,
-        of.status, of.headers, of.body, of.without_answer, CASE WHEN of.key IS NOT NULL THEN now_unix_ms END)
+        of.status, of.headers, of.body, of.without_answer, CASE WHEN of.key IS NOT NULL THEN now_unix_ms END, attempt->>'account')
     ON CONFLICT DO NOTHING;
     RETURN FOUND;
 END $$;
@@ -700,6 +735,9 @@ CREATE FUNCTION ringfence.finish(
 DECLARE
     claims jsonb := attempt->'grant';
 BEGIN
+    IF current_setting('ringfence.open_key', true) = attempt->>'key' THEN
+        PERFORM CASE of_state WHEN 'succeeded' THEN ringfence.settle(attempt) IS NULL ELSE ringfence.end_write() IS NULL END;
+    END IF;
     -- `|| ''` keeps the planner from searching `operations_unresolved`, which has an entry for every recent write.
     UPDATE ringfence.operations SET state = of_state, reference = coalesce(of_reference, reference),
         changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN fields END,
@@ -720,6 +758,9 @@ LANGUAGE plpgsql AS $$
 DECLARE
     claims jsonb := attempt->'grant';
 BEGIN
+    IF current_setting('ringfence.open_key', true) = attempt->>'key' THEN
+        PERFORM ringfence.end_write();
+    END IF;
     DELETE FROM ringfence.operations
     WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
         AND key = attempt->>'key' AND state IN ('running', 'unknown') AND begun = coalesce(times, begun)
@@ -733,14 +774,29 @@ CREATE FUNCTION ringfence.complete(
     attempt jsonb, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb
 ) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.open_key', true) = attempt->>'key' THEN
+        PERFORM CASE of_state WHEN 'succeeded' THEN ringfence.settle(attempt) IS NULL ELSE ringfence.end_write() IS NULL END;
+    END IF;
+    ignored := ringfence.insert_record(attempt, of_status, of_headers, of_body, of_state, made, fields);
+    RETURN ringfence.abandon();
+END $$;
+
+-- Inserts the finished record of a write that has none yet, and returns true.
+CREATE FUNCTION ringfence.insert_record(
+    attempt jsonb, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb
+) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
     claims jsonb := attempt->'grant';
 BEGIN
     INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, run, lease, fence, state, status,
-        headers, body, without_answer, ended_unix_ms, changed_to, changed_fields)
+        headers, body, without_answer, ended_unix_ms, changed_to, changed_fields, account)
     VALUES (claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key', attempt->>'fingerprint', attempt->>'resource',
         attempt->>'action', claims->>'sub', claims->>'lease', (claims->>'fence')::bigint, of_state, of_status, of_headers, of_body,
-        CASE WHEN of_status IS NULL THEN 'too_large' END, ringfence.now_of(attempt), made, CASE WHEN made IS NOT NULL THEN fields END);
-    RETURN ringfence.abandon();
+        CASE WHEN of_status IS NULL THEN 'too_large' END, ringfence.now_of(attempt), made, CASE WHEN made IS NOT NULL THEN fields END,
+        attempt->>'account');
+    RETURN true;
 END $$;
 
 -- Allows the transaction of a deferred write to commit. Raises an error if a rollback has undone `enter` and released its locks.
@@ -756,6 +812,11 @@ BEGIN
             RAISE 'the transaction that admitted the write has ended' USING ERRCODE = 'RF500';
         END IF;
     END;
+    IF current_setting('ringfence.open_key', true) <> ''
+        AND current_setting('ringfence.subject', true) = split_part(current_setting('ringfence.deferred', true), ' ', 3)
+    THEN
+        PERFORM ringfence.end_write();
+    END IF;
     RETURN set_config('ringfence.deferred', '', true) = '';
 END $$;
 
@@ -771,7 +832,7 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 -- Evicts the responses of operations that ended before `then_unix_ms`, and returns their number. The records remain, so that a
--- late retry is rejected instead of executed again.
+-- late retry is rejected instead of executed again. Guards call this periodically, so it also compacts the change records.
 CREATE FUNCTION ringfence.retire_before(of_cluster text, of_tenant text, then_unix_ms bigint) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -781,6 +842,7 @@ BEGIN
     WHERE tenant = of_tenant AND status IS NOT NULL AND ended_unix_ms < then_unix_ms
         AND cluster = ANY (of_cluster || ARRAY(SELECT other FROM ringfence.other_clusters(of_cluster, of_tenant) WHERE is_adopted));
     GET DIAGNOSTICS retired = ROW_COUNT;
+    PERFORM ringfence.compact_all() FROM ringfence.history WHERE has_protected_tables;
     RETURN retired;
 END $$;
 
@@ -804,7 +866,12 @@ END $$;
 -- Records a grant without admitting a write, so that older holders are rejected from now on. A service calls it for a read that
 -- carries a grant, and after it has rolled back a write.
 CREATE FUNCTION ringfence.observe(claims jsonb) RETURNS void
-LANGUAGE plpgsql AS $$ BEGIN PERFORM ringfence.see(claims); PERFORM ringfence.notice_failover(); END $$;
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM ringfence.see(claims);
+    PERFORM ringfence.notice_failover();
+    PERFORM ringfence.notice_layouts() FROM ringfence.history WHERE is_only_row AND has_protected_tables;
+END $$;
 
 -- Raises the marks of all scopes of a grant, takes their locks, and checks the grant's fence. With `exclusively`, the locks are
 -- exclusive even if no mark rises. Returns null if the grant is current, and otherwise what has superseded it:
@@ -1213,6 +1280,8 @@ DECLARE
     cluster_lock bigint := hashtextextended(of_cluster, 0);
     tenant_seed bigint := hashtextextended(of_tenant, cluster_lock);
     has_no_timeout boolean := current_setting('lock_timeout') = '0';
+    -- Changes to protected tables are checked against the attempt, which only `judge_at_once` has.
+    lacks_attempt boolean := current_setting('ringfence.has_attempt', true) IS DISTINCT FROM 'on';
     lock_name text;
     can_pass boolean;
     ignored boolean;
@@ -1240,16 +1309,16 @@ BEGIN
     IF of_lease IS NOT NULL AND shared_only = '{}' AND optimistic_only = '{}' THEN
         can_pass := EXISTS (SELECT FROM ringfence.current_holder(of_cluster, of_tenant, of_life, of_lease, of_fence, scopes, overlapping))
             AND NOT EXISTS (SELECT FROM ringfence.history WHERE is_only_row
-                AND (has_several_clusters OR timeline IS NOT NULL)
-                AND ringfence.needs_full_check(of_cluster, of_tenant, of_principal, of_key, of_resource, timeline))
+                AND ((has_protected_tables AND lacks_attempt) OR ((has_several_clusters OR timeline IS NOT NULL)
+                    AND ringfence.needs_full_check(of_cluster, of_tenant, of_principal, of_key, of_resource, timeline))))
             -- No external effect blocks the resource.
             AND NOT EXISTS (SELECT FROM ringfence.operations
                 WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'));
     ELSE
         can_pass := EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND incarnation = of_life)
             AND NOT EXISTS (SELECT FROM ringfence.history WHERE is_only_row
-                AND (has_several_clusters OR timeline IS NOT NULL)
-                AND ringfence.needs_full_check(of_cluster, of_tenant, of_principal, of_key, of_resource, timeline))
+                AND ((has_protected_tables AND lacks_attempt) OR ((has_several_clusters OR timeline IS NOT NULL)
+                    AND ringfence.needs_full_check(of_cluster, of_tenant, of_principal, of_key, of_resource, timeline))))
             AND NOT EXISTS (SELECT FROM ringfence.operations
                 WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
             AND (
@@ -1296,6 +1365,7 @@ DECLARE
     tries integer := 1;
     has_no_timeout boolean := current_setting('lock_timeout') = '0';
     verdict jsonb;
+    is_tracked boolean;
     ignored boolean;
 BEGIN
     IF has_no_timeout THEN
@@ -1313,14 +1383,13 @@ BEGIN
                 verdict := ringfence.judge(attempt::jsonb);
                 EXIT;
             END IF;
+            ignored := set_config('ringfence.has_attempt', 'on', true) IS NULL;
             ignored := ringfence.pass(of_cluster, of_tenant, of_life, of_lease, of_fence, of_principal, of_key, of_resource,
                 locks, scopes, overlapping, shared_only, optimistic_only, low, high, modes);
             -- The key's lock is held now, so this sees a copy of the request that committed during the wait.
-            IF NOT EXISTS (SELECT FROM ringfence.operations
-                WHERE cluster = of_cluster AND tenant = of_tenant AND principal = of_principal AND key = of_key)
-            THEN
-                EXIT;
-            END IF;
+            SELECT has_protected_tables INTO is_tracked FROM ringfence.history WHERE is_only_row AND NOT EXISTS (
+                SELECT FROM ringfence.operations WHERE cluster = of_cluster AND tenant = of_tenant AND principal = of_principal AND key = of_key);
+            EXIT WHEN FOUND;
             RAISE 'the key was used before' USING ERRCODE = 'RF001';
         EXCEPTION
             WHEN SQLSTATE 'RF001' THEN
@@ -1333,10 +1402,28 @@ BEGIN
                 END IF;
         END;
     END LOOP;
-    IF has_no_timeout THEN
+    IF is_tracked THEN
+        verdict := ringfence.track_passed(attempt::jsonb);
+    END IF;
+    -- A write to a protected resource already has a shorter timeout.
+    IF has_no_timeout AND current_setting('lock_timeout') = '3s' THEN
         ignored := set_config('lock_timeout', '1s', true) IS NULL;
     END IF;
     RETURN verdict;
+END $$;
+
+-- Completes the fast path in a database with protected tables. Returns a rejection, a `passed` verdict with the members of
+-- `compare_version`, or null for a guard that does not send `compare`.
+CREATE FUNCTION ringfence.track_passed(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    protection jsonb := ringfence.compare_version(attempt);
+    ignored boolean;
+BEGIN
+    IF protection->>'verdict' = 'refused' THEN
+        RETURN protection;
+    END IF;
+    ignored := ringfence.resume(attempt, protection);
+    RETURN CASE WHEN attempt->'compare' = 'true' THEN protection || '{"verdict": "passed"}' END;
 END $$;
 
 -- Returns whether a scope in one of the ranges has a conflicting mark above the fence. The parameters are those of `pass`.
@@ -1655,6 +1742,8 @@ BEGIN
             AND business_key = of_business_key AND outcome = 'created' AND state <> 'failed';
         IF FOUND AND NOT candidate.is_adopted THEN
             RETURN ringfence.refusal('outcome_unknown', jsonb_build_object('other_cluster', known.cluster));
+        ELSIF known.account <> attempt->>'account' THEN
+            RETURN ringfence.refusal('fingerprint_conflict', '{"other_account": true}');
         ELSIF known.state NOT IN ('running', 'unknown') THEN
             verdict := ringfence.told(known, 'reused', 9000000000000000, now_unix_ms);
             IF verdict->>'verdict' = 'done' THEN
@@ -1733,7 +1822,1014 @@ BEGIN
 END $$;
 
 
--- 9. Migration support
+-- 9. Versions of protected tables
+--
+-- A trigger appends a record to `changes` for every changed row, and a resource's version is the sum of its visible records. A shared
+-- counter would make people wait for each other, deadlock and fail to serialize. A maximum would miss a transaction that drew its
+-- number early and committed late, while a sum rises with every commit in any order.
+--
+-- Terms
+--   person    Any writer outside a guarded transaction, including tasks and bulk SQL.
+--   family    A template without its column names, such as `note/{}`. A parent table and its children have the same one.
+
+-- One row for each protected table. It holds no SQL text and no object ID, so it gives its writers no privilege and survives a dump.
+CREATE TABLE ringfence.protected_tables (
+    -- The N in the names of the table's functions `record_N` and `find_N`.
+    number integer PRIMARY KEY,
+    table_name text NOT NULL,
+    template text NOT NULL,
+    family text COLLATE "C" NOT NULL,
+    -- A regular expression for the table's resources, with a group for each key column.
+    pattern text NOT NULL,
+    -- If a family has a parent table, only that decides whether a resource exists.
+    is_parent boolean NOT NULL,
+    -- The last known result of `layout_of`.
+    layout text NOT NULL
+);
+
+-- The change records. One whose `resource` is a family counts for all of its resources. Compaction replaces records with their sum,
+-- and keeps that of a deleted resource. There is no unique index, on which a writer could wait.
+CREATE TABLE ringfence.changes (
+    resource text COLLATE "C" NOT NULL,
+    weight bigint NOT NULL,
+    transaction_id bigint NOT NULL
+);
+CREATE INDEX changes_resource ON ringfence.changes (resource, transaction_id);
+ALTER TABLE ringfence.changes REPLICA IDENTITY FULL;
+
+-- Returns the version of a resource, or null if it has no row. A read calls this before it loads the content, or in the same statement.
+CREATE FUNCTION ringfence.version(resource text) RETURNS bigint
+LANGUAGE plpgsql STABLE STRICT SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    tables record := ringfence.tables_of(resource);
+    stored_name text;
+BEGIN
+    IF tables.families IS NULL THEN
+        RAISE 'no protected table has the resource %; call ringfence.protect with a template that matches it', resource USING ERRCODE = 'RF500';
+    END IF;
+    stored_name := (ringfence.find_rows(resource)).stored_name;
+    RETURN CASE WHEN stored_name IS NOT NULL THEN (ringfence.sum_changes(stored_name, tables.families)).version END;
+END $$;
+
+-- Returns the version that a resource has if it exists, and the number of its own records.
+--
+-- Versions start above 10^10, so that an ETag from a version column never matches and `skip_versions` ignores them. One bulk statement
+-- can add a million, so a reseed moves them 1,024 times as far as it moves the floor.
+CREATE FUNCTION ringfence.sum_changes(of_resource text, families text[], OUT version bigint, OUT records bigint)
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    SELECT coalesce(sum(weight), 0) + (SELECT 10000000000 + version_floor * 1024 FROM ringfence.history WHERE is_only_row),
+        count(*) FILTER (WHERE resource = of_resource)
+    INTO version, records FROM ringfence.changes WHERE resource = ANY (families || of_resource);
+END $$;
+
+-- Describes the protected tables whose template matches a resource, and fails if one of them no longer records its changes.
+--   families         Their families, or null if there is no such table.
+--   is_exact         Whether a template matches with one segment for each key. If not, `note/a/b` may be the note `a/b` or something else.
+--   has_new_layout   Whether `notice_layouts` has work to do.
+CREATE FUNCTION ringfence.tables_of(resource text, OUT families text[], OUT is_exact boolean, OUT has_new_layout boolean)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    protected ringfence.protected_tables;
+    layout text;
+BEGIN
+    is_exact := false;
+    has_new_layout := false;
+    -- The first condition lets a caller without sequential scans use the index.
+    FOR protected IN SELECT * FROM ringfence.protected_tables WHERE number > 0 AND resource LIKE replace(family, '{}', '%') LOOP
+        CONTINUE WHEN resource !~ protected.pattern;
+        layout := ringfence.layout_of(to_regclass(protected.table_name));
+        IF layout IS NULL THEN
+            PERFORM ringfence.reject_altered(protected.table_name);
+        END IF;
+        families := families || protected.family;
+        is_exact := is_exact OR cardinality(string_to_array(resource, '/')) = cardinality(string_to_array(protected.family, '/'));
+        has_new_layout := has_new_layout OR layout <> protected.layout;
+    END LOOP;
+END $$;
+
+-- Fails a read or a guarded write whose table differs from what `protect` saw. The writes of people never get here.
+CREATE FUNCTION ringfence.reject_altered(table_name text) RETURNS void LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RAISE 'the protected table % has lost its name, a key column or a trigger; call ringfence.protect for it again, or ringfence.unprotect',
+        table_name USING ERRCODE = 'RF500';
+END $$;
+
+-- Returns a value that changes if rows may have changed without a trigger, or null if a trigger is missing or disabled now.
+--
+-- No trigger fires when a partition is attached, detached or dropped, or when one that is newer than `protect` is truncated. `protect`
+-- enables its triggers ALWAYS, so one that is merely enabled has been disabled in between.
+CREATE FUNCTION ringfence.layout_of(relation regclass) RETURNS text LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    PERFORM FROM pg_trigger WHERE tgrelid = relation AND tgname = 'ringfence_record' AND tgenabled = 'A'
+        AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhparent = relation);
+    IF FOUND THEN
+        RETURN '';
+    END IF;
+
+    RETURN (
+        WITH RECURSIVE tree (member) AS (SELECT relation::oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = member)
+        SELECT CASE WHEN bool_and(coalesce(recorder.tgenabled IN ('A', 'O'), false)) THEN
+            hashtextextended(string_agg(concat_ws(' ', member, recorder.xmin,
+                CASE WHEN NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND tgname = 'ringfence_truncate')
+                THEN pg_relation_filenode(member) END), ' ' ORDER BY member), 0)::text END
+        FROM tree LEFT JOIN pg_trigger AS recorder ON tgrelid = member AND tgname = 'ringfence_record');
+END $$;
+
+-- Advances all versions of the tables whose layout has changed.
+CREATE FUNCTION ringfence.notice_layouts() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    WITH changed AS (
+        UPDATE ringfence.protected_tables SET layout = ringfence.layout_of(to_regclass(table_name))
+        -- Another service may have protected tables in a schema that this role cannot use.
+        WHERE number > 0 AND CASE WHEN has_schema_privilege(to_regnamespace(quote_ident((parse_ident(table_name))[1])), 'USAGE')
+            THEN layout <> ringfence.layout_of(to_regclass(table_name)) END
+        RETURNING family)
+    INSERT INTO ringfence.changes SELECT family, 1, txid_current() FROM changed;
+END $$;
+
+-- Looks a resource up in the tables that decide whether it exists. Returns their numbers, the number of its rows, and its ID as the
+-- triggers spell it, which is `note/7` for `note/07` in an integer column.
+CREATE FUNCTION ringfence.find_rows(resource text, OUT numbers integer[], OUT row_count bigint, OUT stored_name text)
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    protected ringfence.protected_tables;
+    keys text[];
+    families_with_parent text[] := '{}';
+    found_rows record;
+BEGIN
+    row_count := 0;
+    FOR protected IN
+        SELECT * FROM ringfence.protected_tables WHERE number > 0 AND resource LIKE replace(family, '{}', '%') ORDER BY is_parent DESC
+    LOOP
+        CONTINUE WHEN NOT protected.is_parent AND protected.family = ANY (families_with_parent);
+        keys := regexp_match(resource, protected.pattern);
+        CONTINUE WHEN keys IS NULL;
+        IF protected.is_parent THEN
+            families_with_parent := families_with_parent || protected.family;
+        END IF;
+
+        EXECUTE format('SELECT * FROM ringfence.find_%s($1, $2)', protected.number) INTO found_rows USING resource, keys;
+        numbers := numbers || protected.number;
+        row_count := row_count + found_rows.row_count;
+        stored_name := coalesce(stored_name, found_rows.stored_name);
+    END LOOP;
+END $$;
+
+-- Converts a name to a resource ID, as docs/reference/resource-ids.md describes. An ID that is too long for any route is truncated to
+-- fit into an index.
+CREATE FUNCTION ringfence.resource_id(name text) RETURNS text LANGUAGE plpgsql STABLE STRICT AS $$
+DECLARE
+    segment text;
+    bytes bytea;
+    segments text[] := '{}';
+BEGIN
+    IF octet_length(name) <= 128 AND name COLLATE "C" !~ '[^A-Za-z0-9._:@+/-]|^[./]|/[./]|/$' THEN
+        RETURN name;
+    END IF;
+    IF current_setting('server_encoding') = 'UTF8' THEN
+        name := pg_catalog.normalize(name, 'NFC');
+    END IF;
+
+    FOREACH segment IN ARRAY string_to_array(btrim(regexp_replace(name, '^([.]/)+', ''), '/'), '/') LOOP
+        bytes := convert_to(segment, 'UTF8');
+        SELECT coalesce(string_agg(CASE
+            WHEN chr(least(byte, 127)) COLLATE "C" ~ '[A-Za-z0-9._:@+-]' AND segment NOT IN ('.', '..') THEN chr(byte)
+            ELSE '~' || lpad(to_hex(byte), 2, '0') END, '' ORDER BY ordinal), '~')
+        INTO segment FROM generate_series(0, length(bytes) - 1) AS ordinal, get_byte(bytes, ordinal) AS byte;
+        IF length(segment) > 128 THEN
+            segment := left(segment, 94) || '~~' || left(encode(sha256(convert_to(segment, 'UTF8')), 'hex'), 32);
+        END IF;
+        segments := segments || segment;
+    END LOOP;
+    RETURN left(array_to_string(segments, '/'), 513);
+END $$;
+
+-- Returns the values of a key column that may have become this part of a resource ID.
+CREATE FUNCTION ringfence.unescape(part text) RETURNS text[] LANGUAGE plpgsql STABLE STRICT AS $$
+DECLARE
+    key text;
+BEGIN
+    IF strpos(part, '~') = 0 THEN
+        RETURN ARRAY[part];
+    END IF;
+    SELECT convert_from(string_agg(coalesce(decode(piece[1], 'hex'), convert_to(piece[2], 'UTF8')), ''::bytea ORDER BY ordinal), 'UTF8')
+    INTO key FROM regexp_matches(regexp_replace(part, '(^|/)~(?=/|$)', E'\\1', 'g'), '~([0-9a-f]{2})|(.)', 'g')
+        WITH ORDINALITY AS pieces (piece, ordinal);
+    RETURN ARRAY[coalesce(key, ''), CASE WHEN current_setting('server_encoding') = 'UTF8' THEN pg_catalog.normalize(key, 'NFD') END];
+END $$;
+
+-- Appends a change record. One transaction in 16 also compacts the resources that it changes, so that the table stays small without a
+-- running guard. It does so once for each resource, which keeps a bulk statement linear.
+CREATE FUNCTION ringfence.append_change(of_resource text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    own_id bigint := txid_current();
+    ignored boolean;
+BEGIN
+    -- Under SERIALIZABLE, reading the records could make this transaction or another one fail.
+    IF hashint8(own_id) & 15 = 0 AND current_setting('transaction_isolation') <> 'serializable' THEN
+        ignored := ringfence.compact_once(of_resource, own_id) IS NULL;
+    END IF;
+    INSERT INTO ringfence.changes VALUES (of_resource, 1, own_id);
+END $$;
+
+-- Compacts a resource for a person, unless it has few records or this transaction has changed it before. The limit keeps a small
+-- transaction from paying for a bulk statement.
+CREATE FUNCTION ringfence.compact_once(of_resource text, own_id bigint) RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+BEGIN
+    IF EXISTS (SELECT FROM ringfence.changes WHERE resource = of_resource AND transaction_id = own_id)
+        OR NOT EXISTS (SELECT FROM ringfence.changes WHERE resource = of_resource OFFSET 7)
+    THEN
+        RETURN;
+    END IF;
+    IF current_setting('transaction_isolation') = 'read committed' THEN
+        PERFORM ringfence.compact(of_resource, 1000);
+        RETURN;
+    END IF;
+
+    -- Under REPEATABLE READ, another transaction may have compacted these records since the snapshot. Catching that error takes a
+    -- subtransaction, and many of those slow the whole server down, so only the first resource is compacted.
+    IF current_setting('ringfence.has_compacted', true) = 'on' THEN
+        RETURN;
+    END IF;
+    PERFORM set_config('ringfence.has_compacted', 'on', true);
+    BEGIN
+        PERFORM ringfence.compact(of_resource, 1000);
+    EXCEPTION WHEN serialization_failure THEN
+        RETURN;
+    END;
+END $$;
+
+-- Replaces records of a resource with one that has their sum, so every snapshot sees the same version. It skips the records that
+-- another compaction has locked, and therefore never waits.
+CREATE FUNCTION ringfence.compact(of_resource text, max_records integer DEFAULT NULL) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    WITH merged AS (
+        DELETE FROM ringfence.changes WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM ringfence.changes WHERE resource = of_resource LIMIT max_records FOR UPDATE SKIP LOCKED))
+        RETURNING weight)
+    INSERT INTO ringfence.changes SELECT of_resource, sum(weight), txid_current() FROM merged HAVING count(*) > 0;
+END $$;
+
+-- Compacts what writers have left, such as the records of SERIALIZABLE transactions. The time limit keeps a backlog from exceeding the
+-- caller's timeout and being rolled back on every call.
+CREATE FUNCTION ringfence.compact_all() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    crowded text;
+    deadline timestamptz;
+BEGIN
+    FOR crowded IN SELECT resource FROM ringfence.changes GROUP BY resource HAVING count(*) > 8 ORDER BY count(*) DESC LOOP
+        deadline := coalesce(deadline, clock_timestamp() + interval '2 s');
+        PERFORM ringfence.compact(crowded);
+        EXIT WHEN clock_timestamp() > deadline;
+    END LOOP;
+END $$;
+
+
+-- 10. Guarded writes to protected tables
+--
+-- `compare_version` checks the version at admission, `resume` marks the transaction as guarded, and `settle` checks the changed rows and
+-- the version again. By then the handler holds its row locks. So a person has either committed, which `settle` sees, or writes after the
+-- agent. The triggers only take notes, which leaves a handler no rejection to catch.
+--
+-- The state is in settings that last for the transaction, and that a rollback to a savepoint restores together with the rows:
+--   ringfence.write           JSON: the `attempt`, the `verdict`, the `created` resources, and the state of an enclosing write in `outer`.
+--   ringfence.depth           The number of enclosing writes. Empty in a person's transaction.
+--   ringfence.subject         The resource that was admitted.
+--   ringfence.subject_state   Empty, `changed`, or `resized` if it has gained or lost a row.
+--   ringfence.open_key        The idempotency key, until the write has ended. Later changes are checked at the commit.
+--   ringfence.has_unchecked   `on` if the trigger `covered` is due.
+
+-- The changes of a guarded transaction to resources other than its subject. No row is ever committed.
+CREATE UNLOGGED TABLE ringfence.unchecked_changes (
+    transaction_id bigint NOT NULL,
+    depth integer NOT NULL,
+    table_number integer NOT NULL,
+    -- Null if a key column is null, or if the change affects the whole table.
+    resource text COLLATE "C",
+    -- The trigger's operation, or `ALTERED` if it could not read the key.
+    operation text NOT NULL,
+    -- 1 if the resource has gained the row, and -1 if it has lost it.
+    added_rows integer NOT NULL,
+    is_first boolean NOT NULL
+);
+CREATE INDEX unchecked_changes_transaction ON ringfence.unchecked_changes (transaction_id, depth);
+
+-- Compares the version that an admitted attempt expects, if the attempt has `compare`. Returns a rejection, or the members to add to its
+-- verdict: `tracked` and, for a resource of a protected table, `protected`, `version`, and what `settle` needs to compare again.
+CREATE FUNCTION ringfence.compare_version(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    resource text := attempt->>'resource';
+    expected jsonb := nullif(attempt->'expected_versions', 'null');
+    tables record := ringfence.tables_of(resource);
+    subject text := resource;
+    total record;
+    version bigint;
+    rejection jsonb;
+    ignored boolean;
+BEGIN
+    IF tables.families IS NULL THEN
+        RETURN '{"tracked": true}';
+    END IF;
+    IF tables.has_new_layout THEN
+        PERFORM ringfence.notice_layouts();
+    END IF;
+
+    -- Two agents that change different rows of one resource share no row lock, so they take turns here.
+    ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || resource, 0)) IS NULL;
+    total := ringfence.sum_changes(resource, tables.families);
+    -- A record proves the spelling, and a missing resource's version is never handed out, so most writes need no lookup.
+    IF total.records = 0 OR NOT coalesce(expected ? total.version::text, false) THEN
+        subject := (ringfence.find_rows(resource)).stored_name;
+    END IF;
+    IF subject IS NULL AND total.records = 0 AND NOT tables.is_exact THEN
+        RETURN '{"tracked": true}';
+    END IF;
+
+    -- A lease on `note/07` does not exclude the holder of `note/7`.
+    IF subject <> resource THEN
+        ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || subject, 0)) IS NULL;
+        rejection := ringfence.lack_of_cover(attempt, subject);
+        IF rejection IS NOT NULL THEN
+            RETURN rejection;
+        END IF;
+        total := ringfence.sum_changes(subject, tables.families);
+    END IF;
+
+    version := CASE WHEN subject IS NOT NULL THEN total.version END;
+    IF attempt->'compare' = 'true' AND NOT (CASE WHEN version IS NULL THEN expected = '[]' ELSE expected ? version::text END) THEN
+        RETURN ringfence.stale_version(resource, version);
+    END IF;
+    subject := coalesce(subject, resource);
+    IF total.records > 16 THEN
+        PERFORM ringfence.compact(subject);
+    END IF;
+    RETURN jsonb_build_object('tracked', true, 'protected', true, 'version', version, 'subject', subject, 'families', tables.families,
+        'sum', total.version);
+END $$;
+
+-- Builds the rejection for a protected resource that is at another version than expected.
+CREATE FUNCTION ringfence.stale_version(resource text, version bigint) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal('stale_version', jsonb_build_object('protected', true, 'resource', resource, 'version', version, 'detail',
+        format('%s %s, which the request did not expect; read it again, and check whether your change is still needed',
+            resource, coalesce('is at version "' || version || '"', 'does not exist'))))
+$$;
+
+-- Marks the transaction as that of a permitted attempt. Admission calls it, and so does the second transaction of an external effect.
+CREATE FUNCTION ringfence.resume(attempt jsonb, verdict jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    state jsonb := jsonb_build_object('attempt', attempt, 'verdict', verdict);
+    depth integer := 0;
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.open_key', true) NOT IN ('', attempt->>'key') THEN
+        depth := current_setting('ringfence.depth')::integer + 1;
+        state := state || jsonb_build_object('outer', (SELECT jsonb_object_agg(name, current_setting('ringfence.' || name))
+            FROM unnest('{write, depth, subject, subject_state, open_key}'::text[]) AS name));
+    ELSIF current_setting('ringfence.has_unchecked', true) = 'on' THEN
+        PERFORM ringfence.check_changes();
+    END IF;
+
+    ignored := concat(set_config('ringfence.write', state::text, true), set_config('ringfence.depth', depth::text, true),
+        set_config('ringfence.subject', coalesce(verdict->>'subject', attempt->>'resource'), true),
+        set_config('ringfence.subject_state', '', true), set_config('ringfence.open_key', attempt->>'key', true)) IS NULL;
+    IF verdict->'protected' = 'true' THEN
+        ignored := ringfence.shorten_lock_waits() IS NULL;
+    END IF;
+    RETURN true;
+END $$;
+
+-- Makes the agent the victim of a deadlock with a person. PostgreSQL aborts the transaction that finds the cycle, and each looks once,
+-- after it has waited for `deadlock_timeout`. The agent gives up after a tenth of that.
+CREATE FUNCTION ringfence.shorten_lock_waits() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    longest interval := current_setting('deadlock_timeout')::interval / 10;
+    ignored boolean;
+BEGIN
+    IF current_setting('lock_timeout') = '0' OR current_setting('lock_timeout')::interval > longest THEN
+        ignored := set_config('lock_timeout', ceil(date_part('epoch', longest) * 1000)::text, true) IS NULL;
+    END IF;
+END $$;
+
+-- Runs before a guarded statement changes a protected table. A person who waits for a slow handler may look for a cycle during even a
+-- short wait of the agent, so a slow handler yields before it can close one.
+CREATE FUNCTION ringfence.yield_to_people() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    ignored boolean := ringfence.shorten_lock_waits() IS NULL;
+BEGIN
+    IF clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7 THEN
+        RETURN NULL;
+    END IF;
+    IF EXISTS (SELECT FROM pg_locks WHERE locktype = 'transactionid'
+        GROUP BY transactionid::text HAVING bool_or(granted AND pid = pg_backend_pid()) AND bool_or(NOT granted))
+    THEN
+        RAISE 'another transaction is waiting for this slow guarded write; retry the write' USING ERRCODE = 'lock_not_available';
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Records the change of a row for a table's trigger. A resource is null if the row belongs to none before or after the change.
+CREATE FUNCTION ringfence.record_row(table_number integer, operation text, old_resource text, new_resource text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    ignored boolean;
+BEGIN
+    IF old_resource IS NOT DISTINCT FROM new_resource THEN
+        ignored := ringfence.record_change(table_number, operation, new_resource, 0) IS NULL;
+        RETURN;
+    END IF;
+    IF old_resource IS NOT NULL THEN
+        ignored := ringfence.record_change(table_number, operation, old_resource, -1) IS NULL;
+    END IF;
+    IF new_resource IS NOT NULL THEN
+        ignored := ringfence.record_change(table_number, operation, new_resource, 1) IS NULL;
+    END IF;
+END $$;
+
+-- Advances a resource's version and, in a guarded transaction, notes the change for `check_changes`.
+CREATE FUNCTION ringfence.record_change(table_number integer, operation text, resource text, added_rows integer) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    is_first boolean;
+    ignored boolean;
+BEGIN
+    -- The subject advances by one however many rows change, because `settle` and `lack_of_step` count on that.
+    IF resource = nullif(current_setting('ringfence.subject', true), '') THEN
+        IF current_setting('ringfence.subject_state') = '' THEN
+            INSERT INTO ringfence.changes VALUES (resource, 1, txid_current());
+            ignored := set_config('ringfence.subject_state', 'changed', true) IS NULL;
+        END IF;
+        IF added_rows <> 0 THEN
+            ignored := set_config('ringfence.subject_state', 'resized', true) IS NULL;
+        END IF;
+        RETURN;
+    END IF;
+
+    IF resource IS NOT NULL THEN
+        ignored := ringfence.append_change(resource) IS NULL;
+    END IF;
+    -- A new row without a resource takes nothing from anyone.
+    IF coalesce(current_setting('ringfence.depth', true), '') = '' OR (resource IS NULL AND operation = 'INSERT') THEN
+        RETURN;
+    END IF;
+
+    is_first := current_setting('ringfence.has_unchecked', true) IS DISTINCT FROM 'on';
+    IF is_first THEN
+        -- The handler may have made all constraints immediate, and could then catch the rejection.
+        SET CONSTRAINTS ringfence.covered DEFERRED;
+        ignored := set_config('ringfence.has_unchecked', 'on', true) IS NULL;
+    END IF;
+    INSERT INTO ringfence.unchecked_changes
+    VALUES (txid_current(), current_setting('ringfence.depth')::integer, table_number, resource, operation, added_rows, is_first);
+END $$;
+
+-- Returns a rejection unless an admitted attempt may also change this resource. Admission has checked the fence of the whole grant.
+-- An approval names one resource, and extends to those below it.
+CREATE FUNCTION ringfence.lack_of_cover(attempt jsonb, of_resource text) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := ringfence.expand_grant(attempt->'grant');
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    verdict jsonb := ringfence.cover(attempt || jsonb_build_object('grant', claims, 'resource', of_resource));
+    blocker ringfence.operations;
+    problem text;
+BEGIN
+    IF verdict->>'error' = 'out_of_scope' THEN
+        problem := 'which no scope of the grant covers; acquire a lease that includes it';
+    ELSIF verdict->>'verdict' = 'refused' THEN
+        problem := 'on which the grant does not allow this action; check its mode and actions';
+    ELSIF verdict->'needs_approval' = 'true' AND NOT (starts_with(of_resource, (attempt->>'resource') || '/')
+        AND ringfence.cover(jsonb_set(attempt, '{grant}', claims))->'needs_approval' = 'true')
+    THEN
+        verdict := ringfence.refusal('approval_required');
+        problem := 'which needs its own approval; change it in a separate write';
+    -- As in `judge`, the first query spares most writes the second.
+    ELSIF EXISTS (SELECT FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
+    THEN
+        SELECT * INTO blocker FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown');
+        verdict := ringfence.unresolved(blocker, ringfence.now_of('{}'));
+        problem := 'on which another operation has no outcome yet; wait for it or resolve it';
+    ELSE
+        RETURN NULL;
+    END IF;
+    RETURN verdict || jsonb_build_object('resource', of_resource, 'detail', format('the write changes %s, %s', of_resource, problem));
+END $$;
+
+-- Returns whether a write has inserted a resource, given the `table_number` and `added_rows` of its changes. If it has added as many rows
+-- as there are now, there were none before. That excludes an upsert, a delete followed by an insert, and a new child of an old parent.
+CREATE FUNCTION ringfence.is_new_resource(resource text, table_numbers integer[], added_rows integer[]) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    present record := ringfence.find_rows(resource);
+BEGIN
+    RETURN coalesce(present.row_count = (
+        SELECT sum(added) FROM unnest(table_numbers, added_rows) AS change (number, added) WHERE number = ANY (present.numbers)), false);
+END $$;
+
+-- Raises a rejection unless the current write may make all of its unchecked changes.
+CREATE FUNCTION ringfence.check_changes() RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    state jsonb := ringfence.current_write();
+    attempt jsonb := jsonb_set(state->'attempt', '{grant}', ringfence.expand_grant(state #> '{attempt,grant}'));
+    of_depth integer := current_setting('ringfence.depth');
+    own_id bigint := txid_current();
+    is_create_route boolean := attempt->>'action' = 'create'
+        OR (attempt #>> '{expected_versions,0}' IS NULL AND state #>> '{verdict,version}' IS NULL);
+    created_earlier jsonb := coalesce(state->'created', '{}');
+    created text[] := '{}';
+    uses_grant boolean := false;
+    change record;
+    superseded_by jsonb;
+BEGIN
+    FOR change IN
+        WITH taken AS (DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth RETURNING *)
+        SELECT resource, array_agg(table_number) AS table_numbers, array_agg(added_rows) AS added_rows, array_agg(operation) AS operations
+        FROM taken GROUP BY resource ORDER BY resource NULLS FIRST
+    LOOP
+        CONTINUE WHEN created_earlier ? change.resource;
+        IF change.resource IS NULL THEN
+            PERFORM ringfence.reject_unnamed(change.table_numbers[1], change.operations[1]);
+        ELSIF is_create_route AND 'INSERT' = ANY (change.operations)
+            AND ringfence.is_new_resource(change.resource, change.table_numbers, change.added_rows)
+        THEN
+            created := array_append(created, change.resource);
+        ELSE
+            PERFORM ringfence.reject(ringfence.lack_of_cover(attempt, change.resource));
+            uses_grant := true;
+        END IF;
+    END LOOP;
+
+    -- The locks of an external effect ended with its claim, which blocks only its own resource.
+    IF uses_grant AND attempt->>'deadline_ms' IS NOT NULL THEN
+        superseded_by := ringfence.see(attempt->'grant');
+        PERFORM ringfence.reject(ringfence.refusal('stale_fence', jsonb_build_object('fence', attempt #> '{grant,fence}',
+            'newer', superseded_by, 'detail', 'the lease was lost during the write; acquire a new lease and reread the resources')))
+        WHERE superseded_by IS NOT NULL;
+    END IF;
+
+    IF created <> '{}' THEN
+        PERFORM set_config('ringfence.write', jsonb_set(state, '{created}', created_earlier || jsonb_object(created, created))::text, true);
+    END IF;
+    IF of_depth = 0 THEN
+        PERFORM set_config('ringfence.has_unchecked', '', true);
+    END IF;
+END $$;
+
+-- Rejects a change that names no resource, and that no grant can therefore cover.
+CREATE FUNCTION ringfence.reject_unnamed(table_number integer, operation text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    name text := (SELECT table_name FROM ringfence.protected_tables WHERE number = table_number);
+BEGIN
+    IF operation = 'ALTERED' THEN
+        PERFORM ringfence.reject_altered(name);
+    END IF;
+    PERFORM ringfence.reject(ringfence.refusal('out_of_scope', jsonb_build_object('detail',
+        format('the write %s %s, which no grant covers; do that outside a guarded route',
+            CASE operation WHEN 'TRUNCATE' THEN 'truncates' ELSE 'changes a row with a null key in' END, name))));
+END $$;
+
+-- Checks the changes that no call has checked: those of a deferred trigger, and those of a guard that knows nothing of protected tables.
+CREATE FUNCTION ringfence.check_at_commit() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET enable_seqscan = off AS $$
+BEGIN
+    IF EXISTS (SELECT FROM ringfence.unchecked_changes WHERE transaction_id = NEW.transaction_id) THEN
+        PERFORM ringfence.check_changes();
+    END IF;
+    -- A nested write that made the constraints immediate has left the changes of the enclosing one, which checks them when it ends.
+    IF current_setting('ringfence.depth', true) = '0' THEN
+        PERFORM set_config('ringfence.has_unchecked', '', true);
+    END IF;
+    RETURN NULL;
+END $$;
+REVOKE EXECUTE ON FUNCTION ringfence.check_at_commit() FROM PUBLIC;
+
+CREATE CONSTRAINT TRIGGER covered AFTER INSERT ON ringfence.unchecked_changes DEFERRABLE INITIALLY DEFERRED
+    FOR EACH ROW WHEN (NEW.is_first) EXECUTE FUNCTION ringfence.check_at_commit();
+ALTER TABLE ringfence.unchecked_changes ENABLE ALWAYS TRIGGER covered;
+
+-- Returns the setting `ringfence.write`.
+CREATE FUNCTION ringfence.current_write() RETURNS jsonb LANGUAGE plpgsql AS $$
+BEGIN
+    IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+        RAISE 'this transaction has no admitted write; a handler must not end its transaction or run RESET ALL' USING ERRCODE = 'RF500';
+    END IF;
+    RETURN current_setting('ringfence.write');
+END $$;
+
+-- Ends a successful write: checks its changes and compares the version again. Raises a rejection, or returns `protected` and the `version`
+-- for the ETag. `created` names the new resource if the version is not the subject's, and `unchanged` means that it has not advanced.
+CREATE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    state jsonb;
+    result jsonb := '{"protected": false, "version": null}';
+    created text;
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
+        PERFORM ringfence.check_changes();
+    END IF;
+    state := ringfence.current_write();
+    IF state #>> '{attempt,key}' IS DISTINCT FROM attempt->>'key' THEN
+        RAISE 'the write with the key % is not the current one; end nested writes first', attempt->>'key' USING ERRCODE = 'RF500';
+    END IF;
+
+    IF state #> '{attempt,compare}' = 'true' THEN
+        IF state #> '{verdict,protected}' = 'true' THEN
+            result := ringfence.final_version(state->'attempt', state->'verdict');
+        ELSIF current_setting('ringfence.subject_state') <> '' THEN
+            -- A key with a slash counts as protected only once it has a row.
+            result := jsonb_build_object('protected', true, 'version', ringfence.version(current_setting('ringfence.subject')));
+        END IF;
+
+        -- The server chose the ID. The response describes the new resource, if all others are below it.
+        IF state ? 'created' AND result->>'version' IS NULL THEN
+            SELECT min(name COLLATE "C") INTO created FROM jsonb_object_keys(state->'created') AS name;
+            IF NOT EXISTS (SELECT FROM jsonb_object_keys(state->'created') AS name WHERE NOT starts_with(name || '/', created || '/')) THEN
+                result := jsonb_build_object('protected', true, 'version', ringfence.version(created), 'created', created);
+            END IF;
+        END IF;
+    END IF;
+    ignored := ringfence.end_write() IS NULL;
+    RETURN result;
+END $$;
+
+-- Compares the subject's version with the admitted one, and returns the result of `settle`. The version counts only the write's own
+-- change, so it never covers one that the agent has not seen.
+CREATE FUNCTION ringfence.final_version(attempt jsonb, verdict jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    subject text := current_setting('ringfence.subject');
+    own_weight integer := (current_setting('ringfence.subject_state') <> '')::integer;
+    -- A template has no character that JSON or an array literal escapes.
+    families text[] := coalesce(translate(verdict->>'families', '[]', '{}')::text[], (ringfence.tables_of(subject)).families);
+    committed bigint := (ringfence.sum_changes(subject, families)).version - own_weight;
+    admitted bigint := coalesce((verdict->>'sum')::bigint, (verdict->>'version')::bigint, committed);
+    is_present boolean := verdict->>'version' IS NOT NULL;
+BEGIN
+    -- An external effect has happened by now, so it is rejected only if it may have overwritten something.
+    IF committed <> admitted AND (own_weight = 1 OR attempt->>'deadline_ms' IS NULL) THEN
+        IF attempt->>'expected_versions' IS NULL THEN
+            PERFORM ringfence.reject(ringfence.refusal('busy', jsonb_build_object('resource', subject,
+                'detail', format('%s changed during the request; retry with the same key', subject))));
+        END IF;
+        PERFORM ringfence.reject(ringfence.stale_version(subject,
+            CASE WHEN own_weight = 1 OR (ringfence.find_rows(subject)).row_count > 0 THEN committed END));
+    END IF;
+
+    IF current_setting('ringfence.subject_state') = 'resized' THEN
+        is_present := (ringfence.find_rows(subject)).row_count > 0;
+    END IF;
+    RETURN jsonb_build_object('protected', true, 'version', CASE WHEN is_present THEN admitted + own_weight END, 'unchanged', own_weight = 0);
+END $$;
+
+-- Ends the current write, and returns to the enclosing one if there is one.
+CREATE FUNCTION ringfence.end_write() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
+        PERFORM ringfence.check_changes();
+    END IF;
+    ignored := set_config('ringfence.open_key', '', true) IS NULL;
+    IF current_setting('ringfence.depth') <> '0' THEN
+        PERFORM set_config('ringfence.' || key, value, true) FROM jsonb_each_text(ringfence.current_write()->'outer');
+    END IF;
+END $$;
+
+-- Calls `settle`, puts the version into the headers and stores the record, in one round trip. Returns the result of `settle` and `finished`.
+-- `is_deferred` is the verdict's `record_deferred`, or null after the fast path. The other parameters are those of `finish`.
+CREATE FUNCTION ringfence.conclude(
+    attempt jsonb, status integer, headers jsonb, body bytea, made bigint, fields jsonb, is_deferred boolean,
+    reference text DEFAULT NULL, times integer DEFAULT NULL
+) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    result jsonb := ringfence.settle(attempt);
+    is_finished boolean;
+BEGIN
+    -- A route with its own version column keeps its ETag, whatever else it creates.
+    IF result ? 'created' AND made IS NOT NULL THEN
+        result := '{"protected": false, "version": null}';
+    END IF;
+    IF result->'protected' = 'true' THEN
+        made := CASE WHEN NOT result ? 'created' THEN (result->>'version')::bigint END;
+        headers := jsonb_path_query_array(headers, 'strict $[*] ? (!(@[0] like_regex "^(etag|ringfence-version)$" flag "i"))');
+        IF result->>'version' IS NOT NULL THEN
+            headers := headers || jsonb_build_array(
+                ARRAY['etag', '"' || (result->>'version') || '"'], ARRAY['ringfence-version', result->>'version']);
+        END IF;
+    END IF;
+
+    is_finished := CASE is_deferred
+        WHEN true THEN ringfence.complete(attempt, status, headers, body, 'succeeded', made, fields)
+        WHEN false THEN ringfence.finish(attempt, status, headers, body, 'succeeded', reference, times, made, fields)
+        ELSE ringfence.insert_record(attempt, status, headers, body, 'succeeded', made, fields) END;
+    IF is_finished AND result->'unchanged' = 'true' THEN
+        UPDATE ringfence.operations SET is_unchanged = true
+        WHERE cluster = attempt #>> '{grant,iss}' AND tenant = attempt #>> '{grant,tenant}' AND principal = attempt #>> '{grant,principal}'
+            AND key = attempt->>'key';
+    END IF;
+    RETURN result || jsonb_build_object('finished', is_finished);
+END $$;
+
+-- Makes the rest of the transaction a person's. It is for tests that run several requests in one transaction.
+CREATE FUNCTION ringfence.leave() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
+        PERFORM ringfence.check_changes();
+    END IF;
+    PERFORM set_config('ringfence.' || name, '', true) FROM unnest('{write, depth, subject, subject_state, open_key}'::text[]) AS name;
+END $$;
+
+
+-- 11. Protecting a table
+--
+-- `protect` generates two functions for each table, because PL/pgSQL can read a column quickly only by a name in its source. They run
+-- with the privileges of the role that called `protect`, so a table's writers need none on this schema.
+
+-- Makes every change to a table advance the version of the resource that `template` names, such as `note/{id}`. An update of only the
+-- columns in `ignore` does not count. A second call replaces the first, and advances all versions of the family.
+CREATE FUNCTION ringfence.protect(relation regclass, template text, ignore text[] DEFAULT '{}') RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+DECLARE
+    of_family text := regexp_replace(template, '[{][^{}]+[}]', '{}', 'g');
+    columns text[] := ringfence.template_columns(template);
+    key record;
+    earlier ringfence.protected_tables;
+    table_number integer;
+BEGIN
+    PERFORM ringfence.check_protectable(relation, template, ignore);
+    key := ringfence.key_of(relation, of_family, columns);
+    PERFORM ringfence.pause_guarded_writes();
+
+    FOR earlier IN SELECT * FROM ringfence.protections_of(relation::text) LOOP
+        -- A second template for a join table must not silently replace the first. One that follows a renamed column does.
+        IF earlier.template <> template AND ringfence.template_columns(earlier.template) <@ ringfence.columns_of(relation) THEN
+            RAISE '% is already protected as %, and a table has one template; call ringfence.unprotect first', relation, earlier.template
+                USING ERRCODE = 'RF400';
+        END IF;
+        PERFORM ringfence.remove_protection(earlier);
+    END LOOP;
+
+    SELECT coalesce(max(number), 0) + 1 INTO table_number FROM ringfence.protected_tables;
+    PERFORM ringfence.create_recorder(relation, table_number, of_family, key.old_name, key.new_name, ignore);
+    PERFORM ringfence.create_finder(relation, table_number, key.new_name, key.condition);
+    PERFORM ringfence.create_triggers(relation, table_number);
+    INSERT INTO ringfence.protected_tables
+    VALUES (table_number, relation::text, template, of_family, key.pattern, ringfence.is_parent(relation, columns), ringfence.layout_of(relation));
+
+    -- The rows may have changed while the table was not protected.
+    INSERT INTO ringfence.changes
+    SELECT of_family, 1 + CASE WHEN EXISTS (SELECT FROM ringfence.changes WHERE resource = of_family) THEN 0 ELSE unprotected_weight END,
+        txid_current()
+    FROM ringfence.history;
+    UPDATE ringfence.history SET has_protected_tables = true;
+END $$;
+
+-- Removes a table's triggers and functions, and the change records that no other table needs. It takes a name, so that it also works
+-- for a table that has been dropped.
+CREATE FUNCTION ringfence.unprotect(table_name text) RETURNS void LANGUAGE plpgsql SET client_min_messages = warning AS $$
+BEGIN
+    PERFORM ringfence.pause_guarded_writes();
+    PERFORM ringfence.remove_protection(protected) FROM ringfence.protections_of(table_name) AS protected;
+    IF NOT FOUND AND to_regclass(table_name) IS NULL THEN
+        RAISE 'there is no table %; use a name from ringfence.protected_tables', table_name USING ERRCODE = 'RF400';
+    END IF;
+    UPDATE ringfence.history SET has_protected_tables = EXISTS (SELECT FROM ringfence.protected_tables);
+END $$;
+
+-- Waits for the guarded writes in progress and holds back new ones, because a write learns at its admission which tables are protected.
+CREATE FUNCTION ringfence.pause_guarded_writes() RETURNS void LANGUAGE sql AS $$
+    SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
+    SELECT count(pg_advisory_xact_lock(hashtextextended(cluster, 0))) FROM (SELECT cluster FROM ringfence.lives ORDER BY cluster) AS sorted;
+$$;
+
+-- Returns the protections that were installed under a name, or on the table that has that name now.
+CREATE FUNCTION ringfence.protections_of(name text) RETURNS SETOF ringfence.protected_tables LANGUAGE sql STABLE AS $$
+    SELECT * FROM ringfence.protected_tables
+    WHERE parse_ident(table_name) = parse_ident(name)
+        OR CASE WHEN (parse_ident(table_name))[2:] = parse_ident(name) AND (parse_ident(table_name))[1] = ANY (current_schemas(false))
+            THEN to_regclass(table_name) IS NOT DISTINCT FROM to_regclass(name) END
+        OR EXISTS (SELECT FROM pg_trigger JOIN pg_class ON pg_class.oid = tgrelid AND NOT relispartition
+            WHERE tgrelid = to_regclass(name) AND tgname = 'ringfence_record' AND tgfoid = to_regproc('ringfence.record_' || number))
+$$;
+
+-- Removes one protection. The weight of the deleted records is kept as one number, above which a later `protect` continues.
+CREATE FUNCTION ringfence.remove_protection(protected ringfence.protected_tables) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    member regclass;
+    removed_weight bigint;
+BEGIN
+    FOR member IN SELECT DISTINCT tgrelid FROM pg_trigger WHERE tgfoid = to_regproc('ringfence.record_' || protected.number) LOOP
+        EXECUTE format('DROP TRIGGER IF EXISTS ringfence_yield ON %s', member);
+    END LOOP;
+    EXECUTE format('DROP FUNCTION IF EXISTS ringfence.record_%1$s(), ringfence.find_%1$s(text, text[]) CASCADE', protected.number);
+    DELETE FROM ringfence.protected_tables WHERE number = protected.number;
+    IF EXISTS (SELECT FROM ringfence.protected_tables WHERE family = protected.family) THEN
+        INSERT INTO ringfence.changes VALUES (protected.family, 1, txid_current());
+        RETURN;
+    END IF;
+
+    -- A family matches its own pattern, so its records stay for as long as another template that overlaps it.
+    WITH removed AS (
+        DELETE FROM ringfence.changes WHERE NOT EXISTS (SELECT FROM ringfence.protected_tables WHERE resource ~ pattern) RETURNING *),
+    summed AS (SELECT strpos(resource, '{') > 0 AS is_family, sum(weight) AS weight FROM removed GROUP BY resource)
+    SELECT coalesce(max(weight) FILTER (WHERE is_family), 0) + coalesce(max(weight) FILTER (WHERE NOT is_family), 0)
+    INTO removed_weight FROM summed;
+    UPDATE ringfence.history SET unprotected_weight = greatest(unprotected_weight, removed_weight);
+END $$;
+
+-- Returns the column names in a template.
+CREATE FUNCTION ringfence.template_columns(template text) RETURNS text[] LANGUAGE sql IMMUTABLE AS $$
+    SELECT ARRAY(SELECT name[1] FROM regexp_matches(template, '[{]([^{}]+)[}]', 'g') AS name)
+$$;
+
+-- Returns the column names of a table.
+CREATE FUNCTION ringfence.columns_of(relation regclass) RETURNS text[] LANGUAGE sql STABLE AS $$
+    SELECT ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = relation AND attnum > 0 AND NOT attisdropped ORDER BY attnum)
+$$;
+
+-- Returns whether a table looks like the parent of its family: the key columns are unique, and are not a foreign key.
+CREATE FUNCTION ringfence.is_parent(relation regclass, columns text[]) RETURNS boolean LANGUAGE sql STABLE AS $$
+    SELECT EXISTS (SELECT FROM pg_index
+            WHERE indrelid = relation AND indisunique AND indpred IS NULL AND (indkey::smallint[])[0:indnkeyatts - 1] <@ numbers)
+        AND NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = relation AND contype = 'f' AND conkey @> numbers)
+    FROM (SELECT array_agg(attnum) AS numbers FROM pg_attribute WHERE attrelid = relation AND attname = ANY (columns)) AS key
+$$;
+
+-- Fails unless the arguments of `protect` are valid.
+CREATE FUNCTION ringfence.check_protectable(relation regclass, template text, ignore text[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    segment constant text := '(?![.][.]?(/|$))([A-Za-z0-9._:@+-]+|[A-Za-z0-9._:@+-]*[{][^{}]+[}][A-Za-z0-9._:@+-]*)';
+    columns text[] := ringfence.template_columns(template);
+    unknown text[] := ARRAY(SELECT unnest(columns || ignore) EXCEPT SELECT unnest(ringfence.columns_of(relation)));
+    class pg_class;
+    problem text;
+BEGIN
+    SELECT * INTO class FROM pg_class WHERE oid = relation;
+    problem := CASE
+        WHEN current_setting('server_version_num')::integer < 130000 THEN 'this needs PostgreSQL 13; upgrade the server'
+        WHEN class.oid IS NULL OR class.relkind NOT IN ('r', 'p') OR class.relpersistence = 't' OR class.relnamespace = 'ringfence'::regnamespace
+            THEN 'this is not a permanent table of your service; name the table that stores the rows'
+        WHEN class.relispartition THEN format('this is a partition; protect %s', pg_partition_root(relation))
+        WHEN class.relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = relation)
+            THEN 'other tables inherit from it, but not its triggers; protect those tables, or use declarative partitioning'
+        WHEN columns = '{}' OR template COLLATE "C" !~ format('^%1$s(/%1$s)*$', segment)
+            THEN format('the template %L is invalid; use a resource ID with at most one column in each segment, such as note/{id}', template)
+        WHEN unknown <> '{}'
+            THEN format('there is no column %L; use one of %s', unknown[1], array_to_string(ringfence.columns_of(relation), ', '))
+        WHEN columns && ignore THEN 'a column of the template cannot be ignored; remove it from ignore'
+        -- Otherwise the trigger would reject every writer.
+        WHEN NOT (SELECT bool_and(has_table_privilege('ringfence.changes', needed)) FROM unnest('{SELECT, INSERT, UPDATE, DELETE}'::text[]) AS needed)
+            OR NOT has_schema_privilege('ringfence', 'CREATE') OR NOT pg_has_role(class.relowner, 'USAGE')
+            THEN format('the role %I lacks privileges; use the role that owns the table and the schema ringfence', current_user)
+    END;
+    IF problem IS NOT NULL THEN
+        RAISE 'cannot protect %: %', relation, problem USING ERRCODE = 'RF400';
+    END IF;
+END $$;
+
+-- Returns SQL expressions for the unescaped resource of the rows `OLD` and `NEW`, a condition that finds the rows `NEW` of the parts in
+-- `$2`, and the pattern that extracts those parts. It accepts only types in which equal values have one text in every session.
+CREATE FUNCTION ringfence.key_of(
+    relation regclass, family text, columns text[], OUT old_name text, OUT new_name text, OUT condition text, OUT pattern text
+) LANGUAGE plpgsql AS $$
+DECLARE
+    literals text[] := string_to_array(family, '{}');
+    escaped text[] := string_to_array(replace(replace(family, '.', '[.]'), '+', '[+]'), '{}');
+    attribute pg_attribute;
+    key_type pg_type;
+    as_text text;
+BEGIN
+    old_name := quote_literal(literals[1]);
+    new_name := old_name;
+    pattern := '^' || escaped[1];
+    FOR ordinal IN 1..cardinality(columns) LOOP
+        SELECT * INTO attribute FROM pg_attribute WHERE attrelid = relation AND attname = columns[ordinal];
+        SELECT * INTO key_type FROM pg_type WHERE oid = attribute.atttypid;
+        WHILE key_type.typtype = 'd' LOOP
+            SELECT * INTO key_type FROM pg_type WHERE oid = key_type.typbasetype;
+        END LOOP;
+
+        as_text := CASE
+            WHEN key_type.typname IN ('int2', 'int4', 'int8', 'uuid', 'text', 'varchar', 'bpchar') OR key_type.typtype = 'e'
+                OR (key_type.typname = 'numeric' AND attribute.atttypmod >= 0) THEN '%s.%I::text'
+            WHEN key_type.typname = 'citext' THEN 'lower(%s.%I::text)'
+            WHEN key_type.typname = 'date' THEN '(to_jsonb(%s.%I) ->> 0)' END;
+        IF as_text IS NULL OR EXISTS (SELECT FROM pg_collation WHERE oid = attribute.attcollation AND NOT collisdeterministic) THEN
+            RAISE 'cannot protect %: a value of the column % (%) can have several spellings; use an integer, UUID, date or exact text column',
+                relation, columns[ordinal], key_type.oid::regtype USING ERRCODE = 'RF400';
+        END IF;
+
+        old_name := old_name || format(' || ' || as_text || ' COLLATE "C" || %L', 'OLD', columns[ordinal], literals[ordinal + 1]);
+        new_name := new_name || format(' || ' || as_text || ' COLLATE "C" || %L', 'NEW', columns[ordinal], literals[ordinal + 1]);
+        condition := concat_ws(' AND ', condition, format('NEW.%I%s OPERATOR(%s.=) ANY (%s::%s.%I[])', columns[ordinal],
+            -- A domain over an enum has no operators.
+            CASE key_type.typtype WHEN 'e' THEN '::' || key_type.oid::regtype END,
+            CASE key_type.typname WHEN 'citext' THEN key_type.typnamespace::regnamespace::text ELSE 'pg_catalog' END,
+            -- A resource ID has lost the slash at the end of a name.
+            format(CASE WHEN key_type.typcategory = 'S' AND ordinal = cardinality(columns) AND literals[ordinal + 1] = ''
+                THEN '(ringfence.unescape($2[%1$s]) || ringfence.unescape($2[%1$s] || ''/''))' ELSE 'ringfence.unescape($2[%s])' END, ordinal),
+            key_type.typnamespace::regnamespace,
+            -- The column may be widened later.
+            CASE WHEN key_type.typname IN ('int2', 'int4') THEN 'int8' ELSE key_type.typname END));
+        pattern := pattern || CASE key_type.typcategory WHEN 'S' THEN '(.+)' ELSE '([^/]+)' END || escaped[ordinal + 1];
+    END LOOP;
+    pattern := pattern || '$';
+END $$;
+
+-- Creates the trigger function `record_N`. Its blocks write nothing, so they use no transaction ID. They keep a later migration from
+-- rejecting people: an ignored column that is gone is skipped, and a row whose key cannot be read advances the whole family.
+-- `*=` compares the stored bytes, which also works for types without equality, such as `json`.
+CREATE FUNCTION ringfence.create_recorder(
+    relation regclass, table_number integer, family text, old_name text, new_name text, ignore text[]
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
+        FROM unnest(ignore) AS name);
+    body text := format($body$
+        DECLARE
+            operation text := TG_OP;
+            old_resource text;
+            new_resource text;
+            ignored boolean;
+        BEGIN
+            IF operation = 'UPDATE' THEN
+                %5$s
+                IF NEW *= OLD THEN
+                    RETURN NULL;
+                END IF;
+            END IF;
+            BEGIN
+                old_resource := ringfence.resource_id(%3$s);
+                new_resource := CASE WHEN %3$s = %4$s THEN old_resource ELSE ringfence.resource_id(%4$s) END;
+            EXCEPTION WHEN OTHERS THEN
+                operation := 'ALTERED';
+            END;
+            IF operation IN ('TRUNCATE', 'ALTERED') THEN
+                PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
+            ELSE
+                ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource) IS NULL;
+            END IF;
+            RETURN NULL;
+        END $body$, table_number, family, old_name, new_name, hide_ignored);
+BEGIN
+    EXECUTE format('CREATE FUNCTION ringfence.record_%s() RETURNS trigger '
+        'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);
+    -- The table's owner needs the privilege to add a partition.
+    EXECUTE format('REVOKE EXECUTE ON FUNCTION ringfence.record_%1$s FROM PUBLIC; GRANT EXECUTE ON FUNCTION ringfence.record_%1$s TO %2$s',
+        table_number, (SELECT relowner::regrole FROM pg_class WHERE oid = relation));
+END $$;
+
+-- Creates `find_N(resource, parts)` for `find_rows`. A long segment ends in a hash, so only a scan can find its row. A part that is not
+-- a value of its column's type names no row.
+CREATE FUNCTION ringfence.create_finder(relation regclass, table_number integer, name text, condition text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    body text := format($body$
+        BEGIN
+            IF strpos($1, '~~') > 0 THEN
+                SELECT count(*), min($1) INTO row_count, stored_name FROM %1$s AS NEW WHERE ringfence.resource_id(%2$s) = $1;
+            ELSE
+                SELECT count(*), ringfence.resource_id(min(%2$s)) INTO row_count, stored_name FROM %1$s AS NEW WHERE %3$s;
+            END IF;
+        EXCEPTION
+            WHEN data_exception THEN
+                row_count := 0;
+            WHEN undefined_table OR undefined_column OR undefined_function OR undefined_object THEN
+                PERFORM ringfence.reject_altered(%1$L);
+        END $body$, relation, name, condition);
+BEGIN
+    -- If the key has no index, the callers' `enable_seqscan` makes the plan look expensive enough to compile.
+    EXECUTE format('CREATE FUNCTION ringfence.find_%s(text, text[], OUT row_count bigint, OUT stored_name text) '
+        'LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS %L', table_number, body);
+END $$;
+
+-- Creates a table's triggers. PostgreSQL copies a row trigger to all present and future partitions, but not a statement trigger.
+-- ALWAYS makes them fire under `session_replication_role = replica` too, which bulk loaders set.
+CREATE FUNCTION ringfence.create_triggers(relation regclass, table_number integer) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    member regclass;
+BEGIN
+    EXECUTE format('CREATE TRIGGER ringfence_record AFTER INSERT OR UPDATE OR DELETE ON %s '
+        'FOR EACH ROW EXECUTE FUNCTION ringfence.record_%s()', relation, table_number);
+    FOR member IN SELECT relation UNION SELECT relid FROM pg_partition_tree(relation) LOOP
+        EXECUTE format($commands$
+            CREATE TRIGGER ringfence_truncate AFTER TRUNCATE ON %1$s EXECUTE FUNCTION ringfence.record_%2$s();
+            CREATE TRIGGER ringfence_yield BEFORE INSERT OR UPDATE OR DELETE ON %1$s
+                WHEN (current_setting('ringfence.depth', true) <> '') EXECUTE FUNCTION ringfence.yield_to_people();
+            ALTER TABLE %1$s ENABLE ALWAYS TRIGGER ringfence_record, ENABLE ALWAYS TRIGGER ringfence_truncate
+            $commands$, member, table_number);
+    END LOOP;
+EXCEPTION WHEN object_in_use THEN
+    RAISE 'cannot protect %: this transaction has deferred checks on it; run SET CONSTRAINTS ALL IMMEDIATE first', relation USING ERRCODE = 'RF400';
+END $$;
+
+
+-- 12. Migration support
 
 -- One row with the schema's version. The version rises only if older guards cannot use the new schema.
 CREATE TABLE ringfence.schema_version (version integer NOT NULL);
@@ -1743,7 +2839,7 @@ INSERT INTO ringfence.schema_version VALUES (5);
 
 -- The migrations that were applied after that version. Older guards can still use the schema after these.
 CREATE TABLE ringfence.migrations (step integer PRIMARY KEY);
-INSERT INTO ringfence.migrations VALUES (6), (7), (8), (9), (10), (11);
+INSERT INTO ringfence.migrations VALUES (6), (7), (8), (9), (10), (11), (12), (13), (14), (15);
 
 -- Copies the privileges of one table to another. A migration calls it for each new table, so that a service keeps working after
 -- another role has migrated the schema.

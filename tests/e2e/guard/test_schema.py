@@ -86,7 +86,7 @@ def test_schema_file_equals_the_migrated_schema(describe, migrated):
 
 def test_schema_file_defines_each_object_once():
     """Without these statements, PostgreSQL rejects a second definition."""
-    assert not {"REPLACE", "DROP"} & {token.upper() for token in tokens(SCHEMA)}
+    assert not re.search(r"(?i) (OR REPLACE|; DROP) ", " ".join(tokens(SCHEMA)))
 
 
 @pytest.mark.parametrize(
@@ -94,14 +94,14 @@ def test_schema_file_defines_each_object_once():
     [
         ("cardinality(scopes) > 32", "cardinality(scopes) >= 32", "function lock_scopes"),
         ("'the principal'", "'the  principal'", "function lack_of_approval"),
-        ("SECURITY DEFINER", "", "function prune_fence_holders"),
-        ("REVOKE EXECUTE", "-- REVOKE EXECUTE", "function prune_fence_holders"),
+        ("\nLANGUAGE plpgsql SECURITY DEFINER", "\nLANGUAGE plpgsql", "function prune_fence_holders"),
+        ("REVOKE EXECUTE ON FUNCTION ringfence.prune", "--", "function prune_fence_holders"),
         ("more jsonb DEFAULT '{}'", "more jsonb DEFAULT '[]'", "function refusal"),
         ("begun integer NOT NULL DEFAULT 1", "begun integer NOT NULL DEFAULT 0", "column operations.begun"),
         ('topic text COLLATE "C"', "topic text", "column outbox.topic"),
         ("witness BETWEEN 1", "witness BETWEEN 0", "constraint ringfence.lives.lives_witness_check"),
         ("UNIQUE INDEX operations_approval", "INDEX operations_approval", "index operations_approval"),
-        ("IDENTITY FULL", "IDENTITY DEFAULT", "relation schema_version"),
+        ("version REPLICA IDENTITY FULL", "version REPLICA IDENTITY DEFAULT", "relation schema_version"),
         ("2) = '00'", "2) = '01'", "trigger ringfence.fence_holders.prune"),
         ("VALUES (6), ", "VALUES ", "rows migrations"),
         ("RESET check", "GRANT SELECT ON ringfence.marks TO PUBLIC; RESET check", "relation marks"),

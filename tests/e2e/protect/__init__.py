@@ -1,0 +1,1 @@
+"""Protected tables on real PostgreSQL."""
