@@ -65,6 +65,7 @@ impl Plan {
         let mut loads: Vec<_> = everywhere.into_iter().chain(without_delay).flat_map(both).collect();
         loads.extend(everywhere.map(|load| place(load, Placement::Delayed)));
         loads.extend([Placement::Near, Placement::Far].into_iter().flat_map(summary::network_loads));
+        loads.push(summary::REMOTE_WRITES);
         Self {
             loads,
             rounds: 3,
@@ -80,7 +81,11 @@ impl Plan {
     /// Selects the main rows, which take about twelve minutes with etcd and ZooKeeper.
     pub(crate) fn quick() -> Self {
         let loads = summary::LOADS.map(|(_, work, clients)| summary::spread(work, clients));
-        let loads = loads.into_iter().chain(summary::network_loads(Placement::Far)).collect();
+        let loads = loads
+            .into_iter()
+            .chain(summary::network_loads(Placement::Far))
+            .chain([summary::REMOTE_WRITES])
+            .collect();
         Self { loads, rounds: 3, passes: 5, window: Duration::from_secs(1), kills: 3, ..Self::empty() }
     }
 

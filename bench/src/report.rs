@@ -86,7 +86,7 @@ fn markdown(terms: &RunMetadata, results: &Results) -> Result<String, fmt::Error
         "\nValues are medians over the rounds, with the range in parentheses. CPU time is in \
          seconds per 1,000 operations.\nThe load generator has one thread: at a client utilization \
          of 1.0, it limits throughput before the server does.\n\nClients connect to the *leader* or are *spread* \
-         evenly over all nodes; a single spread client uses a follower. *2 ms* and *10 ms* are round trips added \
+         evenly over all nodes; a single spread client uses a follower. *2 ms*, *10 ms* and *150 ms* are round trips added \
          between nodes. A *pausing* client waits for a random time of up to 50 ms before each request."
     )?;
     let mut works: Vec<_> = results.loads().iter().map(|load| load.work).collect();

@@ -24,6 +24,8 @@ pub(crate) enum Placement {
     Near,
     /// Like `Near`, with a round trip of 10 ms.
     Far,
+    /// Like `Near`, with a round trip of 150 ms.
+    Remote,
 }
 
 impl Placement {
@@ -34,6 +36,7 @@ impl Placement {
             Self::Delayed => "spread, 2 ms",
             Self::Near => "leader, pausing, 2 ms",
             Self::Far => "leader, pausing, 10 ms",
+            Self::Remote => "leader, pausing, 150 ms",
         }
     }
 
@@ -43,18 +46,19 @@ impl Placement {
             Self::Leader | Self::Spread => 0,
             Self::Delayed | Self::Near => 2,
             Self::Far => 10,
+            Self::Remote => 150,
         })
     }
 
     /// Returns the longest pause between a client's steps.
     pub(crate) const fn max_pause(self) -> Duration {
-        Duration::from_millis(if matches!(self, Self::Near | Self::Far) { 50 } else { 0 })
+        Duration::from_millis(if matches!(self, Self::Near | Self::Far | Self::Remote) { 50 } else { 0 })
     }
 
     /// Returns the node of a client, counting from the leader. A single client gets a follower, as two of three do.
     pub(crate) const fn node_of(self, client: usize) -> usize {
         match self {
-            Self::Leader | Self::Near | Self::Far => 0,
+            Self::Leader | Self::Near | Self::Far | Self::Remote => 0,
             Self::Spread | Self::Delayed => (client + 1) % 3,
         }
     }
@@ -91,7 +95,7 @@ impl FromStr for Load {
             ),
         };
         let Ok(placement) = clap::ValueEnum::from_str(placement, false) else {
-            bail!("unknown placement; use `leader`, `spread`, `delayed`, `near` or `far`");
+            bail!("unknown placement; use `leader`, `spread`, `delayed`, `near`, `far` or `remote`");
         };
         Ok(Self { work, clients: clients.parse()?, placement })
     }

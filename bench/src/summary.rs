@@ -15,6 +15,10 @@ pub(crate) const LOADS: [(&str, Workload, usize); 5] = [
     ("Single renewals", Workload::Renew { live: 1_000 }, 64),
 ];
 
+/// Writes to a cluster that spans continents.
+pub(crate) const REMOTE_WRITES: Load =
+    Load { work: Workload::Write, clients: 8, placement: Placement::Remote };
+
 /// Returns the loads that show whether a request waits for those of other clients.
 pub(crate) fn network_loads(placement: Placement) -> impl Iterator<Item = Load> {
     [Workload::Write, Workload::Owner]
@@ -41,11 +45,12 @@ fn column(results: &Results, system: &'static str) -> Vec<(String, Option<f64>)>
     });
     let cycles = spread(Workload::Cycle, 64);
     let outage = |system| Some(results.outage(system, |outage| outage.first)?.median);
-    let far =
-        |work| ratio(Load { work, clients: 8, placement: Placement::Far }, |sample| sample.p50.as_secs_f64());
+    let p50 = |load| ratio(load, |sample| sample.p50.as_secs_f64());
+    let far = |work| p50(Load { work, clients: 8, placement: Placement::Far });
     let costs = [
         ("p50 latency of a write, 8 clients, 10 ms between nodes", far(Workload::Write)),
         ("p50 latency of a read, 8 clients, 10 ms between nodes", far(Workload::Owner)),
+        ("p50 latency of a write, 8 clients, 150 ms between nodes", p50(REMOTE_WRITES)),
         ("p99 latency of a cycle, 64 clients", ratio(cycles, |sample| sample.p99.as_secs_f64())),
         ("Server CPU time per cycle, 64 clients", ratio(cycles, Sample::server_cost)),
         (
