@@ -195,7 +195,7 @@ pub(crate) trait Model: Sync {
         _before: Option<&Found>,
         response: &Buffered,
     ) -> WrittenObjects {
-        routes::written(reader.call(), response)
+        routes::written(reader, response).await
     }
 
     /// Reads the object of a write whose response was lost.

@@ -32,12 +32,20 @@ pub(super) fn selecting_headers(call: &Call<'_>) -> HeaderMap {
     kept.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
+/// Reads the headers of the object. Some frameworks compute an `ETag` only for GET, and some have no HEAD.
 async fn head(reader: Reader<'_>) -> Result<Buffered, Problem> {
     let (target, headers) = (reader.call().target.as_str(), selecting_headers(reader.call()));
-    let response = reader.read(Method::HEAD, target, headers.clone()).await?;
-    if !matches!(response.status, StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED) {
+    let response = reader.read(Method::HEAD, target, headers).await?;
+    let lacks_tag = response.status.is_success() && etag::tag_of(&response).is_none();
+    if !lacks_tag && !matches!(response.status, StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED)
+    {
         return Ok(response);
     }
+    get_headers(reader).await
+}
+
+async fn get_headers(reader: Reader<'_>) -> Result<Buffered, Problem> {
+    let (target, headers) = (reader.call().target.as_str(), selecting_headers(reader.call()));
     reader.stream((Method::GET, target), headers, Bytes::new(), |_| ControlFlow::Break(())).await
 }
 
@@ -70,6 +78,13 @@ pub(crate) async fn observe(reader: Reader<'_>, response: &Buffered) -> Result<V
         }
         true => etag::state_of(etag::tag_of(response)),
     };
+    if is_compared
+        && call.method == Method::GET
+        && response.status.is_success()
+        && state == ObjectState::Unknown
+    {
+        tracing::warn!(upstream = call.name, "{}", no_tag_warning(&resource));
+    }
     let covers_parts = call.route.access.is_whole();
     Ok(vec![Observation {
         covers_parts,
@@ -113,12 +128,28 @@ pub(crate) fn pinned<'a>(call: &Call<'a>, pin: &str) -> Option<Call<'a>> {
     etag::pinned(call, pin).filter(|_| call.route.etag == Some(EtagUse::Pin))
 }
 
-pub(crate) fn written(call: &Call<'_>, response: &Buffered) -> WrittenObjects {
-    let tag = if call.method == Method::DELETE { Some("") } else { etag::tag_of(response) };
-    let is_final = call.route.etag.is_some()
-        && response.status != StatusCode::ACCEPTED
-        && !is_encoded(&response.headers);
-    WrittenObjects { states: vec![etag::state_of(tag.filter(|_| is_final))], ..WrittenObjects::default() }
+pub(crate) async fn written(reader: Reader<'_>, response: &Buffered) -> WrittenObjects {
+    let call = reader.call();
+    let state = match etag::tag_of(response) {
+        _ if !expects_tag(call, response) => ObjectState::Unknown,
+        _ if call.method == Method::DELETE => ObjectState::Missing,
+        Some(tag) if !is_encoded(&response.headers) => etag::state_of(Some(tag)),
+        // Without a state, the run's next write would be compared with nothing.
+        Some(_) | None => etag::state_of(get_headers(reader).await.ok().as_ref().and_then(etag::tag_of)),
+    };
+    WrittenObjects { states: vec![state], ..WrittenObjects::default() }
+}
+
+/// Whether the object should have its final `ETag` once a write has this response.
+pub(crate) fn expects_tag(call: &Call<'_>, response: &Buffered) -> bool {
+    call.route.etag.is_some() && response.status != StatusCode::ACCEPTED
+}
+
+pub(crate) fn no_tag_warning(resource: &ResourceId) -> String {
+    format!(
+        "a GET of {resource} returned no strong ETag, so a change that bypasses the gateway goes unnoticed; make the \
+         upstream send one, or remove `etag` from the route"
+    )
 }
 
 pub(crate) async fn landing(reader: Reader<'_>, first: &FirstCopy) -> Result<Landing, Problem> {

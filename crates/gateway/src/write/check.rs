@@ -1,7 +1,7 @@
 //! The steps of the check for lost updates during one write: inspect its objects, pin it, and report its result.
 use super::{Write, recording::Recording};
 use crate::{
-    check::{FirstCopy, Found, Landing, Model, Reader, etag, model_of},
+    check::{FirstCopy, Found, Landing, Model, Reader, etag, model_of, routes},
     config::UnseenChanges,
     request::Call,
     response::{Buffered, errors},
@@ -34,6 +34,8 @@ struct Progress {
     deferrals: u32,
     is_deferred: bool,
     is_pin_refused: bool,
+    /// Whether the route has `etag`, but the object had no usable one before or after the write.
+    lacks_tag: bool,
     /// The last pin to which the upstream responded with 412.
     failed_pin: Option<String>,
     /// The number of attempts of any request, and of those of this one that can no longer take effect.
@@ -90,6 +92,13 @@ impl Check {
     pub(super) fn is_exhausted(&self) -> bool {
         let progress = self.progress();
         progress.deferrals > MAX_DEFERRALS && !progress.is_in_doubt
+    }
+
+    pub(super) fn warning(&self, call: &Call<'_>) -> Option<String> {
+        if !self.progress().lacks_tag {
+            return None;
+        }
+        Some(routes::no_tag_warning(&call.resource().ok()?))
     }
 
     /// Adds the way out to the rejection of a stale write.
@@ -329,7 +338,12 @@ impl<'a> Write<'a> {
     async fn written_objects(&self, response: &Buffered) -> Option<WrittenObjects> {
         let (check, reader) = self.check_and_reader()?;
         let before = check.progress().before.clone();
-        Some(check.model.written(reader, before.as_ref(), response).await)
+        let written = check.model.written(reader, before.as_ref(), response).await;
+
+        check.progress().lacks_tag = routes::expects_tag(reader.call(), response)
+            && (before.is_some_and(|found| found.pin.is_none())
+                || written.states.contains(&ObjectState::Unknown));
+        Some(written)
     }
 
     /// Reads the object of a write whose outcome is unknown.

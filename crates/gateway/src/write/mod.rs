@@ -127,6 +127,11 @@ impl Write<'_> {
         if let Some(warning) = session.warning() {
             tracing::warn!(upstream = self.context.call.name, warning, "sent a write over an unseen change");
             response::warn(response.headers_mut(), &warning);
+        } else if let Some(warning) =
+            session.check.as_ref().and_then(|check| check.warning(self.context.call))
+        {
+            tracing::warn!(upstream = self.context.call.name, "{warning}");
+            response::warn(response.headers_mut(), &warning);
         }
         if let Some(delivery) = session.delivery() {
             response.extensions_mut().insert(delivery);

@@ -24,7 +24,7 @@ impl Model for Stripe {
     ) -> WrittenObjects {
         let call = reader.call();
         if !call.route.creates {
-            return routes::written(call, response);
+            return routes::written(reader, response).await;
         }
         created(
             json_of(response)["id"]
