@@ -6,7 +6,7 @@ use crate::{
     draft::Draft,
     kit::{Kit, reason},
     report::Finding,
-    routes::{Expect, VersionAt, Write, substitute_id},
+    routes::{Expect, Write, substitute_id},
     transcript::{RecordedExchange, RecordedResponse},
     variation::Variation,
     wire::TargetResponse,
@@ -85,7 +85,7 @@ pub(crate) struct ScenarioContext<'a> {
     /// The write under test.
     pub(crate) write: &'a Write,
     /// The value substituted for `{id}`.
-    id: String,
+    pub(crate) id: String,
     pub(crate) shown: Vec<RecordedExchange>,
     pub(crate) findings: Vec<Finding>,
     leases: Vec<LeaseId>,
@@ -171,6 +171,45 @@ impl<'a> ScenarioContext<'a> {
         }
     }
 
+    /// Creates the resource if the service chooses its ID, which no grant can name before then.
+    pub(crate) async fn create_with_server_id(&mut self) -> Result<(), Abort> {
+        let routes = &self.kit.routes;
+        let (Some(source), [first, rest @ ..]) = (&routes.server_id, &*routes.create) else { return Ok(()) };
+        let grant = self.grant_on(self.kit.a, source.resource.as_str(), Mode::Exclusive).await?;
+        let absent = ResourceSnapshot { version: None, body: Value::Null };
+        let created = self
+            .create(&Draft::new(first, &self.id, self.kit.mark(), &grant, &absent).unconditional())
+            .await?;
+        self.release_leases().await;
+
+        let found = created.text_at(&source.from).unwrap_or_default();
+        self.id = id_in(&found).map(str::to_owned).ok_or_else(|| {
+            Abort::Unclear(format!(
+                "the response to `{}` has no usable ID ({found:?}); check `server_id.from`",
+                first.name
+            ))
+        })?;
+
+        for step in rest {
+            let grant = self
+                .grant_on(self.kit.a, &substitute_id(&routes.resource, &self.id), Mode::Exclusive)
+                .await?;
+            let seen = self.read("owner").await?;
+            self.create(&Draft::new(step, &self.id, self.kit.mark(), &grant, &seen)).await?;
+            self.release_leases().await;
+        }
+        Ok(())
+    }
+
+    async fn create(&mut self, draft: &Draft) -> Result<TargetResponse, Abort> {
+        let response = self.send("owner", draft).await?;
+        self.require(
+            response.status < 300,
+            &format!("failed to create the resource: {}", format_status(&response)),
+        )?;
+        Ok(response)
+    }
+
     /// Creates the resource if it is needed and does not exist.
     pub(crate) async fn prepare(&mut self, grant: &Grant) -> Result<(), Abort> {
         let routes = &self.kit.routes;
@@ -181,13 +220,12 @@ impl<'a> ScenarioContext<'a> {
         };
         let seen = self.read("owner").await?;
         if seen.version.is_none() && seen.body.is_null() {
+            self.require(
+                routes.server_id.is_none(),
+                "the new resource was not found; check `server_id.from` and `read.path`",
+            )?;
             for step in steps {
-                let draft = Draft::new(step, &self.id, self.kit.mark(), grant, &seen);
-                let made = self.send("owner", &draft).await?;
-                self.require(
-                    made.status < 300,
-                    &format!("failed to create the resource: {}", format_status(&made)),
-                )?;
+                self.create(&Draft::new(step, &self.id, self.kit.mark(), grant, &seen)).await?;
             }
         }
         Ok(())
@@ -244,15 +282,7 @@ impl<'a> ScenarioContext<'a> {
             response.status == 200,
             &format!("failed to read the resource: {}", format_status(&response)),
         )?;
-        let version = match &read.version {
-            VersionAt::Header(name) => response.header(name).map(str::to_owned),
-            VersionAt::Body(pointer) => response.body.pointer(pointer).map(|version| match version {
-                Value::String(text) => text.clone(),
-                Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => {
-                    version.to_string()
-                }
-            }),
-        };
+        let version = response.text_at(&read.version);
         Ok(ResourceSnapshot { version, body: response.body })
     }
 
@@ -381,6 +411,13 @@ fn new_id(kit: &Kit) -> String {
     format!("collide-{}", kit.mark().0)
 }
 
+/// Returns an ID, or the last segment of a URL. It goes into paths and commands, so it must be a plain word.
+fn id_in(text: &str) -> Option<&str> {
+    let id = text.trim_end_matches('/').rsplit('/').next()?;
+    let is_plain = id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._:@+-".contains(&byte));
+    (is_plain && !matches!(id, "" | "." | ".." | "null")).then_some(id)
+}
+
 /// Formats the version for the report.
 pub(crate) fn format_version(seen: &ResourceSnapshot) -> String {
     match (&seen.version, seen.body.is_null()) {
@@ -414,4 +451,15 @@ fn unsendable(error: impl std::fmt::Display) -> Abort {
     Abort::Unclear(format!(
         "failed to build the request: {error}; check the paths and headers in the routes file"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_id_is_a_plain_word_or_the_end_of_a_url() {
+        assert_eq!(["7", "http://notes.test/api/notes/7/"].map(id_in), [Some("7"); 2]);
+        assert_eq!(["", "null", "/notes/..", "7'; --", "{}"].map(id_in), [None; 5]);
+    }
 }

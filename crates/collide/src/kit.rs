@@ -99,7 +99,10 @@ impl Kit {
             return Ok(Outcome::skipped(scenario, write, why.to_owned()));
         }
         let mut context = ScenarioContext::new(self, write);
-        let stopped = scenario.run(&mut context).await;
+        let stopped = match context.create_with_server_id().await {
+            Ok(()) => scenario.run(&mut context).await,
+            failed => failed,
+        };
         context.release_leases().await;
         match stopped {
             Ok(()) => {}

@@ -44,7 +44,7 @@ pub use adoption::{Adoption, AdoptionError, CoverageStatus, PublishedWrite};
 pub use deprecated::*;
 pub use kit::Kit;
 pub use report::{Finding, Outcome, Report, Verdict};
-pub use routes::{Expect, Read, Routes, RoutesError, VersionAt, Worker, Write};
+pub use routes::{Expect, Read, Routes, RoutesError, ServerId, VersionAt, Worker, Write};
 pub use scenario::Scenario;
 pub use transcript::{RecordedExchange, RecordedResponse};
 pub use variation::Variation;

@@ -130,14 +130,23 @@ impl Report {
         self.outcomes.iter().filter(|outcome| outcome.verdict == verdict).count()
     }
 
-    /// Returns the count of each verdict, and the first warning, on one line.
+    /// Returns the count of each verdict, the first warning, and whether outside edits went untested, on one line.
     #[must_use]
     pub fn summary(&self) -> String {
         let all = [Verdict::Safe, Verdict::Unsafe, Verdict::Unclear, Verdict::Skipped];
         let counts = all.map(|verdict| format!("{} {}", self.count(verdict), verdict.as_str()));
         let warning = self.outcomes.iter().find_map(Outcome::warning);
         let warning = warning.map_or_else(String::new, |finding| format!("; warning: {}", finding.what));
-        format!("{}: {}{warning}", self.target, counts.join(", "))
+        let has_outside_edit = self.outcomes.iter().any(|outcome| {
+            outcome.scene == Scenario::OutsideEdit
+                && matches!(outcome.verdict, Verdict::Safe | Verdict::Unsafe)
+        });
+        let untested = if has_outside_edit {
+            ""
+        } else {
+            "; not tested: an edit by a writer without a grant (scenario `outside-edit`)"
+        };
+        format!("{}: {}{warning}{untested}", self.target, counts.join(", "))
     }
 
     /// Renders the report as JUnit XML.

@@ -35,6 +35,24 @@ pub struct Routes {
     /// so accepting one is a warning.
     #[serde(default)]
     pub follows_revocations: Option<bool>,
+    /// The source of `{id}` if the service chooses it. Default: the kit chooses it.
+    #[serde(default)]
+    pub server_id: Option<ServerId>,
+    /// A command that edits the resource without a grant, as a person or a task would. Its arguments can contain
+    /// placeholders. Default: none, which skips that scenario.
+    #[serde(default)]
+    pub outside_edit: Option<Vec<String>>,
+}
+
+/// The source of an ID that the service chooses in response to the first entry of [`Routes::create`].
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ServerId {
+    /// A JSON pointer into the body, or the name of a header whose last path segment is the ID.
+    pub from: VersionAt,
+    /// The resource that the grant of that request must cover, such as `notes`.
+    pub resource: ResourceId,
 }
 
 /// The request that reads the resource.
@@ -194,6 +212,12 @@ pub enum RoutesError {
         /// The problem and its remedy.
         problem: String,
     },
+    /// The service chooses IDs, but no request creates a resource, or the resource has no ID.
+    #[error("`server_id` needs a request in `create`, and `{{id}}` in `resource`")]
+    ServerId,
+    /// The outside edit has no placeholder, so it could not be recognized.
+    #[error("`outside_edit` must be a command with `{{value}}` or `{{number}}` in one of its arguments")]
+    OutsideEdit,
 }
 
 impl FromStr for Routes {
@@ -211,6 +235,12 @@ impl Routes {
         let first = self.writes.first().ok_or(RoutesError::NoWrites)?;
         if !first.varies() {
             return Err(RoutesError::NothingVaries);
+        }
+        if self.server_id.is_some() && (self.create.is_empty() || !self.has_own_resources()) {
+            return Err(RoutesError::ServerId);
+        }
+        if self.outside_edit.as_ref().is_some_and(|command| !command.iter().any(|word| has_marker(word))) {
+            return Err(RoutesError::OutsideEdit);
         }
         for (place, write) in self.writes.iter().enumerate() {
             if self.writes[..place].iter().any(|other| other.name == write.name) {
@@ -236,7 +266,8 @@ impl Routes {
     /// Returns whether `write` alone creates the resource.
     pub(crate) fn is_created_by(&self, write: &Write) -> bool {
         let steps = if self.create.is_empty() { &self.writes[..1] } else { &self.create };
-        matches!(steps, [step] if (&step.method, &step.path) == (&write.method, &write.path))
+        self.server_id.is_none()
+            && matches!(steps, [step] if (&step.method, &step.path) == (&write.method, &write.path))
     }
 
     /// Returns whether each scenario uses a separate resource.
@@ -268,8 +299,12 @@ impl Write {
     #[must_use]
     pub fn varies(&self) -> bool {
         let body = self.body.as_ref().map(Value::to_string).unwrap_or_default();
-        body.contains(VALUE) || body.contains(NUMBER)
+        has_marker(&body)
     }
+}
+
+fn has_marker(template: &str) -> bool {
+    template.contains(VALUE) || template.contains(NUMBER)
 }
 
 /// A unique value that identifies one edit, rendered as a string or a number.
@@ -301,14 +336,16 @@ pub(crate) fn substitute_id(template: &str, id: &str) -> String {
     template.replace(ID, id)
 }
 
+/// Substitutes all placeholders in a text.
+pub(crate) fn render_text(template: &str, id: &str, mark: EditMarker) -> String {
+    substitute_id(template, id).replace(VALUE, &mark.to_string()).replace(NUMBER, &mark.0.to_string())
+}
+
 /// Substitutes all placeholders in a body.
 pub(crate) fn render_body(template: &Value, id: &str, mark: EditMarker) -> Value {
     match template {
         Value::String(text) if text == NUMBER => mark.0.into(),
-        Value::String(text) => {
-            let text = substitute_id(text, id).replace(VALUE, &mark.to_string());
-            text.replace(NUMBER, &mark.0.to_string()).into()
-        }
+        Value::String(text) => render_text(text, id, mark).into(),
         Value::Array(items) => items.iter().map(|item| render_body(item, id, mark)).collect(),
         Value::Object(members) => {
             let filled = members.iter().map(|(name, item)| (name.clone(), render_body(item, id, mark)));
@@ -345,6 +382,8 @@ writes:
     fn rejects_invalid_routes_with_a_reason() {
         for (from, to, part) in [
             ("writes:", "write:", "write"),
+            ("writes:", "server_id: { from: /id, resource: releases }\nwrites:", "a request in `create`"),
+            ("writes:", "outside_edit: [touch, '{id}']\nwrites:", "`outside_edit` must"),
             ("resource: release/{id}", "resource: release//{id}", "`resource`"),
             ("'/v1/releases/{id}', version", "'/v1/releases/{ID}', version", "{ID}"),
             ("{value}", "always the same", "{value}"),

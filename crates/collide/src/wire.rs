@@ -1,4 +1,5 @@
 //! HTTP transport with one connection per request, for concurrent sends and deliberate disconnects.
+use crate::routes::VersionAt;
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use http::{HeaderMap, HeaderValue, Request, Uri, header::HOST};
@@ -72,6 +73,16 @@ pub(crate) struct TargetResponse {
 impl TargetResponse {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
+    }
+
+    pub(crate) fn text_at(&self, location: &VersionAt) -> Option<String> {
+        match location {
+            VersionAt::Header(name) => self.header(name).map(str::to_owned),
+            VersionAt::Body(pointer) => {
+                let value = self.body.pointer(pointer)?;
+                Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+            }
+        }
     }
 }
 

@@ -28,7 +28,7 @@ fn verdicts(done: &Output) -> Vec<(String, String, String)> {
 /// Returns whether a scenario runs. This cluster has no approval policies, so approvals are tested separately
 /// below. The conformance suite has the faults. The service has no token, so `revoked` only warns.
 fn is_played(write: &str, scenario: &str) -> bool {
-    !["other-approval", "fault", "revoked"].contains(&scenario)
+    !["other-approval", "fault", "revoked", "outside-edit"].contains(&scenario)
         && (scenario != "create-race" || write == "replace")
         && (write != "delete" || !NOT_FOR_DELETE.contains(&scenario))
 }

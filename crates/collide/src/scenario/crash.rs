@@ -77,7 +77,7 @@ async fn wait_until_started(context: &mut ScenarioContext<'_>, draft: &Draft) ->
     Ok(responded)
 }
 
-async fn run(command: &[String]) -> Result<(), Abort> {
+pub(super) async fn run(command: &[String]) -> Result<(), Abort> {
     let failed = |why: String| Abort::Unclear(format!("`{}` {why}", command.join(" ")));
     let (program, arguments) = command
         .split_first()

@@ -86,6 +86,8 @@ scenarios! {
     Fault = "fault", "the handler fails after the write was admitted", faults::faults;
     /// A revoked lease without a successor, which only the fences stream reveals to the service.
     Revoked = "revoked", "a holder writes after its lease was revoked, with no successor", revocation::revoked;
+    /// A lost update of a person or a task, whose edit may leave the version as it was.
+    OutsideEdit = "outside-edit", "a writer without a grant edits between a run's read and its write", versions::outside_edit;
 }
 
 impl Scenario {
@@ -100,6 +102,9 @@ impl Scenario {
         if self == Self::Fault && write.faults.is_empty() {
             return Some("list the requests that make this write's handler fail in `faults`");
         }
+        if self == Self::OutsideEdit && routes.outside_edit.is_none() {
+            return Some("name a command that edits the resource without a grant in `outside_edit`");
+        }
         if self == Self::Revoked && routes.follows_revocations == Some(false) {
             return Some("the service does not follow the fences stream (`follows_revocations: false`)");
         }
@@ -108,7 +113,12 @@ impl Scenario {
         }
         let of_versions = matches!(
             self,
-            Self::FirstTest | Self::Paused | Self::Race | Self::CreateRace | Self::Unconditional
+            Self::FirstTest
+                | Self::Paused
+                | Self::Race
+                | Self::CreateRace
+                | Self::Unconditional
+                | Self::OutsideEdit
         );
         if of_versions && write.expect == Expect::None {
             return Some("this write takes no version (`expect: none`)");

@@ -2,7 +2,7 @@
 use crate::{
     context::{Abort, Grant, ResourceSnapshot, ScenarioContext, format_status, format_version},
     draft::Draft,
-    routes::Expect,
+    routes::{Expect, render_text},
 };
 use ringfence_protocol::{ErrorCode, Mode};
 
@@ -146,17 +146,43 @@ pub(super) async fn paused(context: &mut ScenarioContext<'_>) -> Result<(), Abor
     let read_by_a = context.read("A").await?;
     context.competing_write(context.kit.b, &b).await?;
     let theirs = context.read("B").await?;
-    let late = context.draft(&a, &read_by_a);
+    check_late_write(context, &a, (&read_by_a, &theirs), "B's write").await
+}
+
+pub(super) async fn outside_edit(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
+    let a = context.grant(context.kit.a, Mode::Exclusive).await?;
+    context.prepare(&a).await?;
+    let read_by_a = context.read("A").await?;
+
+    let (mark, words) = (context.kit.mark(), context.kit.routes.outside_edit.iter().flatten());
+    let command: Vec<_> = words.map(|word| render_text(word, &context.id, mark)).collect();
+    super::crash::run(&command).await?;
+    let theirs = context.read("person").await?;
+    context.require(
+        mark.is_in(&theirs.body),
+        &format!("the value that `outside_edit` wrote ({mark}) is missing from the read response"),
+    )?;
+    check_late_write(context, &a, (&read_by_a, &theirs), "the outside edit").await
+}
+
+/// Checks that A cannot write from what it read before another edit, but can after rereading.
+async fn check_late_write(
+    context: &mut ScenarioContext<'_>,
+    a: &Grant,
+    (before, after): (&ResourceSnapshot, &ResourceSnapshot),
+    edit: &str,
+) -> Result<(), Abort> {
+    let late = context.draft(a, before);
     let response = context.send("A", &late).await?;
     context.expect_rejected(
-        "A's write based on the version before B's write",
+        &format!("A's write based on the version before {edit}"),
         &response,
         ErrorCode::StaleVersion,
     );
-    context.expect_unchanged(&theirs).await?;
+    context.expect_unchanged(after).await?;
     // Confirm that the stale version was the only reason for the rejection.
     let seen = context.read("A").await?;
-    let fresh = context.draft(&a, &seen);
+    let fresh = context.draft(a, &seen);
     let response = context.send("A", &fresh).await?;
     context.expect_accepted("A's write after rereading", &response);
     Ok(())
