@@ -173,7 +173,8 @@ impl Guard {
     /// operations, approval.
     ///
     /// A completed operation returns its stored response. A rejected attempt still commits its high-water
-    /// marks. A permitted attempt returns a [`Write`], whose statements must check the version.
+    /// marks. A permitted attempt returns a [`Write`], whose statements must check the version unless the attempt is
+    /// [protected](Attempt::protected).
     ///
     /// # Errors
     /// Returns [`GuardError::Refused`] if a check fails, and [`GuardError::Busy`] or [`GuardError::Store`] if
@@ -185,6 +186,7 @@ impl Guard {
     ) -> Result<Admitted<S>, GuardError<S::Error>> {
         match self.check_attempt(&mut transaction, attempt, Effect::Inside).await? {
             Verdict::Permitted { permit, record } => {
+                permit.protection.require(attempt)?;
                 let write = Write::new(transaction, self, attempt, permit, *record);
                 match &attempt.doubt {
                     None => Ok(Admitted::Write(Box::new(write))),

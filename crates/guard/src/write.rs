@@ -15,6 +15,7 @@ use crate::{
         response::{Done, Outcome, WriteResponse},
     },
     precondition::{etag::Version, newest_of},
+    protection::FinalVersion,
     refusal::Reason,
     store::Transaction,
 };
@@ -38,6 +39,7 @@ pub struct Write<S> {
     changed_fields: Vec<String>,
     /// The version before the write, for preview responses.
     seen: Option<Version>,
+    final_version: Option<FinalVersion>,
 }
 
 impl<S: Transaction> Deref for Write<S> {
@@ -63,8 +65,18 @@ impl<S: Transaction> Write<S> {
         record: Record,
     ) -> Self {
         let (guard, attempt) = (guard.clone(), attempt.clone());
-        let (messages, changed_fields, seen) = (Vec::new(), Vec::new(), None);
-        Self { transaction, guard, attempt, permit, record, messages, changed_fields, seen }
+        let (messages, changed_fields, seen) = (Vec::new(), Vec::new(), permit.protection.version);
+        Self {
+            transaction,
+            guard,
+            attempt,
+            permit,
+            record,
+            messages,
+            changed_fields,
+            seen,
+            final_version: None,
+        }
     }
 
     /// Returns the underlying transaction.
@@ -121,6 +133,13 @@ impl<S: Transaction> Write<S> {
         mut self,
         outcome: Result<WriteResponse, GuardError<S::Error>>,
     ) -> Result<Done, GuardError<S::Error>> {
+        let outcome = match outcome {
+            Ok(response) if self.attempt.is_protected && response.status < 400 => {
+                let checked = self.transaction.check_rows(&self.record.id).await;
+                checked.map(|version| self.final_version.insert(version).apply_to(response))
+            }
+            other => other,
+        };
         if self.attempt.preview {
             let refused = match outcome {
                 Ok(_) => None,
@@ -168,6 +187,9 @@ impl<S: Transaction> Write<S> {
     ) -> Result<Done, GuardError<S::Error>> {
         let now_unix_ms = self.guard.now_unix_ms();
         self.record.ended(state, &response, self.guard.retention().max_answer_bytes, now_unix_ms);
+        if self.final_version.is_some_and(|version| !version.is_own_change) {
+            self.record.made = None;
+        }
         crate::idempotency::route::store(&mut self.record, &self.attempt);
         #[cfg(feature = "tracing")]
         if self.record.made.is_some_and(|made| made.get() <= self.permit.version_floor) {

@@ -140,6 +140,10 @@ impl Guard {
             )
             .into());
         }
+        if attempt.is_protected {
+            let detail = "an external effect cannot be a protected attempt; change the protected rows in a write of their own";
+            return Err(Problem::new(ErrorCode::Internal, detail).into());
+        }
         let effect = Effect::Outside { deadline_ms, lookup };
         let verdict = self.check_attempt(&mut transaction, attempt, effect).await?;
         if let (Verdict::Permitted { .. }, Some(doubt)) = (&verdict, &attempt.doubt) {

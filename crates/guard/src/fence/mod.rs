@@ -59,10 +59,11 @@ pub struct Permit {
     needs_approval: bool,
     /// The highest version that a restore may have lost. PostgreSQL reports it only outside the fast path.
     pub(crate) version_floor: u64,
+    pub(crate) protection: crate::protection::Protection,
 }
 
 impl Permit {
-    pub(crate) const fn under(grant: &GrantClaims, scope: Scope, mode: Mode, needs_approval: bool) -> Self {
+    pub(crate) fn under(grant: &GrantClaims, scope: Scope, mode: Mode, needs_approval: bool) -> Self {
         Self {
             run: grant.sub,
             lease: grant.lease,
@@ -71,6 +72,7 @@ impl Permit {
             mode,
             needs_approval,
             version_floor: 0,
+            protection: Default::default(),
         }
     }
 

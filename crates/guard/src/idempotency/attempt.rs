@@ -20,6 +20,7 @@ pub struct Attempt {
     pub(crate) approval: Option<VerifiedApproval>,
     pub(crate) preview: bool,
     pub(crate) alone: bool,
+    pub(crate) is_protected: bool,
     /// The error from online verification, if it was performed and failed.
     pub(crate) doubt: Option<Box<Problem>>,
     pub(crate) trace: Trace,
@@ -46,6 +47,7 @@ impl Attempt {
             doubt,
             trace,
             route: None,
+            is_protected: false,
         }
     }
 
@@ -77,6 +79,16 @@ impl Attempt {
     #[must_use]
     pub const fn alone(mut self) -> Self {
         self.alone = true;
+        self
+    }
+
+    /// Leaves versions to the database, for a resource in a table on which `ringfence.protect` was called.
+    ///
+    /// The guard then compares the expected version, and adds the new one to the response. The service's statements need
+    /// no version. If no protected table has the resource, or the effect is external, the attempt fails with `internal`.
+    #[must_use]
+    pub const fn protected(mut self) -> Self {
+        self.is_protected = true;
         self
     }
 

@@ -18,6 +18,7 @@ use crate::{
     history::{ClusterDecision, Reseeded, UndecidedCluster},
     idempotency::{Record, RecordId},
     precondition::etag::Version,
+    protection::FinalVersion,
 };
 use ringfence_protocol::{
     ErrorCode, Mode, Problem, ResourceId, Scope,
@@ -43,6 +44,15 @@ pub trait Transaction: Sized + Send {
         &mut self,
         admission: &Admission<'_>,
     ) -> impl Future<Output = Result<Verdict, GuardError<Self::Error>>> + Send;
+
+    /// Checks the rows that a [protected](crate::Attempt::protected) write has changed. The default fails.
+    fn check_rows(
+        &mut self,
+        id: &RecordId,
+    ) -> impl Future<Output = Result<FinalVersion, GuardError<Self::Error>>> + Send {
+        let _ = id;
+        async { Err(Problem::new(ErrorCode::Internal, "this store has no protected tables").into()) }
+    }
 
     /// Rolls back everything written since the admission check.
     fn undo(&mut self) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send;

@@ -15,6 +15,7 @@ mod online;
 mod operations;
 mod payers;
 mod postgres;
+mod protected_postgres;
 mod receipts;
 mod restores;
 mod sdk_agreement;

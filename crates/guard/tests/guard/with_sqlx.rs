@@ -52,7 +52,7 @@ impl Bench for Sqlx {
 }
 
 /// Connects to a new, migrated database with these tables.
-async fn prepared(tables: &'static str) -> PgConnection {
+pub(crate) async fn prepared(tables: &'static str) -> PgConnection {
     let config = fresh_database().await;
     let [Host::Unix(directory)] = config.get_hosts() else {
         panic!("the server of the tests listens in a folder");

@@ -10,7 +10,7 @@ use crate::{
         Record, RecordId, StoredResponse,
         response::{Done, Outcome, WriteResponse},
     },
-    precondition::etag::Version,
+    precondition::{Expected, etag::Version},
     refusal::{Reason, StaleCause},
     verify::approval,
 };
@@ -27,6 +27,10 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
     let command = attempt.command();
     let stated = attempt.expected().filter(|expected| !expected.is_unstated());
     let versions = stated.map(|expected| {
+        // An empty list would mean that the resource must be absent. No resource has version 0.
+        if attempt.is_protected && expected.versions().is_empty() && *expected != Expected::Absent {
+            return vec!["0".to_owned()];
+        }
         expected.versions().iter().map(|version| version.get().to_string()).collect::<Vec<_>>()
     });
     let (deadline_ms, lookup) = match admission.effect {
@@ -53,6 +57,7 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         "now_unix_ms": admission.clock.unix_ms(),
         "preview": attempt.preview,
         "alone": attempt.alone,
+        "compare": attempt.is_protected,
     })
 }
 

@@ -78,6 +78,7 @@ mod message;
 mod migrate;
 #[cfg(feature = "postgres")]
 mod prepared;
+mod protection;
 mod rows;
 pub(crate) mod session;
 #[cfg(feature = "sqlx")]

@@ -107,9 +107,9 @@ impl Prepared {
         update: FencedUpdate<'_>,
     ) -> Result<Option<(Write<Transaction<'c>>, Row)>, GuardError<Error>> {
         let admission = guard.admission(attempt, Effect::Inside)?;
-        let Some(pass) = fast_path::pass(&admission)
-            .filter(|_| attempt.doubt.is_none() && guard.unstored.rejection(attempt).is_none())
-        else {
+        let Some(pass) = fast_path::pass(&admission).filter(|_| {
+            !attempt.is_protected && attempt.doubt.is_none() && guard.unstored.rejection(attempt).is_none()
+        }) else {
             return Ok(None);
         };
         let mut transaction = self.begin(client);

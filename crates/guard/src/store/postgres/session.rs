@@ -1,6 +1,6 @@
 //! The PostgreSQL driver interface and the store implementation built on it.
 use super::{
-    fast_path, message, rows,
+    fast_path, message, protection, rows,
     statement::{Statement, Value},
 };
 use crate::{
@@ -11,6 +11,7 @@ use crate::{
     history::{ClusterDecision, Reseeded, UndecidedCluster},
     idempotency::{Record, RecordId},
     precondition::etag::Version,
+    protection::FinalVersion,
     store::Transaction,
     verify::VerifiedGrant,
 };
@@ -89,7 +90,25 @@ impl<S: Session> Transaction for S {
         let Some(results) = results else {
             return Ok(fast_path::local_verdict(admission));
         };
-        message::verdict(results, admission).map_err(|error| unreadable(&error))
+
+        let protection = protection::of_verdict(&results);
+        let mut verdict = match (results["verdict"].as_str(), admission.attempt.expected()) {
+            (Some("passed"), _) => fast_path::local_verdict(admission),
+            (Some("refused"), Some(expected)) if protection.is_compared => {
+                Verdict::Refused(expected.stale(protection.version).reason)
+            }
+            _ => message::verdict(results, admission).map_err(|error| unreadable(&error))?,
+        };
+        if let Verdict::Permitted { permit, .. } = &mut verdict {
+            permit.protection = protection;
+        }
+        Ok(verdict)
+    }
+
+    async fn check_rows(&mut self, id: &RecordId) -> Result<FinalVersion, GuardError<S::Error>> {
+        let attempt = Value::Json(Some(serde_json::json!({"key": id.key})));
+        let result = send_one(self, Statement::new("SELECT ringfence.settle($1)", [attempt])).await?;
+        Ok(protection::final_version(&result.unwrap_or_default()))
     }
 
     async fn undo(&mut self) -> Result<(), GuardError<S::Error>> {

@@ -28,7 +28,7 @@
 //! }
 //! ```
 use super::{
-    MigrateError, apply_migrations, is_busy, is_commit_uncertain, only_one,
+    MigrateError, apply_migrations, is_busy, is_commit_uncertain, only_one, protection,
     session::Session,
     statement::{Statement, Value},
 };
@@ -42,7 +42,9 @@ use sqlx::{
     Decode, Encode, Error, Executor, PgConnection, Postgres, Row, Transaction, Type,
     encode::IsNull,
     error::BoxDynError,
-    postgres::{PgArgumentBuffer, PgArguments, PgHasArrayType, PgRow, PgTypeInfo, PgValueRef},
+    postgres::{
+        PgArgumentBuffer, PgArguments, PgDatabaseError, PgHasArrayType, PgRow, PgTypeInfo, PgValueRef,
+    },
     query::Query,
     raw_sql,
 };
@@ -58,6 +60,10 @@ pub async fn migrate(transaction: Transaction<'_, Postgres>) -> Result<(), Migra
 
 impl From<Error> for GuardError<Error> {
     fn from(error: Error) -> Self {
+        let own = error.as_database_error().and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
+        if let Some(rejection) = own.and_then(|own| protection::rejection(own.code(), own.detail())) {
+            return rejection;
+        }
         let code = error.as_database_error().and_then(|error| error.code());
         if code.is_some_and(|code| is_busy(&code)) { Self::Busy } else { Self::Store(error) }
     }

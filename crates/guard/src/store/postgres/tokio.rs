@@ -2,6 +2,7 @@
 use super::{
     MigrateError, apply_migrations, is_busy, is_commit_uncertain,
     prepared::Prepared,
+    protection,
     session::Session,
     statement::{Statement, Value},
 };
@@ -26,6 +27,11 @@ const COMMIT: Statement = Statement::command("COMMIT");
 
 impl From<Error> for GuardError<Error> {
     fn from(error: Error) -> Self {
+        if let Some(rejection) =
+            error.as_db_error().and_then(|own| protection::rejection(own.code().code(), own.detail()))
+        {
+            return rejection;
+        }
         if error.code().is_some_and(|code| is_busy(code.code())) { Self::Busy } else { Self::Store(error) }
     }
 }

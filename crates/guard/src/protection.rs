@@ -1,0 +1,48 @@
+//! Writes to tables that `ringfence.protect` has given triggers. The rules are in `sql/`.
+use crate::{Attempt, Version, WriteResponse, idempotency::response::VERSION_HEADER};
+use ringfence_protocol::{ErrorCode, Problem};
+
+/// The part of a protected write that the store has taken over.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Protection {
+    /// Whether it will check the changed rows.
+    pub(crate) is_tracked: bool,
+    /// Whether it has compared the resource's version.
+    pub(crate) is_compared: bool,
+    pub(crate) version: Option<Version>,
+}
+
+impl Protection {
+    /// Fails if the service relies on a check that the store does not make.
+    pub(crate) fn require(self, attempt: &Attempt) -> Result<(), Problem> {
+        // A create route has no version to compare.
+        if !attempt.is_protected || self.is_compared || (self.is_tracked && attempt.expected.is_none()) {
+            return Ok(());
+        }
+        let detail = format!(
+            "no protected table has the resource {}; call `ringfence.protect` in PostgreSQL with a template that matches it",
+            attempt.command.request().resource
+        );
+        Err(Problem::new(ErrorCode::Internal, detail))
+    }
+}
+
+/// The version that a write to protected tables returns.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FinalVersion {
+    pub(crate) version: Option<Version>,
+    /// Whether the write gave its own resource that version, which a compensation relies on.
+    pub(crate) is_own_change: bool,
+}
+
+impl FinalVersion {
+    pub(crate) fn apply_to(self, mut response: WriteResponse) -> WriteResponse {
+        let is_version =
+            |name: &str| ["etag", VERSION_HEADER].iter().any(|own| name.eq_ignore_ascii_case(own));
+        response.headers.retain(|(name, _)| !is_version(name));
+        match self.version {
+            Some(version) => response.at(version),
+            None => response,
+        }
+    }
+}

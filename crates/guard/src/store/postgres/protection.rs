@@ -1,0 +1,48 @@
+//! Decodes what the SQL functions report about protected tables.
+use crate::{
+    GuardError, Reason, Refusal, Version,
+    protection::{FinalVersion, Protection},
+};
+use ringfence_protocol::{ErrorCode, Problem};
+use serde::Deserialize;
+use serde_json::Value as Json;
+
+fn version(result: &Json) -> Option<Version> {
+    result["version"].as_u64().and_then(Version::new)
+}
+
+pub(super) fn of_verdict(verdict: &Json) -> Protection {
+    Protection {
+        is_tracked: verdict["tracked"] == true,
+        is_compared: verdict["protected"] == true,
+        version: version(verdict),
+    }
+}
+
+/// Decodes the result of `ringfence.settle`.
+pub(super) fn final_version(result: &Json) -> FinalVersion {
+    FinalVersion {
+        version: version(result),
+        is_own_change: result["unchanged"] != true && result["created"].is_null(),
+    }
+}
+
+/// Decodes a rejection that was raised at the end of a write, or at its commit.
+pub(super) fn rejection<E>(sqlstate: &str, detail: Option<&str>) -> Option<GuardError<E>> {
+    if !sqlstate.starts_with("RF") {
+        return None;
+    }
+    let verdict: Json = serde_json::from_str(detail?).ok()?;
+    let (code, text) = (ErrorCode::deserialize(&verdict["error"]).ok()?, verdict["detail"].as_str()?);
+    if code == ErrorCode::StaleVersion {
+        let current = version(&verdict).map(Version::etag);
+        return Some(
+            Refusal::from(Reason::StaleVersion { expected: None, current, changed_fields: Vec::new() })
+                .into(),
+        );
+    }
+
+    let mut problem = Problem::new(code, text);
+    problem.resource = verdict["resource"].as_str().map(str::to_owned);
+    Some(problem.into())
+}
