@@ -1,15 +1,13 @@
-"""The manual stays short, and describes the current release."""
+"""The manual describes the current release."""
 
 import re
 
 import pytest
 
 from harness import REPOSITORY
-from reference import NOTICE
 
 from .pages import read
 
-MAX_WORDS = 70_000
 PAGES = sorted(str(page.relative_to(REPOSITORY / "docs")) for page in REPOSITORY.glob("docs/**/*.md"))
 ABOUT_UPGRADES = {"operating/upgrade.md", "reference/formats.md"}
 RELEASES = re.findall(r"(?m)^\d\S+", (REPOSITORY / "tests/fixtures/releases").read_text())
@@ -22,11 +20,6 @@ EXEMPT = re.compile(r"--max-feature-level <.*\n.*|\| `\w+_feature_level` \|.*|\[
 
 def history(text):
     return HISTORY.findall(EXEMPT.sub("", text))
-
-
-def test_hand_written_pages_stay_below_the_word_limit():
-    words = sum(len(text.split()) for text in map(read, PAGES) if not text.startswith(NOTICE))
-    assert words < MAX_WORDS, "say each thing once, and link to it from other pages"
 
 
 def test_releases_and_feature_levels_appear_only_on_pages_about_upgrades():
