@@ -28,7 +28,7 @@ fn verdicts(done: &Output) -> Vec<(String, String, String)> {
 /// Returns whether a scenario runs. This cluster has no approval policies, so approvals are tested separately
 /// below. The conformance suite has the faults. The service has no token, so `revoked` only warns.
 fn is_played(write: &str, scenario: &str) -> bool {
-    !["other-approval", "fault", "revoked", "outside-edit"].contains(&scenario)
+    !["other-approval", "fault", "revoked"].contains(&scenario)
         && (scenario != "create-race" || write == "replace")
         && (write != "delete" || !NOT_FOR_DELETE.contains(&scenario))
 }
@@ -41,7 +41,7 @@ fn guarded_service_is_safe_and_unguarded_service_is_unsafe() {
         let done = service.collide(&local, &service.routes(ROUTES), &["--output", "json"]).output().unwrap();
         assert_eq!(done.status.code(), Some(code), "{}{}", stdout(&done), stderr(&done));
         let verdicts = verdicts(&done);
-        assert_eq!(verdicts.len(), 3 * Scenario::ALL.len());
+        assert_eq!(verdicts.len(), 3 * (Scenario::ALL.len() - 1), "all but `outside-edit`");
         for (write, scenario, verdict) in verdicts {
             let expected = match &*scenario {
                 // The unguarded service accepts a valid write too, which serves as the control case.

@@ -63,9 +63,9 @@ pub(crate) async fn run(args: CollideArgs, cluster: &Cluster, how: Output) -> Re
         target = target.with_ca_certificate(crate::shared::connection::read(file)?);
     }
     let scenarios = match (args.gate, &*args.scenario) {
-        (true, _) => Scenario::GATE,
-        (false, []) => Scenario::ALL,
-        (false, chosen) => chosen,
+        (true, _) => with_outside_edit(Scenario::GATE, &routes),
+        (false, []) => with_outside_edit(Scenario::ALL, &routes),
+        (false, chosen) => chosen.to_vec(),
     };
     let mut kit = Kit::new(cluster.client(Role::Orchestrator)?, target, routes);
     if let Some(file) = &args.approval {
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: CollideArgs, cluster: &Cluster, how: Output) -> Re
             printed = output::line(&format!("{outcome}\n"));
         }
     };
-    let report = kit.run(scenarios, tell).await?;
+    let report = kit.run(&scenarios, tell).await?;
     if let Some(file) = &args.junit {
         fs::write(file, report.to_junit())
             .map_err(|error| Failure::local(&file.display().to_string(), error))?;
@@ -93,6 +93,13 @@ pub(crate) async fn run(args: CollideArgs, cluster: &Cluster, how: Output) -> Re
     printed.and_then(|()| output::line(&last)).map_err(Failure::of_output)?;
     let is_good = if args.gate { has_passed(&report) } else { report.is_safe() };
     Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Includes `outside-edit` only if the routes file uses it, so that other reports have no value that is unknown to
+/// the programs that read them.
+fn with_outside_edit(scenarios: &[Scenario], routes: &Routes) -> Vec<Scenario> {
+    let others = scenarios.iter().copied().filter(|scenario| *scenario != Scenario::OutsideEdit);
+    others.chain(routes.outside_edit.as_ref().map(|_| Scenario::OutsideEdit)).collect()
 }
 
 /// Returns whether the lost-update test itself ran and passed, and not only its prerequisites.
