@@ -44,12 +44,17 @@ struct Observations {
 
 pub(super) struct Checker {
     seed: u64,
+    test: &'static str,
     seen: RefCell<Observations>,
 }
 
 impl Checker {
     pub(super) fn new(seed: u64) -> Self {
-        Self { seed, seen: RefCell::default() }
+        Self::of_test(seed, "simulation::seeds")
+    }
+
+    pub(super) fn of_test(seed: u64, test: &'static str) -> Self {
+        Self { seed, test, seen: RefCell::default() }
     }
 
     /// Fails the simulation unless `holds` is true.
@@ -57,11 +62,12 @@ impl Checker {
         assert!(
             holds,
             "seed {}, after {} ms: {}\nto reproduce: RINGFENCE_SEEDS={} cargo test -p ringfence \
-             --all-features --lib simulation::seeds",
+             --all-features --lib {}",
             self.seed,
             elapsed_ms(),
             what(),
             self.seed,
+            self.test,
         );
     }
 

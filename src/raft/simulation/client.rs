@@ -26,10 +26,29 @@ pub(super) struct Client<'a> {
     pub(super) actor: Actor,
 }
 
+pub(super) fn acquisition(scope: &str, ttl_ms: u64) -> RequestKind {
+    let entry = WriteSetEntry {
+        scope: scope.parse().expect("a scope"),
+        mode: Mode::Exclusive,
+        actions: Actions::ANY,
+    };
+    RequestKind::Acquire {
+        id: LeaseId::from_bits(ids::ulid_bits()),
+        run: None,
+        write_set: vec![entry],
+        terms: Terms::ttl(ttl_ms),
+        attributes: Default::default(),
+        break_glass: None,
+    }
+}
+
 impl Client<'_> {
     /// Sends a request to random nodes, retrying with the same idempotency key. Returns `None` if the outcome
     /// stays unknown.
-    async fn send_request(&self, operation: RequestKind) -> Option<(Result<Success, Refusal>, u64)> {
+    pub(super) async fn send_request(
+        &self,
+        operation: RequestKind,
+    ) -> Option<(Result<Success, Refusal>, u64)> {
         let key = RequestKey { key: format!("{:x}", ids::ulid_bits()), fingerprint: [1; 32] };
         let request =
             ClientRequest { actor: self.actor, key: Some(key), operation, request_id: None, lookup: None };
@@ -98,21 +117,7 @@ impl Client<'_> {
     pub(super) async fn acquire(&self) -> Option<HeldLease> {
         let scope = if below(2) == 0 { SCOPES[0] } else { SCOPES[1] };
         let (asked_ms, ttl_ms) = (elapsed_ms(), 1000 + below(2000));
-        let entry = WriteSetEntry {
-            scope: scope.parse().expect("a scope"),
-            mode: Mode::Exclusive,
-            actions: Actions::ANY,
-        };
-        let id = LeaseId::from_bits(ids::ulid_bits());
-        let operation = RequestKind::Acquire {
-            id,
-            run: None,
-            write_set: vec![entry],
-            terms: Terms::ttl(ttl_ms),
-            attributes: Default::default(),
-            break_glass: None,
-        };
-        let (reply, index) = self.send_request(operation).await?;
+        let (reply, index) = self.send_request(acquisition(scope, ttl_ms)).await?;
         let Ok(Success { reply: Reply::Lease(granted), replayed }) = reply else { return None };
         let held = HeldLease {
             lease: granted.lease.id,

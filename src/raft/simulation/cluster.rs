@@ -1,4 +1,4 @@
-//! A simulated three-node cluster with fault injection.
+//! A simulated cluster with fault injection.
 use super::{
     checker::Checker,
     net::SimulatedNetwork,
@@ -42,6 +42,7 @@ pub(super) struct Cluster {
     /// Current and joining members. Each is restarted after a power failure.
     members: RefCell<Vec<u64>>,
     starts: Cell<u64>,
+    snapshot_every: u64,
     pub(super) power_failures: Cell<u64>,
     pub(super) exchanges: Cell<u64>,
 }
@@ -49,20 +50,30 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts three nodes and bootstraps a cluster.
     pub(super) async fn begin(directory: &Path, tasks: Tasks) -> Self {
+        Self::form(directory, SimulatedNetwork::new(tasks), NODES, SNAPSHOT_EVERY).await
+    }
+
+    pub(super) async fn form(
+        directory: &Path,
+        wires: Arc<SimulatedNetwork>,
+        nodes: u64,
+        snapshot_every: u64,
+    ) -> Self {
         let cluster = Self {
             directory: directory.to_owned(),
-            wires: SimulatedNetwork::new(tasks),
+            wires,
+            snapshot_every,
             nodes: RefCell::default(),
-            members: RefCell::new((1..=NODES).collect()),
+            members: RefCell::new((1..=nodes).collect()),
             starts: Cell::new(0),
             power_failures: Cell::new(0),
             exchanges: Cell::new(0),
         };
-        for node in 1..=NODES {
+        for node in 1..=nodes {
             let data = cluster.directory.join(format!("{node}-new"));
             cluster.start(node, &data).await;
         }
-        let initial = (1..=NODES).map(|node| (node, address(node))).collect();
+        let initial = (1..=nodes).map(|node| (node, address(node))).collect();
         let first = cluster.node(1).expect("node 1 was just started");
         first.consensus.bootstrap(&initial).await.expect("no faults have been injected yet");
         cluster
@@ -71,12 +82,18 @@ impl Cluster {
     async fn start(&self, node: u64, data: &Path) {
         self.starts.set(self.starts.get() + 1);
         let image = self.directory.join(format!("{node}-{}", self.starts.get()));
-        let node_started = Node::start(node, data, &image, &self.wires, SNAPSHOT_EVERY).await;
+        let node_started = Node::start(node, data, &image, &self.wires, self.snapshot_every).await;
         self.nodes.borrow_mut().insert(node, node_started);
     }
 
     pub(super) fn node(&self, node: u64) -> Option<Node> {
         self.nodes.borrow().get(&node).cloned()
+    }
+
+    /// Returns the leader of the highest term.
+    pub(super) fn leader(&self) -> Option<Consensus> {
+        let leaders = self.running().into_iter().filter(|node| node.shared().leadership().mine);
+        leaders.max_by_key(|node| node.shared().leadership().term)
     }
 
     /// Returns a random running node.
@@ -137,7 +154,7 @@ impl Cluster {
         record_event(("exchanged", gone, id));
     }
 
-    async fn stop_node(&self, number: u64) {
+    pub(super) async fn stop_node(&self, number: u64) {
         let node = self.nodes.borrow_mut().remove(&number);
         if let Some(node) = node {
             node.log.fail();

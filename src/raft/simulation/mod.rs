@@ -8,10 +8,13 @@
 mod checker;
 mod client;
 mod cluster;
+mod link;
 mod membership;
 mod net;
 mod node;
 mod pipelining;
+mod progress;
+mod slow_links;
 
 pub(crate) use net::Net;
 pub(crate) use node::single_node;
@@ -119,9 +122,9 @@ async fn run_scenario(seed: u64, directory: &Path, tasks: &Tasks) -> Summary {
     }
 }
 
-/// Returns the seeds in `RINGFENCE_SEEDS`, or a small default range.
-fn selected_seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("RINGFENCE_SEEDS") else { return 0..12 };
+/// Returns the seeds in `RINGFENCE_SEEDS`, or else `default`.
+fn selected_seeds(default: Range<u64>) -> Range<u64> {
+    let Ok(text) = std::env::var("RINGFENCE_SEEDS") else { return default };
     let number =
         |text: &str| text.parse::<u64>().expect("RINGFENCE_SEEDS must be a number or a range such as 0..100");
     match text.split_once("..") {
@@ -158,7 +161,7 @@ fn run_all(seeds: &Range<u64>) -> Summary {
 fn seeds() {
     #[cfg(feature = "planted")]
     ringfence_protocol::planted::plant_from_environment().unwrap();
-    let (seeds, started) = (selected_seeds(), std::time::Instant::now());
+    let (seeds, started) = (selected_seeds(0..12), std::time::Instant::now());
     let total = run_all(&seeds);
     println!("seeds {seeds:?} in {:?}: {total:?}", started.elapsed());
     let runs = seeds.count();

@@ -1,5 +1,6 @@
-//! An in-process network with delays and one-way partitions. As with TCP, data in flight during a partition
-//! arrives after it heals.
+//! An in-process network with delay, loss, limited bandwidth and one-way partitions. As with TCP, data in flight
+//! during a partition arrives after it heals.
+use super::link::Link;
 use crate::{
     simulated::{below, record_event},
     storage::log::simulated::SimulatedLog,
@@ -11,7 +12,7 @@ use std::{
     io,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
@@ -23,8 +24,10 @@ use tokio::{
 
 /// Bytes that a connection buffers before the writer blocks.
 const BUFFER: usize = 256 << 10;
-/// Number of writes that can be in transit on a connection.
-const SEGMENTS: usize = 64;
+/// Number of packets that a connection can have unsent, and again in transit.
+const PACKETS: usize = 4096;
+const PAYLOAD_BYTES: usize = 1448;
+const HEADER_BYTES: usize = 66;
 
 /// A node's network endpoint, valid until its next power failure.
 #[derive(Debug, Clone)]
@@ -41,12 +44,17 @@ pub(super) struct SimulatedNetwork {
     listeners: Mutex<BTreeMap<String, (Net, mpsc::UnboundedSender<DuplexStream>)>>,
     cut: Mutex<BTreeSet<(u64, u64)>>,
     healed: Notify,
-    /// The one-way delay of every link. 0 selects random delays.
-    pub(super) latency_ms: AtomicU64,
+    /// Each direction's link, and the time until which it is busy. The other directions have short random delays.
+    links: Mutex<BTreeMap<(u64, u64), (Link, Instant)>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns each sender with each of its receivers.
+pub(super) fn directions(nodes: u64) -> impl Iterator<Item = (u64, u64)> {
+    (1..=nodes).flat_map(move |from| (1..=nodes).map(move |to| (from, to))).filter(|(from, to)| from != to)
 }
 
 impl SimulatedNetwork {
@@ -56,7 +64,7 @@ impl SimulatedNetwork {
             listeners: Mutex::default(),
             cut: Mutex::default(),
             healed: Notify::new(),
-            latency_ms: 0.into(),
+            links: Mutex::default(),
         })
     }
 
@@ -76,12 +84,37 @@ impl SimulatedNetwork {
         self.healed.notify_waiters();
     }
 
-    /// Returns when data that is sent now can arrive.
-    fn arrival(&self) -> Instant {
-        let delay_ms = match self.latency_ms.load(Ordering::Relaxed) {
-            0 if below(50) == 0 => 1 + below(120),
-            0 => 1 + below(4),
-            fixed => fixed,
+    pub(super) fn set_link(&self, from: u64, to: u64, link: Link) {
+        lock(&self.links).insert((from, to), (link, Instant::now()));
+    }
+
+    /// Gives all links between the first `nodes` nodes a fixed delay.
+    pub(super) fn set_round_trip(&self, nodes: u64, round_trip_ms: u64) {
+        for (from, to) in directions(nodes) {
+            self.set_link(from, to, Link::with_delay(round_trip_ms / 2));
+        }
+    }
+
+    fn link(&self, from: u64, to: u64) -> Option<Link> {
+        lock(&self.links).get(&(from, to)).map(|(link, _)| *link)
+    }
+
+    /// Waits until the link has had the bandwidth for a packet, and returns when that packet can arrive.
+    async fn transmit(&self, from: u64, to: u64, bytes: usize) -> Instant {
+        let sent = lock(&self.links).get_mut(&(from, to)).map(|(link, busy_until)| {
+            let micros = (bytes + HEADER_BYTES) as u64 * 1_000_000 / link.bytes_per_second;
+            *busy_until = Instant::now().max(*busy_until) + Duration::from_micros(micros);
+            *busy_until
+        });
+        // Timers round up to a millisecond, which would limit the rate of packets.
+        if let Some(sent) = sent.filter(|sent| *sent > Instant::now() + Duration::from_millis(1)) {
+            sleep_until(sent).await;
+        }
+
+        let delay_ms = match self.link(from, to) {
+            Some(link) => link.draw_transit_ms(self.link(to, from).unwrap_or(link)),
+            None if below(50) == 0 => 1 + below(120),
+            None => 1 + below(4),
         };
         Instant::now() + Duration::from_millis(delay_ms)
     }
@@ -113,7 +146,10 @@ impl Net {
     pub(crate) async fn connect(&self, address: &str) -> io::Result<Stream> {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         let to = lock(&self.wires.listeners).get(address).map(|(to, _)| to.node).ok_or_else(refused)?;
-        self.wires.wait_for_delivery(self.node, to, self.wires.arrival()).await;
+        // TCP and TLS each take a round trip.
+        for (from, to) in [(self.node, to), (to, self.node)].repeat(2) {
+            self.wires.wait_for_delivery(from, to, self.wires.transmit(from, to, 0).await).await;
+        }
         let listener = lock(&self.wires.listeners).get(address).cloned();
         let (to, arrive) =
             listener.filter(|(to, _)| !to.log.is_off() && !self.log.is_off()).ok_or_else(refused)?;
@@ -127,11 +163,24 @@ impl Net {
 }
 
 async fn relay(from: Net, to: Net, mut out: ReadHalf<DuplexStream>, mut into: WriteHalf<DuplexStream>) {
-    let (sender, mut in_transit) = mpsc::channel(SEGMENTS);
-    let send = async {
-        let mut buffer = vec![0; BUFFER];
+    let ((queue, mut unsent), (sender, mut in_transit)) = (mpsc::channel(PACKETS), mpsc::channel(PACKETS));
+    let is_closed = AtomicBool::new(false);
+    let read = async {
+        let mut buffer = vec![0; PAYLOAD_BYTES];
         while let Ok(count @ 1..) = out.read(&mut buffer).await {
-            sender.send((from.wires.arrival(), buffer[..count].to_vec())).await.ok();
+            queue.send(buffer[..count].to_vec()).await.ok();
+        }
+        is_closed.store(true, Ordering::Relaxed);
+        drop(queue);
+        std::future::pending::<()>().await;
+    };
+    let send = async {
+        while let Some(packet) = unsent.recv().await {
+            sender.send((from.wires.transmit(from.node, to.node, packet.len()).await, packet)).await.ok();
+            // Closing a peer connection discards what has not been sent.
+            if is_closed.load(Ordering::Relaxed) {
+                break;
+            }
         }
         drop(sender);
         std::future::pending::<()>().await;
@@ -150,6 +199,7 @@ async fn relay(from: Net, to: Net, mut out: ReadHalf<DuplexStream>, mut into: Wr
     };
     tokio::select! {
         biased;
+        () = read => {}
         () = send => {}
         () = deliver => {}
     }

@@ -59,7 +59,7 @@ impl Node {
             transport: PeerTransport::Simulated(net.clone()),
             api: String::new(),
             heartbeat_ms: 75,
-            election_ms: 250,
+            election_ms: 200,
             snapshot_every,
             compare_every_ms: 0,
             kids: Vec::new(),

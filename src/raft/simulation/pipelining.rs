@@ -10,7 +10,6 @@ use crate::{
 };
 use futures_util::future::join_all;
 use openraft::{async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
-use std::sync::atomic::Ordering;
 
 const ROUND_TRIP_MS: u64 = 20;
 
@@ -18,7 +17,7 @@ const ROUND_TRIP_MS: u64 = 20;
 pub(super) fn with_leader<T>(scenario: impl AsyncFnOnce(&Cluster, &Consensus) -> T) -> T {
     simulate(0, async |directory, tasks| {
         let cluster = Cluster::begin(directory, tasks.clone()).await;
-        cluster.wires.latency_ms.store(ROUND_TRIP_MS / 2, Ordering::Relaxed);
+        cluster.wires.set_round_trip(3, ROUND_TRIP_MS);
         (1..=3).for_each(|node| cluster.node(node).unwrap().set_sync_ms(0));
         cluster.heal(&Checker::new(0)).await;
         let leader = cluster.running().into_iter().find(|node| node.shared().leadership().mine).unwrap();
