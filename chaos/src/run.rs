@@ -141,6 +141,7 @@ async fn perform(
         target,
         seed: config.seed,
         over: over.clone(),
+        is_suspended: tokio::sync::watch::Sender::new(false),
     });
     let progress: Arc<WatchProgress> = Arc::default();
     let mut onlookers = JoinSet::new();

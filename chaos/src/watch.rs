@@ -89,7 +89,7 @@ pub(crate) async fn poll_leader(stage: Arc<RunContext>, node: u64, latest: Arc<L
                 stage.recorder.record(Event::Led { leader, term: status.term });
             }
         }
-        stage.pause(POLL_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

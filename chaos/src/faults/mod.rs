@@ -9,6 +9,7 @@ mod final_restore;
 mod members;
 mod network;
 mod processes;
+mod progress;
 mod replication;
 
 use crate::{
@@ -76,6 +77,8 @@ faults! {
     Flapping = "flapping", "partition and reconnect one node every few hundred milliseconds";
     Loss = "loss", "drop a fraction of the packets between nodes";
     Delay = "delay", "delay all traffic between nodes";
+    RandomLinks = "random-links", "draw each direction's delay, loss and bandwidth, and require progress meanwhile";
+    StarvedLeader = "starved-leader", "let the leader run for only a few milliseconds at a time, and require progress meanwhile";
     ClockJump = "clock-jump", "step one node's wall clock forward or backward by seconds or hours";
     ClockDrift = "clock-drift", "run each node's wall clock at a different rate";
     FullDisk = "full-disk", "fill the disks of one or two nodes";
@@ -111,7 +114,9 @@ impl Fault {
     pub(crate) fn testbed_config(self) -> TestbedConfig {
         let plan = TestbedConfig::default();
         match self {
-            Self::LimitedBandwidth | Self::Delay => TestbedConfig { relayed: true, ..plan },
+            Self::LimitedBandwidth | Self::Delay | Self::RandomLinks | Self::StarvedLeader => {
+                TestbedConfig { relayed: true, ..plan }
+            }
             // If the feature is unavailable, the fault reports itself as skipped.
             Self::ClockJump | Self::ClockDrift => TestbedConfig { clocks: can_fake_time(), ..plan },
             Self::FullDisk | Self::SlowDisk | Self::FailingDisk => {
@@ -154,6 +159,8 @@ impl Fault {
             Self::Flapping => network::flapping(scenario).await,
             Self::Loss => network::loss(scenario).await,
             Self::Delay => network::delay(scenario).await,
+            Self::RandomLinks => progress::random_links(scenario).await,
+            Self::StarvedLeader => progress::starved_leader(scenario).await,
             Self::ClockJump => clocks::jump(scenario).await,
             Self::ClockDrift => clocks::drift(scenario).await,
             Self::FullDisk => disks::full(scenario).await,
@@ -313,6 +320,7 @@ impl Scenario {
         let client_faults = &self.stage.access.client_faults;
         client_faults.lost.store(0, Ordering::Relaxed);
         client_faults.doubled.store(0, Ordering::Relaxed);
+        self.stage.is_suspended.send_replace(false);
         self.testbed.heal(&self.members)
     }
 

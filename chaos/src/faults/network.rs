@@ -1,6 +1,6 @@
 //! Network faults between nodes. Clients can always reach every node.
 use super::{FaultError, FaultResult, Scenario};
-use crate::testbed::NetworkConditions;
+use crate::testbed::{LinkQuality, NetworkConditions};
 use rand::{RngExt, seq::SliceRandom};
 use std::{collections::BTreeSet, time::Duration};
 
@@ -86,8 +86,9 @@ pub(super) async fn delay(scenario: &mut Scenario) -> FaultResult {
     if scenario.testbed.can_lose_packets() {
         return Err(FaultError::Skipped("network delay requires a testbed with relays".to_owned()));
     }
-    let delay_ms = scenario.random.random_range(10..90);
-    scenario.set_network(&NetworkConditions { delay_ms, ..NetworkConditions::default() })?;
+    let delay_ms = scenario.random.random_range(10..=150);
+    let quality = LinkQuality { delay_ms, ..LinkQuality::default() };
+    scenario.set_network(&NetworkConditions::uniform(&scenario.members, quality))?;
     scenario.installed(&format!("{delay_ms} ms each way"));
     scenario.hold(3000, 6000).await;
     Ok(())

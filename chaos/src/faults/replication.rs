@@ -1,6 +1,6 @@
 //! Faults that make it hard for a follower to catch up.
 use super::{FaultError, FaultResult, Scenario, members};
-use crate::testbed::NetworkConditions;
+use crate::testbed::{LinkQuality, NetworkConditions};
 use anyhow::Context;
 use ringfence_protocol::body::CreateOperation;
 use std::{
@@ -66,10 +66,8 @@ pub(super) async fn limited_bandwidth(scenario: &mut Scenario) -> FaultResult {
     if scenario.testbed.can_lose_packets() {
         return Err(FaultError::Skipped("limiting bandwidth needs a testbed with relays".to_owned()));
     }
-    scenario.set_network(&NetworkConditions {
-        bytes_per_second: Some(1_000_000),
-        ..NetworkConditions::default()
-    })?;
+    let quality = LinkQuality { bytes_per_second: Some(1_000_000), ..LinkQuality::default() };
+    scenario.set_network(&NetworkConditions::uniform(&scenario.members, quality))?;
     large_entries(scenario).await
 }
 

@@ -10,7 +10,7 @@ mod node;
 mod relay;
 
 pub(crate) use disk::{Mount, can_mount};
-pub(crate) use net::NetworkConditions;
+pub(crate) use net::{LinkQuality, NetworkConditions};
 pub(crate) use node::can_fake_time;
 
 use crate::history::{Event, ProcessState, Recorder};

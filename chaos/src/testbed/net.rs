@@ -19,9 +19,26 @@ pub(crate) struct NetworkConditions {
     pub(crate) cut: BTreeSet<(u64, u64)>,
     /// Packet loss rate, per thousand.
     pub(crate) loss_per_mille: u16,
-    /// Added one-way latency, in milliseconds.
+    /// The quality of relayed directions, by `(sender, receiver)`. The others are perfect.
+    pub(crate) links: BTreeMap<(u64, u64), LinkQuality>,
+}
+
+impl NetworkConditions {
+    /// Gives all directions between `nodes` the same quality.
+    pub(crate) fn uniform(nodes: &[u64], quality: LinkQuality) -> Self {
+        let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (*from, *to)));
+        let links = pairs.filter(|(from, to)| from != to).map(|direction| (direction, quality)).collect();
+        Self { links, ..Self::default() }
+    }
+}
+
+/// The quality of one direction between two nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct LinkQuality {
     pub(crate) delay_ms: u64,
-    /// Bandwidth of each direction of a relayed connection, in bytes per second. Default: unlimited.
+    /// Loss as an application sees it through TCP: the data arrives after a retransmission timeout.
+    pub(crate) loss_per_mille: u32,
+    /// Shared by all connections. Default: unlimited.
     pub(crate) bytes_per_second: Option<u32>,
 }
 
@@ -132,7 +149,7 @@ impl Net {
                 relays.set(conditions);
                 Ok(())
             }
-            (Isolation::Namespaces(_), None) if conditions.delay_ms > 0 => {
+            (Isolation::Namespaces(_), None) if !conditions.links.is_empty() => {
                 bail!("network delay requires a testbed with relays")
             }
             (Isolation::Namespaces(place), None) => place.apply(conditions),

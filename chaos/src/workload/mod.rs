@@ -32,7 +32,7 @@ use ringfence_protocol::{
     body::{LeaseState, MAX_PAGE},
 };
 use std::{sync::Arc, time::Duration};
-use tokio::task::JoinSet;
+use tokio::{sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 /// State shared by all tasks of a test run.
@@ -44,6 +44,8 @@ pub(crate) struct RunContext {
     pub(crate) seed: u64,
     /// Cancelled when the workloads must stop.
     pub(crate) over: CancellationToken,
+    /// Set while a fault needs a sparse load. The workloads then stay in their next pause.
+    pub(crate) is_suspended: watch::Sender<bool>,
 }
 
 impl RunContext {
@@ -103,11 +105,15 @@ impl RunContext {
         }
     }
 
-    /// Sleeps for `time` or until the run ends.
+    /// Sleeps for `time` and while the workloads are suspended, or until the run ends.
     pub(crate) async fn pause(&self, time: Duration) {
+        let resumed = async {
+            tokio::time::sleep(time).await;
+            drop(self.is_suspended.subscribe().wait_for(|is_suspended| !is_suspended).await);
+        };
         tokio::select! {
             () = self.over.cancelled() => {}
-            () = tokio::time::sleep(time) => {}
+            () = resumed => {}
         }
     }
 }
