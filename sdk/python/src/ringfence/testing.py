@@ -1,4 +1,4 @@
-"""pytest fixtures for a throwaway local cluster. pytest loads them once the package is installed."""
+"""Test grants, and fixtures for a throwaway cluster, which pytest loads once the package is installed."""
 
 import json
 import os
@@ -13,8 +13,16 @@ from pathlib import Path
 import pytest
 
 from . import Client, ConfigurationError, Unavailable
+from ._local_grants import LocalGrants, local_grants
 
-__all__ = ["LocalCluster", "local_cluster", "ringfence_client", "ringfence_cluster"]
+__all__ = [
+    "LocalCluster",
+    "LocalGrants",
+    "local_cluster",
+    "local_grants",
+    "ringfence_client",
+    "ringfence_cluster",
+]
 
 # Longer than `ringfence up` waits for a leader, so that its own error is the one reported.
 _START_TIMEOUT_S = 90

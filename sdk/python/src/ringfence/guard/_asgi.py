@@ -1,5 +1,6 @@
 """Conversions, route discovery and start-up checks shared by the Starlette and FastAPI integrations."""
 
+import functools
 import inspect
 import re
 import time
@@ -17,7 +18,9 @@ from starlette.routing import Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ..errors import ConfigurationError
+from ._asgi_etags import tagging
 from ._asgi_lookups import Flatten, LookupMiddleware
+from ._database import resolved
 from ._drivers import outage_response
 from ._messages import (
     RECEIVED_AT,
@@ -32,6 +35,7 @@ from ._messages import (
 )
 from ._rejection import Json, Rejection
 from ._route import DISCOVERY_PATH, WRITE_METHODS, require_parameters
+from ._sharing import account_from, is_read
 from ._startup import Endpoint, checking, endpoint_of
 
 Check = Callable[[Endpoint, Any, Scope], Awaitable[None]]
@@ -51,6 +55,32 @@ async def read_request(request: requests.Request, form: bool) -> Request:
     elif not form:
         result.body = await request.body()
     return result
+
+
+async def call(function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+    """Call the application's function as the framework would: in a thread, unless it is `async`."""
+    if inspect.iscoroutinefunction(function):
+        return await function(*args, **options)
+    return await resolved(await run_in_threadpool(functools.partial(function, *args, **options)))
+
+
+async def account_of(endpoint: Endpoint, request: requests.Request) -> str | None:
+    agent = endpoint.guard._agent
+    return account_from(await call(agent, request)) if agent else None
+
+
+def is_unguarded(endpoint: Endpoint, request: requests.Request, account: str | None) -> bool:
+    served = getattr(request.scope.get("route"), "methods", None)
+    if endpoint.route.protected and is_read(request.method, served):
+        return True
+    return endpoint.is_person(account, request.headers)
+
+
+def expects_guard_errors(scope: Scope) -> bool:
+    """People get the application's own errors. The request may have failed before its authentication."""
+    view = scope.get("endpoint")
+    endpoint = endpoint_of(getattr(view, scope.get("method", "").lower(), view))
+    return endpoint is not None and not endpoint.is_person(None, Headers(scope=scope))
 
 
 def _joined(headers: Headers) -> dict[str, str]:
@@ -121,7 +151,7 @@ def install(app: Starlette, flatten: Flatten, check: Check) -> None:
     # Innermost, so that the response passes through the application's middleware.
     app.user_middleware.append(Middleware(LookupMiddleware, owner=app, flatten=flatten))
     app.user_middleware.append(Middleware(_report_outages))
-    _note_arrivals(app)
+    _note_arrivals(app, flatten)
     _check_at_startup(app, flatten, check)
 
 
@@ -139,15 +169,14 @@ def _report_outages(app: ASGIApp) -> ASGIApp:
         try:
             await app(scope, receive, note)
         except Exception as error:
-            view = scope.get("endpoint")
-            if has_responded or not endpoint_of(getattr(view, scope.get("method", "").lower(), view)):
+            if has_responded or not expects_guard_errors(scope):
                 raise
             await to_native(outage_response(error))(scope, receive, send)
 
     return call
 
 
-def _note_arrivals(app: Starlette) -> None:
+def _note_arrivals(app: Starlette, flatten: Flatten) -> None:
     """Wrap the whole stack, because `add_middleware` would let later middleware run first."""
     plain_build = app.build_middleware_stack
 
@@ -156,7 +185,7 @@ def _note_arrivals(app: Starlette) -> None:
 
         async def note(scope: Scope, receive: Receive, send: Send) -> None:
             scope.setdefault(RECEIVED_AT, time.monotonic())
-            await stack(scope, receive, send)
+            await stack(scope, receive, await tagging(app.routes, flatten, scope, send))
 
         return note
 
@@ -196,6 +225,8 @@ async def check_factory(endpoint: Endpoint, route: object, scope: Scope) -> None
         with _context(endpoint.database(), "__enter__", "`async def`") as db:
             endpoint.guard.check(db)
 
+    if endpoint.route.protected:
+        return  # Only a real request has the connection, so the first write checks it.
     if not inspect.iscoroutinefunction(endpoint.handler):
         return await run_in_threadpool(check)
     async with _context(endpoint.database(), "__aenter__", "plain `def`") as db:

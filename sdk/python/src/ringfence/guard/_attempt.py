@@ -26,10 +26,13 @@ _RECORD = """
 class Attempt:
     """Checks everything that needs no database, or raises `Rejection`."""
 
-    def __init__(self, keys: Keys, route: Route, request: Request) -> None:
+    def __init__(self, keys: Keys, route: Route, request: Request, needs_account: bool = False) -> None:
         self.route = route
         self.request = request
         self._authenticate(keys)
+        if needs_account and request.account is None:
+            # Two callers without an account could not be told apart, and would get each other's replays.
+            raise Rejection("forbidden", "this account is not an agent's; authenticate as an agent")
         self._read_headers()
         self._read_command()
 
@@ -113,7 +116,7 @@ class Attempt:
 
     def document(self) -> Json:
         """Return the `attempt` argument of the SQL functions."""
-        return {
+        document = {
             "grant": self.grant,
             "approval": self.approval,
             "key": self.key,
@@ -127,3 +130,11 @@ class Attempt:
             "preview": self.preview,
             "alone": self.route.alone,
         }
+        if self.request.account is not None:
+            document["account"] = self.request.account
+        if self.route.protected:
+            document["compare"] = True
+            if self.expected and self.expected.etag and not self.expected.versions:
+                # No version matches a weak ETag, but an empty list would match a missing resource.
+                document["expected_versions"] = ["0"]
+        return document

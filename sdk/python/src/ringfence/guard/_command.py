@@ -128,7 +128,8 @@ class Command:
             raise Rejection("unsupported_media_type", detail)
         if not route.command:
             accepted = {*request.declared.query, *request.declared.ignored, *route.ignore}
-            if unknown := set(request.query) - accepted:
+            takes_any = route.protected or request.account is not None
+            if not takes_any and (unknown := set(request.query) - accepted):
                 raise Rejection(
                     "unknown_field", "this route does not take that query parameter", field=min(unknown)
                 )

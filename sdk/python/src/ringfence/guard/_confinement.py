@@ -22,14 +22,15 @@ _COMMENT_DELIMITER = re.compile(r"/\*|\*/")
 
 def transaction_ended() -> ConfigurationError:
     return ConfigurationError(
-        "the handler ended the guard's transaction; leave the commit to the guard, and raise to roll back"
+        "the handler ended the guard's transaction; leave the commit to the guard, and raise to roll back, "
+        "or declare the route with `commits=True`"
     )
 
 
 class Confinement:
     def __init__(self) -> None:
-        self.has_queried = False
-        """Whether the handler, or the ORM on its behalf, has run a query under the resource's lock."""
+        self.queries = 0
+        """How many queries the handler, or the ORM on its behalf, has run under the resource's lock."""
         self.ended = False
         """Whether the handler has ended the transaction, or tried to. Its write can then only fail."""
         self.closed_cursors = False
@@ -40,7 +41,7 @@ class Confinement:
 
         The ending statement itself may run, so that a handler can roll back and then return its own error.
         """
-        self.has_queried = True
+        self.queries += 1
         self.ended |= is_idle
         if self.ended:
             raise transaction_ended()

@@ -8,7 +8,7 @@ import inspect
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from typing import Any, TypeVar
 
 from ._confinement import Confinement
@@ -53,6 +53,8 @@ class Database(ABC):
         self.is_async = inspect.iscoroutinefunction(native.commit)
         self.is_pooled = False
         """Whether a pooler may give each transaction another session, without its prepared statements."""
+        self.has_write = False
+        """Whether the transaction has a handler's finished write, and not only the guard's own records."""
 
     @abstractmethod
     def in_transaction(self) -> bool: ...
@@ -64,6 +66,18 @@ class Database(ABC):
     @abstractmethod
     def confined(self, confinement: Confinement) -> Any:
         """Return a context manager within which `confinement` checks every query before it is sent."""
+
+    @abstractmethod
+    def absorbing_commits(self, confinement: Confinement) -> Any:
+        """Return a context manager within which a commit sets the savepoint to which a rollback returns."""
+
+    def holding_hooks(self) -> AbstractContextManager[None]:
+        """Return a context manager within which after-commit hooks run only for the commit of a write."""
+        return nullcontext()
+
+    def in_test_case(self) -> bool:
+        """Whether a test has opened the transaction, which then never commits."""
+        return False
 
     @abstractmethod
     async def _row(self, query: str, parameters: Sequence[object]) -> Any: ...

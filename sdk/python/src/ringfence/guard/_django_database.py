@@ -9,6 +9,8 @@ from django.db import connections, transaction
 from ..errors import ConfigurationError
 from ._confinement import Confinement
 from ._database import Database
+from ._django_commits import Savepoints
+from ._overrides import overridden
 from ._psycopg import is_idle, text_of
 
 
@@ -32,7 +34,6 @@ class Django(Database):
         return bool(self.native.in_atomic_block or not self.native.settings_dict["AUTOCOMMIT"])
 
     def in_test_case(self) -> bool:
-        """Whether a `TestCase` has opened the transaction, which then never commits."""
         return any(getattr(block, "_from_testcase", False) for block in self.native.atomic_blocks)
 
     def atomic(self) -> Any:
@@ -44,6 +45,9 @@ class Django(Database):
             return execute(query, *arguments)
 
         return self.native.execute_wrapper(check)
+
+    def absorbing_commits(self, confinement: Confinement) -> Any:
+        return overridden(self.native, **Savepoints(self.native).attributes())
 
     def on_commit(self, call: Callable[[], object]) -> None:
         if self.in_test_case():

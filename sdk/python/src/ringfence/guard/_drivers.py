@@ -1,8 +1,10 @@
 """Recognizes the supported connections and sessions, and their errors."""
 
+import json
 import sys
 import traceback
 from collections.abc import Iterator
+from typing import Any
 
 import psycopg
 
@@ -11,7 +13,7 @@ from ._database import Database
 from ._keys import log
 from ._messages import Response, problem_response
 from ._psycopg import Psycopg
-from ._rejection import Rejection
+from ._rejection import Rejection, from_verdict
 
 SUPPORTED = (
     "a psycopg 3 connection, or a SQLAlchemy or SQLModel session or connection on psycopg 3 or asyncpg"
@@ -26,6 +28,7 @@ _SQLALCHEMY_TYPES = (
 _SCOPED_TYPES = (("sqlalchemy.orm", "scoped_session"), ("sqlalchemy.ext.asyncio", "async_scoped_session"))
 # Lock timeout, deadlock, serialization failure, statement timeout, a standby and too many connections.
 _BUSY_STATES = ("55P03", "40P01", "40001", "57014", "25006", "53300")
+_REJECTED_STATES = ("RF403", "RF409", "RF412", "RF503")
 _POOL_TIMEOUT_TYPES = (("sqlalchemy.exc", "TimeoutError"),)
 # Connection errors, a server shutdown and the timeout of an idle transaction.
 _DISCONNECTED_STATES = ("08", "57P", "25P03")
@@ -100,13 +103,22 @@ def _driver_error(error: BaseException) -> BaseException | None:
     )
 
 
+def raised_rejection(error: BaseException) -> Rejection | None:
+    """Return the rejection that the SQL functions have raised for a change to a protected table."""
+    cause: Any = _driver_error(error)
+    if getattr(cause, "sqlstate", None) not in _REJECTED_STATES:
+        return None
+    detail = cause.diag.message_detail if isinstance(cause, psycopg.Error) else cause.detail
+    return from_verdict(json.loads(detail)) if detail else None
+
+
 def explain_misuse(error: BaseException) -> None:
     """Replace the SQL functions' advice, which is for their direct callers."""
     if (cause := _driver_error(error)) and getattr(cause, "sqlstate", None) == "RF500":
         message = str(cause).partition("\n")[0]
-        raise ConfigurationError(
-            f"{message}; use READ COMMITTED, and leave the commit to the guard"
-        ) from error
+        advice = "use READ COMMITTED, and leave the commit to the guard or declare `commits=True`"
+        # An error about a protected table already names its next step.
+        raise ConfigurationError(message if ";" in message else f"{message}; {advice}") from error
 
 
 def is_disconnection(error: BaseException) -> bool:

@@ -12,6 +12,7 @@ from ._confinement import transaction_ended
 from ._database import Database
 from ._execution import ErrorResponse, Execution, finish, result_fields
 from ._messages import Response, problem_response
+from ._protection import RESUME
 from ._rejection import Rejection
 from ._spellings import fold
 
@@ -60,6 +61,8 @@ class EffectExecution(Execution):
         self._stand_in = (*identity, f"{self._attempt.key}\n{self._document['begun']}")
         async with self._transaction():
             await self._db.value(_HOLD, *self._stand_in, self._attempt.resource)
+            if self._verdict and self._verdict.get("tracked"):
+                await self._db.value(RESUME, self._document, self._verdict)
             return await self._apply()
 
     async def _claim(self, db: Database) -> Response | None:
@@ -93,7 +96,7 @@ class EffectExecution(Execution):
         if not await db.value(_RELEASE, *self._stand_in):
             raise transaction_ended()
         reference = write._claim.reference
-        if not await finish(db, self._document, "succeeded", response, reference, write.version, fields):
+        if not await self._store_success(response, fields, reference):
             raise superseded()
         result = result_fields(response, "succeeded") | {"from_state": "running", "changed_fields": fields}
         await self._add_receipt(db, "completed", provider_reference=reference, **result)

@@ -3,18 +3,20 @@
 import asyncio
 import json
 from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 import psycopg
 
+from .._time import seconds
 from ..errors import ConfigurationError
+from . import _protection
 from ._attempt import Attempt
 from ._confinement import transaction_ended
 from ._connection import Source, transact
 from ._database import Database, entered, resolved, run_blocking
-from ._drivers import is_disconnection, transient_rejection
+from ._drivers import is_disconnection, raised_rejection, transient_rejection
 from ._keys import log
 from ._messages import Response, split_status, version_headers
 from ._receipts import MAX_CHANGED_FIELDS, Receipts, claims_of_attempt
@@ -36,6 +38,7 @@ _FINISH = """
     SELECT ringfence.finish(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
         CAST(%s AS text), CAST(%s AS text), CAST(%s AS integer), CAST(%s AS bigint), CAST(%s AS jsonb))"""
 _CHANGED_SINCE = "SELECT ringfence.changed_since(%s, %s, %s, CAST(%s AS bigint))::text"
+_IDLE_TIMEOUT = "SELECT set_config('idle_in_transaction_session_timeout', %s, true)"
 OBSERVE = "SELECT ringfence.observe(ringfence.expand_grant(CAST(%s AS jsonb)))"
 
 _MAX_STORED_BODY_BYTES = 64 * 1024
@@ -144,10 +147,23 @@ class Execution:
 
     @asynccontextmanager
     async def _transaction(self) -> AsyncIterator[None]:
-        async with entered(self._db.atomic()):
+        async with self._raising_rejections():
+            async with entered(self._db.atomic()):
+                yield
+            if self._commits:
+                await self._db.commit()
+
+    @asynccontextmanager
+    async def _raising_rejections(self) -> AsyncIterator[None]:
+        try:
             yield
-        if self._commits:
-            await self._db.commit()
+        except Exception as error:
+            self._db.has_write = False
+            if not (rejection := raised_rejection(error)):
+                raise
+            # Even if the commit has raised it, nothing was applied.
+            self._finished = False
+            raise rejection from error
 
     async def _on_own_connection(self, work: Callable[[Database], Coroutine[Any, Any, T]]) -> T:
         return await self._db.blocking(lambda: self._services.transact(work))
@@ -170,7 +186,7 @@ class Execution:
         attempt, refused = self._attempt, None
         try:
             with suppress(_PreviewEnded):
-                async with entered(self._db.atomic()):
+                async with self._raising_rejections(), entered(self._db.atomic()):
                     if not await self._admit(self._db) and not attempt.route.effect:
                         await self._apply()
                     raise _PreviewEnded
@@ -195,13 +211,17 @@ class Execution:
     async def _admit(self, db: Database) -> Response | None:
         """Claim the idempotency key, or return the stored response of an earlier write."""
         # An effect's handler runs in a later transaction, for which `is_latest` would be out of date.
-        expected = None if self._attempt.route.effect else self._attempt.expected
+        route = self._attempt.route
+        expected = None if route.effect or route.protected else self._attempt.expected
         version = min(expected.versions, default=0) if expected else None
         verdict = json.loads(await db.value(_ENTER, self._document, fold(self._attempt.resource), version))
-        if verdict.get("error") == "fingerprint_conflict" and await self._attempt.match_record(db):
+        is_other_command = verdict.get("error") == "fingerprint_conflict" and not verdict.get("other_account")
+        if is_other_command and await self._attempt.match_record(db):
             self._document["fingerprint"] = self._attempt.fingerprint
             return await self._admit(db)
         self._verdict = verdict = self._services.revocations.overrule(self._attempt, verdict)
+        if route.protected:
+            self._adopt_comparison(verdict)
         if verdict["verdict"] == "permitted":
             self._write._version_floor = verdict.get("version_floor", 0)
             self._services.warnings.check(self._attempt)
@@ -212,12 +232,35 @@ class Execution:
         await self._add_receipt(db, "replayed", **result_fields(response, verdict["state"]))
         return with_outcome(response, verdict["outcome"])
 
+    def _adopt_comparison(self, verdict: Json) -> None:
+        """Take the database's comparison of the version for the handler's."""
+        if verdict["verdict"] == "permitted":
+            _protection.require_table(self._attempt, verdict)
+        if verdict.get("protected"):
+            # This also explains a weak ETag, and reports a preview that has no version.
+            self._write.check_version(verdict["version"])
+
     async def _apply(self) -> Response:
-        write, response = self._write, await self._handle()
-        if response.status >= 400:
-            raise ErrorResponse(response)
+        assert self._verdict
+        attempt, write, response = self._attempt, self._write, await self._handle()
         if write._confinement.ended:
             raise transaction_ended()
+        if not attempt.route.protected:
+            await self._check_own_version(response)
+
+        await self._finish(response, write.changed_fields[:MAX_CHANGED_FIELDS])
+        is_deletion = attempt.request.method == "DELETE" and attempt.expected and write.version is None
+        if is_deletion and not attempt.route.protected:
+            await record_deletion(self._db, attempt)
+        if self._verdict.get("tracked") and self._db.in_test_case():
+            await self._db.value(_protection.LEAVE)
+
+        self._finished = self._db.has_write = True
+        return with_outcome(response, "created")
+
+    async def _check_own_version(self, response: Response) -> None:
+        """Check the version that the handler keeps in its own column, and add it to the response."""
+        write = self._write
         if self._attempt.route.versioned and not write.version_matched:
             raise ConfigurationError(
                 f"the write to {write.resource} was rolled back because its version was not checked; "
@@ -231,40 +274,57 @@ class Execution:
                     self._attempt.route, write.version, write._version_floor
                 )
             response.headers = version_headers(write.version) | response.headers
-        await self._finish(response, write.changed_fields[:MAX_CHANGED_FIELDS])
-        if self._attempt.request.method == "DELETE" and self._attempt.expected and write.version is None:
-            await record_deletion(self._db, self._attempt)
-        self._finished = True
-        return with_outcome(response, "created")
 
     async def _handle(self) -> Response:
         assert self._verdict
-        if not self._verdict.get("is_latest"):
+        route, db, confinement = self._attempt.route, self._db, self._write._confinement
+        if not route.protected and not self._verdict.get("is_latest"):
             recent = self._services.recent
             self._write._missable_version = await recent.missable_version(self._db, self._attempt)
+        if route.idle_timeout is not None:
+            await db.value(_IDLE_TIMEOUT, str(round(seconds("idle_timeout", route.idle_timeout) * 1000)))
+
+        commits = db.absorbing_commits(confinement) if route.commits else nullcontext()
         try:
-            async with entered(self._db.confined(self._write._confinement)):
+            async with entered(commits), entered(db.confined(confinement)):
                 # Dependencies and middleware have run before the lock, so their reads may be out of date.
-                await self._db.reload()
-                result = await resolved(self._handler(self._write))
+                await db.reload()
+                if route.protected and route.effect:
+                    self._write.claim()
+                response = _as_response(await resolved(self._handler(self._write)))
+                if response.status >= 400:
+                    raise ErrorResponse(response)
         except psycopg.Rollback as error:  # psycopg's `transaction()` would swallow it.
             raise transaction_ended() from error
-        if isinstance(result, Response):
-            return result
-        body, status, headers = split_status(result)
-        response = Response.json(body, status)
-        return Response(status, response.headers | headers, response.body)
+        return response
 
     async def _finish(self, response: Response, fields: list[str]) -> None:
-        assert self._verdict
-        db, document, version = self._db, self._document, self._write.version
-        if self._verdict.get("record_deferred"):
-            await db.value(_COMPLETE, document, *_stored(document, response), version, fields)
-        elif not await finish(db, document, "succeeded", response, None, version, fields):
+        if not await self._store_success(response, fields):
             raise transaction_ended()
         await self._add_receipt(
-            db, "completed", changed_fields=fields, **result_fields(response, "succeeded")
+            self._db, "completed", changed_fields=fields, **result_fields(response, "succeeded")
         )
+
+    async def _store_success(
+        self, response: Response, fields: list[str], reference: str | None = None
+    ) -> bool:
+        """Return false if the record is gone, has ended or belongs to a later claim."""
+        assert self._verdict
+        db, document, version = self._db, self._document, self._write.version
+        is_deferred = bool(self._verdict.get("record_deferred"))
+
+        if self._attempt.route.protected:
+            response.headers.setdefault("cache-control", "no-transform")
+            stored = _stored(document, response)
+            result = await _protection.conclude(db, document, stored, is_deferred, reference)
+            if result["protected"]:
+                _protection.report_version(response, result["version"])
+            return bool(result["finished"])
+
+        if is_deferred:
+            await db.value(_COMPLETE, document, *_stored(document, response), version, fields)
+            return True
+        return await finish(db, document, "succeeded", response, reference, version, fields)
 
     async def _after_failure(self, error: Exception) -> None:
         transient = transient_rejection(error)
@@ -320,6 +380,7 @@ class Execution:
         attempt = self._attempt
         rejection.problem.setdefault("resource", attempt.resource)
         if rejection.code == "stale_version" and attempt.expected and attempt.expected.versions:
+            rejection.problem.setdefault("expected_etag", attempt.expected.etag)
             realm, seen = (attempt.grant["iss"], attempt.grant["tenant"]), max(attempt.expected.versions)
             if fields := json.loads(await db.value(_CHANGED_SINCE, *realm, attempt.resource, seen)):
                 rejection.problem["changed_fields"] = fields
@@ -329,6 +390,14 @@ class Execution:
             await receipts.add(
                 db, self._attempt.grant["iss"], claims_of_attempt(self._attempt, stage) | fields
             )
+
+
+def _as_response(result: Any) -> Response:
+    if isinstance(result, Response):
+        return result
+    body, status, headers = split_status(result)
+    response = Response.json(body, status)
+    return Response(status, response.headers | headers, response.body)
 
 
 def _uncertain() -> Rejection:

@@ -6,8 +6,8 @@ import json
 import secrets
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from datetime import timedelta
 from typing import Any
 
@@ -27,8 +27,10 @@ from ._drivers import adapt, explain_misuse, transient_rejection
 from ._effects import EffectExecution
 from ._execution import OBSERVE, Execution, Services
 from ._keys import APPROVAL, GRANT, Keys, log
+from ._link import LinkPool
 from ._lookup import GUARD_HEADER, Lookup
 from ._messages import Request, Response, problem_response
+from ._overrides import overridden
 from ._receipts import Receipts
 from ._recent import RecentWrites
 from ._recovery import Reseeded
@@ -36,6 +38,7 @@ from ._rejection import Json, Rejection
 from ._revocations import Revocations
 from ._route import Route
 from ._setup import DatabaseCheck
+from ._starter import Starter
 from ._write import Write
 
 _CLUSTER_TIMEOUT_S = 5
@@ -59,6 +62,9 @@ class Guard:
         leeway: How long after its expiry a grant is accepted.
         retention: How long responses are replayed.
         key_refresh: The interval between fetches of the keys, which drop removed ones.
+        agent: Shares the `protected` routes with people. It takes the framework's authenticated request, and
+            returns the name of the calling agent's account, or `None` for a person. In FastAPI, it can be a
+            dependency. The service then starts without the cluster, and agents get 503 until it is reached.
     """
 
     def __init__(
@@ -75,8 +81,14 @@ class Guard:
         leeway: Duration = 5,
         retention: Duration = timedelta(days=1),
         key_refresh: Duration = 300,
+        agent: Callable[..., Any] | None = None,
     ) -> None:
         require_source(database)
+        if agent is not None and not callable(agent):
+            raise ConfigurationError("`agent` is not callable; pass a function that takes the request")
+        self._agent = agent
+        self._starter = Starter(self._start)
+        self._readers = LinkPool(database)
         self._id = secrets.token_hex(16)
         self._database = database
         self._client = client
@@ -100,12 +112,22 @@ class Guard:
 
     def start(self) -> None:
         """Migrate, fetch the keys and fences, and start the threads. Otherwise the first write does this."""
+        if not self._agent:
+            return self._start()
+        # A wrong schema stops the service, but an unreachable cluster must not.
+        self._prepare_schema()
+        self._starter.begin()
+
+    def _prepare_schema(self) -> None:
+        (_migrations.migrate if self._migrate else _migrations.require_migrated)(self._database)
+
+    def _start(self) -> None:
         with self._lock:
             if self._background:
                 return
             if self._owns_client and not self._client:
                 self._client = Client(role="target", timeout=_CLUSTER_TIMEOUT_S)
-            (_migrations.migrate if self._migrate else _migrations.require_migrated)(self._database)
+            self._prepare_schema()
             self._database_check.identify()
             self._keys.refresh()
             realm = (str(self._keys.cluster), self._keys.tenant)
@@ -123,6 +145,8 @@ class Guard:
 
     def close(self) -> None:
         """Stop the threads. Undelivered receipts stay in the database for the next start."""
+        self._starter.stop()
+        self._readers.close()
         with self._lock:
             if self._background:
                 self._background.stop()
@@ -131,6 +155,21 @@ class Guard:
             if self._owns_client and self._client:
                 self._client.close()
                 self._client = None
+
+    @contextmanager
+    def _trusting_only(self, jwks: Json) -> Iterator[None]:
+        """Replace the cluster with the key of a test."""
+        keys = Keys(lambda: jwks, self._keys.tenant, None)
+        self.close()
+        with (
+            overridden(self, _keys=keys, _client=None, _owns_client=False, _incarnations=set()),
+            overridden(self._services, receipts=None),
+        ):
+            try:
+                self._start()
+                yield
+            finally:
+                self.close()
 
     def __enter__(self) -> "Guard":
         self.start()
@@ -276,14 +315,10 @@ class Guard:
             db.require_commit()
         try:
             attempt = await self._verify(db, route, request)
-            if (route.resource, route.action) not in self._checked_routes:
-                await self._database_check.run(db)
-                self._checked_routes.add((route.resource, route.action))
-            db.is_pooled = self._database_check.found_pooler
-            if not attempt.preview:
-                await self._observe_ahead(db, attempt.grant, commit)
-            kind = EffectExecution if route.effect else Execution
-            response = await kind(self._services, db, attempt, handler, commit).run()
+            with db.holding_hooks() if route.protected or route.commits else nullcontext():
+                await self._prepare(db, attempt, commit)
+                kind = EffectExecution if route.effect else Execution
+                response = await kind(self._services, db, attempt, handler, commit).run()
         except Rejection as rejection:
             if rejection.code in ("stale_version", "stale_fence"):
                 rejection.problem["resolver"] = route.conflicts
@@ -298,6 +333,15 @@ class Guard:
         response.headers["ringfence-retry"] = f"same-key; for_ms={self._retention_ms}"
         return response
 
+    async def _prepare(self, db: Database, attempt: Attempt, commit: bool) -> None:
+        route = attempt.route
+        if (route.resource, route.action) not in self._checked_routes:
+            await self._database_check.run(db)
+            self._checked_routes.add((route.resource, route.action))
+        db.is_pooled = self._database_check.found_pooler
+        if not attempt.preview:
+            await self._observe_ahead(db, attempt.grant, commit)
+
     async def _observe_ahead(self, db: Database, grant: Json, commit: bool) -> None:
         """Commit a grant's high-water marks before its write if necessary."""
         # A new incarnation locks every scope until it commits. A pooler may have no second connection.
@@ -308,19 +352,24 @@ class Guard:
             self._incarnations.add(grant["inc"])
 
     async def _verify(self, db: Database, route: Route, request: Request) -> Attempt:
-        if not self._background:
+        # A retry would not help an agent without a grant, so it gets 428 also while the cluster is down.
+        if not self._background and (not self._agent or "ringfence-grant" in request.headers):
             await db.blocking(self._start_for_request)
         tokens = ((GRANT, "ringfence-grant"), (APPROVAL, "ringfence-approval"))
         if any(self._keys.lacks_key(kind, request.headers.get(header)) for kind, header in tokens):
             await db.blocking(self._keys.refetch)
-        return Attempt(self._keys, route, request)
+        return Attempt(self._keys, route, request, needs_account=bool(self._agent))
 
     def _start_for_request(self) -> None:
+        if self._agent and not self._background:
+            self._starter.begin()
+            if not self._background:
+                raise _not_started()
         try:
-            self.start()
+            self._start()
         except Unavailable as error:
             log.warning("failed to start the guard: %s", error)
-            raise Rejection("busy", "the service cannot reach its cluster yet; retry later") from error
+            raise _not_started() from error
 
     def _look_up(self, lookup: Lookup, grant: str | None) -> Response:
         """Answer a lookup for one of this guard's routes, or raise `Rejection`. Blocks."""
@@ -340,16 +389,17 @@ class Guard:
 
     async def _check(self, db: Database) -> None:
         db.require_commit()
-        await self._database_check.run(db)
+        with db.holding_hooks():
+            await self._database_check.run(db)
 
     def _claims(self, grant: str) -> Json:
-        self.start()
+        self._start()
         if self._keys.lacks_key(GRANT, grant):
             self._keys.refetch()
         return self._keys.verify(GRANT, grant)
 
     def _realm(self) -> _recovery.Realm:
-        self.start()
+        self._start()
         assert self._keys.cluster
         return self._keys.cluster, self._keys.tenant
 
@@ -363,8 +413,14 @@ class Guard:
         """Forget the parent's threads and locks. This is called automatically in a forked child."""
         self._background = None
         self._lock = threading.Lock()
+        self._starter = Starter(self._start)
+        self._readers = LinkPool(self._database)
         self._services.revocations = Revocations()
         self._keys.after_fork()
+
+
+def _not_started() -> Rejection:
+    return Rejection("busy", "the service cannot reach its cluster yet; retry later")
 
 
 def _lease_claims(grant: Json) -> str:

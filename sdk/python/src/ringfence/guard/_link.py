@@ -1,4 +1,4 @@
-"""The database connection of a background thread, on which every call has a deadline."""
+"""The guard's own lasting database connections, on which every call has a deadline."""
 
 import queue
 import socket
@@ -13,6 +13,7 @@ from ._connection import DEADLINE_S, Connection, Source, connect
 
 # Otherwise the server would keep waiting for a lock after the client has given up.
 _LOCK_TIMEOUT = "SELECT set_config('lock_timeout', '3s', true);"
+_POOL_SIZE = 4
 
 
 class Link:
@@ -60,6 +61,34 @@ class Link:
         except Exception as error:
             with suppress(queue.Full):
                 self._opened.put_nowait(error)
+
+
+class LinkPool:
+    """A few connections that the threads of requests share, for queries that are safe to retry."""
+
+    def __init__(self, source: Source) -> None:
+        self._idle: queue.LifoQueue[Link] = queue.LifoQueue()
+        for _ in range(_POOL_SIZE):
+            self._idle.put(Link(source))
+
+    def rows(self, query: str, *parameters: object) -> list[Any]:
+        try:
+            link = self._idle.get(timeout=DEADLINE_S)
+        except queue.Empty:
+            raise _silent(DEADLINE_S) from None
+        try:
+            if link._connection:
+                with suppress(psycopg.OperationalError):  # The server may have closed an idle connection.
+                    return link.rows(query, *parameters)
+            return link.rows(query, *parameters)
+        finally:
+            self._idle.put(link)
+
+    def close(self) -> None:
+        """Close the connections that are not in use. A later query connects again."""
+        with self._idle.mutex:
+            for link in self._idle.queue:
+                link.close()
 
 
 def _silent(deadline_s: float) -> psycopg.OperationalError:

@@ -67,6 +67,8 @@ class Request:
     """The value of `time.monotonic()` before the application read anything for this request."""
     declared: Declared = field(default_factory=Declared, repr=False)
     """The other inputs that the framework passes to the handler. The adapters set this."""
+    account: str | None = None
+    """The application's account that is calling. The adapters set this from the guard's `agent`."""
 
     def __post_init__(self) -> None:
         headers = form_of((name.lower(), value.strip()) for name, value in self.headers.items())

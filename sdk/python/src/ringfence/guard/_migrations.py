@@ -1,9 +1,12 @@
 """Installs and upgrades the `ringfence` schema, with the same lock and steps as the Rust guard."""
 
+from contextlib import nullcontext
 from importlib.resources import files
+from typing import Any
 
 from ..errors import ConfigurationError
-from ._connection import Connection, Source, connect
+from ._connection import Source, connect
+from ._owner_connection import Run, transaction_on
 
 # A step raises the version only if older guards cannot use its result.
 _MAX_SCHEMA_VERSION = 5
@@ -15,30 +18,37 @@ _ENSURE_SCHEMA = (
 )
 
 
-def migrate(database: Source) -> None:
-    """Apply pending migrations in one transaction. Several processes may call this at once."""
-    with connect(database) as connection, connection.transaction():
-        connection.execute("SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'))")
-        for script in _pending(connection):
-            connection.execute(script.replace(_CREATE_SCHEMA, _ENSURE_SCHEMA))
+def migrate(database: Source | Any) -> None:
+    """Apply pending migrations in one transaction. Several processes may call this at once.
+
+    `database` can also be the open connection of your own migration, whose transaction this then joins:
+    `schema_editor.connection` in Django, `op.get_bind()` in Alembic, or a psycopg connection.
+    """
+    is_source = isinstance(database, str) or callable(database)
+    with connect(database) if is_source else nullcontext(database) as db, transaction_on(db) as run:
+        run("SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'))")
+        for script in _pending(run):
+            text = script.replace(_CREATE_SCHEMA, _ENSURE_SCHEMA).decode()
+            # asyncpg takes only one statement at a time.
+            run(f"DO $migration$ BEGIN EXECUTE $script${text}$script$; END $migration$")
 
 
 def require_migrated(database: Source) -> None:
-    with connect(database) as connection:
-        if _pending(connection):
+    with connect(database) as connection, transaction_on(connection) as run:
+        if _pending(run):
             raise ConfigurationError(
                 "the `ringfence` schema is missing or out of date; call `ringfence.guard.migrate(database)`"
             )
 
 
-def _pending(connection: Connection) -> list[bytes]:
-    version = _highest(connection, "ringfence.schema_version", "version")
+def _pending(run: Run) -> list[bytes]:
+    version = _highest(run, "ringfence.schema_version", "version")
     if version > _MAX_SCHEMA_VERSION:
         raise ConfigurationError(
             f"the `ringfence` schema has version {version}, but the newest supported version is "
             f"{_MAX_SCHEMA_VERSION}; upgrade the ringfence package"
         )
-    applied = max(version, _highest(connection, "ringfence.migrations", "step"))
+    applied = max(version, _highest(run, "ringfence.migrations", "step"))
     scripts = sorted((files("ringfence.guard") / "sql").iterdir(), key=lambda file: file.name)
     return [
         file.read_bytes()
@@ -47,8 +57,7 @@ def _pending(connection: Connection) -> list[bytes]:
     ]
 
 
-def _highest(connection: Connection, table: str, column: str) -> int:
-    if connection.execute("SELECT to_regclass(%s)", [table]).fetchone() == (None,):
+def _highest(run: Run, table: str, column: str) -> int:
+    if run(f"SELECT to_regclass('{table}') IS NULL"):
         return 0
-    [(number,)] = connection.execute(f"SELECT coalesce(max({column}), 0) FROM {table}")
-    return int(number)
+    return int(run(f"SELECT coalesce(max({column}), 0) FROM {table}"))

@@ -1,8 +1,8 @@
 """Writes through a psycopg connection."""
 
 import functools
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
 from psycopg import sql
@@ -12,6 +12,8 @@ from psycopg.rows import tuple_row
 from ..errors import ConfigurationError
 from ._confinement import Confinement
 from ._database import Database, entered, resolved
+from ._overrides import overridden
+from ._psycopg_commits import Savepoints
 
 # The attribute of a connection on which a handler is running.
 _CONFINEMENT = "x_ringfence_confinement"
@@ -49,6 +51,13 @@ class Psycopg(Database):
         finally:
             self.native.cursor_factory = plain
             setattr(self.native, _CONFINEMENT, outer)
+
+    @asynccontextmanager
+    async def absorbing_commits(self, confinement: Confinement) -> AsyncIterator[None]:
+        savepoints = Savepoints(self.native, confinement)
+        await savepoints.set()
+        with overridden(self.native, **savepoints.methods(self.is_async)):
+            yield
 
     def require_commit(self) -> None:
         if getattr(self.native, "_num_transactions", 0):

@@ -9,6 +9,7 @@ import functools
 import json
 import time
 
+from .._time import seconds
 from ._attempt import Attempt
 from ._database import Database
 from ._rejection import Rejection
@@ -84,4 +85,5 @@ class RecentWrites:
 
 
 def _window_ms(attempt: Attempt) -> int:
-    return round((time.monotonic() - attempt.request.received_at + _MAX_COMMIT_DELAY_S) * 1000)
+    delay_s = _MAX_COMMIT_DELAY_S + seconds("idle_timeout", attempt.route.idle_timeout or 0)
+    return round((time.monotonic() - attempt.request.received_at + delay_s) * 1000)

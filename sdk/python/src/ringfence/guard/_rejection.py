@@ -97,6 +97,13 @@ def from_verdict(verdict: Json) -> Rejection:
     if other := verdict.get("other_cluster"):
         advice = "the service's owner must adopt or discard its records"
         return Rejection(code, f"the key was used under another cluster, {other}; {advice}")
+    if verdict.get("other_account"):
+        return Rejection(code, "another account has used this key; use a new key")
     members = {name: verdict.get(name) for name in ("fence", "lease", "state")}
+    if verdict.get("detail"):  # A protected table can refuse another resource than the route's.
+        members["resource"] = verdict.get("resource")
+    if code == "stale_version" and verdict.get("version"):
+        members["current_etag"] = f'"{verdict["version"]}"'
+    detail = verdict.get("detail") or _VERDICT_DETAILS[code].format_map(verdict)
     current_fence = verdict.get("newer", {}).get("fence")
-    return Rejection(code, _VERDICT_DETAILS[code].format_map(verdict), current_fence=current_fence, **members)
+    return Rejection(code, detail, current_fence=current_fence, **members)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import Any, Literal, TypedDict
 
+from .._time import Duration, seconds
 from ..errors import ConfigurationError
 from ._claim import ExternalEffect
 from ._messages import Request
@@ -35,6 +36,9 @@ class RouteOptions(TypedDict, total=False):
     ignore: Sequence[str]
     business_key: Callable[[Any], str | None]
     effect: ExternalEffect
+    protected: bool
+    commits: bool
+    idle_timeout: Duration
 
 
 @dataclass(frozen=True)
@@ -73,6 +77,19 @@ class Route:
     """Returns the command's external ID, which deduplicates across idempotency keys."""
     effect: ExternalEffect | None = None
     """Declares an effect outside the database, which the handler begins with `Write.claim`."""
+    protected: bool = False
+    """Whether the guard compares the version of a protected table. A decorated handler then gets no `Write`.
+
+    If the guard has `agent`, people can call the route too. With `effect`, the guard claims for the handler.
+    """
+    commits: bool = False
+    """Whether the handler may commit, which only sets the savepoint to which its rollback returns.
+
+    Nothing is durable until the guard commits. A handler that commits a marker and then calls a provider
+    must therefore also have `effect`, or a retry could repeat the call.
+    """
+    idle_timeout: Duration | None = None
+    """How long the handler may run between two statements. Default: the connection's limit, or 10 s."""
 
     def __post_init__(self) -> None:
         if not re.fullmatch(r"[A-Za-z0-9._:-]{1,64}", self.action):
@@ -84,6 +101,8 @@ class Route:
                 raise ConfigurationError(f"{name} is a string; pass a list of names")
         if not isinstance(self.effect, ExternalEffect | None):
             raise ConfigurationError(f"invalid effect={self.effect!r}; pass `ExternalEffect(deadline)`")
+        if self.idle_timeout is not None and not 0.001 <= seconds("idle_timeout", self.idle_timeout) <= 86400:
+            raise ConfigurationError(f"invalid idle_timeout={self.idle_timeout!r}; use 1 ms to one day")
         placeholders(self)
 
 

@@ -1,7 +1,7 @@
 """Writes through a SQLAlchemy or SQLModel session or connection, on psycopg or asyncpg."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from typing import Any, TypeVar
 
 from sqlalchemy import Connection, event, inspect, text
@@ -11,8 +11,10 @@ from sqlalchemy.orm import Session
 from ..errors import ConfigurationError
 from ._confinement import Confinement
 from ._database import Database
+from ._overrides import overridden
 from ._psycopg import is_idle, text_of
 from ._rejection import Rejection
+from ._sqlalchemy_commits import Savepoints, holding_hooks
 
 T = TypeVar("T")
 
@@ -46,6 +48,22 @@ class SqlAlchemy(Database):
             event.remove(connection, "before_cursor_execute", check)
             if confinement.closed_cursors and event.contains(connection, "commit", _reject_commit):
                 event.remove(connection, "commit", _reject_commit)
+
+    @asynccontextmanager
+    async def absorbing_commits(self, confinement: Confinement) -> AsyncIterator[None]:
+        db, savepoints = await self._sync(lambda db: (db, Savepoints(db)))
+        try:
+            with overridden(db, **savepoints.methods()):
+                yield
+            await self._sync(lambda _: savepoints.end(keep=True))
+        except Exception:
+            with suppress(Exception):  # The guard's own rollback follows.
+                await self._sync(lambda _: savepoints.end(keep=False))
+            raise
+
+    def holding_hooks(self) -> AbstractContextManager[None]:
+        db = getattr(self.native, "sync_session", self.native)
+        return holding_hooks(db, lambda: self.has_write) if isinstance(db, Session) else nullcontext()
 
     async def reload(self) -> None:
         await self._sync(_reload)

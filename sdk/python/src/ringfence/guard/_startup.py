@@ -1,6 +1,6 @@
 """The decorated handlers, through which every adapter checks its set-up and routes a lookup."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -12,6 +12,8 @@ from ._lookup import LOOKUP_HEADER, Lookup
 from ._messages import Response, problem_response
 from ._rejection import Rejection
 from ._route import DECLARATION, Route
+from ._sharing import account_from, has_guard_header
+from ._write import Write
 
 _ENDPOINT = "x_ringfence_endpoint"
 
@@ -27,6 +29,18 @@ class Endpoint:
 
     def attach(self, view: Callable[..., Any]) -> None:
         vars(view).update({DECLARATION: self.guard.describe(self.route), _ENDPOINT: self})
+
+    def account_of(self, request: object) -> str | None:
+        return account_from(self.guard._agent(request)) if self.guard._agent else None
+
+    def is_person(self, account: str | None, header_names: Iterable[str]) -> bool:
+        """Whether the handler runs without the guard."""
+        is_shared = self.route.protected and self.guard._agent is not None
+        return is_shared and account is None and not has_guard_header(header_names)
+
+    def arguments(self, write: Write) -> tuple[Write, ...]:
+        """Return what the guard adds to the handler's arguments."""
+        return () if self.route.protected else (write,)
 
 
 def endpoint_of(view: object) -> Endpoint | None:

@@ -66,7 +66,7 @@ class Write:
         """
         if current is not None and (not isinstance(current, int) or isinstance(current, bool) or current < 1):
             raise ConfigurationError(f"the version of {self.resource} is {current!r}; use integers from 1")
-        self.previous_version, self._was_read_early = current, not self._confinement.has_queried
+        self.previous_version, self._was_read_early = current, not self._confinement.queries
         missed = self._missable_version
         if current and missed is not None and (missed == DELETED or current < missed):
             self._reject_early_read(missed or None)

@@ -2,7 +2,6 @@
 
 import asyncio
 import functools
-import inspect
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -21,20 +20,25 @@ from ..errors import ConfigurationError
 from . import _messages
 from ._connection import Connection, open_with_timeout
 from ._django_database import Django, connection_of
+from ._django_etags import arrival_headers, read_version
 from ._django_messages import from_native, read_request, request_among, to_native
 from ._django_tests import support_tests
+from ._django_views import view_of
+from ._etags import TaggedRead
 from ._guard import Guard
 from ._keys import log
 from ._lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
 from ._messages import Response
 from ._rejection import Rejection
 from ._route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
+from ._sharing import READ_METHODS
 from ._startup import Endpoint, answer_lookup, checking, endpoint_of
 from ._write import Write
 
-__all__ = ["LookupMiddleware", "connect", "discovery", "guarded", "problem_response", "start"]
+__all__ = ["LookupMiddleware", "connect", "discovery", "etag", "guarded", "problem_response", "start"]
 
 _METHODS = "x_ringfence_methods"
+_CONDITIONAL_GET = "django.middleware.http.ConditionalGetMiddleware"
 
 
 def connect(using: str = DEFAULT_DB_ALIAS) -> Connection:
@@ -59,7 +63,7 @@ def guarded(
 
     The view is a function, or a method of a `View`, an `APIView` or a `ViewSet`. Put this below `api_view`
     and `action`. It runs in `transaction.atomic(using)`, and returns a response or JSON. Other `methods` get
-    a 405. `options` are those of `Route`.
+    a 405. `options` are those of `Route`. A `protected` view gets no `write`, and can also serve reads.
     """
     route = Route(resource, action, **options)
     if isinstance(methods, str):
@@ -68,24 +72,39 @@ def guarded(
     support_tests(guard, using)
 
     def decorate(handler: Callable[..., Any]) -> Callable[..., Any]:
-        def view(*args: Any, **params: Any) -> HttpResponse:
+        endpoint = Endpoint(guard, route, handler, using)
+
+        def execute(args: tuple[Any, ...], params: dict[str, Any]) -> HttpResponse | None:
+            """Respond, or return `None` if the handler is to run without the guard."""
             native = request_among(args)
+            if route.protected and native.method in READ_METHODS and native.method not in allowed:
+                return None
+            account = endpoint.account_of(native)
+            if endpoint.is_person(account, native.headers):
+                return None
             if native.method not in allowed:
                 return HttpResponseNotAllowed(allowed)
 
             def call(write: Write) -> Response:
                 # Django's async queries run in the thread that calls `async_to_sync`, so in its transaction.
                 run = async_to_sync(handler) if iscoroutinefunction(handler) else handler
-                return from_native(native, run(*args, write, **params))
+                return from_native(native, run(*args, *endpoint.arguments(write), **params))
 
             db, request = Django(using), read_request(native, params, route.form)
+            request.account = account
             return to_native(guard.execute(db, route, request, call, commit=not db.in_transaction()))
 
-        async def async_view(*args: Any, **params: Any) -> HttpResponse:
+        def view(*args: Any, **params: Any) -> Any:
+            return execute(args, params) or handler(*args, **params)
+
+        async def async_view(*args: Any, **params: Any) -> Any:
+            return await execute_async(args, params) or await handler(*args, **params)
+
+        async def execute_async(args: tuple[Any, ...], params: dict[str, Any]) -> HttpResponse | None:
             if not route.effect:
-                return await sync_to_async(view)(*args, **params)
+                return await sync_to_async(execute)(args, params)
             # Django cancels a view whose client disconnects, which would leave the effect's outcome unknown.
-            task = asyncio.ensure_future(sync_to_async(view)(*args, **params))
+            task = asyncio.ensure_future(sync_to_async(execute)(args, params))
             try:
                 return await asyncio.shield(task)
             finally:
@@ -94,10 +113,50 @@ def guarded(
         wrapper: Any = async_view if iscoroutinefunction(handler) else view
         functools.update_wrapper(wrapper, handler)
         vars(wrapper)[_METHODS] = allowed
-        Endpoint(guard, route, handler, using).attach(wrapper)
+        endpoint.attach(wrapper)
         return wrapper  # type: ignore[no-any-return]
 
     return decorate
+
+
+def etag(
+    guard: Guard, resource: str, *, using: str = DEFAULT_DB_ALIAS
+) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """Add the version of a protected resource to a view's successful reads.
+
+    `resource` is a format string over the URL parameters. The application must call `start`.
+    """
+    read = TaggedRead(resource, functools.partial(read_version, using))
+
+    def headers_for(request: Any, params: dict[str, Any]) -> dict[str, str]:
+        if request.method not in ("GET", "HEAD"):
+            return {}
+        # This middleware would send a browser 304 for a page on which only other rows have changed.
+        if _CONDITIONAL_GET in settings.MIDDLEWARE and guard._agent and guard._agent(request) is None:
+            return {}
+        return arrival_headers(request, read, params)
+
+    def decorate(handler: Callable[..., Any]) -> Callable[..., Any]:
+        def view(*args: Any, **params: Any) -> Any:
+            headers = headers_for(request_among(args), params)
+            return _tagged(handler(*args, **params), headers)
+
+        async def async_view(*args: Any, **params: Any) -> Any:
+            headers = await sync_to_async(headers_for)(request_among(args), params)
+            return _tagged(await handler(*args, **params), headers)
+
+        wrapper: Callable[..., Any] = async_view if iscoroutinefunction(handler) else view
+        read.attach(functools.update_wrapper(wrapper, handler))
+        return wrapper
+
+    return decorate
+
+
+def _tagged(response: HttpResponse, headers: dict[str, str]) -> HttpResponse:
+    if response.status_code < 300:
+        for name, value in headers.items():
+            response.setdefault(name, value)
+    return response
 
 
 class LookupMiddleware(MiddlewareMixin):
@@ -184,7 +243,7 @@ def _endpoints(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, str, E
 
 
 def _endpoint(callback: Any, method: str) -> Endpoint | None:
-    view = _view(callback, method.lower())
+    view = view_of(callback, method.lower())
     return endpoint_of(view) if method in getattr(view, _METHODS, ()) else None
 
 
@@ -196,22 +255,7 @@ def _writes(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, str, Any,
             yield from _writes(entry, template)
             continue
         for method in WRITE_METHODS:
-            yield method, template, _view(entry.callback, method.lower()), entry.callback
-
-
-def _view(callback: Any, method: str) -> Any:
-    if actions := getattr(callback, "actions", None):  # A ViewSet maps methods to its own names.
-        name = actions.get(method, "")
-        view = getattr(callback.cls, name, None)
-        # The mixin's `partial_update` calls `update`.
-        is_inherited = name == "partial_update" and getattr(view, "__module__", "") == "rest_framework.mixins"
-        return callback.cls.update if is_inherited else view
-    view = getattr(getattr(callback, "view_class", None), method, callback)
-    if (
-        getattr(view, "__module__", "") == "rest_framework.decorators"
-    ):  # `api_view` keeps its function in a closure.
-        return inspect.getclosurevars(view).nonlocals.get("func")
-    return view
+            yield method, template, view_of(entry.callback, method.lower()), entry.callback
 
 
 def _template(pattern: Any) -> str:

@@ -20,19 +20,23 @@ from ..errors import ConfigurationError
 from . import _asgi, _fastapi_database, _fastapi_inputs
 from ._asgi_lookups import Flatten
 from ._database import resolved, run_blocking
+from ._etags import etag
 from ._guard import Guard
 from ._messages import RECEIVED_AT, Response, problem_response
 from ._rejection import Json, Rejection
 from ._route import Route, RouteOptions
-from ._startup import Endpoint, endpoint_of
+from ._sharing import account_from
+from ._startup import Endpoint
 from ._write import Write
 
-__all__ = ["guarded", "install"]
+__all__ = ["etag", "guarded", "install"]
 
 # Older versions of FastAPI copy the routes of an included router into `app.routes`.
 _flatten: Flatten = getattr(fastapi.routing, "iter_route_contexts", list)
 _DUMPS_JSON = "dump_json" in inspect.signature(serialize_response).parameters
 _VALIDATION_CODES = {"json_invalid": "malformed_json", "extra_forbidden": "unknown_field"}
+_ACCOUNT = "ringfence_account"
+_EXCHANGE = "ringfence_exchange"
 _MODEL_OPTIONS = ("include", "exclude", "by_alias", "exclude_unset", "exclude_defaults", "exclude_none")
 
 
@@ -41,30 +45,38 @@ def guarded(
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Guard a path operation. Put this below FastAPI's decorator.
 
-    The function needs a parameter of type `Write`, and a dependency that supplies its connection or session.
-    The guard commits that before it responds. `options` are those of `Route`.
+    The function needs a dependency that supplies its connection or session, which the guard commits before it
+    responds. It also needs a parameter of type `Write`, unless it is `protected`. `options` are those of
+    `Route`.
     """
     plain_route = Route(resource, action, **options)
     form_route = dataclasses.replace(plain_route, form=True)
 
     def decorate(handler: Callable[..., Any]) -> Callable[..., Any]:
-        write_name, signature = _public_signature(handler)
+        declared = Endpoint(guard, plain_route, handler)
+        write_name, signature = _public_signature(declared)
         is_async = inspect.iscoroutinefunction(handler)
         inputs: _fastapi_inputs.Inputs | None = None
 
         @functools.wraps(handler)
-        async def endpoint(**arguments: Any) -> fastapi.Response:
+        async def endpoint(**arguments: Any) -> Any:
             nonlocal inputs
             exchange: _Exchange = arguments.pop(write_name)
+            account = arguments.pop(_ACCOUNT, None)
+            if _asgi.is_unguarded(declared, exchange.request, account):
+                return await exchange.call_unguarded(handler, arguments)
+
             db, dependant = _fastapi_database.find_database(arguments), exchange.route.dependant
             # A function can serve several routes, each with its own dependencies.
             if not (own := inputs) or own.tree[0] is not dependant:
                 own = inputs = _fastapi_inputs.Inputs(dependant)
             route = form_route if own.takes_form else plain_route
             request = await _fastapi_inputs.read_request(exchange.request, own, arguments, route.form)
+            request.account = account
 
             async def call(write: Write) -> Response:
-                return await exchange.serialize(await resolved(handler(**arguments, **{write_name: write})))
+                added = {} if route.protected else {write_name: write}
+                return await exchange.serialize(await resolved(handler(**arguments, **added)))
 
             def execute() -> Response:
                 return guard.execute(db, route, request, lambda write: run_blocking(call(write)))
@@ -83,7 +95,7 @@ def guarded(
             return native
 
         vars(endpoint)["__signature__"] = signature
-        Endpoint(guard, plain_route, handler).attach(endpoint)
+        declared.attach(endpoint)
         return endpoint
 
     return decorate
@@ -118,7 +130,7 @@ async def _check(endpoint: Endpoint, route: Any, scope: Any) -> None:
 
 
 async def _invalid(request: fastapi.Request, error: Any) -> fastapi.Response:
-    if not endpoint_of(request.scope.get("endpoint")) or not error.errors():
+    if not _asgi.expects_guard_errors(request.scope) or not error.errors():
         return await request_validation_exception_handler(request, error)
     first = error.errors()[0]
     code = _VALIDATION_CODES.get(first["type"], "invalid_field")
@@ -140,10 +152,24 @@ class _Exchange:
         included = request.scope.get("fastapi", {}).get("effective_route_context")
         self.route: Any = included if included and included.original_route is route else route
 
+    async def call_unguarded(self, handler: Callable[..., Any], arguments: Json) -> Any:
+        if inspect.iscoroutinefunction(handler):
+            return await handler(**arguments)
+
+        def call() -> Any:
+            # Serializing can load an ORM's attributes, which must not block the event loop.
+            result = handler(**arguments)
+            return result if isinstance(result, fastapi.Response) else run_blocking(self._render(result))
+
+        return await run_in_threadpool(call)
+
     async def serialize(self, result: Any) -> Response:
         """Serialize as FastAPI would, but before the commit, to store the response with the write."""
         if isinstance(result, fastapi.Response | Response):
             return _asgi.from_native(result)
+        return _asgi.from_native(await self._render(result))
+
+    async def _render(self, result: Any) -> Any:
         route = self.route
         options = {name: getattr(route, f"response_model_{name}") for name in _MODEL_OPTIONS}
         if _DUMPS_JSON and route.response_field and isinstance(route.response_class, DefaultPlaceholder):
@@ -158,7 +184,7 @@ class _Exchange:
         if not is_body_allowed_for_status_code(response.status_code):
             response.body = b""
         response.headers.raw.extend(self.injected.headers.raw)
-        return _asgi.from_native(response)
+        return response
 
 
 async def _exchange(request: fastapi.Request, response: fastapi.Response) -> _Exchange:
@@ -166,8 +192,25 @@ async def _exchange(request: fastapi.Request, response: fastapi.Response) -> _Ex
     return _Exchange(request, response)
 
 
-def _public_signature(handler: Callable[..., Any]) -> tuple[str, inspect.Signature]:
+def _account_dependency(endpoint: Endpoint, agent: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap `agent` in a function of this package, whose inputs are left out of the command."""
+
+    async def from_request(request: fastapi.Request) -> str | None:
+        return await _asgi.account_of(endpoint, request)
+
+    async def from_dependency(result: Annotated[object, fastapi.Depends(agent)]) -> str | None:
+        return account_from(result)
+
+    # FastAPI would fill in the parameter of `lambda request: …` from the query string.
+    parameters = inspect.signature(agent).parameters.values()
+    untyped = (inspect.Parameter.empty, Any, "Any")
+    is_plain = any(each.annotation in untyped and each.default is each.empty for each in parameters)
+    return from_request if is_plain else from_dependency
+
+
+def _public_signature(endpoint: Endpoint) -> tuple[str, inspect.Signature]:
     """Return the name of the `Write` parameter, and a signature in which FastAPI fills it first."""
+    handler = endpoint.handler
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
         raise ConfigurationError(
             f"{handler.__name__} streams a response that cannot be stored; return a complete body"
@@ -175,7 +218,22 @@ def _public_signature(handler: Callable[..., Any]) -> tuple[str, inspect.Signatu
     signature = inspect.signature(handler, eval_str=True)
     parameters = {name: each.replace(kind=each.KEYWORD_ONLY) for name, each in signature.parameters.items()}
     name = next((name for name, each in parameters.items() if each.annotation is Write), None)
-    if name is None:
+    if endpoint.route.protected:
+        if name is not None:
+            raise ConfigurationError(
+                f"{handler.__name__} is `protected`, and gets no `Write`; remove `{name}`"
+            )
+        name = _EXCHANGE
+    elif name is None:
         raise ConfigurationError(f"{handler.__name__} has no `Write` parameter; add `write: Write`")
-    write = parameters.pop(name).replace(annotation=Annotated[_Exchange, fastapi.Depends(_exchange)])
-    return name, signature.replace(parameters=[write, *parameters.values()])
+
+    parameters.pop(name, None)
+    if agent := endpoint.guard._agent:
+        # This comes last, after the dependencies that authenticate the request.
+        parameters[_ACCOUNT] = _parameter(_ACCOUNT, _account_dependency(endpoint, agent))
+    return name, signature.replace(parameters=[_parameter(name, _exchange), *parameters.values()])
+
+
+def _parameter(name: str, dependency: Callable[..., Any]) -> inspect.Parameter:
+    annotation = Annotated[Any, fastapi.Depends(dependency)]
+    return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, annotation=annotation)

@@ -14,6 +14,8 @@ from werkzeug.routing import Rule
 
 from ..errors import ConfigurationError
 from ._drivers import is_scoped_session, outage_response
+from ._etags import etag, read_of
+from ._flask_restful import represent
 from ._guard import Guard
 from ._lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
 from ._messages import (
@@ -28,10 +30,11 @@ from ._messages import (
 )
 from ._rejection import Json, Rejection
 from ._route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
+from ._sharing import handlers_own, is_read
 from ._startup import Endpoint, answer_lookup, checking, endpoint_of
 from ._write import Write
 
-__all__ = ["guarded", "install"]
+__all__ = ["etag", "guarded", "install"]
 
 _UNWRAPPED = "x_ringfence_unwrapped"
 _MATCHED = "ringfence.view_args"
@@ -45,23 +48,37 @@ def guarded(
     The view is a function or a method of a `MethodView`. `database` is a scoped session such as
     Flask-SQLAlchemy's `db.session`, or it returns a context manager for `write.db`, as `pool.connection` and
     a `sessionmaker` do. `options` are those of `Route`.
+
+    A `protected` view gets no `write`. Its `database` is a scoped session, or returns the request's own
+    connection, as the usual `get_db` does.
     """
     route = Route(resource, action, **options)
 
     def decorate(handler: Callable[..., Any]) -> Callable[..., flask.Response]:
+        endpoint = Endpoint(guard, route, handler, database)
+
         @functools.wraps(handler)
-        def view(*args: Any, **params: Any) -> flask.Response:
+        def view(*args: Any, **params: Any) -> Any:
+            native, run = flask.request, flask.current_app.ensure_sync(handler)
+            if route.protected and is_read(native.method, getattr(native.url_rule, "methods", None)):
+                return run(*args, **params)
+            account = endpoint.account_of(native)
+            if endpoint.is_person(account, native.headers.keys()):
+                return run(*args, **params)
+
             def call(write: Write) -> Response:
-                return _from_native(flask.current_app.ensure_sync(handler)(*args, write, **params))
+                result = run(*args, *endpoint.arguments(write), **params)
+                return _from_native(represent(args[0], result) if route.protected and args else result)
 
             request = _read_request(route.form)
+            request.account = account
             try:
-                with _open(database) as db:
+                with _open(endpoint) as db:
                     return _to_native(guard.execute(db, route, request, call))
             except Exception as error:
                 return _to_native(outage_response(error))
 
-        Endpoint(guard, route, handler, database).attach(view)
+        endpoint.attach(view)
         vars(handler)[_UNWRAPPED] = handler
         return view
 
@@ -83,7 +100,7 @@ def install(app: flask.Flask) -> None:
             "the application has no guarded view; call `install` after registering the views"
         )
     for _, _, endpoint in found:
-        with checking(endpoint), app.test_request_context(), _open(endpoint.database) as db:
+        with checking(endpoint), app.test_request_context(), _open(endpoint) as db:
             endpoint.guard.check(db)
             if hasattr(db, "invalidate"):
                 # A server may fork next, and its workers must not share a connection from SQLAlchemy's pool.
@@ -139,11 +156,29 @@ def _note_arrival(app: flask.Flask, **_: object) -> None:
     flask.request.environ[_MATCHED] = dict(flask.request.view_args or {})
 
 
-def _open(database: Callable[[], Any]) -> AbstractContextManager[Any]:
+@flask.request_started.connect
+def _tag_read(app: flask.Flask, **_: object) -> None:
+    request = flask.request
+    if request.method not in ("GET", "HEAD") or not (read := read_of(_view(app, request.endpoint, "GET"))):
+        return
+    headers = read.headers(request.view_args or {})
+
+    @flask.after_this_request
+    def tag(response: flask.Response) -> flask.Response:
+        if response.status_code < 300:
+            for name, value in headers.items():
+                response.headers.setdefault(name, value)
+        return response
+
+
+def _open(endpoint: Endpoint) -> AbstractContextManager[Any]:
+    database = endpoint.database
     if not callable(database):
         raise ConfigurationError(
             "`database` is not callable; pass `db.session`, `pool.connection` or a `sessionmaker`"
         )
+    if endpoint.route.protected:
+        return nullcontext(handlers_own(database))
     # A scoped session outlives the view, and the application removes it.
     context = nullcontext(database()) if is_scoped_session(database) else database()
     if not isinstance(context, AbstractContextManager):
@@ -200,8 +235,12 @@ def _endpoints(app: flask.Flask) -> Iterator[tuple[str, Rule, Endpoint]]:
 
 
 def _endpoint(app: flask.Flask, name: Any, method: str) -> Endpoint | None:
+    return endpoint_of(_view(app, name, method))
+
+
+def _view(app: flask.Flask, name: Any, method: str) -> Any:
     view = app.view_functions.get(name)
-    return endpoint_of(getattr(getattr(view, "view_class", None), method.lower(), view))
+    return getattr(getattr(view, "view_class", None), method.lower(), view)
 
 
 def _template(rule: Rule) -> str:

@@ -3,6 +3,7 @@
 import functools
 import inspect
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
 from starlette.applications import Starlette
@@ -10,13 +11,15 @@ from starlette.concurrency import run_in_threadpool
 from typing_extensions import Unpack
 
 from . import _asgi
+from ._etags import etag
 from ._guard import Guard
 from ._messages import Request, Response
 from ._route import Route, RouteOptions
+from ._sharing import handlers_own
 from ._startup import Endpoint
 from ._write import Write
 
-__all__ = ["guarded", "install"]
+__all__ = ["etag", "guarded", "install"]
 
 
 def install(app: Starlette) -> None:
@@ -25,37 +28,53 @@ def install(app: Starlette) -> None:
 
 
 def guarded(
-    guard: Guard, resource: str, action: str, *, database: Callable[[], Any], **options: Unpack[RouteOptions]
+    guard: Guard, resource: str, action: str, *, database: Callable[..., Any], **options: Unpack[RouteOptions]
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Guard `endpoint(request, write)`, a function or a method of an `HTTPEndpoint`.
 
     `database` returns a context manager for `write.db`, as `pool.connection` and a `sessionmaker` do.
     `options` are those of `Route`.
+
+    A `protected` endpoint gets no `write`. Its `database` takes the request, and returns the connection or
+    session that the endpoint uses, as in `lambda request: request.state.db`.
     """
     route = Route(resource, action, **options)
 
+    def opened(request: object) -> Any:
+        return nullcontext(handlers_own(lambda: database(request))) if route.protected else database()
+
     def decorate(handler: Callable[..., Any]) -> Callable[..., Any]:
+        declared = Endpoint(guard, route, handler, database)
+
         def execute(request: Request, *args: Any) -> Response:
-            with database() as db:
+            with opened(args[-1]) as db:
                 return guard.execute(
-                    db, route, request, lambda write: _asgi.from_native(handler(*args, write))
+                    db,
+                    route,
+                    request,
+                    lambda write: _asgi.from_native(handler(*args, *declared.arguments(write))),
                 )
 
         async def execute_async(request: Request, *args: Any) -> Response:
             async def call(write: Write) -> Response:
-                return _asgi.from_native(await handler(*args, write))
+                return _asgi.from_native(await handler(*args, *declared.arguments(write)))
 
-            async with database() as db:
+            async with opened(args[-1]) as db:
                 return await guard.execute_async(db, route, request, call)
 
         @functools.wraps(handler)
         async def endpoint(*args: Any) -> Any:
+            account = await _asgi.account_of(declared, args[-1])
+            if _asgi.is_unguarded(declared, args[-1], account):
+                return await _asgi.call(handler, *args)
+
             request = await _asgi.read_request(args[-1], route.form)
+            request.account = account
             if inspect.iscoroutinefunction(handler):
                 return _asgi.to_native(await execute_async(request, *args))
             return _asgi.to_native(await run_in_threadpool(execute, request, *args))
 
-        Endpoint(guard, route, handler, database).attach(endpoint)
+        declared.attach(endpoint)
         return endpoint
 
     return decorate

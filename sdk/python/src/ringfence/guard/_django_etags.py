@@ -1,0 +1,61 @@
+"""Reads the version for a tagged Django view when its request arrives."""
+
+import io
+from contextlib import nullcontext, suppress
+from typing import Any
+
+from django.conf import settings
+from django.core.handlers.asgi import ASGIRequest
+from django.core.handlers.wsgi import get_path_info
+from django.core.signals import request_started
+from django.dispatch import receiver
+from django.urls import get_resolver
+from django.utils import translation
+
+from ._database import run_blocking
+from ._django_database import Django
+from ._django_views import view_of
+from ._etags import ARRIVAL_VERSION, VERSION, TaggedRead, read_of
+from ._keys import log
+from ._rejection import Json
+
+
+def read_version(alias: str, resource: str) -> int | None:
+    db = Django(alias)
+    # A failure must not abort the application's transaction.
+    with db.atomic() if db.in_transaction() else nullcontext():
+        version: int | None = run_blocking(db.value(VERSION, resource))
+    return version
+
+
+@receiver(request_started)
+def _read_on_arrival(environ: Json | None = None, scope: Json | None = None, **_: object) -> None:
+    request = environ or scope or {}
+    if request.get("REQUEST_METHOD", request.get("method")) not in ("GET", "HEAD"):
+        return
+
+    # Django reports an unknown URL or a broken URL configuration itself, when it routes the request.
+    with suppress(Exception):
+        # Reading the patterns imports the views.
+        if not (get_resolver().url_patterns and TaggedRead.is_used):
+            return
+        path = get_path_info(environ) if environ else ASGIRequest(request, io.BytesIO()).path_info
+        with translation.override(translation.get_language_from_path(path) or settings.LANGUAGE_CODE):
+            match = get_resolver().resolve(path)
+        if read := read_of(view_of(match.func, "get")):
+            request[ARRIVAL_VERSION] = (read, match.kwargs, read.headers(match.kwargs))
+
+
+def arrival_headers(request: Any, read: TaggedRead, params: Json) -> dict[str, str]:
+    if not request.resolver_match:
+        return read.headers(params)  # A test has called the view directly, so no middleware has run.
+
+    early = getattr(request, "scope", request.META).get(ARRIVAL_VERSION)
+    if early and early[:2] == (read, request.resolver_match.kwargs):
+        return dict(early[2])
+    log.warning(
+        "a read of %s has no ETag, because the guard did not see it arrive; "
+        "call `ringfence.guard.django.start`, and route the view through ROOT_URLCONF",
+        read.resource,
+    )
+    return {}

@@ -1,0 +1,69 @@
+"""The ETags of reads from protected tables.
+
+The version is read when the request arrives. If it were read in the handler, middleware could already have
+loaded an older row, and the caller could then overwrite a change that it has not seen.
+"""
+
+import functools
+import types
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, ClassVar, TypeVar, cast
+
+from ..names import resource_id
+from ._guard import Guard
+from ._keys import log
+from ._messages import version_headers
+
+Handler = TypeVar("Handler", bound=Callable[..., Any])
+
+VERSION = "SELECT ringfence.version(%s)"
+# The key in an ASGI scope or WSGI environment for the version that was read on arrival.
+ARRIVAL_VERSION = "ringfence.arrival_version"
+_READ = "x_ringfence_read"
+
+
+@dataclass(frozen=True)
+class TaggedRead:
+    resource: str
+    read_version: Callable[[str], int | None]
+
+    is_used: ClassVar[bool] = False
+    """Whether any view has one. Other applications are spared routing each request twice."""
+
+    def attach(self, view: Callable[..., Any]) -> None:
+        vars(view)[_READ], TaggedRead.is_used = self, True
+
+    def headers(self, params: Mapping[str, Any]) -> dict[str, str]:
+        """Read the version. Without one, an agent cannot write, but a person can still read. Blocks."""
+        try:
+            version = self.read_version(resource_id(self.resource.format_map(params)))
+        except Exception as error:
+            log.warning("failed to read the version of %s, so its read has no ETag: %r", self.resource, error)
+            return {}
+        return {} if version is None else version_headers(version)
+
+
+def read_of(view: object) -> TaggedRead | None:
+    return getattr(view, _READ, None)
+
+
+def etag(guard: Guard, resource: str) -> Callable[[Handler], Handler]:
+    """Add the version of a protected resource to a successful read. Put this below the route's decorator.
+
+    `resource` is a format string over the path parameters. The application must call `install`.
+    """
+
+    def read_version(name: str) -> int | None:
+        return cast(int | None, guard._readers.rows(VERSION, name)[0][0])
+
+    def decorate(handler: Handler) -> Handler:
+        # Views of other resources may inherit the same method, so only a copy is marked.
+        view = types.FunctionType(
+            handler.__code__, handler.__globals__, None, handler.__defaults__, handler.__closure__
+        )
+        view.__kwdefaults__ = handler.__kwdefaults__
+        TaggedRead(resource, read_version).attach(functools.update_wrapper(view, handler))
+        return cast(Handler, view)
+
+    return decorate

@@ -1,0 +1,42 @@
+"""The calls that check a write against the protected tables. See docs/reference/guard-sql.md."""
+
+import json
+
+from ..errors import ConfigurationError
+from ._attempt import Attempt
+from ._database import Database
+from ._messages import Response, version_headers
+from ._rejection import Json
+
+_CONCLUDE = """
+    SELECT ringfence.conclude(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
+        NULL, '[]', CAST(%s AS boolean), CAST(%s AS text), CAST(%s AS integer))::text"""
+RESUME = "SELECT ringfence.resume(CAST(%s AS jsonb), CAST(%s AS jsonb))"
+LEAVE = "SELECT ringfence.leave()"
+
+
+def require_table(attempt: Attempt, verdict: Json) -> None:
+    """Fail if the database would check nothing, because the handler of a protected route does not either."""
+    # The resource of an unversioned route can be a collection, which no table has.
+    if not verdict.get("protected" if attempt.route.versioned else "tracked"):
+        raise ConfigurationError(
+            f"no protected table has the resource {attempt.resource}; call `ringfence.protect` in a "
+            "migration, and declare a route that creates resources with `versioned=False`"
+        )
+
+
+async def conclude(
+    db: Database, document: Json, stored: tuple[object, ...], is_deferred: bool, reference: str | None
+) -> Json:
+    result = await db.value(_CONCLUDE, document, *stored, is_deferred, reference, document.get("begun"))
+    return dict(json.loads(result))
+
+
+def report_version(response: Response, version: int | None) -> None:
+    """Make the response match its record, in which the database has replaced the handler's own ETag."""
+    for name in ("etag", "ringfence-version"):
+        response.headers.pop(name, None)
+        if response.native is not None and name in response.native.headers:
+            del response.native.headers[name]
+    if version is not None:
+        response.headers = version_headers(version) | response.headers

@@ -1,0 +1,1 @@
+"""Protected tables, and routes that agents share with people."""

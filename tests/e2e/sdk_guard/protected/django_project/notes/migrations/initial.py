@@ -1,0 +1,14 @@
+"""Creates the table and protects it in one transaction."""
+
+from django.db import migrations, models
+from ringfence.guard import migrate
+
+
+class Migration(migrations.Migration):
+    operations = (
+        migrations.CreateModel(
+            "Note", [("id", models.AutoField(primary_key=True)), ("text", models.TextField())]
+        ),
+        migrations.RunPython(lambda apps, editor: migrate(editor.connection)),
+        migrations.RunSQL("SELECT ringfence.protect('notes_note', 'note/{id}')"),
+    )

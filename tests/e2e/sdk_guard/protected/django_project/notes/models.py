@@ -1,0 +1,8 @@
+"""A model without a version."""
+
+from django.db import models
+
+
+class Note(models.Model):
+    id = models.AutoField(primary_key=True)
+    text = models.TextField()

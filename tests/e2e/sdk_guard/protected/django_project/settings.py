@@ -1,0 +1,18 @@
+"""A project that runs under Django's own test runner, because a process can have only one set of settings."""
+
+import os
+
+from psycopg.conninfo import conninfo_to_dict
+
+_options = conninfo_to_dict(os.environ["DSN"])
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": _options.pop("dbname"),
+        "OPTIONS": _options,
+    }
+}
+INSTALLED_APPS = ["notes"]
+MIDDLEWARE = ["test_views.LoadNote"]
+ROOT_URLCONF = "test_views"
+SECRET_KEY = "test"

@@ -1,0 +1,127 @@
+"""Shared Django views, in a `TestCase` and with real transactions."""
+
+import uuid
+from unittest import mock
+
+from asgiref.sync import async_to_sync
+from django.db import connection, transaction
+from django.http import HttpResponse
+from django.test import TestCase, TransactionTestCase
+from django.urls import path
+from django.utils.deprecation import MiddlewareMixin
+from notes.models import Note
+from ringfence.guard import Guard
+from ringfence.guard.django import connect, etag, guarded
+from ringfence.testing import local_grants
+
+guard = Guard(connect, agent=lambda request: request.headers.get("Authorization"))
+shared = guarded(guard, "note/{id}", "edit", protected=True, commits=True)
+BOT = {"Authorization": "bot"}
+hooks = []
+
+
+class LoadNote(MiddlewareMixin):
+    def process_view(self, request, view, args, params):
+        request.note = Note.objects.get(**params)
+        if "race" in request.GET:
+            Note.objects.update(text="person")
+
+
+@etag(guard, "note/{id}")
+@shared
+def view(request, id):
+    if request.method == "PUT":
+        with transaction.atomic(durable=True):
+            Note.objects.filter(id=request.GET.get("id", id)).update(text=request.GET["text"])
+            transaction.on_commit(lambda: hooks.append(connection.in_atomic_block))
+    return HttpResponse(request.note.text)
+
+
+@etag(guard, "note/{id}")
+@shared
+async def async_view(request, id):
+    if request.method == "PUT":
+        await Note.objects.filter(id=id).aupdate(text=request.GET["text"])
+    return HttpResponse(request.note.text)
+
+
+@shared
+def manual(request, id):
+    transaction.set_autocommit(False)
+    for text, end in ((request.GET["text"], transaction.commit), ("undone", transaction.rollback)):
+        Note.objects.filter(id=id).update(text=text)
+        end()
+    transaction.set_autocommit(True)
+    return HttpResponse()
+
+
+urlpatterns = [path("<int:id>", view), path("<int:id>/async", async_view), path("<int:id>/manual", manual)]
+
+
+class Cases:
+    def setUp(self):
+        self.grants = self.enterContext(local_grants(guard))
+        self.note = Note.objects.create(text="old")
+        self.url = f"/{self.note.id}"
+
+    def headers(self, read=None):
+        return BOT | {
+            "If-Match": (read or self.client.get(self.url, headers=BOT))["ETag"],
+            "Ringfence-Grant": self.grants.issue(f"note/{self.note.id}"),
+            "Idempotency-Key": str(uuid.uuid4()),
+        }
+
+    def put(self, suffix, headers=None):
+        return self.client.put(self.url + suffix, headers=headers).status_code, Note.objects.get(
+            id=self.note.id
+        ).text
+
+    def test_a_persons_edit_makes_the_agent_read_again(self):
+        for suffix in ("", "/async"):
+            headers = self.headers()
+            assert self.put(f"{suffix}?text=person") == (200, "person")
+            assert self.put(f"{suffix}?text=agent", BOT) == (428, "person")
+            assert self.put(f"{suffix}?text=agent", headers) == (412, "person")
+            assert self.put(f"{suffix}?text=agent", self.headers()) == (200, "agent")
+
+    def test_a_task_that_saves_its_old_copy_does_not_revive_an_etag(self):
+        read = self.client.get(self.url)
+        assert self.put("?text=agent", self.headers(read)) == (200, "agent")
+        self.note.save(update_fields=["text"])
+        assert self.put("?text=late", self.headers(read)) == (412, "old")
+
+    def test_an_etag_is_never_newer_than_the_content(self):
+        async def get_async(url):
+            return await self.async_client.get(url)
+
+        for get, suffix in ((self.client.get, ""), (async_to_sync(get_async), "/async")):
+            self.note.save()
+            read = get(f"{self.url}{suffix}?race")
+            assert read.content == b"old"
+            assert self.put("?text=agent", self.headers(read)) == (412, "person")
+
+    def test_another_row_is_out_of_scope(self):
+        other = Note.objects.create(text="old")
+        assert self.put(f"?text=agent&id={other.id}", self.headers()) == (403, "old")
+        assert not Note.objects.filter(text="agent")
+
+
+class InOneTransaction(Cases, TestCase):
+    def test_people_keep_the_etags_of_conditional_get(self):
+        with self.modify_settings(MIDDLEWARE={"prepend": "django.middleware.http.ConditionalGetMiddleware"}):
+            assert "Ringfence-Version" not in self.client.get(self.url)
+            assert self.put("?text=agent", self.headers()) == (200, "agent")
+
+
+class WithCommits(Cases, TransactionTestCase):
+    def test_hooks_run_after_the_real_commit_and_not_for_a_replay(self):
+        for is_atomic in (False, True):
+            hooks.clear()
+            with mock.patch.dict(connection.settings_dict, ATOMIC_REQUESTS=is_atomic):
+                headers = self.headers()
+                assert self.put("?text=agent", headers) == self.put("?text=agent", headers) == (200, "agent")
+            assert hooks == [False]
+
+    def test_a_rollback_returns_to_the_last_commit(self):
+        assert self.put("/manual?text=person") == (200, "person")
+        assert self.put("/manual?text=agent", self.headers()) == (200, "agent")
