@@ -1,0 +1,1 @@
+"""Real applications that get the guard without a change to their handlers."""

@@ -1,0 +1,1 @@
+"""The app that holds the migration of the site."""
