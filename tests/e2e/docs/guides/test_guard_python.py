@@ -2,10 +2,17 @@
 
 import json
 
+from harness import wait_until
 from harness.api import HTTP
 
 from . import runs
 
+ALEMBIC_ENV = """
+from alembic import context
+from shop import engine
+with engine.begin() as connection:
+    context.configure(connection)
+    context.run_migrations()"""
 TABLE = "CREATE TABLE {} (id text PRIMARY KEY, version bigint NOT NULL, text text NOT NULL)"
 
 
@@ -14,6 +21,32 @@ def edit_twice(guide, id, table="notes"):
         response = guide.write("PUT", f"/v1/notes/{id}", f"note/{id}", precondition, json={"text": text})
         assert response.json() == {"text": text}
     assert guide.sql(f"SELECT id, version, text FROM {table}") == f"{id}|2|tea"
+
+
+def protect_products(guide):
+    guide.sql("CREATE TABLE products (id serial PRIMARY KEY, cents int)")
+    guide.shell(f"""
+        mkdir -p migrations/versions && cp protect_products.py migrations/versions
+        printf '%s\\n' '{ALEMBIC_ENV}' > migrations/env.py
+        printf '[alembic]\\nscript_location = migrations' > alembic.ini
+        python -m alembic upgrade head""")
+    guide.unchecked.remove("protect_products.py")
+
+
+@runs("protect_products.py", "shop.py", "shop_app.py", "test_shop.py")
+def test_existing_application(guide):
+    protect_products(guide)
+    guide.serve("shop_app.py", "uvicorn shop_app:app --port 8080")
+    bot, url = {"Authorization": "Bearer bot-token"}, f"{guide.url()}/products"
+    probe = {"json": {"cents": 1}, "headers": bot | {"Ringfence-Grant": "invalid"}}
+    wait_until("the guard has started", lambda: HTTP.post(url, **probe).status_code == 401)
+
+    created = guide.write("POST", "/products", "products/new", bot, json={"cents": 1})
+    guide.write(
+        "PUT", "/products/1", "product/1", bot | {"If-Match": created.headers["etag"]}, json={"cents": 2}
+    )
+    assert guide.sql("TABLE products") == "1|2"
+    guide.pytest("test_shop.py")
 
 
 @runs("models.py", "fastapi_app.py")
