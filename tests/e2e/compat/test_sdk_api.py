@@ -30,10 +30,19 @@ ACCEPTED_0_1_3 = {
     f"TakeOptions: {change}": "The alias became an interface with further optional members."
     for change in ("removed or changed: type *", "now required: interface *", "now required: }")
 } | {"LeaseLost: removed or changed: constructor(*": "It has a new optional parameter."}
+ACCEPTED_0_1_4 = {
+    f"*Routes: removed or changed: {member}*": "It has a second overload for protected routes."
+    for member in ("effect<", "readonly put:", "readonly patch:", "readonly post:", "readonly delete:")
+} | {
+    "RouteTable: removed or changed: write<*": "The options have further optional members.",
+    "RouteTable: removed or changed: effect<*": "The options have further optional members.",
+    "Guard: removed or changed: readonly cluster: *": "The property became a getter.",
+}
 ACCEPTED = {
-    "0.1.1": ACCEPTED_0_1_1 | ACCEPTED_0_1_2 | ACCEPTED_0_1_3,
-    "0.1.2": ACCEPTED_0_1_2 | ACCEPTED_0_1_3,
-    "0.1.3": ACCEPTED_0_1_3,
+    "0.1.1": ACCEPTED_0_1_1 | ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4,
+    "0.1.2": ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4,
+    "0.1.3": ACCEPTED_0_1_3 | ACCEPTED_0_1_4,
+    "0.1.4": ACCEPTED_0_1_4,
 }
 
 

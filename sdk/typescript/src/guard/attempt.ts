@@ -49,6 +49,11 @@ export interface Change {
   hasShortForms?: boolean;
   businessKey?: string | string[];
   alone?: boolean;
+  /** The application's name for the caller. */
+  account?: string;
+  /** Set if the database compares the version. */
+  protection?: { commits?: boolean };
+  idleTimeoutMs?: number;
   method?: string;
   route?: string;
   routeId?: string;
@@ -66,14 +71,14 @@ export interface Attempt extends Credentials, Change {
 }
 
 export async function authenticate(
-  verifier: Verifier,
+  guard: { verifier: Verifier },
   headers: RequestHeaders,
   rules: HeaderRules,
 ): Promise<Credentials> {
   const token = header(headers, "Ringfence-Grant");
   const statement = header(headers, "Ringfence-Approval");
-  const grant = token === undefined ? undefined : await verifier.grant(token);
-  const approval = statement === undefined ? undefined : await verifier.approval(statement);
+  const grant = token === undefined ? undefined : await guard.verifier.grant(token);
+  const approval = statement === undefined ? undefined : await guard.verifier.approval(statement);
   const key = parseKey(headers);
   const preview = parsePreview(headers);
   const expected = parseExpected(headers);

@@ -1,7 +1,10 @@
 /** Transactions and error classes of `pg`. */
 import type { ClientBase, Pool, PoolClient } from "pg";
+import { parseJson } from "../transport/wire.js";
+import type { Attempt } from "./attempt.js";
 import { Batch, type Step } from "./batch.js";
 import { Rejection } from "./rejection.js";
+import { type Refusal, rejectionFor } from "./verdict.js";
 
 /** Runs `work` in a `READ COMMITTED` transaction. Resolves after the commit, or rolls back and rejects. */
 export type Transaction = (work: (db: ClientBase) => Promise<void>) => Promise<unknown>;
@@ -9,6 +12,7 @@ export type Transaction = (work: (db: ClientBase) => Promise<void>) => Promise<u
 interface WrappedError {
   code?: string;
   message?: string;
+  detail?: string;
   syscall?: string;
   originalCode?: string;
   cause?: WrappedError;
@@ -71,18 +75,22 @@ export async function inTransaction<T>(
 ): Promise<T> {
   const db = await connect(pool, deadlineMs);
   let broken = false;
-  const onError = () => (broken = true);
+  // A handler may never return, so a broken connection leaves the pool at once.
+  const onError = () => {
+    if (!broken) db.release(true);
+    broken = true;
+  };
   // The pool does not listen to a client that is checked out, and an unhandled event ends the process.
   db.on("error", onError);
   try {
     return await within(deadlineMs, commit(db, work));
   } catch (error) {
     // A connection to a former primary still works, but can never write again.
-    if (isOutage(error)) broken = true;
+    if (isOutage(error)) onError();
     else await within(DEADLINE_MS, db.query("ROLLBACK")).catch(onError);
     throw error;
   } finally {
-    db.release(broken);
+    if (!broken) db.release(false);
     db.off("error", onError);
   }
 }
@@ -132,10 +140,20 @@ export async function evaluate<T>(
 }
 
 /** Returns the rejection that an error stands for, if any. */
-export function asRejection(error: unknown): Rejection | undefined {
+export function asRejection(error: unknown, attempt?: Attempt): Rejection | undefined {
   if (error instanceof Rejection) return error;
+  const refusal = raisedRefusal(error);
+  if (refusal) return rejectionFor(refusal, attempt);
   if (!BUSY_STATES.includes(sqlState(error))) return undefined;
   return new Rejection("busy", "the database is busy and nothing was written; retry the request");
+}
+
+/** The checks of protected tables raise their verdict, because they can run as late as the commit. */
+function raisedRefusal(error: unknown): Refusal | undefined {
+  if (!/^RF(403|409|412|503)$/.test(sqlState(error))) return undefined;
+  const { detail, cause } = error as WrappedError;
+  const refusal = parseJson(detail ?? cause?.detail ?? "") as Refusal | undefined;
+  return refusal?.verdict === "refused" ? refusal : undefined;
 }
 
 /** Returns whether an error of the guard's own statements means that the database is unavailable for now. */

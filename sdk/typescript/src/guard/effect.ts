@@ -6,6 +6,7 @@ import type { RejectionCode } from "./codes.js";
 import { inTransaction } from "./database.js";
 import type { Engine } from "./engine.js";
 import type { Claimed, Settings } from "./execution.js";
+import { performProtected } from "./protected-effect.js";
 import { type Decision, type Subject, queueReceipt, rejected } from "./receipts.js";
 import { type Ending, OperationRecord } from "./records.js";
 import { FinalRejection, Rejection } from "./rejection.js";
@@ -39,7 +40,17 @@ export async function performEffect(
   const cutoff = deadline - attempt.effect!.deadlineMs / 2;
   const signal = AbortSignal.timeout(Math.max(0, Math.floor(cutoff - performance.now())));
   const claim = new Claim(attempt, permit.begun > 1, signal);
-  const settlement = await run(engine, claim, cutoff, steps);
+
+  let settlement = await prepare(engine, claim, cutoff, steps);
+  if (!settlement && attempt.protection) {
+    try {
+      return withOutcome(await performProtected(engine, attempt, permit, claim, steps.perform), "created");
+    } catch (error) {
+      settlement = unknownAfter(engine, error);
+    }
+  }
+  settlement ??= await outcomeOf(engine, () => steps.perform(claim));
+
   const details = { fromState: "running", reference: claim.reference?.toString() };
   const { resource } = attempt;
 
@@ -67,7 +78,13 @@ export async function performEffect(
   throw new Rejection("outcome_unknown", `the outcome of the external effect is unknown; ${advice}`, members);
 }
 
-async function run(engine: Engine, claim: Claim, cutoff: number, steps: EffectSteps): Promise<Settlement> {
+/** Returns the outcome if the handler must not run. */
+async function prepare(
+  engine: Engine,
+  claim: Claim,
+  cutoff: number,
+  steps: EffectSteps,
+): Promise<Settlement | undefined> {
   let found;
   try {
     // Also for a first claim, because a restored database may have lost an earlier one.
@@ -80,13 +97,23 @@ async function run(engine: Engine, claim: Claim, cutoff: number, steps: EffectSt
   // A call that starts this late could overlap the next attempt's look-up. The timer can fire before the cutoff.
   const isLate = claim.signal.aborted || performance.now() >= cutoff;
   if (!found && isLate) return notCalled("too little time was left before the deadline");
+  return found && outcomeOf(engine, () => found);
+}
+
+async function outcomeOf(
+  engine: Engine,
+  call: () => WriteResult | Promise<WriteResult>,
+): Promise<Settlement> {
   try {
-    return await settlementOf(found ?? (await steps.perform(claim)));
+    return await settlementOf(await call());
   } catch (error) {
-    if (error instanceof Rejection) return settlementOf(error);
-    engine.report("an external effect failed, and its outcome is unknown", error);
-    return { state: "unknown" };
+    return error instanceof Rejection ? settlementOf(error) : unknownAfter(engine, error);
   }
+}
+
+function unknownAfter(engine: Engine, error: unknown): Settlement {
+  engine.report("an external effect failed, and its outcome is unknown", error);
+  return { state: "unknown" };
 }
 
 function notCalled(reason: string): Rejection {

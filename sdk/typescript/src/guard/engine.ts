@@ -58,12 +58,14 @@ export class Engine {
     let wasConnected = own !== undefined;
     let outcome: Outcome | undefined;
     let commit: Commit | undefined;
+    let announce!: (isCommitted: boolean) => void;
+    const committed = new Promise<boolean>((resolve) => (announce = resolve));
     const work = async (db: ClientBase, early?: Commit) => {
       wasConnected = true;
       commit = early;
       // The application's transaction function may retry.
       outcome = undefined;
-      outcome = await new Execution(db, attempt, this, commit).run(handler);
+      outcome = await new Execution(db, attempt, this, commit, committed).run(handler);
     };
     try {
       await this.#enterIncarnation(attempt);
@@ -71,10 +73,12 @@ export class Engine {
       if (!outcome) throw new TypeError("`transaction` must await its argument and propagate its errors");
       if (own && !attempt.preview) await this.#confirm(attempt, outcome);
     } catch (error) {
-      const rejection = this.#classify(error, outcome !== undefined || commit?.mayHaveRun === true);
+      announce(false);
+      const rejection = this.#classify(error, attempt, outcome !== undefined || commit?.mayHaveRun === true);
       if (wasConnected && !attempt.preview) await this.#restoreMarks(attempt, rejection);
       throw rejection;
     }
+    announce("stored" in outcome && outcome.response.status < 400);
     if ("error" in outcome) throw outcome.error;
     if ("stored" in outcome) this.recent.noteCommit(attempt.grant.principal, attempt.key);
     return "response" in outcome ? outcome.response : outcome;
@@ -99,9 +103,9 @@ export class Engine {
     });
   }
 
-  #classify(error: unknown, committing: boolean): Rejection {
+  #classify(error: unknown, attempt: Attempt, committing: boolean): Rejection {
     const uncertain = committing && !provesRollback(error);
-    const known = uncertain ? undefined : asRejection(error);
+    const known = uncertain ? undefined : asRejection(error, attempt);
     if (known) return known;
     this.report("the transaction of a guarded write failed", error);
     if (!uncertain && isOutage(error)) {

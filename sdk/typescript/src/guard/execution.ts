@@ -1,10 +1,11 @@
 /** One attempt within its transaction: admission, the handler, the stored response and the receipt. */
 import type { KeyObject } from "node:crypto";
-import type { ClientBase } from "pg";
+import type { ClientBase, Pool } from "pg";
 import type { Attempt } from "./attempt.js";
 import { Batch } from "./batch.js";
 import { type Commit, asRejection, evaluate } from "./database.js";
 import type { PendingEvents } from "./fences.js";
+import { Join } from "./join.js";
 import type { RoutedPool } from "./pool.js";
 import { type Decision, queueReceipt, receiptStep, rejected } from "./receipts.js";
 import type { RecentWrites } from "./recent.js";
@@ -21,7 +22,7 @@ import {
 } from "./response.js";
 import { Session } from "./session.js";
 import { enterEitherForm } from "./short-form.js";
-import { type Permit, type StoredResult, type Verdict, rejectionFor } from "./verdict.js";
+import { type Permit, type StoredResult, type Verdict, checkProtection, rejectionFor } from "./verdict.js";
 import { Write } from "./write.js";
 
 export type Handler = (write: Write) => Promise<WriteResult>;
@@ -41,6 +42,7 @@ export interface Settings extends RecordSettings {
 
 interface Services {
   settings: Settings;
+  pool: Pool;
   routed: RoutedPool;
   recent: RecentWrites;
   pending: PendingEvents;
@@ -62,10 +64,11 @@ export class Execution {
     private readonly services: Services,
     /** Absent if the application's helper began the transaction. */
     private readonly commit: Commit | undefined,
+    private readonly committed: Promise<boolean>,
   ) {
     this.#record = new OperationRecord(db, attempt, services.settings);
     this.#hasHelper = !commit;
-    this.#session = new Session(db);
+    this.#session = new Session(db, attempt.protection);
     this.#write = new Write(this.#session, attempt);
   }
 
@@ -83,10 +86,11 @@ export class Execution {
     if (verdict.begun > 1) return this.#claim(verdict);
 
     try {
+      checkProtection(verdict, this.attempt);
       await this.#checkSpellings();
       const completion = await this.#call(handler);
       if (completion.response.status >= 400) return await this.#decline(completion.response);
-      if (this.#write.earlyRead || !this.#record.isDeferred) {
+      if (this.#write.earlyRead || !this.#record.isDeferred || this.attempt.protection) {
         await new Batch([this.#record.roleReset()]).run(this.db);
       }
       await this.#checkEarlyRead(completion.response);
@@ -111,6 +115,7 @@ export class Execution {
       () => this.#record.enter(["SAVEPOINT ringfence_write"]),
       (message) => this.services.warnOnce(message),
     );
+    if ("version" in verdict) this.#write.seenVersion = verdict.version?.toString() ?? null;
     if (verdict.verdict !== "permitted") return verdict;
     if (refusal && (!refusal.withdrawn || verdict.needs_approval)) {
       // Freeing the key instead would delete the record of an unknown effect.
@@ -128,13 +133,17 @@ export class Execution {
     // A read that the guard cannot see still takes a turn of the event loop, unlike a value from middleware.
     if (this.#hasHelper || this.attempt.alone) setImmediate(() => (session.mayHaveRead = true));
     if (this.#hasHelper) session.protectClient();
+
+    const { protection, effect } = this.attempt;
+    const join = protection && !effect ? new Join(session, this.services.pool, this.committed) : undefined;
+    const complete = async (): Promise<Completion> => {
+      const result = await handler(this.#write);
+      return { state: "succeeded", response: await encodeResult(result), changed: changedFields(result) };
+    };
     try {
-      return await this.services.routed.run(session, async () => {
-        const result = await handler(this.#write);
-        const response = await encodeResult(result);
-        if (response.status < 400) this.#checkSuccess();
-        return { state: "succeeded", response, changed: changedFields(result) };
-      });
+      const completion = await this.services.routed.run(session, () => join?.run(complete) ?? complete());
+      if (completion.response.status < 400) this.#checkSuccess(join);
+      return completion;
     } finally {
       session.end();
     }
@@ -167,9 +176,10 @@ export class Execution {
     );
   }
 
-  #checkSuccess(): void {
+  #checkSuccess(join: Join | undefined): void {
     this.#session.check();
-    if (this.attempt.versioned && !this.#write.versionChecked) {
+    join?.checkJoined();
+    if (this.attempt.versioned && !this.attempt.protection && !this.#write.versionChecked) {
       throw new Error(
         "the handler did not check the version; call `write.fencedUpdate` or `write.checkVersion`, " +
           "or set `versioned: false` on the route",
@@ -179,11 +189,18 @@ export class Execution {
 
   async #finish(completion: Completion): Promise<Outcome> {
     const { state, response, changed } = completion;
+    if (this.attempt.protection && state === "succeeded") return this.#conclude(completion);
     const decision: Decision = { stage: "completed", state, changed, ...response };
     this.#checkFloor(response);
     if (this.#record.isDeferred) await this.#complete(completion, decision);
     else if (await this.#record.finish(completion)) await this.#receipt(decision);
     else throw new Error("the handler ended the transaction; remove its COMMIT or ROLLBACK");
+    return { response: withOutcome(response, "created"), stored: true };
+  }
+
+  async #conclude(completion: Completion): Promise<Outcome> {
+    const response = await this.#record.conclude(completion);
+    await this.#receipt({ stage: "completed", state: "succeeded", changed: completion.changed, ...response });
     return { response: withOutcome(response, "created"), stored: true };
   }
 
@@ -215,7 +232,7 @@ export class Execution {
   }
 
   async #reject(error: unknown): Promise<Outcome> {
-    const rejection = asRejection(error);
+    const rejection = asRejection(error, this.attempt);
     await this.#receipt(rejected(rejection));
     return { error: rejection ? await this.#describe(rejection) : error };
   }
@@ -228,11 +245,13 @@ export class Execution {
       const verdict = await this.#judge();
       if (verdict.verdict === "refused") refused = rejectionFor(verdict, this.attempt);
       if (verdict.verdict === "permitted") {
+        checkProtection(verdict, this.attempt);
         const { response } = await this.#call(handler);
         if (response.status >= 400) return { response };
+        if (verdict.tracked) await this.#record.checkChanges();
       }
     } catch (error) {
-      refused = asRejection(error);
+      refused = asRejection(error, this.attempt);
       if (!refused || refused.status >= 500) return { error: refused ?? error };
     } finally {
       await this.db.query("ROLLBACK TO ringfence_preview");

@@ -151,7 +151,7 @@ function answer(lookups: Lookups, search: Search, ...[req, res, next]: Parameter
   const routers = routeOuterLookups(req);
   if (routers.every((router) => search.routers.has(router))) {
     lookups
-      .answer(req.headers, search.isCertain)
+      .answer(req.headers, search.isCertain, req)
       .then((response) => sendResponse(res, response))
       .catch(next);
     return;

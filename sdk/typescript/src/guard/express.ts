@@ -1,5 +1,11 @@
 /** Guarded routes for Express 4 and 5. */
-import express, { type IRouter, type Request, type RequestHandler, type Response } from "express";
+import express, {
+  type IRouter,
+  type NextFunction,
+  type Request,
+  type RequestHandler,
+  type Response,
+} from "express";
 import {
   type BodyOptions,
   DEFAULT_MAX_BODY_BYTES,
@@ -9,6 +15,7 @@ import {
 } from "./body.js";
 import { answerLookups, routeLookups, routeOuterLookups } from "./express-lookups.js";
 import { hiddenParameters } from "./express-mounts.js";
+import { runOrdinary, tagReads } from "./express-protected.js";
 import type { Guard } from "./guard.js";
 import { sendResponse } from "./held.js";
 import type { Rejection } from "./rejection.js";
@@ -17,7 +24,9 @@ import {
   type CommonRouteOptions,
   type EffectRouteOptions,
   type Method,
+  type ProtectedOptions,
   type WriteRouteOptions,
+  isProtected,
   joinPaths,
   parameters,
   templateOf,
@@ -46,10 +55,22 @@ export type RouteHandler<Command> = (
   req: Request,
 ) => WriteResult | Promise<WriteResult>;
 
+/** Adds a route that writes to the guard's database. A protected route takes an ordinary Express handler. */
+export type AddExpressRoute = (<Command>(
+  path: string,
+  options: RouteOptions<Command> & { protected?: never },
+  handler: RouteHandler<Command>,
+) => void) &
+  (<Command, Req = Request, Res = Response>(
+    path: string,
+    options: RouteOptions<Command> & ProtectedOptions,
+    handler: (req: Req, res: Res, next: NextFunction) => unknown,
+  ) => void);
+
 /** Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`. */
 export function guardRoutes(app: IRouter, guard: Guard): GuardedRoutes {
   const table = new RouteTable<Request>(guard);
-  const routes = new GuardedRoutes(app, table, "");
+  const routes = new GuardedRoutes(app, table, "", app);
   app.get(DISCOVERY_PATH, (_req, res) => void res.json(table.discovery()));
   routeLookups(app);
   return routes;
@@ -76,6 +97,7 @@ class GuardedRoutes {
     private readonly router: IRouter,
     private readonly table: RouteTable<Request>,
     private readonly prefix: string,
+    private readonly root: IRouter,
   ) {
     if (typeof router !== "function" || typeof router.use !== "function") {
       throw new TypeError("expected an Express application or router; use the entry point of your framework");
@@ -86,18 +108,35 @@ class GuardedRoutes {
   effect<Command>(
     method: Method,
     path: string,
-    options: EffectRouteOptions<Command, Request> & ExpressOptions,
+    options: EffectRouteOptions<Command, Request> & ExpressOptions & { protected?: never },
     handler: EffectHandler<Command, Request>,
+  ): void;
+  effect<Command, Req = Request, Res = Response>(
+    method: Method,
+    path: string,
+    options: EffectRouteOptions<Command, Request> & ExpressOptions & ProtectedOptions,
+    handler: (req: Req, res: Res, next: NextFunction) => unknown,
+  ): void;
+  effect<Command>(
+    method: Method,
+    path: string,
+    options: EffectRouteOptions<Command, Request> & ExpressOptions,
+    handler: unknown,
   ): void {
     const { middleware, ...rest } = { unlisted: "include" as const, ...options };
-    this.#add(method, path, rest, middleware, (fullPath) =>
-      this.table.effect(method, fullPath, rest, handler),
+    this.#add(method, path, rest, middleware, handler, (fullPath) =>
+      this.table.effect(method, fullPath, rest, adapt(rest, handler)),
     );
+  }
+
+  /** Gives the reads of `path` the version of a protected resource, such as `note/{id}`, as it was on their arrival. */
+  etag(path: string, resource: string): void {
+    tagReads(this.root, this.table, joinPaths(this.prefix, path), resource);
   }
 
   /** Returns an object that adds guarded routes to a router, which you mount at `prefix`. */
   under(prefix: string, router: IRouter): GuardedRoutes {
-    return new GuardedRoutes(router, this.table, joinPaths(this.prefix, prefix));
+    return new GuardedRoutes(router, this.table, joinPaths(this.prefix, prefix), this.root);
   }
 
   /** Returns the `x-ringfence` declarations, to merge into the service's OpenAPI document. */
@@ -105,11 +144,11 @@ class GuardedRoutes {
     return this.table.openapi();
   }
 
-  #registrar(method: Method) {
-    return <Command>(path: string, options: RouteOptions<Command>, handler: RouteHandler<Command>): void => {
+  #registrar(method: Method): AddExpressRoute {
+    return <Command>(path: string, options: RouteOptions<Command>, handler: unknown): void => {
       const { middleware, ...rest } = { unlisted: "include" as const, ...options };
-      this.#add(method, path, rest, middleware, (fullPath) =>
-        this.table.write(method, fullPath, rest, handler),
+      this.#add(method, path, rest, middleware, handler, (fullPath) =>
+        this.table.write(method, fullPath, rest, adapt(rest, handler)),
       );
     };
   }
@@ -119,12 +158,17 @@ class GuardedRoutes {
     path: string,
     options: CommonRouteOptions<Command, Request>,
     middleware: RequestHandler[] | undefined,
+    handler: unknown,
     declare: (fullPath: string) => Endpoint<Request>,
   ): void {
     this.#checkRouter(path, options.resource);
     const endpoint = declare(joinPaths(this.prefix, path));
     const receive = receiver(options);
     this.router[method.toLowerCase() as Lowercase<Method>](path, ...(middleware ?? []), (req, res, next) => {
+      if (isProtected(options) && this.table.isPerson(req.headers, req)) {
+        return (handler as RequestHandler)(req, res, next);
+      }
+
       // Express 5 parses the query again at each access, which would hide the reads of `command`.
       const { query, params, headers, originalUrl: url } = req;
       Object.defineProperty(req, "query", {
@@ -156,7 +200,7 @@ class GuardedRoutes {
         .then((response) => sendResponse(res, response))
         .catch(next);
     });
-    answerLookups(this.router, this.table.guardLookups);
+    answerLookups(this.router, this.table.guard.lookups);
   }
 
   #checkRouter(path: string, resource: unknown): void {
@@ -173,6 +217,13 @@ class GuardedRoutes {
       );
     }
   }
+}
+
+type TableHandler = (permit: unknown, command: unknown, req: Request) => Promise<WriteResult>;
+
+function adapt(options: object, handler: unknown): TableHandler {
+  if (!isProtected(options) || typeof handler !== "function") return handler as TableHandler;
+  return (_permit, _command, req) => runOrdinary(handler as RequestHandler, req);
 }
 
 /** The returned function reads the bytes, or takes the result of a body parser that ran earlier. */

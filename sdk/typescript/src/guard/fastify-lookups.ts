@@ -35,7 +35,7 @@ export class LookupRouter {
       const route = this.#find(request);
       if (!route) return done();
       route.lookups
-        .answer(request.headers, this.#isCertain(route))
+        .answer(request.headers, this.#isCertain(route), request)
         .then((response) => void send(reply, response))
         .catch(done);
     });

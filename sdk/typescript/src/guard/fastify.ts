@@ -1,20 +1,23 @@
 /** Guarded routes for Fastify 5. */
 import type { FastifyInstance, FastifyReply, FastifyRequest, RouteShorthandOptions } from "fastify";
-import { type BodyOptions, readBody, readBytes } from "./body.js";
+import type { BodyOptions } from "./body.js";
 import type { Claim } from "./claim.js";
 import { SECRET_NAME } from "./command.js";
 import { LookupRouter } from "./fastify-lookups.js";
+import { runOrdinary, tagReads } from "./fastify-protected.js";
 import { HeldReply, send } from "./fastify-reply.js";
+import { describeRequest, useParser } from "./fastify-request.js";
 import type { Guard } from "./guard.js";
 import { Rejection } from "./rejection.js";
-import type { GuardRequest } from "./request.js";
 import { type HandlerResult, encodeRejection } from "./response.js";
 import {
   type EffectRouteOptions,
   type Method,
   PROTOCOL_HEADER,
+  type ProtectedOptions,
   type WriteRouteOptions,
   checkParameterNames,
+  isProtected,
   joinPaths,
   wildcardOf,
 } from "./route.js";
@@ -43,6 +46,25 @@ export type FastifyHandler<Permit extends Write | Claim, Command> = (
   request: FastifyGuardedRequest,
   reply: FastifyReply,
 ) => HandlerResult | FastifyReply | Promise<HandlerResult | FastifyReply | void>;
+
+/** An ordinary Fastify handler, which a protected route takes. `Request` can have the types of its inputs. */
+export type FastifyProtectedHandler<Request = FastifyGuardedRequest> = (
+  this: FastifyInstance,
+  request: Request,
+  reply: FastifyReply,
+) => unknown;
+
+/** Adds a route that writes to the guard's database. */
+export type AddFastifyRoute = (<Command>(
+  path: string,
+  options: WriteRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions & { protected?: never },
+  handler: FastifyHandler<Write, Command>,
+) => void) &
+  (<Command, Request extends FastifyRequest = FastifyGuardedRequest>(
+    path: string,
+    options: WriteRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions & ProtectedOptions,
+    handler: FastifyProtectedHandler<Request>,
+  ) => void);
 
 /** Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`. */
 export function guardRoutes(app: FastifyInstance, guard: Guard): FastifyRoutes {
@@ -84,12 +106,34 @@ class FastifyRoutes {
   effect<Command>(
     method: Method,
     path: string,
-    { route = {}, ...options }: EffectRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions,
+    options: EffectRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions & { protected?: never },
     handler: FastifyHandler<Claim, Command>,
+  ): void;
+  effect<Command, Request extends FastifyRequest = FastifyGuardedRequest>(
+    method: Method,
+    path: string,
+    options: EffectRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions & ProtectedOptions,
+    handler: FastifyProtectedHandler<Request>,
+  ): void;
+  effect<Command>(
+    method: Method,
+    path: string,
+    { route = {}, ...options }: EffectRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions,
+    handler: unknown,
   ): void {
     const fullPath = joinPaths(this.app.prefix, path);
-    const endpoint = this.table.effect(method, fullPath, this.#withSchema(options, route), holding(handler));
-    this.#add(method, path, options, route, endpoint);
+    const endpoint = this.table.effect(
+      method,
+      fullPath,
+      this.#withSchema(options, route),
+      holding(options, handler),
+    );
+    this.#add(method, path, options, route, endpoint, handler);
+  }
+
+  /** Gives the reads of `path` the version of a protected resource, such as `note/{id}`, as it was on their arrival. */
+  etag(path: string, resource: string): void {
+    tagReads(this.app, this.table, joinPaths(this.app.prefix, path), resource);
   }
 
   /** Returns an object that adds guarded routes to the instance of a plugin, with its prefix and hooks. */
@@ -102,15 +146,20 @@ class FastifyRoutes {
     return this.table.openapi();
   }
 
-  #registrar(method: Method) {
+  #registrar(method: Method): AddFastifyRoute {
     return <Command>(
       path: string,
       { route = {}, ...options }: WriteRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions,
-      handler: FastifyHandler<Write, Command>,
+      handler: unknown,
     ): void => {
       const fullPath = joinPaths(this.app.prefix, path);
-      const endpoint = this.table.write(method, fullPath, this.#withSchema(options, route), holding(handler));
-      this.#add(method, path, options, route, endpoint);
+      const endpoint = this.table.write(
+        method,
+        fullPath,
+        this.#withSchema(options, route),
+        holding(options, handler),
+      );
+      this.#add(method, path, options, route, endpoint, handler);
     };
   }
 
@@ -157,6 +206,7 @@ class FastifyRoutes {
     options: BodyOptions,
     route: RouteShorthandOptions,
     endpoint: Endpoint<FastifyGuardedRequest>,
+    handler: unknown,
   ): void {
     checkParameterNames(joinPaths(this.app.prefix, path));
     const secrets = (this.#propertiesOf(route.schema?.headers) ?? []).filter((name) =>
@@ -169,7 +219,8 @@ class FastifyRoutes {
     const hasLookups = Object.keys(route.constraints ?? {}).length === 0;
     // The guard's strict parser must not replace the parsers of other routes, so each route is a plugin.
     void this.app.register((scope, _options, done) => {
-      useParser(scope, bodyOptions);
+      // The other users of a protected route rely on the application's parsers.
+      if (!isProtected(options)) useParser(scope, bodyOptions);
       scope.setErrorHandler((error, _request, reply) => {
         if (error instanceof Rejection) return sendRejection(reply, error);
         throw error;
@@ -179,11 +230,16 @@ class FastifyRoutes {
         method,
         url,
         handler: (request, reply) => {
+          const context = request as FastifyGuardedRequest;
+          if (isProtected(options) && this.table.isPerson(request.headers, context)) {
+            return (handler as FastifyProtectedHandler).call(request.server, context, reply);
+          }
+
           const held = new HeldReply(reply);
           heldReplies.set(request, held);
-          const described = describe(request, reply, options, wildcard, secrets);
+          const described = describeRequest(request, reply, options, wildcard, secrets);
           described.hasLookups = hasLookups;
-          endpoint(described, request as FastifyGuardedRequest)
+          endpoint(described, context)
             .finally(() => held.release())
             .then((response) => void send(reply, response))
             .catch(
@@ -195,7 +251,7 @@ class FastifyRoutes {
     });
     if (hasLookups) {
       const paths = fullPaths(this.app.prefix, url, route);
-      LookupRouter.of(this.app).routes.push({ method, paths, lookups: this.table.guardLookups });
+      LookupRouter.of(this.app).routes.push({ method, paths, lookups: this.table.guard.lookups });
     }
   }
 }
@@ -211,57 +267,18 @@ function fullPaths(
   return { both: [prefix, `${prefix}/`], slash: [`${prefix}/`], "no-slash": [prefix] }[prefixTrailingSlash];
 }
 
-function useParser(scope: FastifyInstance, options: BodyOptions): void {
-  const { onProtoPoisoning = "error", onConstructorPoisoning = "error", bodyLimit } = scope.initialConfig;
-  const parseJson = scope.getDefaultJsonParser(onProtoPoisoning, onConstructorPoisoning);
-  scope.removeAllContentTypeParsers();
-  scope.addContentTypeParser("*", async (request: FastifyRequest, payload: AsyncIterable<Uint8Array>) => {
-    const bytes = await readBytes(payload, { maxBodyBytes: options.maxBodyBytes ?? bodyLimit });
-    if (bytes.length === 0) return undefined;
-    const body = await readBody(bytes, request.headers["content-type"], {
-      ...options,
-      maxBodyBytes: bytes.length,
-    });
-    if (options.rawBody || options.form) return body;
-    // Fastify's parser adds its protection against prototype poisoning.
-    return new Promise((resolve, reject) => {
-      void parseJson(request, bytes.toString(), (error, value) => (error ? reject(error) : resolve(value)));
-    });
-  });
-}
-
-function describe(
-  request: FastifyRequest,
-  reply: FastifyReply,
-  { rawBody }: BodyOptions,
-  wildcard: string | undefined,
-  secretHeaders: string[],
-): GuardRequest {
-  const { headers, body } = request;
-  let params = request.params as NonNullable<GuardRequest["params"]>;
-  if (wildcard) {
-    const { "*": rest, ...others } = params;
-    params[wildcard] = rest;
-    params = { ...others, [wildcard]: String(rest).split("/") };
-  }
-  const config = request.server.initialConfig as { useSemicolonDelimiter?: boolean; routerOptions?: object };
-  const splitsAtSemicolon =
-    { ...config, ...config.routerOptions }.useSemicolonDelimiter || config.useSemicolonDelimiter;
-  const declared = secretHeaders.map((name) => [name.toLowerCase(), headers[name.toLowerCase()]] as const);
-  return {
-    url: splitsAtSemicolon ? request.url.replace(/[;?#]/, "?") : request.url,
-    headers,
-    params,
-    query: request.query as object,
-    body: body === undefined || rawBody ? (body as Buffer | undefined) : { parsed: body },
-    onBody: (decoded) => (request.body = decoded ?? body),
-    declared: { headers: Object.fromEntries(declared) },
-    response: reply.raw,
-  };
-}
-
-function holding<Permit extends Write | Claim, Command>(handler: FastifyHandler<Permit, Command>) {
-  if (typeof handler !== "function") return handler;
-  return (permit: Permit, command: Command, request: FastifyGuardedRequest) =>
-    heldReplies.get(request)!.run((reply) => handler(permit, command, request, reply));
+function holding(options: object, handler: unknown) {
+  // The table rejects it.
+  if (typeof handler !== "function") return handler as never;
+  return (permit: Write | Claim, command: unknown, request: FastifyGuardedRequest) =>
+    heldReplies
+      .get(request)!
+      .run((reply) =>
+        isProtected(options)
+          ? runOrdinary(
+              () => (handler as FastifyProtectedHandler).call(request.server, request, reply),
+              reply,
+            )
+          : (handler as FastifyHandler<Write | Claim, unknown>)(permit, command, request, reply),
+      );
 }

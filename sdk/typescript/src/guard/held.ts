@@ -11,6 +11,9 @@ import {
 
 const MAX_RETURN_MS = 5000;
 const NO_RETURN = "the handler has responded but not returned; the response is sent only after it returns";
+export const PASSED_ON =
+  "the handler called `next()` without an error, and later handlers would run outside the transaction; " +
+  "guard the handler that responds";
 
 type HeaderValues = Record<string, OutgoingHttpHeaders[string]>;
 

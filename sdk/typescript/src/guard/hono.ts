@@ -1,10 +1,11 @@
 /** Guarded routes for Hono 4 and 5. */
 import { ServerResponse } from "node:http";
-import type { Context, Env, Hono, MiddlewareHandler } from "hono";
+import type { Context, Env, Handler, Hono, MiddlewareHandler } from "hono";
 import { type BodyOptions, type RequestBody, readBytes } from "./body.js";
 import type { Claim } from "./claim.js";
 import type { Guard } from "./guard.js";
-import { addedHeaders, merge } from "./held.js";
+import { PASSED_ON, addedHeaders, merge } from "./held.js";
+import { tagReads } from "./hono-etags.js";
 import { answerLookups, hasLookups, routeLookups } from "./hono-lookups.js";
 import type { Rejection } from "./rejection.js";
 import type { GuardRequest } from "./request.js";
@@ -12,8 +13,10 @@ import { type GuardResponse, type HandlerResult, encodeRejection } from "./respo
 import {
   type EffectRouteOptions,
   type Method,
+  type ProtectedOptions,
   type WriteRouteOptions,
   checkParameterNames,
+  isProtected,
   joinPaths,
   wildcardOf,
 } from "./route.js";
@@ -34,10 +37,22 @@ export interface HonoOptions<E extends Env = Env> {
   middleware?: MiddlewareHandler<E>[];
 }
 
+/** Adds a route that writes to the guard's database. A protected route takes an ordinary Hono handler. */
+export type AddHonoRoute<E extends Env> = (<Command, Path extends string>(
+  path: Path,
+  options: WriteRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & { protected?: never },
+  handler: WriteHandler<Command, Context<E, Path>>,
+) => void) &
+  (<Command, Path extends string>(
+    path: Path,
+    options: WriteRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & ProtectedOptions,
+    handler: Handler<E, Path>,
+  ) => void);
+
 /** Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`. */
 export function guardRoutes<E extends Env>(app: Hono<E>, guard: Guard): HonoRoutes<E> {
   const table = new RouteTable<Context<E>>(guard);
-  const routes = new HonoRoutes(app, table, "");
+  const routes = new HonoRoutes(app, table, "", app);
   app.get(DISCOVERY_PATH, (c) => c.json(table.discovery()));
   routeLookups(app);
   return routes;
@@ -55,6 +70,7 @@ class HonoRoutes<E extends Env> {
     private readonly app: Hono<E>,
     private readonly table: RouteTable<Context<E>>,
     private readonly prefix: string,
+    private readonly root: Hono<E>,
   ) {
     if (typeof app?.basePath !== "function") {
       throw new TypeError("expected a Hono application; use the entry point of your framework");
@@ -74,8 +90,20 @@ class HonoRoutes<E extends Env> {
   effect<Command, Path extends string>(
     method: Method,
     path: Path,
-    { middleware = [], ...options }: EffectRouteOptions<Command, Context<E, Path>> & HonoOptions<E>,
+    options: EffectRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & { protected?: never },
     handler: EffectHandler<Command, Context<E, Path>>,
+  ): void;
+  effect<Command, Path extends string>(
+    method: Method,
+    path: Path,
+    options: EffectRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & ProtectedOptions,
+    handler: Handler<E, Path>,
+  ): void;
+  effect<Command, Path extends string>(
+    method: Method,
+    path: Path,
+    { middleware = [], ...options }: EffectRouteOptions<Command, Context<E, Path>> & HonoOptions<E>,
+    handler: unknown,
   ): void {
     const table = this.table as RouteTable<Context<E, Path>>;
     this.#add(
@@ -83,13 +111,19 @@ class HonoRoutes<E extends Env> {
       path,
       options,
       middleware,
-      table.effect(method, this.#fullPath(path), options, holding(handler)),
+      table.effect(method, this.#fullPath(path), options, holding(adapt(options, handler))),
+      handler,
     );
+  }
+
+  /** Gives the reads of `path` the version of a protected resource, such as `note/{id}`, as it was on their arrival. */
+  etag(path: string, resource: string): void {
+    tagReads(this.root, this.table, this.#fullPath(path), resource);
   }
 
   /** Returns an object that adds guarded routes to another application, which you then mount at `prefix`. */
   under(prefix: string, app: Hono<E>): HonoRoutes<E> {
-    return new HonoRoutes(app, this.table, this.#fullPath(prefix));
+    return new HonoRoutes(app, this.table, this.#fullPath(prefix), this.root);
   }
 
   /** Returns the `x-ringfence` declarations, to merge into the service's OpenAPI document. */
@@ -97,11 +131,11 @@ class HonoRoutes<E extends Env> {
     return this.table.openapi();
   }
 
-  #registrar(method: Method) {
+  #registrar(method: Method): AddHonoRoute<E> {
     return <Command, Path extends string>(
       path: Path,
       { middleware = [], ...options }: WriteRouteOptions<Command, Context<E, Path>> & HonoOptions<E>,
-      handler: WriteHandler<Command, Context<E, Path>>,
+      handler: unknown,
     ): void => {
       const table = this.table as RouteTable<Context<E, Path>>;
       this.#add(
@@ -109,7 +143,8 @@ class HonoRoutes<E extends Env> {
         path,
         options,
         middleware,
-        table.write(method, this.#fullPath(path), options, holding(handler)),
+        table.write(method, this.#fullPath(path), options, holding(adapt(options, handler))),
+        handler,
       );
     };
   }
@@ -126,17 +161,23 @@ class HonoRoutes<E extends Env> {
     options: BodyOptions,
     middleware: MiddlewareHandler<E>[],
     endpoint: Endpoint<Context<E, Path>>,
+    handler: unknown,
   ): void {
     checkParameterNames(this.#fullPath(path));
     const wildcard = wildcardOf(path);
-    const serve: MiddlewareHandler = async (c) =>
-      respond(c, await endpoint(describe(c, options, wildcard), c as Context<E, Path>));
+    const serve: MiddlewareHandler = async (c, next) => {
+      const context = c as Context<E, Path>;
+      if (isProtected(options) && this.table.isPerson(c.req.header(), context)) {
+        return (handler as MiddlewareHandler)(c, next);
+      }
+      return respond(c, await endpoint(describe(c, options, wildcard), context));
+    };
     const pattern = wildcard ? path.replace(/\*(\w+)$/, ":$1{.+}") : path;
-    for (const handler of [...middleware, serve]) this.app.on(method, pattern, handler);
+    for (const each of [...middleware, serve]) this.app.on(method, pattern, each);
     answerLookups(serve, {
       middleware: middleware.length,
       answer: async (c, isCertain) =>
-        respond(c, await this.table.guardLookups.answer(c.req.header(), isCertain)),
+        respond(c, await this.table.guard.lookups.answer(c.req.header(), isCertain, c)),
     });
   }
 }
@@ -181,10 +222,16 @@ async function receive({ req }: Context, options: BodyOptions): Promise<RequestB
   return Buffer.from(new URLSearchParams([...(await req.formData())] as [string, string][]).toString());
 }
 
+type TableHandler = (permit: Write | Claim, command: unknown, c: Context) => Promise<HandlerResult>;
+
+function adapt(options: object, handler: unknown): TableHandler {
+  if (!isProtected(options) || typeof handler !== "function") return handler as TableHandler;
+  const next = () => Promise.reject(new TypeError(PASSED_ON));
+  return (_permit, _command, c) => (handler as Handler)(c, next) as Promise<Response>;
+}
+
 /** Moves the status and headers that a handler sets on the context into its result, which may be rolled back. */
-function holding<Permit extends Write | Claim, Command, C extends Context>(
-  handler: (permit: Permit, command: Command, c: C) => HandlerResult | Promise<HandlerResult>,
-): typeof handler {
+function holding(handler: TableHandler): TableHandler {
   if (typeof handler !== "function") return handler;
   return async (permit, command, c) => {
     const before = new Headers(c.res.headers);

@@ -26,6 +26,7 @@ export type {
   CommonRouteOptions,
   EffectRouteOptions,
   Method,
+  ProtectedOptions,
   PublishedRoute,
   WriteRouteOptions,
 } from "./route.js";

@@ -1,16 +1,18 @@
 /** Lookups, with which the worker of a strict job learns which of its writes the database has. */
 import { randomUUID } from "node:crypto";
 import type { ClientBase } from "pg";
+import type { Accounts } from "./accounts.js";
 import { asRejection, evaluate, inTransaction, isOutage } from "./database.js";
 import type { Engine } from "./engine.js";
 import { type RequestHeaders, header } from "./headers.js";
+import type { Link } from "./link.js";
 import { observe } from "./records.js";
 import { Rejection } from "./rejection.js";
 import { sentHeaders } from "./replays.js";
 import { type GuardResponse, encodeRejection, encodeResult } from "./response.js";
 import { METHODS, type Method } from "./route.js";
 import type { Verdict } from "./verdict.js";
-import type { GrantClaims, Verifier } from "./verifier.js";
+import type { GrantClaims } from "./verifier.js";
 
 export const LOOKUP_HEADER = "ringfence-lookup";
 export const GUARD_HEADER = "ringfence-guard";
@@ -23,7 +25,7 @@ const FLUSH = `SELECT set_config('synchronous_commit', 'on', true) FROM ringfenc
   WHERE current_setting('synchronous_commit') = 'off' FOR KEY SHARE`;
 const RECORDS = `ARRAY(
   SELECT jsonb_build_object('key', key, 'state', ringfence.state_at(operations, now), 'status', status,
-    'replay', CASE WHEN $6::text[] && (ringfence.covering(resource) || resource)
+    'replay', CASE WHEN $6::text[] && (ringfence.covering(resource) || resource) AND (account <> $8) IS NOT TRUE
       THEN ringfence.told(operations, 'replayed', $7, now) END)
   FROM ringfence.operations, ringfence.now_of($1) AS now
   WHERE cluster = $2 AND tenant = $3 AND principal = $4 AND key = ANY ($5))`;
@@ -57,16 +59,17 @@ export class Lookups {
 
   constructor(
     private readonly engine: Engine,
-    private readonly verifier: Verifier,
+    private readonly link: Link,
+    private readonly accounts: Accounts,
   ) {}
 
   /** `isCertain` is false if another handler may have taken the write, so that a missing record proves nothing. */
-  async answer(headers: RequestHeaders, isCertain: boolean): Promise<GuardResponse> {
+  async answer(headers: RequestHeaders, isCertain: boolean, request: unknown): Promise<GuardResponse> {
     try {
       const token = header(headers, "Ringfence-Grant");
       if (token === undefined)
         throw new Rejection("precondition_required", "a lookup needs `Ringfence-Grant`");
-      const grant = await this.verifier.grant(token);
+      const grant = await this.link.verifier().grant(token);
       const lookup = parseLookup(headers);
       if (!lookup) {
         throw new Rejection(
@@ -75,7 +78,12 @@ export class Lookups {
         );
       }
 
-      const found = await inTransaction(this.engine.pool, (db) => this.#read(db, grant, lookup), DEADLINE_MS);
+      const account = this.accounts.ofRead(request);
+      const found = await inTransaction(
+        this.engine.pool,
+        (db) => this.#read(db, grant, lookup, account),
+        DEADLINE_MS,
+      );
       return await encodeResult({
         body: { fenced: found.isExclusive && isCertain, records: found.records },
         headers: { "cache-control": "no-store", "ringfence-outcome": "lookup", [GUARD_HEADER]: this.id },
@@ -85,7 +93,7 @@ export class Lookups {
     }
   }
 
-  async #read(db: ClientBase, grant: GrantClaims, { keys, responses }: Lookup) {
+  async #read(db: ClientBase, grant: GrantClaims, { keys, responses }: Lookup, account: string | undefined) {
     const { clock, leewayMs, retentionMs } = this.engine.settings;
     const now = { now_unix_ms: clock?.() };
     if (await evaluate(db, EXPIRED, [now, grant, leewayMs])) {
@@ -101,7 +109,16 @@ export class Lookups {
     ]);
     const shown = responses ? scopes.map(({ s }) => s) : [];
     const { iss, tenant, principal } = grant;
-    const rows = await evaluate<Row[]>(db, RECORDS, [now, iss, tenant, principal, keys, shown, retentionMs]);
+    const rows = await evaluate<Row[]>(db, RECORDS, [
+      now,
+      iss,
+      tenant,
+      principal,
+      keys,
+      shown,
+      retentionMs,
+      account,
+    ]);
     return {
       // Optimistic holders do not exclude each other.
       isExclusive: scopes.some(({ m }) => m === "x"),

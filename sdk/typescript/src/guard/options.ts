@@ -14,6 +14,12 @@ export interface GuardOptions extends Partial<RecordSettings> {
   pool: Pool;
   /** The connection to the cluster. Default: from the environment, or none if `jwks` is set. */
   client?: Client;
+  /**
+   * Returns the name of the agent account that has sent an authenticated request, or `undefined` for any other
+   * caller. Those callers use protected routes without a grant, and the service starts without the cluster.
+   * Declare the parameter with the type of your framework's request. Default: every caller is an agent.
+   */
+  agent?(this: void, request: unknown): string | null | undefined;
   /** Saved keys. They pin the cluster, and let the service start while it is unreachable. */
   jwks?: KeySet;
   /** The tenant whose grants are accepted. Default: `default`. */
@@ -33,6 +39,7 @@ export interface GuardOptions extends Partial<RecordSettings> {
 const OPTION_NAMES: Record<keyof GuardOptions, true> = {
   pool: true,
   client: true,
+  agent: true,
   jwks: true,
   tenant: true,
   follow: true,
@@ -59,6 +66,9 @@ export function resolveSettings(
   } = options;
   const { follow = hasToken, receipts = hasToken, receiptKey, clock } = options;
   checkNames(options, OPTION_NAMES);
+  if (options.agent !== undefined && typeof options.agent !== "function") {
+    throw new TypeError("`agent` must be a function that returns the name of the calling agent's account");
+  }
   checkRange("retentionMs", retentionMs, 1);
   checkRange("maxResponseBytes", maxResponseBytes, 0);
   checkRange("leewayMs", leewayMs ?? 0, 0);

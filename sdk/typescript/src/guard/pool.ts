@@ -39,12 +39,17 @@ export class RoutedPool {
   readonly #connect = (callback?: Connected): unknown => {
     const client = this.#sessions.getStore()?.client();
     if (!client) return (this.pool.connect as Method).call(this.pool, inContext(callback));
-    if (!callback) return Promise.resolve(client);
-    return process.nextTick(callback, undefined, client, () => client.release());
+    return deliverClient(client, callback);
   };
 }
 
+/** Completes a call of `pool.connect`, which takes a callback or returns a promise. */
+export function deliverClient(client: PoolClient, callback: unknown): unknown {
+  if (!callback) return Promise.resolve(client);
+  return process.nextTick(callback as Connected, undefined, client, () => client.release());
+}
+
 /** `pg` calls back in the context that opened the connection, which may be that of another request's handler. */
-function inContext(parameter: unknown): unknown {
+export function inContext(parameter: unknown): unknown {
   return typeof parameter === "function" ? AsyncResource.bind(parameter as Method) : parameter;
 }

@@ -4,7 +4,7 @@ import { Batch, type Step } from "./batch.js";
 import { evaluate } from "./database.js";
 import type { Subject } from "./receipts.js";
 import { checkRoute, storedHeaders } from "./replays.js";
-import type { GuardResponse } from "./response.js";
+import { type GuardResponse, withVersion } from "./response.js";
 import { foldSpelling } from "./spellings.js";
 import type { Permit, Verdict } from "./verdict.js";
 import type { GrantClaims } from "./verifier.js";
@@ -12,6 +12,9 @@ import type { GrantClaims } from "./verifier.js";
 const ENTER = "SELECT ringfence.enter($1, $2, NULL)::text AS verdict, current_setting('role') AS role";
 const COMPLETE = "SELECT ringfence.complete($1, $2, $3, $4, $5, $6, $7)";
 const FINISH = "ringfence.finish($1, $2, $3, $4, $5, $8, $9, $6, $7)";
+const CONCLUDE = "ringfence.conclude($1, $2, $3, $4, NULL, $5, $6, $7, $8)";
+const RESUME = "SELECT current_setting('role') AS role, ringfence.resume($1, $2)::text";
+const IDLE_TIMEOUT = "SELECT set_config('idle_in_transaction_session_timeout', $1, true)";
 const RUNNING = `ARRAY(SELECT resource FROM ringfence.operations WHERE cluster = $2 AND tenant = $3
   AND resource <> $4 AND state IN ('running', 'unknown') AND deadline_unix_ms > (SELECT ringfence.now_of($1)))`;
 
@@ -21,6 +24,12 @@ export interface Ending {
   response?: GuardResponse;
   changed?: string[];
   reference?: string;
+}
+
+interface Conclusion {
+  finished: boolean;
+  protected: boolean;
+  version: number | null;
 }
 
 /** The guard's options for stored responses and expiry. */
@@ -66,11 +75,53 @@ export class OperationRecord {
     // A second call may have another fingerprint.
     this.#entered = undefined;
     this.#entered = this.#argument();
-    const [row] = await new Batch([[ENTER, [this.#entered, foldSpelling(resource)]], next]).run(this.db);
+    const [row] = await new Batch([
+      [ENTER, [this.#entered, foldSpelling(resource)]],
+      ...this.#idleTimeout(),
+      next,
+    ]).run(this.db);
     const verdict = JSON.parse(row![0]!) as Verdict;
     this.#role = row![1]!;
     this.isDeferred = "record_deferred" in verdict;
     return checkRoute(verdict, routeId);
+  }
+
+  /** Guards the transaction in which the handler of a claimed effect changes protected tables. */
+  async resume(): Promise<void> {
+    this.#entered = this.#argument();
+    const resume: Step = [RESUME, [this.#entered, JSON.stringify(this.permit)]];
+    const [row] = await new Batch([resume, ...this.#idleTimeout(this.attempt.effect?.deadlineMs)]).run(
+      this.db,
+    );
+    this.#role = row![0]!;
+  }
+
+  #idleTimeout(timeoutMs = this.attempt.idleTimeoutMs): Step[] {
+    return timeoutMs ? [[IDLE_TIMEOUT, [String(timeoutMs)]]] : [];
+  }
+
+  /** Throws unless the grant covers the changes to protected tables, and the version is still the compared one. */
+  async checkChanges(): Promise<void> {
+    await new Batch([this.roleReset(), ["SELECT ringfence.settle($1)", [this.#argument()]]]).run(this.db);
+  }
+
+  /** Checks the changes in the same way, stores the record, and returns the response with the final version. */
+  async conclude(ending: Ending & { response: GuardResponse }): Promise<GuardResponse> {
+    const [attempt, status, headers, body, , , fields] = this.#columns(ending);
+    const values = [
+      attempt,
+      status,
+      headers,
+      body,
+      fields,
+      this.isDeferred,
+      ending.reference,
+      this.permit?.begun,
+    ];
+    const result = await evaluate<Conclusion>(this.db, CONCLUDE, values);
+    if (!result.finished)
+      throw new Error("the operation was claimed again or has ended while its handler ran");
+    return result.protected ? withVersion(ending.response, result.version) : ending.response;
   }
 
   /** Returns to the role of `enter`. A handler may have set one that cannot even name the guard's functions. */
@@ -150,6 +201,13 @@ export class OperationRecord {
     return fields.length > 0 ? fields : undefined;
   }
 
+  #expectedVersions(): string[] | undefined {
+    const { expected, protection } = this.attempt;
+    // An empty list requires an absent resource, but an `If-Match` with only weak tags must never match.
+    const isUnusable = expected?.etag !== undefined && expected.versions.length === 0;
+    return protection && isUnusable ? ["0"] : expected?.versions;
+  }
+
   #argument(): string {
     // The record must have the identity that was admitted, even if the handler has modified `write.grant`.
     if (this.#entered) {
@@ -169,7 +227,10 @@ export class OperationRecord {
       preview,
       alone,
       business_key: this.attempt.businessKey,
-      expected_versions: this.attempt.expected?.versions,
+      account: this.attempt.account,
+      // Other routes compare a version column of their own.
+      compare: this.attempt.protection && true,
+      expected_versions: this.#expectedVersions(),
       leeway_ms: this.settings.leewayMs,
       retention_ms: this.settings.retentionMs,
       deadline_ms: this.attempt.effect?.deadlineMs,

@@ -44,6 +44,13 @@ export function versionHeaders(version: Version): Record<string, string> {
   return { etag: `"${text}"`, "ringfence-version": text, "cache-control": "no-transform" };
 }
 
+/** Replaces a response's version by that of a protected resource, which is `null` after its deletion. */
+export function withVersion(response: GuardResponse, version: number | null): GuardResponse {
+  const headers = response.headers.filter(([name]) => name !== "etag" && name !== "ringfence-version");
+  if (version !== null) headers.push(["etag", `"${version}"`], ["ringfence-version", String(version)]);
+  return { ...response, headers };
+}
+
 /** Validates a handler's return value, and converts a `Response`. */
 export function asResult(result: HandlerResult): WriteResult {
   if (isResponse(result)) {

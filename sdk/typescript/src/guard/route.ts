@@ -42,10 +42,11 @@ export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, 
   ignore?: string[];
   /**
    * The handling of a query parameter or body member that the command does not account for: `reject` the
-   * request, or `include` the input in the fingerprint. Default: `include` on Express, otherwise `reject`.
+   * request, or `include` the input in the fingerprint. Default: `include` on Express, on a protected route and
+   * with the guard option `agent`, otherwise `reject`.
    */
   unlisted?: "reject" | "include";
-  /** Converts the resource's name with `resourceId`, for names such as file paths. Default: false. */
+  /** Converts the resource's name with `resourceId`, for names such as file paths. Default: true on a protected route. */
   escape?: boolean;
   /** Returns an external ID. A later write with the same one gets the first response. */
   businessKey?: (command: Command, req: Context) => string | string[] | undefined;
@@ -60,6 +61,8 @@ export interface WriteRouteOptions<Command, Context>
   extends CommonRouteOptions<Command, Context>, HeaderRules {
   /** Serializes writers on the grant's scopes, for invariants across resources. Default: false. */
   alone?: boolean;
+  /** How long the handler may run between two statements. Default: the database's limit, or 10 s if it has none. */
+  idleTimeoutMs?: number;
   /**
    * The application's own transaction function. It passes a `pg` client at `READ COMMITTED` to `work`, and
    * resolves after the commit. It also commits for rejections and replays, so it must not write.
@@ -82,6 +85,19 @@ export interface EffectRouteOptions<Command, Context> extends CommonRouteOptions
   ) => HandlerResult | undefined | Promise<HandlerResult | undefined>;
   /** Reads the resource's version through `db`. Callers must then state it. Default: the route is unversioned. */
   version?: (db: ClientBase, command: Command, req: Context) => Promise<Version | null | undefined>;
+}
+
+/** The further options of a route whose tables are protected with the SQL function `ringfence.protect`. */
+export interface ProtectedOptions {
+  /** Lets the guard compare and return the version. The handler's statements through `pg` join its transaction. */
+  protected: true;
+  /** Whether callers must state the version that they expect. Turn it off if the route chooses a new ID. Default: true. */
+  versioned?: boolean;
+  /**
+   * Lets the handler commit transactions of its own. They become durable only with the guard's commit, so a handler
+   * that commits a marker and then calls a provider must be an external effect. Default: false.
+   */
+  commits?: boolean;
 }
 
 /** An entry of the discovery document. */
@@ -124,6 +140,7 @@ export const WRITE_KINDS: Record<keyof WriteRouteOptions<unknown, unknown>, Kind
   ...COMMON_KINDS,
   versioned: "boolean",
   alone: "boolean",
+  idleTimeoutMs: "number",
   transaction: "function",
 };
 export const EFFECT_KINDS: Record<keyof EffectRouteOptions<unknown, unknown>, Kind> = {
@@ -132,6 +149,15 @@ export const EFFECT_KINDS: Record<keyof EffectRouteOptions<unknown, unknown>, Ki
   lookUp: "function",
   version: "function",
 };
+const PROTECTED_KINDS: Record<keyof ProtectedOptions, Kind> = {
+  protected: "boolean",
+  versioned: "boolean",
+  commits: "boolean",
+};
+
+export function isProtected(options: object): options is ProtectedOptions {
+  return (options as Partial<ProtectedOptions>).protected === true;
+}
 
 /** Validates a declaration, so that mistakes show at startup. */
 export function publish<Command, Context>(
@@ -142,11 +168,18 @@ export function publish<Command, Context>(
   retentionMs: number,
 ): PublishedRoute {
   const { resource, conflicts = "human", retryForMs = retentionMs, commandHeaders = [] } = options;
+  if (isProtected(options)) kinds = { ...kinds, ...PROTECTED_KINDS };
   checkNames(options, kinds);
   const problem = wrongKind(options, kinds) ?? wrongLocation(method, path, resource) ?? wrongValue(options);
   if (problem) throw new TypeError(`${method} ${path}: ${problem}`);
   checkRange("retryForMs", retryForMs, 1, retentionMs);
   checkRange("maxBodyBytes", options.maxBodyBytes ?? 0, 0);
+  checkRange(
+    "idleTimeoutMs",
+    (options as WriteRouteOptions<Command, Context>).idleTimeoutMs ?? 1,
+    1,
+    MAX_DEADLINE_MS,
+  );
   if (kinds.deadlineMs) {
     checkRange(
       "deadlineMs",
@@ -179,6 +212,10 @@ function wrongKind(options: object, kinds: Record<string, Kind>): string | undef
 
 function wrongLocation(method: string, path: string, resource: string): string | undefined {
   if (!METHODS.includes(method as Method)) return `the method must be one of ${METHODS.join(", ")}`;
+  return wrongPath(path, resource);
+}
+
+export function wrongPath(path: string, resource: string): string | undefined {
   if (typeof path !== "string" || !PATH.test(path))
     return "the path can contain only literal segments, `:name` and a final `*name`";
   if (!resource || resource.includes("/:")) return "set `resource` to a template such as `release/{id}`";
@@ -194,6 +231,8 @@ function wrongValue<Command, Context>(options: CommonRouteOptions<Command, Conte
   if (!["reread", "human", "owner"].includes(conflicts)) return "`conflicts` must be reread, human or owner";
   if (!["reject", "include"].includes(unlisted)) return "`unlisted` must be reject or include";
   if (options.form && options.rawBody) return "`form` and `rawBody` exclude each other; keep one";
+  if (isProtected(options) && "version" in options)
+    return "the database has the version of a protected route; remove `version`";
   const varying = options.commandHeaders?.find((name) => /^ringfence-(grant|approval|preview)$/i.test(name));
   return varying && `${varying} differs between attempts; remove it from \`commandHeaders\``;
 }

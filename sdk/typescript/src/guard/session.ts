@@ -1,12 +1,11 @@
 /** The guard's transaction as a handler sees it: it can nest transactions, but cannot end the guard's. */
-import { AsyncResource } from "node:async_hooks";
 import type { ClientBase, PoolClient, QueryResult } from "pg";
+import { withoutInterception } from "./driver.js";
 import { override } from "./held.js";
+import { type Query, isSubmittable, textOf, withConventions } from "./queries.js";
 import { type Control, controlOf, endsTransaction } from "./statements.js";
 
-type Query = string | { text?: string; cursor?: { text?: string }; submit?: unknown; callback?: unknown };
 type Method = (...parameters: unknown[]) => unknown;
-type Callback = (error: unknown, result?: unknown) => void;
 
 const COMPARING = ["UPDATE", "DELETE", "MERGE"];
 const SAVEPOINT = "SAVEPOINT ringfence_nested";
@@ -19,6 +18,9 @@ const ENDS_TRANSACTION =
 const UNSUPPORTED =
   "a transaction inside a handler is a savepoint; send a plain BEGIN, COMMIT or ROLLBACK as a separate " +
   "query, with no isolation level or access mode";
+const COMMITS =
+  "the handler commits, but its changes become durable only with the guard's commit; set `commits: true` on " +
+  "the route, and declare it as an external effect if the handler then calls another service";
 const OVERLAPS =
   "a transaction inside the handler failed while other statements ran beside it, and they cannot be rolled " +
   "back separately; await the transaction before you send them";
@@ -38,7 +40,15 @@ export class Session {
   #isShared = false;
   #queries = 0;
 
-  constructor(private readonly db: ClientBase) {}
+  constructor(
+    readonly db: ClientBase,
+    /** Set if the handler was not written for the guard, and so may rely on its commits. */
+    private readonly protection?: { commits?: boolean },
+  ) {}
+
+  get hasQueries(): boolean {
+    return this.#queries > 0;
+  }
 
   /** Returns a client that has its own nested transaction, as each client of a pool would. */
   client(): PoolClient {
@@ -50,7 +60,7 @@ export class Session {
         if (this.#open.has(owner) && !this.#ended) this.#rollBack(owner).catch(() => undefined);
       },
       end: () => {
-        throw this.#fail(ENDS_TRANSACTION);
+        throw this.fail(ENDS_TRANSACTION);
       },
     };
     return new Proxy(this.db as PoolClient, {
@@ -68,7 +78,7 @@ export class Session {
     this.#restoreClient = override(db, {
       query: (query: Query, ...rest: unknown[]) => {
         if (!endsTransaction(textOf(query))) return (send as Method).call(db, query, ...rest);
-        this.#fail(ENDS_TRANSACTION);
+        this.fail(ENDS_TRANSACTION);
         return this.#query(db, query, rest);
       },
     });
@@ -76,9 +86,13 @@ export class Session {
 
   /** Throws unless the handler's statements can be committed. */
   check(): void {
-    if (this.#misuse) throw this.#misuse;
+    this.checkMisuse();
     if (this.#open.size > 0)
       throw new Error("the handler left a transaction open; await it before returning");
+  }
+
+  checkMisuse(): void {
+    if (this.#misuse) throw this.#misuse;
   }
 
   /** A task that outlives the handler, as in a failed `Promise.all`, must not write after the rollback. */
@@ -89,32 +103,29 @@ export class Session {
 
   /** Has the calling conventions of `pg`: a promise, a callback, or a query object such as a cursor. */
   #query(owner: object, query: Query, rest: unknown[]): unknown {
-    if (typeof query !== "string" && typeof query.submit === "function") {
+    if (isSubmittable(query)) {
       const control = controlOf(textOf(query));
       this.#admit(owner, control && "unsupported");
       this.hasRead = true;
-      return this.#send(query, rest);
+      return this.send(query, rest);
     }
-    const given = rest.findLast(isCallback) ?? (typeof query === "string" ? undefined : query.callback);
-    if (!isCallback(given)) return this.#execute(owner, query, rest[0]);
-    const callback = AsyncResource.bind(given);
-    const config = typeof query === "string" ? query : { ...query, text: query.text, callback: undefined };
-    this.#execute(owner, config, isCallback(rest[0]) ? undefined : rest[0]).then(
-      (result) => process.nextTick(callback, null, result),
-      (error) => process.nextTick(callback, error),
-    );
-    return undefined;
+    return withConventions([query, ...rest], (config, values) => this.#execute(owner, config, values));
   }
 
   async #execute(owner: object, query: Query, values: unknown): Promise<unknown> {
     const control = controlOf(textOf(query));
     // The cleanup of a query builder must not replace the error that explains the failure.
     if (control === "rollback" && this.#misuse) return tagged("ROLLBACK");
+    if (this.protection && (control === "commit" || control === "rollback")) {
+      // Without the guard, these do nothing outside a transaction.
+      if (!this.#open.has(owner)) return tagged(control.toUpperCase());
+      if (control === "commit" && !this.protection.commits) throw this.fail(COMMITS);
+    }
     this.#admit(owner, control);
     if (control === "begin") return this.#begin(owner);
     if (control === "commit") return this.#commit(owner);
     if (control === "rollback") return this.#rollBack(owner);
-    const result = (await this.#send(query, [values])) as QueryResult | QueryResult[];
+    const result = (await this.send(query, [values])) as QueryResult | QueryResult[];
     this.hasRead ||= [result]
       .flat()
       .some(({ fields, command }) => fields.length > 0 || COMPARING.includes(command));
@@ -124,14 +135,14 @@ export class Session {
   #admit(owner: object, control: Control | undefined): void {
     if (this.#ended) throw new Error("the guarded write has ended; await every query in the handler");
     if (this.#misuse) throw this.#misuse;
-    if (control === "unsupported") throw this.#fail(UNSUPPORTED);
+    if (control === "unsupported") throw this.fail(UNSUPPORTED);
     const isOpen = this.#open.has(owner);
-    if ((control === "commit" || control === "rollback") && !isOpen) throw this.#fail(ENDS_TRANSACTION);
+    if ((control === "commit" || control === "rollback") && !isOpen) throw this.fail(ENDS_TRANSACTION);
     if (control === "begin" && isOpen) {
-      throw this.#fail("this client already has a transaction; await it, or use a savepoint or `guard.pool`");
+      throw this.fail("this client already has a transaction; await it, or use a savepoint or `guard.pool`");
     }
     if (this.#open.size > 0 && !isOpen) this.#isShared = true;
-    if (control === "undo" && this.#open.size > 0 && this.#isShared) throw this.#fail(OVERLAPS);
+    if (control === "undo" && this.#open.size > 0 && this.#isShared) throw this.fail(OVERLAPS);
     this.#queries++;
   }
 
@@ -139,7 +150,7 @@ export class Session {
     this.#open.add(owner);
     if (this.#open.size > 1) return tagged("BEGIN");
     this.#isShared = false;
-    await this.db.query(`${SAVEPOINT}; ${SAVE_ROLE}`).catch((error: Error) => {
+    await this.send(`${SAVEPOINT}; ${SAVE_ROLE}`).catch((error: Error) => {
       throw (this.#misuse ??= error);
     });
     return tagged("BEGIN");
@@ -149,7 +160,7 @@ export class Session {
     this.#open.delete(owner);
     if (this.#open.size > 0) return tagged("COMMIT");
     const queries = this.#queries;
-    await this.db.query(`RELEASE ${SAVEPOINT}; ${RESTORE_ROLE}`).catch((error: Error) => {
+    await this.send(`RELEASE ${SAVEPOINT}; ${RESTORE_ROLE}`).catch((error: Error) => {
       // A statement of the transaction failed. Its owner can still roll back, unless others have followed.
       if (queries === this.#queries) this.#open.add(owner);
       else this.#misuse ??= error;
@@ -160,28 +171,24 @@ export class Session {
 
   async #rollBack(owner: object): Promise<QueryResult> {
     this.#open.delete(owner);
-    if (this.#isShared) this.#fail(OVERLAPS);
-    else await this.db.query(`ROLLBACK TO ${SAVEPOINT}; RELEASE ${SAVEPOINT}`);
+    if (this.#isShared) this.fail(OVERLAPS);
+    else await this.send(`ROLLBACK TO ${SAVEPOINT}; RELEASE ${SAVEPOINT}`);
     return tagged("ROLLBACK");
   }
 
-  #send(query: Query, rest: unknown[]): unknown {
-    return (this.db.query as Method).call(this.db, query, ...rest);
+  /** Sends a query without checks. As in `pg`, the result for a cursor is the cursor itself. */
+  send(query: Query, rest: unknown[] = []): Promise<unknown> {
+    return withoutInterception(
+      () => (this.db.query as Method).call(this.db, query, ...rest) as Promise<unknown>,
+    );
   }
 
-  #fail(message: string): Error {
+  /** Fails the write, and returns the error. */
+  fail(message: string): Error {
     return (this.#misuse ??= new Error(message));
   }
 }
 
-function textOf(query: Query): string {
-  return typeof query === "string" ? query : (query.text ?? query.cursor?.text ?? "");
-}
-
 function tagged(command: string): QueryResult {
   return { command, rowCount: null, oid: 0, rows: [], fields: [] };
-}
-
-function isCallback(value: unknown): value is Callback {
-  return typeof value === "function";
 }

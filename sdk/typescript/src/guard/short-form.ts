@@ -18,7 +18,7 @@ export async function enterEitherForm(
   // The application's transaction function may retry an attempt that has switched to the short form.
   Object.assign(attempt, forms.full);
   const verdict = await enter();
-  if (verdict.verdict !== "refused") return verdict;
+  if (verdict.verdict !== "refused" || verdict.other_account) return verdict;
 
   const isApproved = approval?.fingerprint === forms.short.fingerprint && shortForm?.isApprovable();
   // An unknown effect may run again, so its approval must be as good as that of a new one.

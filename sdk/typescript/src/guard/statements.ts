@@ -17,6 +17,8 @@ const TOKEN = new RegExp(
 );
 const MAX_WORDS = 10;
 const ENDING = /^(commit|end|abort|prepare transaction|rollback(?!( work| transaction)? to ))\b/;
+const SESSION_SETTING =
+  /^set (session )?(?!(local|session|transaction|constraints|characteristics|authorization)\b)/;
 const RULES: [RegExp, Control][] = [
   [
     /^(begin( work| transaction)?|start transaction)( isolation level read committed| read write| not deferrable)*$/,
@@ -42,9 +44,29 @@ export function endsTransaction(sql: string): boolean {
   return openings(sql).some((words) => ENDING.test(words));
 }
 
+/** If a query only changes settings of the session, returns the one that changes them for the transaction. */
+export function asLocalSettings(sql: string): string | undefined {
+  const found = openings(sql);
+  if (found.length === 0 || !found.every((words) => SESSION_SETTING.test(words))) return undefined;
+  return firstWords(sql).reduceRight(
+    (text, [set, second, third]) =>
+      `${text.slice(0, set!.index)}SET LOCAL ${text.slice((/^session$/i.test(second![0]) ? third! : second!).index)}`,
+    sql,
+  );
+}
+
 /** Returns the first words of each statement in lowercase, without comments. */
 function openings(sql: string): string[] {
-  let words: string[] = [];
+  return firstWords(sql).map((words) =>
+    words
+      .map(([word]) => word)
+      .join(" ")
+      .toLowerCase(),
+  );
+}
+
+function firstWords(sql: string): RegExpExecArray[][] {
+  let words: RegExpExecArray[] = [];
   const statements = [words];
   const tokens = new RegExp(TOKEN);
   for (let match; (match = tokens.exec(sql));) {
@@ -52,9 +74,9 @@ function openings(sql: string): string[] {
     if (token === ";") statements.push((words = []));
     else if (token === "/*") tokens.lastIndex = endOfComment(sql, tokens.lastIndex);
     else if (token.startsWith("$")) tokens.lastIndex = endOf(token, sql, tokens.lastIndex);
-    else if (!token.startsWith("--") && words.length < MAX_WORDS) words.push(token);
+    else if (!token.startsWith("--") && words.length < MAX_WORDS) words.push(match);
   }
-  return statements.filter((each) => each.length > 0).map((each) => each.join(" ").toLowerCase());
+  return statements.filter((each) => each.length > 0);
 }
 
 function endOf(delimiter: string, sql: string, start: number): number {

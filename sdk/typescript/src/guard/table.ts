@@ -2,11 +2,13 @@
 import { type Attempt, type Change, type HeaderRules, authenticate, buildAttempt } from "./attempt.js";
 import type { Claim } from "./claim.js";
 import { readCommand } from "./command.js";
+import { interceptDrivers } from "./driver.js";
 import { performEffect } from "./effect.js";
+import { readEtag } from "./etags.js";
 import type { Guard } from "./guard.js";
 import type { RequestHeaders } from "./headers.js";
 import { HeldResponse } from "./held.js";
-import { GUARD_HEADER, type Lookups, lookupMethods } from "./lookup.js";
+import { GUARD_HEADER, lookupMethods } from "./lookup.js";
 import { arrivalOf } from "./recent.js";
 import { Rejection } from "./rejection.js";
 import { routeId } from "./replays.js";
@@ -23,9 +25,11 @@ import {
   EFFECT_KINDS,
   type EffectRouteOptions,
   type Method,
+  type ProtectedOptions,
   type PublishedRoute,
   WRITE_KINDS,
   type WriteRouteOptions,
+  isProtected,
   publish,
   resourceOf,
 } from "./route.js";
@@ -64,7 +68,7 @@ type Respond = (handler: () => HandlerResult | Promise<HandlerResult>) => Promis
 
 interface Pipeline<Command, Context> {
   rules: HeaderRules;
-  change: Pick<Change, "alone" | "effect">;
+  change: Pick<Change, "alone" | "effect" | "idleTimeoutMs">;
   execute(attempt: Attempt, command: Command, context: Context, respond: Respond): Promise<GuardResponse>;
 }
 
@@ -73,7 +77,8 @@ interface Pipeline<Command, Context> {
  * route's {@link Endpoint}. `Context` is the value that it passes on to handlers, usually its request.
  */
 export class RouteTable<Context = void> {
-  readonly #guard: Guard;
+  /** @internal */
+  readonly guard: Guard;
   readonly #published: PublishedRoute[] = [];
   readonly #approvals: SharedApprovals;
   readonly #endpoints = new Set<Endpoint<Context> | undefined>();
@@ -82,7 +87,7 @@ export class RouteTable<Context = void> {
   constructor(guard: Guard) {
     if (!guard?.engine)
       throw new TypeError("the guard is missing; pass the result of `await Guard.connect(…)`");
-    this.#guard = guard;
+    this.guard = guard;
     this.#approvals = new SharedApprovals(guard.engine.report);
   }
 
@@ -90,12 +95,13 @@ export class RouteTable<Context = void> {
   write<Command>(
     method: Method,
     path: string,
-    options: WriteRouteOptions<Command, Context>,
+    options: WriteRouteOptions<Command, Context> & Partial<ProtectedOptions>,
     handler: WriteHandler<Command, Context>,
   ): Endpoint<Context> {
-    const { engine, retentionMs, defaultIsolation } = this.#guard;
+    const { engine, retentionMs, defaultIsolation } = this.guard;
+    options = this.#withDefaults(options);
     const route = publish(method, path, options, WRITE_KINDS, retentionMs);
-    const { transaction, alone } = options;
+    const { transaction, alone, idleTimeoutMs } = options;
     // The function may choose the level itself, which cannot be checked without a request.
     if (transaction && defaultIsolation !== "read committed") {
       const advice = "its `transaction` function must begin with `BEGIN ISOLATION LEVEL READ COMMITTED`";
@@ -106,7 +112,7 @@ export class RouteTable<Context = void> {
     }
     return this.#endpoint(route, options, handler, {
       rules: options,
-      change: { alone },
+      change: { alone, idleTimeoutMs },
       execute: (attempt, command, context, respond) =>
         engine.execute(
           attempt,
@@ -116,18 +122,19 @@ export class RouteTable<Context = void> {
     });
   }
 
-  /** Declares a route with an external effect, such as a payment. The handler runs outside any transaction. */
+  /** Declares a route with an external effect, such as a payment. Only a protected one runs in a transaction. */
   effect<Command>(
     method: Method,
     path: string,
-    options: EffectRouteOptions<Command, Context>,
+    options: EffectRouteOptions<Command, Context> & Partial<ProtectedOptions>,
     handler: EffectHandler<Command, Context>,
   ): Endpoint<Context> {
-    const { engine, retentionMs } = this.#guard;
+    const { engine, retentionMs } = this.guard;
+    options = this.#withDefaults(options);
     const route = publish(method, path, options, EFFECT_KINDS, retentionMs);
     const { deadlineMs, lookUp, version } = options;
     return this.#endpoint(route, options, handler, {
-      rules: { ...options, versioned: Boolean(version) },
+      rules: { ...options, versioned: options.versioned ?? Boolean(version) },
       change: { effect: { deadlineMs, lookup: Boolean(lookUp) } },
       execute: async (attempt, command, context, respond) => {
         const claimed = await engine.execute(attempt, async (write) => {
@@ -167,15 +174,21 @@ export class RouteTable<Context = void> {
       );
     }
     this.#hasLookups = true;
-    return async ({ method, url = "", headers }) => {
+    return async (request) => {
+      const { method, url = "", headers } = request;
       const isGuarded = lookupMethods(method, headers).some((each) => this.#endpoints.has(find(each, url)));
-      return isGuarded ? this.guardLookups.answer(headers, true) : undefined;
+      return isGuarded ? this.guard.lookups.answer(headers, true, request) : undefined;
     };
   }
 
-  /** @internal */
-  get guardLookups(): Lookups {
-    return this.#guard.lookups;
+  /** Returns whether the caller of a protected route is not an agent. If so, call the handler and not the endpoint. */
+  isPerson(headers: RequestHeaders, context: Context): boolean {
+    return this.guard.accounts.isPerson(headers, context);
+  }
+
+  /** Returns the headers with a protected resource's version, if it exists. Await them before you read its rows. */
+  etag(resource: string): Promise<Record<string, string>> {
+    return readEtag(this.guard.engine, resource);
   }
 
   /** Returns the discovery document, to serve as JSON at {@link DISCOVERY_PATH}. */
@@ -192,6 +205,15 @@ export class RouteTable<Context = void> {
     return { paths };
   }
 
+  /** An existing route keeps its inputs, and names its resources as `ringfence.protect` does. */
+  #withDefaults<Options extends Partial<ProtectedOptions> & { unlisted?: string; escape?: boolean }>(
+    options: Options,
+  ): Options {
+    const { unlisted = "include", escape = true, versioned = true } = options;
+    if (options.protected) return { ...options, unlisted, escape, versioned };
+    return this.guard.accounts.isShared ? { ...options, unlisted } : options;
+  }
+
   #endpoint<Command>(
     route: PublishedRoute,
     options: CommonRouteOptions<Command, Context>,
@@ -201,6 +223,8 @@ export class RouteTable<Context = void> {
     if (typeof handler !== "function") {
       throw new TypeError(`${route.method} ${route.path}: the handler is missing; pass it after the options`);
     }
+    const protection = isProtected(options) ? options : undefined;
+    if (protection) interceptDrivers(this.guard.engine.pool);
     this.#published.push(route);
     this.#approvals.add(route, options);
     const hasShortForms = typeof options.command === "function" && !isSchema(options.command);
@@ -210,13 +234,17 @@ export class RouteTable<Context = void> {
       const added: GuardResponse["headers"] = [["ringfence-retry", `same-key; for_ms=${route.retry.for_ms}`]];
       let response;
       try {
-        const credentials = await authenticate(this.#guard.verifier, request.headers, pipeline.rules);
+        const credentials = await authenticate(this.guard, request.headers, pipeline.rules);
+        const account = this.guard.accounts.ofWrite(context);
         if (credentials.keyWarning) added.push(["ringfence-key-warning", credentials.keyWarning]);
         if (credentials.approval) this.#approvals.check(route);
         const { command, identity, shortForm } = await readCommand(request, context, options);
         const attempt = buildAttempt(credentials, {
           alone: pipeline.change.alone,
           effect: pipeline.change.effect,
+          idleTimeoutMs: pipeline.change.idleTimeoutMs,
+          protection,
+          account,
           resource: resourceOf(request.params, options),
           action: options.action,
           command: identity,
@@ -237,7 +265,7 @@ export class RouteTable<Context = void> {
       }
       const hasOutcome = response.headers.some(([name]) => name === "ringfence-outcome");
       if (hasOutcome && (request.hasLookups ?? this.#hasLookups))
-        added.push([GUARD_HEADER, this.guardLookups.id]);
+        added.push([GUARD_HEADER, this.guard.lookups.id]);
       return { ...response, headers: [...response.headers, ...added] };
     };
     this.#endpoints.add(endpoint);

@@ -14,6 +14,11 @@ export interface Permit {
   version_floor?: number;
   /** Whether the record is still to be inserted. */
   record_deferred?: true;
+  /** Whether any table is protected. */
+  tracked?: true;
+  /** Whether the resource belongs to a protected table, and its version has been compared. */
+  protected?: boolean;
+  version?: number | null;
 }
 
 export interface StoredResult {
@@ -38,6 +43,11 @@ export interface Refusal {
   withdrawn?: boolean;
   failover?: boolean;
   other_cluster?: string;
+  other_account?: true;
+  /** The next three members come from the checks of protected tables. */
+  resource?: string;
+  version?: number | null;
+  detail?: string;
 }
 
 const DETAILS: Partial<Record<RejectionCode, string>> = {
@@ -59,22 +69,35 @@ const DETAILS: Partial<Record<RejectionCode, string>> = {
   stale_version: "compensating the step could undo later changes; review them and start a new operation",
 };
 
-export function rejectionFor(refusal: Refusal, attempt: Attempt): Rejection {
+/** Throws if a route relies on the database for a check that the database has not made. */
+export function checkProtection(permit: Permit, { protection, versioned, resource }: Attempt): void {
+  if (!protection || permit.protected) return;
+  // The resource of a create route, such as `notes`, is not that of a row.
+  if (permit.tracked && !versioned) return;
+  throw new Error(
+    `no protected table has the resource ${resource}; call \`ringfence.protect\` with the route's template`,
+  );
+}
+
+export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
   if (refusal.failover) {
     return new Rejection("busy", "the database has failed over; retry with the grant of the next renewal");
   }
   const { error, state, lease, fence, newer } = refusal;
   const members: Record<string, unknown> = { state, lease, fence, current_fence: newer?.fence };
-  if (error === "stale_version") members.expected_etag = attempt.expected?.etag;
+  if (error === "stale_version") members.expected_etag = attempt?.expected?.etag;
+  if (refusal.version != null) members.current_etag = `"${refusal.version}"`;
+  if (refusal.resource) members.resource = refusal.resource;
   if (error === "outcome_unknown") members.state = "unknown";
   if (error === "operation_in_progress") {
     members.state = "running";
     members.retry_after_ms = Math.min(Math.max(refusal.left_ms ?? 1000, 100), 1000);
   }
-  return new Rejection(error, detail(refusal), members);
+  return new Rejection(error, refusal.detail ?? detail(refusal), members);
 }
 
-function detail({ error, what, withdrawn, newer, other_cluster }: Refusal): string {
+function detail({ error, what, withdrawn, newer, other_cluster, other_account }: Refusal): string {
+  if (other_account) return "another account has used this idempotency key or business key; use a new one";
   if (other_cluster) {
     return `the operation is recorded under another cluster, ${other_cluster}; the service's owner must adopt or discard its records`;
   }

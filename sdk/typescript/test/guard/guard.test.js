@@ -7,6 +7,7 @@ import cluster from "./suites/cluster.js";
 import effects from "./suites/effects.js";
 import history from "./suites/history.js";
 import inputs from "./suites/inputs.js";
+import joins from "./suites/joins.js";
 import keys from "./suites/keys.js";
 import lookupRoutes from "./suites/lookup-routes.js";
 import lookups from "./suites/lookups.js";
@@ -15,9 +16,11 @@ import mounts from "./suites/mounts.js";
 import nesting from "./suites/nesting.js";
 import outages from "./suites/outages.js";
 import parameters from "./suites/parameters.js";
+import protectedTables from "./suites/protected-tables.js";
 import replays from "./suites/replays.js";
 import responses from "./suites/responses.js";
 import routes from "./suites/routes.js";
+import sharing from "./suites/sharing.js";
 import startup from "./suites/startup.js";
 import transactions from "./suites/transactions.js";
 import vectors from "./suites/vectors.js";
@@ -50,6 +53,9 @@ describe("guard", { timeout: 300_000 }, () => {
     effects,
     history,
     outages,
+    protectedTables,
+    joins,
+    sharing,
   ];
   for (const suite of [vectors, ...requests, startup, keys, migrations, cluster]) describe(suite.name, suite);
 });

@@ -4,6 +4,7 @@ import { after, before, describe, test } from "node:test";
 import { migrate } from "ringfence/guard";
 import { TABLES } from "../conformance/_notes.js";
 import { PrismaClient, PrismaPg, pg } from "../conformance/_prisma.js";
+import { serveNotes } from "./support/notes.js";
 import { postgres } from "./support/postgres.js";
 import { idOf, serve } from "./support/service.js";
 
@@ -74,6 +75,21 @@ describe("Prisma", { timeout: 300_000 }, () => {
     });
     const ids = Array.from({ length: 20 }, (_, index) => `concurrent-${index}`);
     assert.deepEqual(await Promise.all(ids.map(async (id) => (await send("PUT", `/items/${id}`)).json)), ids);
+  });
+
+  test("a client with its own pool and copy of pg joins a protected route", async (t) => {
+    const { agent, etag, id, options, text } = await serveNotes(t, {
+      route: { commits: true },
+      async work(id, { text, fails }) {
+        await prisma.$transaction((tx) => tx.note.updateMany({ where: { id }, data: { text } }));
+        if (fails) await fail();
+      },
+    });
+    const prisma = new PrismaClient({ adapter: new PrismaPg(options) });
+    t.after(() => prisma.$disconnect());
+    assert.equal((await agent(await etag(), { text: "b", fails: true })).result, "500 unhandled");
+    assert.equal(await text(id), "a");
+    assert.deepEqual([(await agent(await etag())).result, await text(id)], ["200 created", "agent"]);
   });
 
   test("a second copy of pg fails at startup", async (t) => {

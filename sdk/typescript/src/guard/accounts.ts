@@ -1,0 +1,50 @@
+/** The distinction between agents and the application's other users. */
+import type { RequestHeaders } from "./headers.js";
+import { Rejection } from "./rejection.js";
+
+export class Accounts {
+  constructor(private readonly agent: ((request: unknown) => unknown) | undefined) {}
+
+  /** Whether the application also has callers that are not agents. */
+  get isShared(): boolean {
+    return this.agent !== undefined;
+  }
+
+  isPerson(headers: RequestHeaders, request: unknown): boolean {
+    if (!this.isShared || Object.keys(headers).some((name) => /^ringfence-/i.test(name))) return false;
+    return this.#nameOf(request) === undefined;
+  }
+
+  /** Returns the account that owns a write's key. Callers without one would get each other's responses. */
+  ofWrite(request: unknown): string | undefined {
+    const account = this.#nameOf(request);
+    if (account !== undefined || !this.isShared) return account;
+    throw new Rejection(
+      "forbidden",
+      "the request has a grant, but does not come from an agent account; authenticate as one",
+    );
+  }
+
+  /** Returns the account of a read or a lookup, or "" if the caller is not known to be an agent. */
+  ofRead(request: unknown): string | undefined {
+    if (!this.isShared) return undefined;
+    try {
+      return this.#nameOf(request) ?? "";
+    } catch {
+      // The function may rely on the authentication of a write route, which has not run.
+      return "";
+    }
+  }
+
+  #nameOf(request: unknown): string | undefined {
+    const account = this.agent?.(request);
+    if (account == null) return undefined;
+    if (typeof account === "string" && account !== "") return account;
+
+    // Taking `false` or a promise for a person would let an agent write unchecked.
+    if (account instanceof Promise) account.catch(() => undefined);
+    throw new TypeError(
+      "`agent` must synchronously return the name of the agent's account, or `undefined` for other callers",
+    );
+  }
+}

@@ -1,0 +1,51 @@
+/** The handler of an external effect on a protected route. Its changes commit together with the outcome. */
+import type { Attempt } from "./attempt.js";
+import { Batch } from "./batch.js";
+import type { Claim } from "./claim.js";
+import { inTransaction } from "./database.js";
+import type { Engine } from "./engine.js";
+import { Join } from "./join.js";
+import { queueReceipt } from "./receipts.js";
+import { OperationRecord } from "./records.js";
+import { type GuardResponse, type WriteResult, encodeResult } from "./response.js";
+import { Session } from "./session.js";
+import type { Permit } from "./verdict.js";
+
+/** Returns the recorded response. An error does not show whether the handler has called its provider. */
+export async function performProtected(
+  { pool, settings, routed }: Engine,
+  attempt: Attempt,
+  permit: Permit,
+  claim: Claim,
+  perform: (claim: Claim) => Promise<WriteResult>,
+): Promise<GuardResponse> {
+  const recorded = inTransaction(pool, async (db) => {
+    const record = new OperationRecord(db, attempt, settings, permit);
+    await record.resume();
+
+    const session = new Session(db, attempt.protection);
+    const result = await routed
+      .run(session, () =>
+        new Join(session, pool, committed).run(async () => encodeResult(await perform(claim))),
+      )
+      .finally(() => session.end());
+    if (result.status >= 400) throw new Error(`the handler responded with status ${result.status}`);
+    session.check();
+
+    const ending = { state: "succeeded", reference: claim.reference?.toString() } as const;
+    await new Batch([record.roleReset()]).run(db);
+    const response = await record.conclude({ ...ending, response: result });
+    await queueReceipt(db, settings.receiptKey, attempt, {
+      stage: "completed",
+      fromState: "running",
+      ...ending,
+      ...response,
+    });
+    return response;
+  });
+  const committed: Promise<boolean> = recorded.then(
+    () => true,
+    () => false,
+  );
+  return recorded;
+}

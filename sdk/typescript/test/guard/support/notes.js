@@ -1,0 +1,112 @@
+// An application with protected tables, whose handlers know nothing of the guard. `X-User` names the caller.
+import { randomUUID } from "node:crypto";
+import express from "express";
+import { Guard } from "ringfence/guard";
+import { localGrants } from "ringfence/testing";
+import { EXPRESS } from "./frameworks.js";
+import { postgres } from "./postgres.js";
+import { Issuer, listen, newKey } from "./service.js";
+
+const TABLES = `
+  CREATE TABLE notes (id text PRIMARY KEY, text text, parent text REFERENCES notes ON DELETE CASCADE);
+  CREATE TABLE comments (id serial PRIMARY KEY, note text REFERENCES notes ON DELETE CASCADE);
+  SELECT ringfence.protect('notes', 'note/{id}'), ringfence.protect('comments', 'note/{note}')`;
+export const EDIT = { resource: "note/{id}", action: "edit", protected: true };
+export const UPDATE = "UPDATE notes SET text = $2 WHERE id = $1";
+
+/** Each framework's ordinary handler for `work(id, body)`, and its way to run `work(path)` before all routes. */
+const STYLES = {
+  Express: {
+    handler: (work) => (req, res, next) =>
+      void work(req.params.id, req.body).then((body) => res.json(body), next),
+    before: (app, work) => app.use(express.json(), (req, _res, next) => work(req.url).then(() => next())),
+  },
+  Fastify: {
+    handler: (work) => (request) => work(request.params.id, request.body),
+    before: (app, work) => app.addHook("onRequest", (request) => work(request.url)),
+  },
+  Hono: {
+    handler: (work) => async (c) =>
+      c.json(await work(c.req.param("id"), c.req.method === "GET" || (await c.req.json()))),
+    before: (app, work) => app.use((c, next) => work(c.req.path).then(next)),
+  },
+};
+
+function agentOf(request) {
+  const user = request.headers ? request.headers["x-user"] : request.req.header("x-user");
+  return user?.startsWith("bot") ? user : undefined;
+}
+
+let database;
+export const notesPool = () => (database ??= postgres.createDatabase(TABLES));
+
+/** Serves `GET` and `PUT /notes/:id`, and inserts the note `id` with the text "a". Other options go to the guard. */
+export async function serveNotes(t, { framework = EXPRESS, route, work, before, setup, ...options } = {}) {
+  const shared = await notesPool();
+  const { pool = shared } = options;
+  const errors = [];
+  const onError = (error) => errors.push(error);
+  const guard = await Guard.connect({
+    pool,
+    jwks: new Issuer("cls_test").jwks,
+    agent: agentOf,
+    onError,
+    ...options,
+  });
+  t.after(() => guard.close());
+  const grants = localGrants(guard);
+
+  const sql = (query, ...values) => shared.query(query, values);
+  const text = async (id) => (await sql("SELECT text FROM notes WHERE id = $1", id)).rows[0]?.text;
+  const id = randomUUID();
+  await sql("INSERT INTO notes VALUES ($1, 'a')", id);
+
+  const style = STYLES[framework.name];
+  const handler = (work) => style.handler(async (...call) => (await work(...call, pool)) ?? {});
+  const app = framework.create();
+  style.before(app, async (path) => void (await before?.(path)));
+  app.get(
+    "/notes/:id",
+    handler(async (id) => ({ text: await text(id) })),
+  );
+  const routes = framework.guardRoutes(app, guard);
+  routes.etag("/notes/:id", "note/{id}");
+  work ??= async (id, body) => void (await pool.query(UPDATE, [id, body.text]));
+  routes.put("/notes/:id", { ...EDIT, ...route }, handler(work));
+  setup?.(routes, handler);
+  const url = await listen(t, app, framework);
+
+  async function send(method, path, given, body) {
+    const headers = { "content-type": "application/json", ...given };
+    const response = await fetch(url + path, { method, headers, body: JSON.stringify(body) });
+    const json = await response.json();
+    const result = `${response.status} ${json.error ?? response.headers.get("ringfence-outcome") ?? "plain"}`;
+    return { result, json, headers: Object.fromEntries(response.headers) };
+  }
+  const path = `/notes/${id}`;
+  const lease = (scopes = `note/${id}`, limits) => ({
+    "x-user": "bot",
+    "ringfence-grant": grants.issue(scopes, limits),
+    ...newKey(),
+  });
+  const agent = (headers, body = { text: "agent" }) => send("PUT", path, { ...lease(), ...headers }, body);
+  const person = (headers, body = { text: "person" }) => send("PUT", path, headers, body);
+  const etag = async (of = path) => ({
+    "if-match": (await send("GET", of, { "x-user": "bot" })).headers.etag,
+  });
+  return {
+    agent,
+    errors,
+    etag,
+    grants,
+    guard,
+    id,
+    lease,
+    options: { ...shared.options },
+    path,
+    person,
+    send,
+    sql,
+    text,
+  };
+}
