@@ -2,9 +2,35 @@
 
 import pytest
 
+from harness import wait_until
+from harness.api import HTTP
+
 from . import runs
 
 CREATE = {"If-None-Match": "*"}
+
+
+@runs("migration.ts", "handlers.ts", "app.ts")
+def test_existing_handlers_on_a_protected_table(guide):
+    agent = {"Authorization": "Bearer bot-token"}
+    guide.run("migration.ts", output="")
+    guide.serve("app.ts")
+    probe = agent | {"Ringfence-Grant": "invalid"}
+    wait_until(
+        "the guard is ready", lambda: HTTP.post(f"{guide.url()}/notes", headers=probe).status_code == 401
+    )
+
+    etag = guide.write("POST", "/notes", "notes", agent, json={"text": "milk"}).headers["etag"]
+    guide.write("PUT", "/notes/1", "note/1", agent | {"If-Match": etag}, json={"text": "tea"})
+    assert guide.sql("SELECT text FROM notes") == "tea"
+
+
+@runs("migration.ts", "handlers.ts", "app.ts", "app-test.ts")
+def test_local_grants_need_no_cluster(guide):
+    del guide.env["RINGFENCE_DIR"]
+    guide.env["RINGFENCE_URL"] = guide.url(8081)
+    guide.run("migration.ts", output="")
+    guide.run("app-test.ts", command="node --test --test-reporter=dot app-test.js", output=".\n")
 
 
 def create_and_update(guide):
