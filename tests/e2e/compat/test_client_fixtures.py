@@ -14,8 +14,8 @@ from harness import REPOSITORY, Api, wait_until
 from . import client_frames
 from .clock import SOON_AFTER_S
 from .mcp import Mcp
-from .releases import matrix_since, only, since
-from .sdks import SDKS, run_agent
+from .releases import matrix_since, only
+from .sdks import SDKS, run_agent, run_worker
 from .state import assert_preserved, stable
 from .targets import APPROVED, SLED, TARGETS, SledService, assert_statement_admits_write
 
@@ -62,7 +62,7 @@ def test_a_guard_keeps_its_fences_and_keys(
         assert int(etag.strip('"')) > release.read_json("guard-writes.json").get("version_floor", 0)
 
 
-@since("0.1.1")
+@matrix_since("0.1.1")
 def test_a_sled_guard_keeps_its_fences_and_keys(recent, expected, release, cleanup, tmp_path):
     db, tokens = release.unpack("guard.sled.tar.xz", tmp_path) / "sled", expected["tokens"]["default"]
     writes = release.read_json("guard-writes.json")["sled"]
@@ -111,7 +111,7 @@ def test_mcp_resumes_from_its_intent_store(cluster, expected, binaries, tmp_path
         mcp.assert_resumes(responses)
 
 
-@since("0.1.1")
+@matrix_since("0.1.1")
 @pytest.mark.parametrize("sdk", SDKS)
 def test_an_sdk_resumes_from_its_intent_store(sdk, cluster, expected, release, tmp_path):
     release.unpack(f"{sdk}-intents.tar.xz", tmp_path)
@@ -122,6 +122,15 @@ def test_an_sdk_resumes_from_its_intent_store(sdk, cluster, expected, release, t
         "outcomes": first["outcomes"] | {"failed": "Failed", "crashed": "OutcomeUnknown"},
         "executed": [],
     }
+
+
+@matrix_since("0.1.4")
+@pytest.mark.parametrize("sdk", SDKS)
+def test_an_sdk_skips_the_finished_steps_of_a_strict_job(sdk, cluster, expected, release):
+    first = release.read_json("sdk-steps.json")[sdk]
+    orchestrator = Api(cluster.urls, expected["tokens"]["default"]["orchestrator"])
+    assert first["executed"] == ["plain", "nested"]
+    assert run_worker(sdk, REPOSITORY, orchestrator) == first | {"executed": []}
 
 
 # Later releases record the cluster.

@@ -11,12 +11,12 @@ from harness.gateway import Gateway
 
 from . import ssh
 from .mcp import Mcp
-from .releases import since
+from .releases import matrix_since
 from .shop import Write, assert_replays
 from .stored import at_both_levels
 from .unfinished import Parties, Unfinished
 
-pytestmark = since("0.1.1")
+pytestmark = matrix_since("0.1.1")
 
 
 @pytest.fixture

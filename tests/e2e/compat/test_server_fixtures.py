@@ -93,7 +93,7 @@ def test_the_audit_journal_continues_the_old_chain(opened, expected):
     assert_chain_continues(opened, expected["audit_head"])
 
 
-@since("0.1.2")
+@matrix_since("0.1.2")
 def test_compressed_segments_serve_reads_retries_and_exports(unpack_node):
     cluster = unpack_node("compressed.tar.xz")
     for journal in ("audit", "archive"):
@@ -105,7 +105,7 @@ def test_compressed_segments_serve_reads_retries_and_exports(unpack_node):
     assert_chain_continues(cluster, expected["audit_head"])
 
 
-@since("0.1.1")
+@matrix_since("0.1.1")
 def test_sessions_freezes_and_held_runs_are_kept(recent, release):
     for read in release.read_json("feature-reads.json.xz"):
         response = Api(recent.urls, read["token"]).send("GET", read["path"])

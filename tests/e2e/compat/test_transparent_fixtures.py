@@ -7,10 +7,13 @@ import pytest
 from gateway.tools.hosts import RawHost, code
 
 from .clock import SOON_AFTER_S, backdated
-from .releases import matrix_since, since
+from .releases import matrix_since
 from .stored import at_both_levels
 from .transparent.history import History
+from .transparent.jobs import StrictJobs
+from .transparent.owners import Owners
 from .transparent.protections import Protections
+from .transparent.undos import Undos
 from .transparent.upstreams import TOOLS, Upstreams
 
 
@@ -32,18 +35,33 @@ def resume(recent, written, tmp_path, cleanup):
     return run
 
 
-@since("0.1.2")
+@matrix_since("0.1.2")
 @at_both_levels
 def test_keys_replay_and_stale_reads_and_unknown_writes_still_block(resume, written):
     resume(History, written["tenants"])
 
 
-@since("0.1.3")
+@matrix_since("0.1.3")
 def test_assignments_bases_budgets_locks_and_sessions_still_take_effect(resume, release):
     resume(Protections, release.read_json("protections.json.xz"))
 
 
-@since("0.1.2")
+@matrix_since("0.1.4")
+def test_strict_jobs_keep_their_histories_and_continue(resume, release):
+    resume(StrictJobs, release.read_json("jobs.json.xz"))
+
+
+@matrix_since("0.1.4")
+def test_a_run_is_undone_from_its_recorded_states(resume, release):
+    resume(Undos, release.read_json("undos.json.xz"))
+
+
+@matrix_since("0.1.4")
+def test_commits_created_objects_and_copies_keep_their_owners(resume, release):
+    resume(Owners, release.read_json("owners.json.xz"))
+
+
+@matrix_since("0.1.2")
 def test_an_unknown_write_settles_after_the_upgrade(unpack_node, written, cleanup):
     cluster = unpack_node("settling.tar.xz")
     cluster.nodes[0].env |= backdated(SOON_AFTER_S)

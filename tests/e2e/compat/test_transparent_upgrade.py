@@ -13,11 +13,17 @@ from .replication import transfer_leadership
 from .rolling import assert_nodes_agree, upgrade_node, upgrade_replica
 from .sdks import AGENTS
 from .shop import assert_replays
-from .transparent import protections
 from .transparent.actors import new_record
 from .transparent.history import History
+from .transparent.jobs import StrictJobs
 from .transparent.load import TransparentLoad
+from .transparent.owners import Owners
+from .transparent.protections import Protections
+from .transparent.undos import Undos
 from .transparent.upstreams import Upstreams
+
+# The feature level that each kind of history needs.
+KINDS = {History: 9, Protections: 10, StrictJobs: 11, Undos: 11, Owners: 11}
 
 
 class LongExec:
@@ -64,7 +70,7 @@ def test_reads_keys_and_a_running_exec_survive_an_upgrade_under_load(
 ):
     cluster, upstreams = old_cluster, Upstreams(old_cluster, cleanup)
     config, run, records = upstreams.new_config(), cluster.run(), {}
-    kinds = [History, protections.Protections] if release.level >= protections.LEVEL else [History]
+    kinds = [kind for kind, level in KINDS.items() if level <= release.level]
     replicas = [upstreams.gateway(name, config).start() for name in ("first", "second")]
     command = LongExec(cluster, replicas[0], spawn, tmp_path / "home")
     load = TransparentLoad(replicas, run, cluster.run())

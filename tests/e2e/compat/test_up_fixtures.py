@@ -9,7 +9,7 @@ import pytest
 from harness import Api, reserve_port, wait_until
 from harness.api import HTTP
 
-from .releases import since
+from .releases import matrix_since
 from .state import assert_preserved
 
 
@@ -55,7 +55,7 @@ def test_up_resumes_its_cluster(start_up, binaries, tmp_path, release):
     assert "before-upgrade" in binaries.cli("run", "list", "--cluster-dir", directory).stdout
 
 
-@since("0.1.3")
+@matrix_since("0.1.3")
 def test_up_serves_added_upstreams_and_installs_each_policy_once(start_up, shop, tmp_path, release):
     added = json.loads((release.unpack("gateway-add.tar.xz", tmp_path) / "added.json").read_text())
     directory = tmp_path / "project/ringfence-data"

@@ -93,6 +93,12 @@ class Workload:
         self._record("orchestrator", f"/v1/assignments/{assignment}/take", terms)
         return self
 
+    def replace(self) -> "Workload":
+        """Add the operation request of level 11."""
+        path = f"/v1/operations/{self._claim('app/eu/replaced')['id']}/cancel"
+        assert self._post("holder", path, {"replaced": True})["cancel_reason"] == "replaced"
+        return self
+
     def api(self, actor: str) -> Api:
         return Api(self._urls, self.tokens[actor])
 

@@ -12,7 +12,7 @@ from .. import client_frames
 from ..framing import frame, varint
 from ..mcp import Mcp
 from ..replication import CONFIG, snapshots
-from ..sdks import SDKS, run_agent
+from ..sdks import SDKS, run_agent, run_worker
 from ..state import replay, visible_state
 from ..targets import approve_release
 from ..webhooks import send_webhooks
@@ -37,7 +37,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         cluster.start()
         (output / "openapi.json").write_bytes(node.get("/openapi.json").content)
         # The workload runs three times, so that its results are in the archive, the snapshot and the log.
-        archived = Workload(cluster.operator, "archived").run().recover().assign()
+        archived = Workload(cluster.operator, "archived").run().recover().assign().replace()
         gateways.run("archived", archived)
         _write_audit_export(cluster, archived.api("auditor"), output / "audit-export.tar.xz")
         filler = cluster.role("orchestrator", tenant="filler")
@@ -46,7 +46,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         _write_audit_export(cluster, cluster.role("auditor", tenant="filler"), redacted)
         transparent.run("archived")
         finish_many(filler, RECENT_OPERATIONS - 100)
-        in_snapshot = Workload(cluster.operator, "snapshot").run().recover().assign()
+        in_snapshot = Workload(cluster.operator, "snapshot").run().recover().assign().replace()
         gateways.run("snapshot", in_snapshot)
         transparent.run("snapshot")
         reads = features.use(cluster, "snapshot")
@@ -58,7 +58,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         member = cluster.add_member()
         cluster.cli("cluster", "remove", member.id)
         member.kill()
-        in_log = Workload(cluster.operator, "default").run().recover().assign()
+        in_log = Workload(cluster.operator, "default").run().recover().assign().replace()
         _write_client_files(cluster, in_log, output)
         _write_sdk_stores(build, cluster, in_log, output)
         gateways.run("default", in_log)
@@ -118,6 +118,8 @@ def _write_sdk_stores(build: Build, cluster: Cluster, workload: Workload, output
         results.parent.mkdir()
         write_json(results, run_agent(sdk, build.source, workload.api("orchestrator"), store))
         pack(output / f"{sdk}-intents.tar.xz", [store, results])
+    steps = {sdk: run_worker(sdk, build.source, workload.api("orchestrator")) for sdk in SDKS}
+    write_json(output / "sdk-steps.json", steps)
 
 
 def _write_expected_state(cluster: Cluster, tokens: dict[str, dict[str, str]], output: Path) -> None:

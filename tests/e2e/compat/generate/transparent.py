@@ -5,13 +5,24 @@ from pathlib import Path
 
 from harness import Cluster
 
-from ..transparent.actors import new_record
+from ..transparent.actors import Actors, new_record
 from ..transparent.history import History
+from ..transparent.jobs import StrictJobs
+from ..transparent.owners import Owners
 from ..transparent.protections import Protections
+from ..transparent.undos import Undos
 from ..transparent.upstreams import Upstreams
 from ..workload import Json
 from .build import Build
 from .files import pack_node, write_json
+
+# The histories besides `History`, by the name of their file.
+KINDS: dict[str, type[Actors]] = {
+    "protections": Protections,
+    "jobs": StrictJobs,
+    "undos": Undos,
+    "owners": Owners,
+}
 
 
 class TransparentFixtures:
@@ -19,7 +30,7 @@ class TransparentFixtures:
 
     def __init__(self, cluster: Cluster, stack: ExitStack) -> None:
         self.tenants: Json = {}
-        self._protections: Json = {}
+        self._records: Json = {file: {} for file in KINDS}
         self._cluster, self._upstreams = cluster, Upstreams(cluster, stack)
         self._config = ""
 
@@ -31,13 +42,15 @@ class TransparentFixtures:
             gateway.env["RINGFENCE_URL"] = cluster_url
         record = new_record(self._cluster, tenant, name)
         self.tenants[tenant] = History(self._cluster, gateway.start(), self._upstreams, record).leave()
-        record = new_record(self._cluster, tenant, f"protected-{name}")
-        self._protections[tenant] = Protections(self._cluster, gateway, self._upstreams, record).leave()
+        for file, kind in KINDS.items():
+            record = new_record(self._cluster, tenant, f"{file}-{name}")
+            self._records[file][tenant] = kind(self._cluster, gateway, self._upstreams, record).leave()
         assert gateway.process.stop() == 0, gateway.log
 
     def write(self, output: Path) -> None:
         write_json(output / "transparent-writes.json.xz", {"config": self._config, "tenants": self.tenants})
-        write_json(output / "protections.json.xz", self._protections)
+        for file, records in self._records.items():
+            write_json(output / f"{file}.json.xz", records)
 
 
 def write_settling(build: Build, scratch: Path, output: Path) -> None:

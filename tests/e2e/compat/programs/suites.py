@@ -65,6 +65,8 @@ SUITES = [
     Suite("python-concurrency", CLIENT, "test_concurrency.py", since="0.1.2"),
     Suite("python-assignments", CLIENT, "test_assignments.py test_redeliveries.py", since="0.1.3"),
     Suite("python-retries", CLIENT, "test_retries.py", since="0.1.3"),
+    Suite("python-uploads", CLIENT, "test_uploads.py", since="0.1.4"),
+    *_split("python-strict", CLIENT, "strict/test_*.py", "test_property test_steps", since="0.1.4"),
     Suite("python-guard", GUARD, "library/test_*.py"),
     Suite("python-pytest", EXAMPLES, "test_pytest_plugin.py"),
     Suite("python-frameworks", EXAMPLES, "test_frameworks.py", since="0.1.2"),

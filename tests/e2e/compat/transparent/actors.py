@@ -1,11 +1,13 @@
 """The runs and tokens of a recorded history, and their requests to a transparent gateway."""
 
+from abc import ABC, abstractmethod
 from typing import Any
 
 import httpx
 
 from gateway.tools.hosts import RawHost
 from harness import Api, Cluster
+from harness.api import HTTP
 from harness.gateway import Gateway, Received
 
 from ..shop import Write, assert_executes
@@ -35,12 +37,20 @@ def new_record(cluster: Cluster, tenant: str, prefix: str) -> Json:
     }
 
 
-class Actors:
+class Actors(ABC):
     """The steps that all kinds of history share. An actor is a name in the record's `tokens`."""
 
     def __init__(self, cluster: Cluster, gateway: Gateway, upstreams: Upstreams, record: Json) -> None:
         self._urls, self._gateway, self._upstreams, self._record = cluster.urls, gateway, upstreams, record
         self._prefix = record["prefix"]
+
+    @abstractmethod
+    def leave(self) -> Json:
+        """Make the history's requests, and return its record."""
+
+    @abstractmethod
+    def resume(self) -> None:
+        """Check the record, possibly through another build."""
 
     def _save(self) -> Json:
         """Add the state of the upstreams and the operations to the record."""
@@ -63,6 +73,15 @@ class Actors:
     def _actor(self, name: str) -> Api:
         return Api(self._urls, self._record["tokens"][name])
 
+    def _add_rules(self, *rules: Json) -> None:
+        """Put rules before those of the tenant's other histories, unless their scopes have one."""
+        admin = self._actor("admin")
+        current = admin.send("GET", "/v1/policies")
+        existing = current.json()["rules"]
+        added = [rule for rule in rules if all(rule["scope"] != each["scope"] for each in existing)]
+        url, headers = f"{admin.urls[0]}/v1/policies", admin.headers | {"If-Match": current.headers["etag"]}
+        HTTP.put(url, headers=headers, json={"rules": added + existing}).raise_for_status()
+
     def _approve(self, operation: Json) -> None:
         decision = {"fingerprint": operation["fingerprint"], "valid_for_ms": HOUR_MS}
         self._actor("approver").call("POST", f"/v1/approvals/{operation['approval']}/approve", decision)
@@ -84,7 +103,9 @@ class Actors:
         return self._actor("auditor").call("GET", f"/v1/operations/{operation_id}")
 
     def _writes(self) -> list[Received]:
-        return [request for request in self._upstreams.shop.writes if self._prefix in request.path]
+        # Under a `discard` rule, the gateway fetches before a push, and a fetch is a POST.
+        own = (request for request in self._upstreams.shop.writes if self._prefix in request.path)
+        return [request for request in own if not request.path.endswith("/git-upload-pack")]
 
     def _sent(self) -> int:
         return len(self._writes())

@@ -10,7 +10,6 @@ from typing import Any
 import httpx
 
 from gateway.tools.hosts import OK, code
-from harness.api import HTTP
 from harness.gateway import Reply
 
 from ..shop import FORM, Write, assert_executes, assert_replays, error_code, summary
@@ -19,7 +18,6 @@ from ..workload import HOUR_MS, Json
 from .actors import Actors
 from .presets import branch_deletion, ref_listing
 
-LEVEL = 10
 STALE, PENDING = "stale_version", "approval_pending"
 APPROVAL = {"approval": "per_operation", "approve_within_ms": HOUR_MS}
 RULES = [
@@ -60,9 +58,7 @@ class Protections(Actors):
         self._resume_session_and_key()
 
     def _leave_rules(self) -> None:
-        admin = self._actor("admin")
-        headers = admin.headers | {"If-Match": admin.send("GET", "/v1/policies").headers["etag"]}
-        HTTP.put(f"{admin.urls[0]}/v1/policies", headers=headers, json={"rules": RULES}).raise_for_status()
+        self._add_rules(*RULES)
         self._expect("forbidden", "writer", _delete(self._file("denied")))
         for name in ("budget/1", "budget/2"):
             self._execute("writer", self._put(name))

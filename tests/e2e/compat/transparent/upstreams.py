@@ -2,16 +2,21 @@
 
 import json
 from contextlib import ExitStack, closing
+from functools import cached_property
 from pathlib import Path
 
+from gateway.presets.git_servers import HttpBackend
 from gateway.tools.support import Mock
+from gateway.undo.stores import Branches, Documents, Store
 from harness import Binaries, Cluster, reserve_port
 from harness.gateway import Gateway
 
+from ..levels import levels
 from ..network import route_hosts
 from ..shop import SECRETS, Shop
 from .presets import PRESETS, SECRET_FILES
 
+STATEFUL_LEVEL = 11
 # The fixtures pin the digest of `write`, so its definition must not change.
 TOOLS = [
     {"name": "read", "inputSchema": {"type": "object"}},
@@ -35,13 +40,20 @@ def preset_config(binaries: Binaries, preset: str, *options: str) -> str:
 
 
 class Upstreams:
-    """An MCP server, and one `Shop` that stands in for every HTTP upstream."""
+    """An MCP server, a wiki, a git server, and one `Shop` that stands in for every other upstream."""
 
     def __init__(self, cluster: Cluster, stack: ExitStack, directory: Path | None = None) -> None:
         self._directory = directory or cluster.directory
         self.shop = stack.enter_context(closing(Shop()))
         self.notes = stack.enter_context(closing(Mock(self._directory / "notes", "json legacy", tools=TOOLS)))
         self._cluster, self._stack = cluster, stack
+        # The histories whose objects are in `stores`.
+        self.written_prefixes: set[str] = set()
+
+    @cached_property
+    def stores(self) -> dict[str, Store]:
+        """The servers of `stateful.toml`."""
+        return {"wiki": Documents(self._stack), "forge": Branches(self._stack, self._directory)}
 
     @property
     def sessions(self) -> set[str]:
@@ -52,6 +64,8 @@ class Upstreams:
     def new_config(self, tenant: str = "default") -> str:
         """Return a configuration with the presets and the tool digest that the cluster's build prints."""
         binaries, config = self._cluster.binaries, Path(__file__).with_name("gateway.toml").read_text()
+        if min(levels(self._cluster)) >= STATEFUL_LEVEL:
+            config += Path(__file__).with_name("stateful.toml").read_text()
         for preset in PRESETS:
             text = preset_config(binaries, preset)
             config += text[text.index("\n[upstreams.") :]
@@ -66,6 +80,9 @@ class Upstreams:
         files = dict.fromkeys(["docs.secret", *SECRET_FILES], SECRETS["shop.token"])
         gateway = Gateway(self._directory / name, self._cluster, "", files, tenant)
         ports = {f"{host}.test:80": self.shop.port for host in ("docs", "gated", *PRESETS.values())}
+        if "[upstreams.forge]" in config:
+            gateway.write_file("forge.secret", HttpBackend.password)
+            ports |= {f"{host}.test:80": store.relay.port for host, store in self.stores.items()}
         proxy = route_hosts(gateway, ports | {"notes.test:80": self.notes.http.server_port}, self._stack)
         gateway.configure(f'listen = "127.0.0.1:{reserve_port()}"\n{config}\n{proxy}')
         gateway.env |= self._cluster.nodes[0].env
