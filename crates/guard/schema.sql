@@ -1874,9 +1874,10 @@ END $$;
 -- Returns the version that a resource has if it exists, and the number of its own records.
 --
 -- Versions start above 10^10, so that an ETag from a version column never matches and `skip_versions` ignores them. One bulk statement
--- can add a million, so a reseed moves them 1,024 times as far as it moves the floor.
+-- can add a million, so a reseed moves them 1,024 times as far as it moves the floor. Unlike a bitmap scan, an index scan marks the
+-- entries of compacted records, so that later scans skip them.
 CREATE FUNCTION ringfence.sum_changes(of_resource text, families text[], OUT version bigint, OUT records bigint)
-LANGUAGE plpgsql STABLE AS $$
+LANGUAGE plpgsql STABLE SET enable_bitmapscan = off AS $$
 BEGIN
     SELECT coalesce(sum(weight), 0) + (SELECT 10000000000 + version_floor * 1024 FROM ringfence.history WHERE is_only_row),
         count(*) FILTER (WHERE resource = of_resource)
@@ -1884,7 +1885,7 @@ BEGIN
 END $$;
 
 -- Describes the protected tables whose template matches a resource, and fails if one of them no longer records its changes.
---   families         Their families, or null if there is no such table.
+--   families         Their families, or null if there is no such table. An exact match hides the others.
 --   is_exact         Whether a template matches with one segment for each key. If not, `note/a/b` may be the note `a/b` or something else.
 --   has_new_layout   Whether `notice_layouts` has work to do.
 CREATE FUNCTION ringfence.tables_of(resource text, OUT families text[], OUT is_exact boolean, OUT has_new_layout boolean)
@@ -1892,8 +1893,8 @@ LANGUAGE plpgsql STABLE AS $$
 DECLARE
     protected ringfence.protected_tables;
     layout text;
+    inexact_families text[];
 BEGIN
-    is_exact := false;
     has_new_layout := false;
     -- The first condition lets a caller without sequential scans use the index.
     FOR protected IN SELECT * FROM ringfence.protected_tables WHERE number > 0 AND resource LIKE replace(family, '{}', '%') LOOP
@@ -1902,10 +1903,15 @@ BEGIN
         IF layout IS NULL THEN
             PERFORM ringfence.reject_altered(protected.table_name);
         END IF;
-        families := families || protected.family;
-        is_exact := is_exact OR cardinality(string_to_array(resource, '/')) = cardinality(string_to_array(protected.family, '/'));
+        IF cardinality(string_to_array(resource, '/')) = cardinality(string_to_array(protected.family, '/')) THEN
+            families := families || protected.family;
+        ELSE
+            inexact_families := inexact_families || protected.family;
+        END IF;
         has_new_layout := has_new_layout OR layout <> protected.layout;
     END LOOP;
+    is_exact := families IS NOT NULL;
+    families := coalesce(families, inexact_families);
 END $$;
 
 -- Fails a read or a guarded write whose table differs from what `protect` saw. The writes of people never get here.
@@ -2100,6 +2106,7 @@ END $$;
 --   ringfence.subject_state   Empty, `changed`, or `resized` if it has gained or lost a row.
 --   ringfence.open_key        The idempotency key, until the write has ended. Later changes are checked at the commit.
 --   ringfence.has_unchecked   `on` if the trigger `covered` is due.
+--   ringfence.lock_timeout    The timeout that `yield_to_people` applies.
 
 -- The changes of a guarded transaction to resources other than its subject. No row is ever committed.
 CREATE UNLOGGED TABLE ringfence.unchecked_changes (
@@ -2181,6 +2188,8 @@ CREATE FUNCTION ringfence.resume(attempt jsonb, verdict jsonb) RETURNS boolean L
 DECLARE
     state jsonb := jsonb_build_object('attempt', attempt, 'verdict', verdict);
     depth integer := 0;
+    lock_timeout_ms text := set_config('ringfence.lock_timeout', ceil(1000 * date_part('epoch',
+        least(current_setting('deadlock_timeout')::interval / 10, nullif(current_setting('lock_timeout'), '0')::interval)))::text, true);
     ignored boolean;
 BEGIN
     IF current_setting('ringfence.open_key', true) NOT IN ('', attempt->>'key') THEN
@@ -2194,30 +2203,29 @@ BEGIN
     ignored := concat(set_config('ringfence.write', state::text, true), set_config('ringfence.depth', depth::text, true),
         set_config('ringfence.subject', coalesce(verdict->>'subject', attempt->>'resource'), true),
         set_config('ringfence.subject_state', '', true), set_config('ringfence.open_key', attempt->>'key', true)) IS NULL;
+
+    -- A handler may lock its rows before it changes one. Other routes keep their timeout until they change a protected table.
     IF verdict->'protected' = 'true' THEN
-        ignored := ringfence.shorten_lock_waits() IS NULL;
+        ignored := set_config('lock_timeout', lock_timeout_ms, true) IS NULL;
     END IF;
     RETURN true;
 END $$;
 
--- Makes the agent the victim of a deadlock with a person. PostgreSQL aborts the transaction that finds the cycle, and each looks once,
--- after it has waited for `deadlock_timeout`. The agent gives up after a tenth of that.
-CREATE FUNCTION ringfence.shorten_lock_waits() RETURNS void LANGUAGE plpgsql AS $$
+-- Makes the agent the victim of a deadlock with a person. It runs before each statement that changes a protected table, with the
+-- writer's privileges, so it uses nothing in this schema.
+--
+-- PostgreSQL aborts the transaction that finds the cycle, and each looks once, after it has waited for `deadlock_timeout`. The agent
+-- gives up after a tenth of that. A person who waits for a slow handler may look during even that short wait, so a slow handler yields
+-- before it can close a cycle.
+CREATE FUNCTION ringfence.yield_to_people() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
-    longest interval := current_setting('deadlock_timeout')::interval / 10;
     ignored boolean;
 BEGIN
-    IF current_setting('lock_timeout') = '0' OR current_setting('lock_timeout')::interval > longest THEN
-        ignored := set_config('lock_timeout', ceil(date_part('epoch', longest) * 1000)::text, true) IS NULL;
+    IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+        RETURN NULL;
     END IF;
-END $$;
 
--- Runs before a guarded statement changes a protected table. A person who waits for a slow handler may look for a cycle during even a
--- short wait of the agent, so a slow handler yields before it can close one.
-CREATE FUNCTION ringfence.yield_to_people() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    ignored boolean := ringfence.shorten_lock_waits() IS NULL;
-BEGIN
+    ignored := set_config('lock_timeout', current_setting('ringfence.lock_timeout'), true) IS NULL;
     IF clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7 THEN
         RETURN NULL;
     END IF;
@@ -2565,6 +2573,15 @@ BEGIN
     key := ringfence.key_of(relation, of_family, columns);
     PERFORM ringfence.pause_guarded_writes();
 
+    -- The version of a resource in two families would fall when one of them is removed.
+    SELECT * INTO earlier FROM ringfence.protected_tables
+    WHERE table_name <> relation::text AND family <> of_family AND (family ~ key.pattern OR of_family ~ pattern)
+        AND cardinality(string_to_array(family, '/')) = cardinality(string_to_array(of_family, '/'));
+    IF FOUND THEN
+        RAISE 'cannot protect %: the template % overlaps % of %; use the same form or another prefix',
+            relation, template, earlier.template, earlier.table_name USING ERRCODE = 'RF400';
+    END IF;
+
     FOR earlier IN SELECT * FROM ringfence.protections_of(relation::text) LOOP
         -- A second template for a join table must not silently replace the first. One that follows a renamed column does.
         IF earlier.template <> template AND ringfence.template_columns(earlier.template) <@ ringfence.columns_of(relation) THEN
@@ -2692,7 +2709,7 @@ BEGIN
     END IF;
 END $$;
 
--- Returns SQL expressions for the unescaped resource of the rows `OLD` and `NEW`, a condition that finds the rows `NEW` of the parts in
+-- Returns SQL expressions for the resource of the rows `OLD` and `NEW`, a condition that finds the rows `NEW` of the parts in
 -- `$2`, and the pattern that extracts those parts. It accepts only types in which equal values have one text in every session.
 CREATE FUNCTION ringfence.key_of(
     relation regclass, family text, columns text[], OUT old_name text, OUT new_name text, OUT condition text, OUT pattern text
@@ -2703,6 +2720,7 @@ DECLARE
     attribute pg_attribute;
     key_type pg_type;
     as_text text;
+    needs_escaping boolean := length(family) > 90;
 BEGIN
     old_name := quote_literal(literals[1]);
     new_name := old_name;
@@ -2724,6 +2742,7 @@ BEGIN
                 relation, columns[ordinal], key_type.oid::regtype USING ERRCODE = 'RF400';
         END IF;
 
+        needs_escaping := needs_escaping OR key_type.typname NOT IN ('int2', 'int4', 'int8', 'uuid');
         old_name := old_name || format(' || ' || as_text || ' COLLATE "C" || %L', 'OLD', columns[ordinal], literals[ordinal + 1]);
         new_name := new_name || format(' || ' || as_text || ' COLLATE "C" || %L', 'NEW', columns[ordinal], literals[ordinal + 1]);
         condition := concat_ws(' AND ', condition, format('NEW.%I%s OPERATOR(%s.=) ANY (%s::%s.%I[])', columns[ordinal],
@@ -2739,6 +2758,11 @@ BEGIN
         pattern := pattern || CASE key_type.typcategory WHEN 'S' THEN '(.+)' ELSE '([^/]+)' END || escaped[ordinal + 1];
     END LOOP;
     pattern := pattern || '$';
+
+    IF needs_escaping THEN
+        old_name := format('ringfence.resource_id(%s)', old_name);
+        new_name := format('ringfence.resource_id(%s)', new_name);
+    END IF;
 END $$;
 
 -- Creates the trigger function `record_N`. Its blocks write nothing, so they use no transaction ID. They keep a later migration from
@@ -2764,12 +2788,14 @@ DECLARE
                 END IF;
             END IF;
             BEGIN
-                old_resource := ringfence.resource_id(%3$s);
-                new_resource := CASE WHEN %3$s = %4$s THEN old_resource ELSE ringfence.resource_id(%4$s) END;
+                old_resource := %3$s;
+                new_resource := %4$s;
             EXCEPTION WHEN OTHERS THEN
                 operation := 'ALTERED';
             END;
-            IF operation IN ('TRUNCATE', 'ALTERED') THEN
+            IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+                ignored := ringfence.append_change(new_resource) IS NULL;
+            ELSIF operation IN ('TRUNCATE', 'ALTERED') THEN
                 PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
             ELSE
                 ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource) IS NULL;
@@ -2792,9 +2818,9 @@ DECLARE
     body text := format($body$
         BEGIN
             IF strpos($1, '~~') > 0 THEN
-                SELECT count(*), min($1) INTO row_count, stored_name FROM %1$s AS NEW WHERE ringfence.resource_id(%2$s) = $1;
+                SELECT count(*), min($1) INTO row_count, stored_name FROM %1$s AS NEW WHERE %2$s = $1;
             ELSE
-                SELECT count(*), ringfence.resource_id(min(%2$s)) INTO row_count, stored_name FROM %1$s AS NEW WHERE %3$s;
+                SELECT count(*), min(%2$s) INTO row_count, stored_name FROM %1$s AS NEW WHERE %3$s;
             END IF;
         EXCEPTION
             WHEN data_exception THEN
@@ -2819,8 +2845,7 @@ BEGIN
     FOR member IN SELECT relation UNION SELECT relid FROM pg_partition_tree(relation) LOOP
         EXECUTE format($commands$
             CREATE TRIGGER ringfence_truncate AFTER TRUNCATE ON %1$s EXECUTE FUNCTION ringfence.record_%2$s();
-            CREATE TRIGGER ringfence_yield BEFORE INSERT OR UPDATE OR DELETE ON %1$s
-                WHEN (current_setting('ringfence.depth', true) <> '') EXECUTE FUNCTION ringfence.yield_to_people();
+            CREATE TRIGGER ringfence_yield BEFORE INSERT OR UPDATE OR DELETE ON %1$s EXECUTE FUNCTION ringfence.yield_to_people();
             ALTER TABLE %1$s ENABLE ALWAYS TRIGGER ringfence_record, ENABLE ALWAYS TRIGGER ringfence_truncate
             $commands$, member, table_number);
     END LOOP;

@@ -37,7 +37,7 @@ BEGIN
 END $$;
 
 CREATE FUNCTION ringfence.sum_changes(of_resource text, families text[], OUT version bigint, OUT records bigint)
-LANGUAGE plpgsql STABLE AS $$
+LANGUAGE plpgsql STABLE SET enable_bitmapscan = off AS $$
 BEGIN
     SELECT coalesce(sum(weight), 0) + (SELECT 10000000000 + version_floor * 1024 FROM ringfence.history WHERE is_only_row),
         count(*) FILTER (WHERE resource = of_resource)
@@ -49,8 +49,8 @@ LANGUAGE plpgsql STABLE AS $$
 DECLARE
     protected ringfence.protected_tables;
     layout text;
+    inexact_families text[];
 BEGIN
-    is_exact := false;
     has_new_layout := false;
     FOR protected IN SELECT * FROM ringfence.protected_tables WHERE number > 0 AND resource LIKE replace(family, '{}', '%') LOOP
         CONTINUE WHEN resource !~ protected.pattern;
@@ -58,10 +58,15 @@ BEGIN
         IF layout IS NULL THEN
             PERFORM ringfence.reject_altered(protected.table_name);
         END IF;
-        families := families || protected.family;
-        is_exact := is_exact OR cardinality(string_to_array(resource, '/')) = cardinality(string_to_array(protected.family, '/'));
+        IF cardinality(string_to_array(resource, '/')) = cardinality(string_to_array(protected.family, '/')) THEN
+            families := families || protected.family;
+        ELSE
+            inexact_families := inexact_families || protected.family;
+        END IF;
         has_new_layout := has_new_layout OR layout <> protected.layout;
     END LOOP;
+    is_exact := families IS NOT NULL;
+    families := coalesce(families, inexact_families);
 END $$;
 
 CREATE FUNCTION ringfence.reject_altered(table_name text) RETURNS void LANGUAGE plpgsql STABLE AS $$

@@ -27,7 +27,8 @@ SETUP = """
     CREATE TRIGGER audit AFTER UPDATE ON notes FOR EACH ROW EXECUTE FUNCTION audit('id');
     CREATE TRIGGER audit AFTER UPDATE ON comments FOR EACH ROW EXECUTE FUNCTION audit('note_id');"""
 READ = """SELECT {version}, jsonb_build_object(id, body)
-    || (SELECT jsonb_object_agg(id, body) FROM comments WHERE note_id = notes.id) FROM notes WHERE id = {note}"""
+    || (SELECT jsonb_object_agg(id, body) FROM comments WHERE note_id = notes.id)
+    FROM notes WHERE id = {note}"""
 VIOLATIONS = """SELECT count(*) FILTER (WHERE note = agent->'note' AND replaced <> agent->'seen'->>row_id),
     count(*) FILTER (WHERE note <> agent->'note') FROM audit"""
 EDIT_NOTE = "UPDATE notes SET body = '{text}' WHERE id = {note}"
@@ -84,7 +85,7 @@ def write_once(database, choices, is_protected):
 
 
 def run_history(connect, seed, writes, is_protected):
-    """Return the agents' outcomes, and the numbers of unseen overwrites and of changes outside a write set."""
+    """Return the outcomes, and the numbers of unseen overwrites and of changes outside a write set."""
     owner, stop = connect(), Event()
     owner.execute(SETUP)
     if not is_protected:

@@ -6,8 +6,8 @@ from ringfence.names import resource_id
 from .support import OK, edit, grant_for, request, version, write
 
 UUID = "0a1b2c3d-0000-4000-8000-00000000000f"
-NAMES = ["plain", "a b", "a~20b", "it's", "%", "{}", "**", "..", ".x", "a\n", "a\\b", "a/b", "a//b", "/c", "d/",
-    "\u00e9", "o\u0301", "\U0001f600", "x" * 128, "x" * 129, "\u00fc" * 50]  # fmt: skip
+NAMES = ["plain", "a b", "a~20b", "it's", "%", "{}", "**", "..", ".x", "a\n", "a\\b", "a/b", "a//b",
+    "/c", "d/", "\u00e9", "o\u0301", "\U0001f600", "x" * 128, "x" * 129, "\u00fc" * 50]  # fmt: skip
 
 
 def protect_items(database, key_type):

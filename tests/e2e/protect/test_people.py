@@ -1,6 +1,7 @@
 """Writers outside the guard get no new error and no new wait."""
 
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -110,3 +111,24 @@ def test_bulk_statement_takes_no_lock_per_row(person):
     begin(person, "REPEATABLE READ")
     person.execute("INSERT INTO notes SELECT generate_series(4, 2000)")
     assert value(person, LOCKS) < 20
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("table", ["notes", "comments"])
+@pytest.mark.parametrize("is_guarded", [False, True])
+def test_bulk_update_takes_linear_time(person, table, is_guarded):
+    """Each note is a resource, while all comments belong to two."""
+    person.execute("""INSERT INTO notes SELECT generate_series(100, 50099);
+        INSERT INTO comments SELECT id, id % 2 + 1 FROM generate_series(100, 50099) AS id""")
+    usage, costs = Path(f"/proc/{person.info.backend_pid}/schedstat"), []
+    for rows in (5_000, 50_000):
+        update = f"UPDATE {table} SET body = body || 'x' WHERE id < {rows + 100}"
+        before_ns = int(usage.read_text().split()[0])
+        begin(person, "READ COMMITTED")
+        if is_guarded:
+            assert write(person, request(None, "note/**"), update)["outcome"] == OK
+        else:
+            person.execute(update)
+        person.execute("COMMIT")
+        costs.append((int(usage.read_text().split()[0]) - before_ns) / rows)
+    assert costs[1] < 3 * costs[0]

@@ -5,11 +5,12 @@ import subprocess
 import psycopg
 import pytest
 
+from guard.grants import by_enter
 from guard.proxies import pgbouncer
-from guard.support import value
+from guard.support import judge, migrations, value
 from sdk_guard.support import temporary_database
 
-from .support import OK, PROTECT, edit, request, version, write
+from .support import OK, PROTECT, TABLES, edit, grant_for, request, version, write
 
 PARTITIONS = """
     CREATE TABLE events (note_id integer, day integer) PARTITION BY LIST (day);
@@ -76,7 +77,7 @@ def test_wider_key_rejects_no_open_session(person):
         "TRUNCATE late",
         "DROP TABLE late",
         "ALTER TABLE events DETACH PARTITION early",
-        "CREATE TABLE more AS SELECT 1 AS note_id, 3 AS day; ALTER TABLE events ATTACH PARTITION more DEFAULT",
+        "CREATE TABLE more (note_id, day) AS SELECT 1, 3; ALTER TABLE events ATTACH PARTITION more DEFAULT",
         f"ALTER TABLE notes DISABLE TRIGGER ALL; {edit(1)} ALTER TABLE notes ENABLE TRIGGER ALL",
     ],
 )
@@ -125,6 +126,7 @@ def test_bad_arguments_get_advice(agent):
         "protect('notes', 'note/{id}', '{id}')": "remove it from ignore",
         "protect('notes', 'note/{meta}')": "use an integer",
         "protect('notes', 'memo/{id}')": "call ringfence.unprotect first",
+        "protect('comments', 'note/c{id}')": "overlaps note/{",
         "protect('recent', 'note/{id}')": "name the table that stores the rows",
         "protect('early', 'note/{note_id}')": "protect public.events",
         "unprotect('memos')": "use a name from ringfence.protected_tables",
@@ -133,3 +135,24 @@ def test_bad_arguments_get_advice(agent):
         with pytest.raises(psycopg.DatabaseError) as error:
             agent.execute(f"SELECT ringfence.{call}")
         assert advice in str(error.value)
+
+
+def test_unprotect_lowers_no_version_below_a_text_key(agent):
+    agent.execute("""CREATE TABLE books (id text); CREATE TABLE pages (book, id) AS SELECT 'a', 1;
+        SELECT ringfence.protect('books', 'book/{id}'), ringfence.protect('pages', 'book/{book}/{id}')""")
+    seen = version(agent, "book/a/1")
+    agent.execute("SELECT ringfence.unprotect('books')")
+    assert version(agent, "book/a/1") == seen
+
+
+def test_open_session_and_earlier_record_survive_the_upgrade(postgres):
+    with temporary_database(postgres) as dsn, psycopg.connect(dsn, autocommit=True) as database:
+        released, grant = migrations("000*") + migrations("001[01]*"), grant_for("note/1")
+        database.execute(TABLES + released + "CREATE PUBLICATION everything FOR ALL TABLES")
+        assert by_enter(database, grant, key="earlier") and not by_enter(database, grant, key="earlier")
+
+        postgres.sql(dsn, migrations().removeprefix(released) + PROTECT)
+        assert judge(database, grant.attempt(key="earlier", account="alice")) == "done"
+        assert by_enter(database, grant)
+        assert write(database, request(version(database), "note/1", "note/2"), edit(2) * 20)["outcome"] == OK
+        database.execute("SELECT ringfence.retire_before('cluster', 'default', 0)")

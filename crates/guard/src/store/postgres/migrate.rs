@@ -4,7 +4,7 @@ use crate::error::GuardError;
 use serde_json::Value as Json;
 
 /// The migrations, in order. A released migration is never modified.
-pub const STEPS: [&str; 11] = [
+pub const STEPS: [&str; 15] = [
     include_str!("../../../sql/0001_tables.sql"),
     include_str!("../../../sql/0002_marks.sql"),
     include_str!("../../../sql/0003_operations.sql"),
@@ -16,6 +16,10 @@ pub const STEPS: [&str; 11] = [
     include_str!("../../../sql/0009_fence_holder_limit.sql"),
     include_str!("../../../sql/0010_history.sql"),
     include_str!("../../../sql/0011_partial_restores.sql"),
+    include_str!("../../../sql/0012_change_records.sql"),
+    include_str!("../../../sql/0013_row_checks.sql"),
+    include_str!("../../../sql/0014_admission.sql"),
+    include_str!("../../../sql/0015_protect.sql"),
 ];
 /// The newest supported schema version. A step raises the version only if older guards cannot use its result;
 /// compatible steps record themselves in the migrations table instead.

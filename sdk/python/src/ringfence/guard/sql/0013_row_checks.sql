@@ -69,6 +69,8 @@ CREATE FUNCTION ringfence.resume(attempt jsonb, verdict jsonb) RETURNS boolean L
 DECLARE
     state jsonb := jsonb_build_object('attempt', attempt, 'verdict', verdict);
     depth integer := 0;
+    lock_timeout_ms text := set_config('ringfence.lock_timeout', ceil(1000 * date_part('epoch',
+        least(current_setting('deadlock_timeout')::interval / 10, nullif(current_setting('lock_timeout'), '0')::interval)))::text, true);
     ignored boolean;
 BEGIN
     IF current_setting('ringfence.open_key', true) NOT IN ('', attempt->>'key') THEN
@@ -82,26 +84,22 @@ BEGIN
     ignored := concat(set_config('ringfence.write', state::text, true), set_config('ringfence.depth', depth::text, true),
         set_config('ringfence.subject', coalesce(verdict->>'subject', attempt->>'resource'), true),
         set_config('ringfence.subject_state', '', true), set_config('ringfence.open_key', attempt->>'key', true)) IS NULL;
+
     IF verdict->'protected' = 'true' THEN
-        ignored := ringfence.shorten_lock_waits() IS NULL;
+        ignored := set_config('lock_timeout', lock_timeout_ms, true) IS NULL;
     END IF;
     RETURN true;
 END $$;
 
-CREATE FUNCTION ringfence.shorten_lock_waits() RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.yield_to_people() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
-    longest interval := current_setting('deadlock_timeout')::interval / 10;
     ignored boolean;
 BEGIN
-    IF current_setting('lock_timeout') = '0' OR current_setting('lock_timeout')::interval > longest THEN
-        ignored := set_config('lock_timeout', ceil(date_part('epoch', longest) * 1000)::text, true) IS NULL;
+    IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+        RETURN NULL;
     END IF;
-END $$;
 
-CREATE FUNCTION ringfence.yield_to_people() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    ignored boolean := ringfence.shorten_lock_waits() IS NULL;
-BEGIN
+    ignored := set_config('lock_timeout', current_setting('ringfence.lock_timeout'), true) IS NULL;
     IF clock_timestamp() - transaction_timestamp() < current_setting('deadlock_timeout')::interval * 0.7 THEN
         RETURN NULL;
     END IF;

@@ -13,6 +13,14 @@ BEGIN
     key := ringfence.key_of(relation, of_family, columns);
     PERFORM ringfence.pause_guarded_writes();
 
+    SELECT * INTO earlier FROM ringfence.protected_tables
+    WHERE table_name <> relation::text AND family <> of_family AND (family ~ key.pattern OR of_family ~ pattern)
+        AND cardinality(string_to_array(family, '/')) = cardinality(string_to_array(of_family, '/'));
+    IF FOUND THEN
+        RAISE 'cannot protect %: the template % overlaps % of %; use the same form or another prefix',
+            relation, template, earlier.template, earlier.table_name USING ERRCODE = 'RF400';
+    END IF;
+
     FOR earlier IN SELECT * FROM ringfence.protections_of(relation::text) LOOP
         IF earlier.template <> template AND ringfence.template_columns(earlier.template) <@ ringfence.columns_of(relation) THEN
             RAISE '% is already protected as %, and a table has one template; call ringfence.unprotect first', relation, earlier.template
@@ -136,6 +144,7 @@ DECLARE
     attribute pg_attribute;
     key_type pg_type;
     as_text text;
+    needs_escaping boolean := length(family) > 90;
 BEGIN
     old_name := quote_literal(literals[1]);
     new_name := old_name;
@@ -157,6 +166,7 @@ BEGIN
                 relation, columns[ordinal], key_type.oid::regtype USING ERRCODE = 'RF400';
         END IF;
 
+        needs_escaping := needs_escaping OR key_type.typname NOT IN ('int2', 'int4', 'int8', 'uuid');
         old_name := old_name || format(' || ' || as_text || ' COLLATE "C" || %L', 'OLD', columns[ordinal], literals[ordinal + 1]);
         new_name := new_name || format(' || ' || as_text || ' COLLATE "C" || %L', 'NEW', columns[ordinal], literals[ordinal + 1]);
         condition := concat_ws(' AND ', condition, format('NEW.%I%s OPERATOR(%s.=) ANY (%s::%s.%I[])', columns[ordinal],
@@ -169,6 +179,11 @@ BEGIN
         pattern := pattern || CASE key_type.typcategory WHEN 'S' THEN '(.+)' ELSE '([^/]+)' END || escaped[ordinal + 1];
     END LOOP;
     pattern := pattern || '$';
+
+    IF needs_escaping THEN
+        old_name := format('ringfence.resource_id(%s)', old_name);
+        new_name := format('ringfence.resource_id(%s)', new_name);
+    END IF;
 END $$;
 
 CREATE FUNCTION ringfence.create_recorder(
@@ -191,12 +206,14 @@ DECLARE
                 END IF;
             END IF;
             BEGIN
-                old_resource := ringfence.resource_id(%3$s);
-                new_resource := CASE WHEN %3$s = %4$s THEN old_resource ELSE ringfence.resource_id(%4$s) END;
+                old_resource := %3$s;
+                new_resource := %4$s;
             EXCEPTION WHEN OTHERS THEN
                 operation := 'ALTERED';
             END;
-            IF operation IN ('TRUNCATE', 'ALTERED') THEN
+            IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+                ignored := ringfence.append_change(new_resource) IS NULL;
+            ELSIF operation IN ('TRUNCATE', 'ALTERED') THEN
                 PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
             ELSE
                 ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource) IS NULL;
@@ -216,9 +233,9 @@ DECLARE
     body text := format($body$
         BEGIN
             IF strpos($1, '~~') > 0 THEN
-                SELECT count(*), min($1) INTO row_count, stored_name FROM %1$s AS NEW WHERE ringfence.resource_id(%2$s) = $1;
+                SELECT count(*), min($1) INTO row_count, stored_name FROM %1$s AS NEW WHERE %2$s = $1;
             ELSE
-                SELECT count(*), ringfence.resource_id(min(%2$s)) INTO row_count, stored_name FROM %1$s AS NEW WHERE %3$s;
+                SELECT count(*), min(%2$s) INTO row_count, stored_name FROM %1$s AS NEW WHERE %3$s;
             END IF;
         EXCEPTION
             WHEN data_exception THEN
@@ -240,8 +257,7 @@ BEGIN
     FOR member IN SELECT relation UNION SELECT relid FROM pg_partition_tree(relation) LOOP
         EXECUTE format($commands$
             CREATE TRIGGER ringfence_truncate AFTER TRUNCATE ON %1$s EXECUTE FUNCTION ringfence.record_%2$s();
-            CREATE TRIGGER ringfence_yield BEFORE INSERT OR UPDATE OR DELETE ON %1$s
-                WHEN (current_setting('ringfence.depth', true) <> '') EXECUTE FUNCTION ringfence.yield_to_people();
+            CREATE TRIGGER ringfence_yield BEFORE INSERT OR UPDATE OR DELETE ON %1$s EXECUTE FUNCTION ringfence.yield_to_people();
             ALTER TABLE %1$s ENABLE ALWAYS TRIGGER ringfence_record, ENABLE ALWAYS TRIGGER ringfence_truncate
             $commands$, member, table_number);
     END LOOP;
