@@ -220,6 +220,13 @@ JUSTIFIED = [
         "is not its immediate retry",
         "After another write, an equal one may be a new action, which the replay swallowed. It needs a key.",
     ),
+    ExpectedFailure(
+        "0.1.4",
+        "readmes",
+        "additions.test_readmes.test_quickstart[.-python]",
+        "name 'client' is not defined",
+        "The README shows an excerpt of examples/takeover.py, and not a complete program.",
+    ),
 ]
 
 # A correct program of the release no longer works. Fix the SDK, and then remove the entry.
