@@ -72,3 +72,10 @@ async def with_record(
 async def with_guard(id: int, item: Item, db: Connection, write: Write) -> Item:
     write.next_version(await update(db, id, item))
     return item
+
+
+@app.put("/protected/{id}")
+@guarded(guard, "item/{id}", "update", protected=True)
+async def with_protected_table(id: int, item: Item, db: Connection) -> Item:
+    await update(db, id, item)
+    return item

@@ -1,0 +1,115 @@
+"""Compare the writes of people, agents and bulk SQL with and without `ringfence.protect`."""
+
+import argparse
+import itertools
+import statistics
+import time
+from collections.abc import Callable
+from contextlib import closing
+
+import psycopg
+
+from guard.grants import COMPLETE
+from guard.support import migrations, value
+from harness import Postgres
+from protect.support import CONCLUDE, admit, request, version
+
+from .sdk_guard import TABLES, Cost, cpu_ms, mean, measure, report, serve
+
+ROWS = 100
+TURNS_PER_ROUND = 16
+WRITES_PER_TURN = 32
+PROTECT = "SELECT ringfence.protect('items', 'item/{id}')"
+UPDATE = "UPDATE items SET version = version + 1 WHERE id = %s"
+LOCKS = "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid()"
+
+
+class Table:
+    """A table in its own database. If it is not protected, the schema is that of migration 11."""
+
+    def __init__(self, postgres: Postgres, is_protected: bool, rows: int = ROWS) -> None:
+        self.is_protected, self.ids = is_protected, itertools.cycle(range(1, rows + 1))
+        self.database = psycopg.connect(postgres.create_database(), autocommit=True)
+        self.database.execute(TABLES.format(rows=rows))
+        self.database.execute(
+            migrations() + PROTECT if is_protected else migrations("000*") + migrations("001[01]*")
+        )
+        self.version = version(self.database, "item/1") if is_protected else 1
+
+    def write_as_person(self) -> None:
+        with self.database.transaction():
+            self.write_in_autocommit()
+
+    def write_in_autocommit(self) -> None:
+        self.database.execute(UPDATE, [next(self.ids)])
+
+    def write_as_agent(self) -> None:
+        attempt = request(self.version, "item/1")
+        with self.database.transaction():
+            admit(self.database, attempt)
+            self.database.execute(UPDATE, [1])
+            if self.is_protected:
+                value(self.database, CONCLUDE, attempt, {"record_deferred": True})
+            else:
+                value(self.database, COMPLETE, attempt)
+        self.version += 1
+
+    def turn(self, write: Callable[["Table"], None]) -> Cost:
+        backend, latencies_ms = [self.database.info.backend_pid], []
+        backend_ms, own_s = cpu_ms(backend), time.process_time()
+        for _ in range(WRITES_PER_TURN):
+            started = time.perf_counter()
+            write(self)
+            latencies_ms.append((time.perf_counter() - started) * 1000)
+        used = (time.process_time() - own_s) * 1000, cpu_ms(backend) - backend_ms
+        return Cost(statistics.median(latencies_ms), *(each / WRITES_PER_TURN for each in used))
+
+
+def compare_sql(postgres: Postgres, write: Callable[[Table], None], rounds: int) -> list[list[Cost]]:
+    """Return each round's cost without and with `protect`, which take turns. An extra round warms up."""
+    plain, protected = Table(postgres, False), Table(postgres, True)
+    costs: dict[Table, list[Cost]] = {plain: [], protected: []}
+    with plain.database, protected.database:
+        for _ in range(rounds + 1):
+            order = [plain, protected, protected, plain] * (TURNS_PER_ROUND // 2)
+            turns = [(table, table.turn(write)) for table in order]
+            for table, means in costs.items():
+                means.append(mean([cost for each, cost in turns if each is table]))
+    return [means[1:] for means in costs.values()]
+
+
+def compare_routes(postgres: Postgres, rounds: int) -> list[list[Cost]]:
+    """Compare a route that checks its own version column with a route on a protected table."""
+    with serve(postgres, "fastapi", 1) as plain, serve(postgres, "fastapi", 1) as protected:
+        protected.database.execute(PROTECT)
+        protected.writers[0].version = version(protected.database, "item/1")
+        return measure([(plain, "guarded"), (protected, "protected")], rounds)
+
+
+def update_all(postgres: Postgres, is_protected: bool, rows: int) -> str:
+    with Table(postgres, is_protected, rows).database as database, database.transaction():
+        backend = [database.info.backend_pid]
+        before_ms = cpu_ms(backend)
+        database.execute("UPDATE items SET title = 'new'")
+        return f"{(cpu_ms(backend) - before_ms) * 1000 / rows:.1f} µs, {value(database, LOCKS)} locks"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=9, help="Rounds per comparison. Default: 9.")
+    rounds = parser.parse_args().rounds
+    with closing(Postgres(fsync=True)) as postgres:
+        print("| Writer | Per write | Unprotected | Protected | Ratio (range of rounds) |")
+        print("| --- | --- | --- | --- | --- |")
+        report("Person", *compare_sql(postgres, Table.write_as_person, rounds))
+        report("Person, autocommit", *compare_sql(postgres, Table.write_in_autocommit, rounds))
+        report("Agent, SQL alone", *compare_sql(postgres, Table.write_as_agent, rounds))
+        report("Agent, FastAPI", *compare_routes(postgres, rounds))
+
+        print("\n| Updated rows | CPU time per row, unprotected | Protected |\n| --- | --- | --- |")
+        for rows in (10_000, 100_000, 1_000_000):
+            print(f"| {rows:,} | {update_all(postgres, False, rows)} | {update_all(postgres, True, rows)} |")
+
+
+if __name__ == "__main__":
+    main()
