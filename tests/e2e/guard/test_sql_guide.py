@@ -5,10 +5,13 @@ import json
 import pytest
 
 from docs.pages import blocks
+from protect.support import TABLES
 
 from .support import attempt_for, migrations
 
-_, TRIGGER, WRITE, PREVIEW, FOLLOW, FINISH_EFFECT = blocks("guides/guard-postgres.md", "sql")
+_, PROTECT, READ, TRIGGER, WRITE, PROTECTED_WRITE, PREVIEW, FOLLOW, FINISH_EFFECT = blocks(
+    "guides/guard-postgres.md", "sql"
+)
 SKIP_VERSIONS, WATCH = blocks("guides/guard-production.md", "sql")
 RELEASES = """CREATE TABLE releases (id text PRIMARY KEY, version bigint, artifact text);
     INSERT INTO releases VALUES ('prod-eu', 7, '1.4.1');"""
@@ -40,6 +43,13 @@ def test_write_is_stored_and_replayed(psql, run):
     assert psql("TABLE releases") == ["prod-eu|8|1.4.2"]
     retry = admit(psql, attempt)
     assert (retry["verdict"], retry["status"], retry["headers"]) == ("done", 204, [["etag", '"8"']])
+
+
+def test_protected_table_is_read_and_written(psql, run):
+    psql(TABLES + PROTECT)
+    seen = psql(READ)[0].rstrip("|")
+    _, made = psql(PROTECTED_WRITE, attempt=attempt_for(run.acquire("note/1"), expected_versions=[seen]))
+    assert (int(made), psql(READ)) == (int(seen) + 1, [f"{made}|Reviewed"])
 
 
 def test_service_that_counts_by_itself_skips_lost_versions(psql, run, name):
