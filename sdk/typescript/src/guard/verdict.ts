@@ -72,7 +72,7 @@ const DETAILS: Partial<Record<RejectionCode, string>> = {
 /** Throws if a route relies on the database for a check that the database has not made. */
 export function checkProtection(permit: Permit, { protection, versioned, resource }: Attempt): void {
   if (!protection || permit.protected) return;
-  // The resource of a create route, such as `notes`, is not that of a row.
+  // The resource of a create route, such as `notes/new`, is not that of a row.
   if (permit.tracked && !versioned) return;
   throw new Error(
     `no protected table has the resource ${resource}; call \`ringfence.protect\` with the route's template`,

@@ -26,12 +26,12 @@ async function main() {
   await pool.query("CREATE TABLE notes (id serial PRIMARY KEY); SELECT ringfence.protect('notes', 'note/{id}')");
   const guard = await Guard.connect({ pool, agent: () => "bot" });
   const app = express();
-  const options = { resource: "notes", action: "create", protected: true, versioned: false, commits: true };
+  const options = { resource: "notes/new", action: "create", protected: true, versioned: false, commits: true };
   guardRoutes(app, guard).post("/notes", options, createNote);
   const server = app.listen(0, "127.0.0.1");
   await once(server, "listening");
 
-  const headers = { "Ringfence-Grant": localGrants(guard).issue("notes"), "Idempotency-Key": crypto.randomUUID() };
+  const headers = { "Ringfence-Grant": localGrants(guard).issue("notes/new"), "Idempotency-Key": crypto.randomUUID() };
   const outcomes = [];
   for (const status of [400, 201, 201]) {
     const url = `http://127.0.0.1:${server.address().port}/notes?status=${status}`;

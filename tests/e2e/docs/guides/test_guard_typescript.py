@@ -20,7 +20,7 @@ def test_existing_handlers_on_a_protected_table(guide):
         "the guard is ready", lambda: HTTP.post(f"{guide.url()}/notes", headers=probe).status_code == 401
     )
 
-    etag = guide.write("POST", "/notes", "notes", agent, json={"text": "milk"}).headers["etag"]
+    etag = guide.write("POST", "/notes", "notes/new", agent, json={"text": "milk"}).headers["etag"]
     guide.write("PUT", "/notes/1", "note/1", agent | {"If-Match": etag}, json={"text": "tea"})
     assert guide.sql("SELECT text FROM notes") == "tea"
 

@@ -97,12 +97,12 @@ export default function protectedTables() {
 
   test("a create route may insert a row, but not change one", async (t) => {
     const create = async (_, body) => void (await sql(UPSERT, body.id).catch(() => {}));
-    const options = { resource: "notes", action: "create", protected: true, versioned: false };
+    const options = { resource: "notes/new", action: "create", protected: true, versioned: false };
     const setup = (routes, handler) => routes.post("/notes", options, handler(create));
     const { etag, id, lease, send, sql, text } = await serveNotes(t, { setup });
-    const { result, json } = await send("POST", "/notes", lease("notes"), { id });
+    const { result, json } = await send("POST", "/notes", lease("notes/new"), { id });
     assert.deepEqual([result, json.resource, await text(id)], ["403 out_of_scope", `note/${id}`, "a"]);
-    const created = await send("POST", "/notes", lease("notes"), { id: `${id} 2` });
+    const created = await send("POST", "/notes", lease("notes/new"), { id: `${id} 2` });
     assert.deepEqual(
       [created.result, created.headers.etag],
       ["200 created", (await etag(`/notes/${id} 2`))["if-match"]],
