@@ -17,6 +17,11 @@ where
     rand::rng().random()
 }
 
+/// Draws a number from 0 up to 1, to spread a timer.
+pub(crate) fn fraction() -> f64 {
+    draw()
+}
+
 /// Generates a 128-bit ID: a 48-bit ULID timestamp in milliseconds, 20 bits of sub-millisecond nanoseconds
 /// and 60 random bits.
 ///

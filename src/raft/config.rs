@@ -1,5 +1,5 @@
 //! Consensus configuration and its mapping to openraft settings.
-use super::{recovery::open::StartError, transport::socket::PeerTransport};
+use super::{election::timers::Timers, recovery::open::StartError, transport::socket::PeerTransport};
 use crate::audit::JournalConfig;
 use openraft::SnapshotPolicy;
 use ringfence_core::Retention;
@@ -21,7 +21,8 @@ pub struct ConsensusConfig {
     /// The leader's heartbeat interval, in milliseconds.
     pub heartbeat_ms: u64,
     /// Minimum election timeout, in milliseconds. The maximum is [`Self::election_max_ms`]. A node starts an
-    /// election one timeout after the leader lease expires. That lease lasts for the maximum timeout.
+    /// election one timeout after the leader lease expires. That lease lasts for the maximum timeout and two
+    /// round trips.
     pub election_ms: u64,
     /// Maximum number of entries between snapshots. Compaction retains a tenth of this number for lagging
     /// followers.
@@ -64,12 +65,21 @@ impl ConsensusConfig {
         Duration::from_millis(self.election_ms * 2)
     }
 
+    pub(crate) const fn timers(&self) -> Timers {
+        Timers {
+            election: Duration::from_millis(self.election_ms),
+            election_max: Duration::from_millis(self.election_max_ms()),
+        }
+    }
+
     pub(crate) fn raft(&self) -> Result<openraft::Config, StartError> {
+        let lease_ms = u64::try_from(self.timers().stall_limit().as_millis()).unwrap_or(u64::MAX);
         let config = openraft::Config {
             cluster_name: self.name.clone(),
             heartbeat_interval: self.heartbeat_ms,
-            election_timeout_min: self.election_ms,
-            election_timeout_max: self.election_max_ms(),
+            // These limit a leadership transfer and the leader's lease. The followers' timers are in `election`.
+            election_timeout_min: lease_ms / 2,
+            election_timeout_max: lease_ms,
             max_payload_entries: 256,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.staggered_snapshot_interval()),
             max_in_snapshot_log_to_keep: self.snapshot_every / 10,

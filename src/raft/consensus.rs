@@ -9,7 +9,8 @@ use super::{
     background::blocking,
     config::ConsensusConfig,
     disk,
-    membership::{self, MembershipManager, failover, leader_transfer},
+    election::{self, crash},
+    membership::{self, MembershipManager, leader_transfer},
     peer_status::{self, PeerStatusTracker},
     pipeline::{
         history::History,
@@ -28,6 +29,7 @@ use super::{
     transport::{
         forward::Forwarder,
         handshake::Purpose,
+        links::{self, CONNECT_ROUND_TRIPS},
         message::{ForwardRequest, ForwardResponse},
         server,
         service::Service,
@@ -39,6 +41,7 @@ use crate::{
     storage::lock::DirectoryLock,
     tasks::{ExitPolicy, Tasks},
 };
+use futures_util::FutureExt;
 use openraft::{Instant as _, Raft, async_runtime::watch::WatchReceiver};
 use ringfence_core::{Denial, Refusal, Request, RequestKind, State, Success};
 use ringfence_protocol::{
@@ -55,8 +58,8 @@ use tokio::{net::TcpListener, sync::mpsc, time::timeout};
 /// Maximum time that a request waits for a leader.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_millis(2500);
 const RETRY_DELAY: Duration = Duration::from_millis(25);
-/// Time that a leader may go without a quorum acknowledgement, in multiples of the maximum election timeout.
-const QUORUM_TIMEOUT_FACTOR: u32 = 3;
+/// Timeout for connecting to the leader, apart from the round trips. Several attempts fit into a request.
+const FORWARD_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time that a graceful shutdown waits for Raft, which does not stop while it is waiting for disk space.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -173,9 +176,9 @@ impl Consensus {
             truncated: Mutex::new(truncated),
             peer_status: PeerStatusTracker::new(config.kids.clone(), config.retention, config.max_level()),
             leader_contact: Mutex::default(),
-
-            crash: failover::CrashDetector::default(),
-            silence_limit: Duration::from_millis(config.election_max_ms()) * QUORUM_TIMEOUT_FACTOR,
+            crash: crash::CrashDetector::default(),
+            candidacy: election::Candidacy::default(),
+            timers: config.timers(),
             disk,
             raft,
             replica,
@@ -200,7 +203,7 @@ impl Consensus {
             renewals: renewal_queue,
             reads,
             forwarded_reads,
-            forwarder: Forwarder::new(tasks.clone(), config.transport.clone(), waiters),
+            forwarder: Forwarder::new(tasks.clone(), waiters),
             data_dir: config.data_dir,
             journals,
             _lock: lock,
@@ -209,7 +212,7 @@ impl Consensus {
         tasks.spawn("peers", ExitPolicy::StopsNode, serve(config.transport, consensus.service()));
         consensus.spawn(waiting, readers, tasks);
         tasks.spawn("renewals", ExitPolicy::StopsNode, renewals::run(consensus.clone(), renewers));
-        consensus.spawn_follower_tasks(follower_readers, Duration::from_millis(config.election_ms), tasks);
+        consensus.spawn_follower_tasks(follower_readers, tasks);
         consensus.spawn_status_tasks(Duration::from_millis(config.compare_every_ms), tasks);
         Ok(consensus)
     }
@@ -267,17 +270,13 @@ impl Consensus {
         tasks.spawn("removal", ExitPolicy::StopsNode, membership::watch_removal(shared()));
     }
 
-    fn spawn_follower_tasks(
-        &self,
-        readers: mpsc::Receiver<reads::Waiter>,
-        election: Duration,
-        tasks: &Tasks,
-    ) {
+    fn spawn_follower_tasks(&self, readers: mpsc::Receiver<reads::Waiter>, tasks: &Tasks) {
         tasks.spawn("forwarded reads", ExitPolicy::StopsNode, reads::forward(self.clone(), readers));
+        tasks.spawn("failover", ExitPolicy::StopsNode, crash::run(Arc::clone(&self.inner.shared)));
         tasks.spawn(
-            "failover",
+            "elections",
             ExitPolicy::StopsNode,
-            failover::run(Arc::clone(&self.inner.shared), election),
+            election::run(Arc::clone(&self.inner.shared), tasks.clone()),
         );
     }
 
@@ -285,6 +284,7 @@ impl Consensus {
         let shared = || Arc::clone(&self.inner.shared);
         let (proposals, data_dir) = (self.inner.proposals.clone(), self.inner.data_dir.clone());
         tasks.spawn("survey", ExitPolicy::StopsNode, peer_status::run(shared(), data_dir));
+        tasks.spawn("links", ExitPolicy::StopsNode, links::run(shared()));
         tasks.spawn("digests", ExitPolicy::StopsNode, peer_status::follow_digests(shared()));
         tasks.spawn("upkeep", ExitPolicy::StopsNode, peer_status::lead(shared(), proposals, compare_every));
     }
@@ -298,6 +298,11 @@ impl Consensus {
 
     pub(crate) fn shared(&self) -> &Shared {
         &self.inner.shared
+    }
+
+    /// See [`Shared::round_trips`].
+    pub(crate) fn round_trips(&self, count: u32) -> Duration {
+        self.inner.shared.round_trips(count)
     }
 
     pub(crate) fn changes(&self) -> &MembershipManager {
@@ -407,11 +412,14 @@ impl Consensus {
         let shared = &self.inner.shared;
         let membership = Arc::clone(&shared.server.borrow_watched().membership_config);
         let member = membership.get_node(&leader).ok_or(Unavailable::NoLeader)?;
-        let hello = || shared.local_identity.hello(leader, member, Purpose::Forward);
+        let connect = || {
+            let limit = FORWARD_CONNECT_TIMEOUT + shared.round_trips(CONNECT_ROUND_TRIPS);
+            shared.local_identity.connect(leader, member, Purpose::Forward, limit).boxed()
+        };
         let another = shared.wait_for_other_leader(leader);
         tokio::select! {
             biased;
-            response = self.inner.forwarder.send_request(&member.peer, hello, call) => response,
+            response = self.inner.forwarder.send_request(&member.peer, connect, call) => response,
             // Dropping the future does not cancel the request: the old leader may have appended it.
             _ = another => Err(Unavailable::Uncertain),
         }

@@ -6,8 +6,8 @@
 //! - [`Consensus::read_point`] waits until the local state includes all previously acknowledged writes.
 //! - [`Consensus::read`] reads the local state.
 //!
-//! The module also contains the peer protocol, membership changes, peer status polling, disk monitoring,
-//! backup and restore.
+//! The module also contains the peer protocol, election timers, membership changes, peer status polling, disk
+//! monitoring, backup and restore.
 //!
 //! # Invariants
 //! - No openraft type leaves this module.
@@ -17,6 +17,7 @@ mod background;
 mod config;
 mod consensus;
 mod disk;
+mod election;
 mod membership;
 mod peer_status;
 pub(crate) mod pipeline;

@@ -7,7 +7,7 @@ use super::{
         watch,
     },
     disk::DiskHealth,
-    membership::failover::CrashDetector,
+    election::{Candidacy, crash::CrashDetector, timers::Timers},
     peer_status::PeerStatusTracker,
     pipeline::log_clock::LogClock,
 };
@@ -50,11 +50,10 @@ pub(crate) struct Shared {
     /// When this node last received an append request or heartbeat from a leader.
     pub(crate) leader_contact: Mutex<Option<Instant>>,
     pub(crate) crash: CrashDetector,
-
+    pub(crate) candidacy: Candidacy,
     /// The latest term whose leader is known to have begun a transfer.
     pub(crate) transferred_term: std::sync::atomic::AtomicU64,
-    /// Time without a quorum acknowledgement after which a leader rejects requests.
-    pub(crate) silence_limit: Duration,
+    pub(crate) timers: Timers,
     /// The health of the local disk.
     pub(crate) disk: Arc<DiskHealth>,
     pub(crate) server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
@@ -100,7 +99,19 @@ impl Shared {
             return !self.lost_majority();
         }
         let last_contact = *self.leader_contact.lock().unwrap_or_else(PoisonError::into_inner);
-        last_contact.is_some_and(|last_contact| clock::since(last_contact) <= self.silence_limit)
+        last_contact.is_some_and(|last_contact| !self.exceeds_silence_limit(clock::since(last_contact)))
+    }
+
+    /// Whether a leader that has had no contact for this long counts as lost.
+    pub(crate) fn exceeds_silence_limit(&self, silence: Duration) -> bool {
+        // The first comparison spares each batch a lock.
+        silence > self.timers.election_max
+            && silence > self.timers.silence_limit(self.local_identity.links.longest_round_trip())
+    }
+
+    /// Returns the time that `count` round trips to the farthest peer take. A short timeout adds those that it spans.
+    pub(crate) fn round_trips(&self, count: u32) -> Duration {
+        count * self.local_identity.links.longest_round_trip()
     }
 
     fn record_leadership(&self, leads: bool) {
@@ -108,7 +119,7 @@ impl Shared {
         *since = if leads { since.or_else(|| Some(clock::monotonic())) } else { None };
     }
 
-    /// Whether this leader has had no quorum acknowledgement for longer than an election takes.
+    /// Whether this leader has had no quorum acknowledgement for longer than an election takes, or has yielded.
     ///
     /// openraft keeps such a leader until it learns of a new one, so this check is needed to reject its
     /// requests.
@@ -117,7 +128,10 @@ impl Shared {
         let metrics = metrics.borrow_watched();
         let alone = metrics.membership_config.voter_ids().count() < 2;
         let acknowledged = metrics.last_quorum_acked.as_ref().map(|at| at.elapsed());
-        !alone && acknowledged.is_some_and(|age| age > self.silence_limit)
+        let yielded_term = self.local_identity.yielded_term.load(std::sync::atomic::Ordering::Relaxed);
+        !alone
+            && (yielded_term == metrics.current_term
+                || acknowledged.is_some_and(|age| self.exceeds_silence_limit(age)))
     }
 
     /// Returns the term if this node is a leader with a quorum and has applied the term's first entry. Only

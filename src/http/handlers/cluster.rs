@@ -137,7 +137,8 @@ fn status(call: &Call) -> Result<ApiResponse<ClusterStatus>, ApiError> {
         call.app.consensus.read(|state, index| state.identity().map(|genesis| (genesis.clone(), index)));
     let (genesis, index) = read.ok_or_else(|| ApiError::refused(Refusal::NotReady))?;
     let revision = call.app.revision(index).unwrap_or_default();
-    let nodes = status.members.iter().map(|member| node(&status, member, call.app.unreachable_after));
+    let unreachable_after = call.app.unreachable_after + call.app.consensus.round_trips(2);
+    let nodes = status.members.iter().map(|member| node(&status, member, unreachable_after));
     let body = ClusterStatus {
         cluster: genesis.cluster,
         incarnation: genesis.incarnation,

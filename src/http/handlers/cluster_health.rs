@@ -39,9 +39,9 @@ impl utoipa::PartialSchema for HealthResponse {
     fn schema() -> RefOr<Schema> {
         let mut schema = ClusterDiagnosis::schema();
         if let RefOr::T(Schema::Object(object)) = &mut schema {
-            let problems = ArrayBuilder::new()
-                .items(Ref::from_schema_name("HealthProblem"))
-                .description(Some("The problems of clocks, certificates, gateways, operations and backups."));
+            let problems = ArrayBuilder::new().items(Ref::from_schema_name("HealthProblem")).description(
+                Some("The problems of links, clocks, certificates, gateways, operations and backups."),
+            );
             let time = ObjectBuilder::new()
                 .schema_type(Type::String)
                 .description(Some("The median of the members' clocks, in RFC 3339."));
@@ -107,7 +107,10 @@ pub(crate) async fn show(call: Call) -> Result<ApiResponse<HealthResponse>, ApiE
 }
 
 async fn query(app: &App) -> HealthResponse {
-    let quorum = matches!(timeout(QUORUM_TIMEOUT, app.consensus.read_point()).await, Ok(Ok(_)));
+    let quorum = matches!(
+        timeout(QUORUM_TIMEOUT + app.consensus.round_trips(3), app.consensus.read_point()).await,
+        Ok(Ok(_))
+    );
     let members = app.consensus.member_health().await;
     let status = app.consensus.status();
     let (feature_level, tables) = app.consensus.read(|state, _| (state.level(), state.table_usage()));

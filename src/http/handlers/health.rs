@@ -47,7 +47,7 @@ pub(crate) async fn ready(State(app): State<Arc<App>>) -> Response {
         let detail = "this node is fetching missing audit or archive records; retry or use another node";
         return ApiError::new(ErrorCode::NoLeader, detail).into_response();
     }
-    match timeout(READINESS_TIMEOUT, app.consensus.read_point()).await {
+    match timeout(READINESS_TIMEOUT + app.consensus.round_trips(2), app.consensus.read_point()).await {
         Ok(Ok(_)) if app.cluster_incarnation().is_some() => ok(),
         Ok(Ok(_)) => ApiError::refused(Refusal::NotReady).into_response(),
         Ok(Err(why)) => ApiError::from(why).into_response(),

@@ -288,6 +288,10 @@ fn describe_journal() {
 }
 
 fn describe_node() {
+    describe_gauge!(
+        "ringfence_peer_round_trip_seconds",
+        "Duration of the last ping to another member. NaN if it failed."
+    );
     describe_gauge!("ringfence_feature_level", "Active feature level of the cluster.");
     describe_gauge!(
         "ringfence_signing_key_common",

@@ -147,7 +147,12 @@ async fn check_permission(
         let approval = asked.parameter.and_then(|id| id.parse().ok());
         let denial = Denial { actor, method, route, request_id: asked.id.to_owned(), approval };
         // Deny the request promptly even if the log is unavailable.
-        Box::pin(timeout(DENIAL_AUDIT_TIMEOUT, app.consensus.record_denial(denial))).await.ok();
+        Box::pin(timeout(
+            DENIAL_AUDIT_TIMEOUT + app.consensus.round_trips(2),
+            app.consensus.record_denial(denial),
+        ))
+        .await
+        .ok();
     }
     let detail = ringfence_messages::text::of_detail(&permission.denial(caller));
     Err(ApiError::new(ErrorCode::Forbidden, detail))

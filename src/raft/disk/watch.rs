@@ -13,7 +13,7 @@ use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 use tokio::time::timeout;
@@ -134,7 +134,7 @@ impl DiskMonitor {
         let may_stand = self.may_campaign(unfit, leads).await
             && !self.shared.local_identity.is_removed()
             && !self.shared.local_identity.rollbacks.is_quarantined();
-        self.shared.raft.runtime_config().elect(may_stand);
+        self.shared.candidacy.is_suspended.store(!may_stand, Ordering::Relaxed);
         if unfit && leads && clock::monotonic() >= self.next_handover {
             self.transfer_leadership(low).await;
         }
@@ -151,7 +151,7 @@ impl DiskMonitor {
         }
         let last_contact = self.shared.raft.with_raft_state(|state| state.vote_last_modified());
         match timeout(STATE_QUERY_TIMEOUT, last_contact).await {
-            Ok(Ok(Some(last_contact))) => last_contact.elapsed() > self.shared.silence_limit,
+            Ok(Ok(Some(last_contact))) => self.shared.exceeds_silence_limit(last_contact.elapsed()),
             Ok(Ok(None) | Err(_)) | Err(_) => false,
         }
     }

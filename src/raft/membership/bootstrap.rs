@@ -7,7 +7,7 @@ use crate::{
         consensus::Consensus,
         shared::Shared,
         transport::{
-            connection::{Connection, PeerError},
+            connection::{CONNECT_TIMEOUT, Connection, PeerError},
             handshake::{ClusterIdentity, Hello, NodeInfo, Purpose, Welcome},
             service::save_identity,
             socket::PeerTransport,
@@ -18,7 +18,6 @@ use openraft::errors::{InitializeError, RaftError};
 use ringfence_protocol::id::{ClusterId, Incarnation};
 use std::{collections::BTreeMap, io, sync::PoisonError, time::Duration};
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum time to wait for each initial member to start.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -186,5 +185,5 @@ pub(crate) async fn probe_once(
     address: &str,
 ) -> Result<Welcome, PeerError> {
     let hello = Hello { identity: None, ..local.hello(node, None, Purpose::Probe) };
-    Connection::open(transport, address, &hello, PROBE_TIMEOUT).await.map(|(_, welcome)| welcome)
+    Connection::open(transport, address, &hello, CONNECT_TIMEOUT).await.map(|(_, welcome)| welcome)
 }

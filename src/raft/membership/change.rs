@@ -137,9 +137,11 @@ impl MembershipManager {
     }
 
     async fn add(&self, id: u64, peer: String, learner: bool) -> Result<ChangeProgress, MembersError> {
+        let started = clock::monotonic();
         if self.is_retired(id) {
             return Err(MembersError::Retired(id));
         }
+        let is_new = self.shared.member(id).is_none();
         if let Some(known) = self.shared.member(id) {
             if known.peer == peer {
                 self.expect_same(id, &known, peer).await?;
@@ -155,6 +157,10 @@ impl MembershipManager {
         match (self.voters().contains(&id), learner) {
             (true, true) => Err(MembersError::Votes(id)),
             (true, false) => Ok(self.change_progress(id, true)),
+            // Over a slow link, joining and promotion do not fit into one request. The client sends another.
+            (false, _) if is_new && clock::since(started) > RESPONSE_TIMEOUT => {
+                Ok(self.change_progress(id, false))
+            }
             (false, _) if !self.caught_up(id).await => Ok(self.change_progress(id, false)),
             (false, true) => Ok(self.change_progress(id, true)),
             // A voter must be able to sustain the cluster, which it cannot if it needs records that no
@@ -292,7 +298,7 @@ impl MembershipManager {
         let live = |metrics: &Metrics| {
             left.iter().filter(|voter| acknowledged_since(metrics, **voter, started)).count()
         };
-        if self.wait_for_metrics(RESPONSE_TIMEOUT, |metrics| live(metrics) >= needed).await {
+        if self.wait_for_metrics(self.response_timeout(), |metrics| live(metrics) >= needed).await {
             return Ok(());
         }
         let live = live(&self.metrics());
@@ -306,7 +312,7 @@ impl MembershipManager {
             let voters = metrics.membership_config.voter_ids();
             voters.filter(|voter| *voter != me).find(|voter| can_lead(metrics, *voter, started))
         };
-        self.wait_for_metrics(RESPONSE_TIMEOUT, |metrics| able(metrics).is_some()).await;
+        self.wait_for_metrics(self.response_timeout(), |metrics| able(metrics).is_some()).await;
         // Use a node with a full disk or an incomplete journal only as a last resort.
         let fit = leader_transfer::healthy_successor(&self.shared).await;
         let fit = fit.filter(|fit| can_lead(&self.metrics(), *fit, started));
@@ -327,7 +333,8 @@ impl MembershipManager {
             return Err(MembersError::HasNoVote(id));
         }
         let started = clock::monotonic();
-        let is_able = self.wait_for_metrics(RESPONSE_TIMEOUT, |metrics| can_lead(metrics, id, started)).await;
+        let is_able =
+            self.wait_for_metrics(self.response_timeout(), |metrics| can_lead(metrics, id, started)).await;
         if !is_able || leader_transfer::is_healthy(&self.shared, id).await == Some(false) {
             return Err(MembersError::NotReadyToLead(id));
         }
@@ -353,7 +360,7 @@ impl MembershipManager {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(JOURNAL_FETCH_TIMEOUT, whole).await.is_ok()
+        timeout(JOURNAL_FETCH_TIMEOUT + self.shared.round_trips(4), whole).await.is_ok()
     }
 
     /// Waits until the node has replicated the log as of this call. Returns `false` on timeout.
@@ -385,6 +392,10 @@ impl MembershipManager {
             index,
             lag: matched(&metrics, id).map(|matched| last.saturating_sub(matched)),
         }
+    }
+
+    fn response_timeout(&self) -> Duration {
+        RESPONSE_TIMEOUT + self.shared.round_trips(2)
     }
 
     fn metrics(&self) -> Metrics {

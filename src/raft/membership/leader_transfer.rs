@@ -2,8 +2,9 @@
 use crate::raft::{
     shared::Shared,
     transport::{
-        connection::Connection,
+        connection::PeerError,
         handshake::Purpose,
+        links::CONNECT_ROUND_TRIPS,
         message::{RaftRequest, RaftResponse},
     },
 };
@@ -46,18 +47,20 @@ pub(crate) async fn successor(shared: &Shared) -> Option<u64> {
 }
 
 /// Queries whether a peer's disk and journals are healthy enough for a leader. Returns `None` if it does not
-/// respond.
+/// respond, and `false` if it is not running.
 pub(crate) async fn is_healthy(shared: &Shared, node: u64) -> Option<bool> {
     let member = shared.member(node)?;
-    let hello = shared.local_identity.hello(node, &member, Purpose::Raft);
+    let identity = &shared.local_identity;
+    let limit = HEALTH_QUERY_TIMEOUT + CONNECT_ROUND_TRIPS * identity.links.round_trip(node);
     let ask = async {
-        let transport = &shared.local_identity.transport;
-        let (mut connection, _) =
-            Connection::open(transport, &member.peer, &hello, HEALTH_QUERY_TIMEOUT).await?;
-        connection.send_request(&RaftRequest::MayLead, HEALTH_QUERY_TIMEOUT).await
+        let mut connection = identity.connect(node, &member, Purpose::Raft, limit).await?;
+        let response = connection.send_request(&RaftRequest::MayLead, limit).await?;
+        identity.links.add_spare(node, Purpose::Raft, connection);
+        Ok::<_, PeerError>(response)
     };
     match ask.await {
         Ok(response) => Some(matches!(response, RaftResponse::MayLead(true))),
+        Err(error) if error.is_connection_refused() => Some(false),
         Err(error) => {
             tracing::debug!(node, %error, "failed to query a peer's eligibility for leadership");
             None
@@ -77,7 +80,7 @@ pub(crate) async fn transfer_leadership(shared: &Shared, successor: u64) -> bool
     }
     let mut leadership = shared.leadership.subscribe();
     let deposed = leadership.wait_for(|leadership| !leadership.mine);
-    let handed_over = matches!(timeout(TRANSFER_TIMEOUT, deposed).await, Ok(Ok(_)));
+    let handed_over = matches!(timeout(TRANSFER_TIMEOUT + shared.round_trips(2), deposed).await, Ok(Ok(_)));
     if !handed_over && shared.local_identity.is_stopping.load(std::sync::atomic::Ordering::Relaxed) {
         tracing::info!(successor, "stopping before another node has become the leader");
     } else if !handed_over {

@@ -8,7 +8,6 @@
 //! added again.
 pub(crate) mod bootstrap;
 mod change;
-pub(crate) mod failover;
 mod formation;
 pub(crate) mod leader_transfer;
 #[cfg(test)]

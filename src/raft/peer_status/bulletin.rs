@@ -2,7 +2,7 @@
 use super::problems::Sighting;
 use super::{
     others,
-    poll::{RESPONSE_TIMEOUT, poll_peer},
+    poll::{poll_peer, query_timeout},
 };
 use crate::{
     clock,
@@ -136,7 +136,7 @@ async fn query(shared: &Shared, node: u64, member: &Member, tenant: &Tenant) -> 
     let (mut connection, _) = polled.filter(|(_, status)| status.level >= level::FIDELITY)?;
     let request = Envelope { id: 1, body: ForwardRequest::Gateways(tenant.clone()) };
     let response: Envelope<ForwardResponse> =
-        connection.send_request(&request, RESPONSE_TIMEOUT).await.ok()?;
+        connection.send_request(&request, query_timeout(shared, node)).await.ok()?;
     let ForwardResponse::Gateways(replicas) = response.body else { return None };
     serde_json::from_str(&replicas).ok()
 }

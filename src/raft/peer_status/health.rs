@@ -2,14 +2,17 @@
 use super::problems;
 use super::{
     PeerStatus, others,
-    poll::{RESPONSE_TIMEOUT, poll_peer},
+    poll::{poll_peer, query_timeout},
 };
 use crate::clock;
 use crate::raft::{
     Consensus,
     adapter::types::Member,
     shared::Shared,
-    transport::message::{Envelope, ForwardRequest, ForwardResponse},
+    transport::{
+        links::MAX_ROUND_TRIP,
+        message::{Envelope, ForwardRequest, ForwardResponse},
+    },
 };
 use futures_util::future::join_all;
 use ringfence_core::level;
@@ -18,7 +21,11 @@ use ringfence_protocol::{
     api::{DifferingSettings, DiskStatus, NodeHealth, WebhookHealth},
 };
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::timeout;
+
+/// Timeout for all queries of one member. It leaves the other half of a request's time to the check of the quorum.
+const MEMBER_TIMEOUT: Duration = Duration::from_millis(2400);
 
 /// The part of a node's health that only the node itself knows.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -37,6 +44,8 @@ pub(super) struct HealthReport {
     pub(super) gateways: Vec<problems::Sighting>,
     pub(super) replaced: Option<ringfence_protocol::id::ClusterId>,
     pub(super) last_backup_ms: Option<u64>,
+    /// The round trip to each peer whose link is slow.
+    pub(super) slow_links: BTreeMap<u64, Duration>,
 }
 
 fn local_report(shared: &Shared) -> HealthReport {
@@ -54,6 +63,7 @@ fn local_report(shared: &Shared) -> HealthReport {
         gateways,
         replaced,
         last_backup_ms,
+        slow_links: shared.local_identity.links.slow(),
         wall: Some(clock::wall()),
         clock_offset_ms: Some(0),
         applied: Some(shared.replica.read(|_, index| index)),
@@ -75,7 +85,7 @@ async fn query(shared: &Shared, node: u64, member: &Member) -> Option<(PeerStatu
     }
     let request = Envelope { id: 1, body: ForwardRequest::Health };
     let response: Envelope<ForwardResponse> =
-        connection.send_request(&request, RESPONSE_TIMEOUT).await.ok()?;
+        connection.send_request(&request, query_timeout(shared, node)).await.ok()?;
     let ForwardResponse::Health(report) = response.body else { return None };
     let report: HealthReport = serde_json::from_str(&report).unwrap_or_default();
     let clock_offset_ms = report.wall.map(|wall| problems::offset_ms(wall, clock::wall()));
@@ -117,9 +127,9 @@ impl Consensus {
         let (shared, status) = (self.shared(), self.status());
         // Read before the queries, so that waiting for a dead peer does not look like lag on the others.
         let local = (status.node, Some((shared.peer_status.describe(), local_report(shared))));
-        let queries = others(shared)
-            .into_iter()
-            .map(|(node, member)| async move { (node, query(shared, node, &member).await) });
+        let queries = others(shared).into_iter().map(|(node, member)| async move {
+            (node, timeout(MEMBER_TIMEOUT, query(shared, node, &member)).await.ok().flatten())
+        });
         let responses: BTreeMap<_, _> = join_all(queries).await.into_iter().chain([local]).collect();
         let newest = responses.values().flatten().filter_map(|(_, report)| report.applied).max().unwrap_or(0);
         let known = shared.peer_status.latest_reports();
@@ -131,7 +141,9 @@ impl Consensus {
                 id: member.id,
                 api: member.api,
                 voter: member.voter,
-                reachable: response.is_some(),
+                // A member that is too slow for the query still responds to pings.
+                reachable: response.is_some()
+                    || shared.local_identity.links.round_trip(member.id) == MAX_ROUND_TRIP,
                 version: described.map(|status| status.build.clone()),
                 max_feature_level: described.map(|status| status.level),
                 lag: report.applied.or(member.matched).map(|index| newest.saturating_sub(index)),

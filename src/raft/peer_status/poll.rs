@@ -11,6 +11,7 @@ use crate::{
         transport::{
             connection::{Connection, PeerError},
             handshake::{HelloRefusal, Purpose},
+            links::CONNECT_ROUND_TRIPS,
             message::{Envelope, ForwardRequest, ForwardResponse},
         },
     },
@@ -27,7 +28,12 @@ use std::{
 use tokio::time::{MissedTickBehavior, interval};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Returns the timeout for connecting to a peer, or for one query.
+pub(super) fn query_timeout(shared: &Shared, node: u64) -> Duration {
+    RESPONSE_TIMEOUT + CONNECT_ROUND_TRIPS * shared.local_identity.links.round_trip(node)
+}
 
 /// Runs the polling loop. Returns only if this node must stop because of state divergence.
 pub(crate) async fn run(shared: Arc<Shared>, data_dir: PathBuf) {
@@ -96,13 +102,19 @@ pub(super) async fn poll_peer(
         Some(kept) => kept,
         None => {
             let hello = shared.local_identity.hello(node, member, Purpose::Forward);
-            Connection::open(&shared.local_identity.transport, &member.peer, &hello, RESPONSE_TIMEOUT)
-                .await?
-                .0
+            Connection::open(
+                &shared.local_identity.transport,
+                &member.peer,
+                &hello,
+                query_timeout(shared, node),
+            )
+            .await?
+            .0
         }
     };
     let question = Envelope { id: 0, body: ForwardRequest::Describe };
-    let response: Envelope<ForwardResponse> = connection.send_request(&question, RESPONSE_TIMEOUT).await?;
+    let response: Envelope<ForwardResponse> =
+        connection.send_request(&question, query_timeout(shared, node)).await?;
     match response.body {
         ForwardResponse::Described(said) => Ok((connection, said)),
         ForwardResponse::Proposed(_)

@@ -161,7 +161,31 @@ impl<'a> Survey<'a> {
             HealthProblem { tenant: Some(tenant.clone()), ..warning("gateways", message, next) }
         });
         let of_nodes = self.reports.iter().flat_map(|(node, report)| self.of_node(*node, report));
-        of_nodes.chain(self.of_gateways()).chain(frozen).chain(unknown).chain(self.backup(state)).collect()
+        of_nodes
+            .chain(self.slow_links())
+            .chain(self.of_gateways())
+            .chain(frozen)
+            .chain(unknown)
+            .chain(self.backup(state))
+            .collect()
+    }
+
+    fn slow_links(&self) -> impl Iterator<Item = HealthProblem> {
+        // Both ends report a link.
+        let mut links = BTreeMap::new();
+        for (node, report) in &self.reports {
+            links.extend(
+                report
+                    .slow_links
+                    .iter()
+                    .map(|(peer, round_trip)| ((*node.min(peer), *node.max(peer)), *round_trip)),
+            );
+        }
+        links.into_iter().map(|((one, other), round_trip)| {
+            let message = format!("the link between nodes {one} and {other} is slow: a round trip takes {} ms", round_trip.as_millis());
+            let next = "unless the nodes are that far apart, check the link for congestion and loss, and both hosts for a lack of CPU time";
+            warning("links", message, next)
+        })
     }
 
     fn of_node(&self, node: u64, report: &HealthReport) -> Vec<HealthProblem> {

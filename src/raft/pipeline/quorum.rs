@@ -144,7 +144,7 @@ impl Quorum {
 
     fn spawn(&self, node: u64, mut peer: Peer) -> mpsc::Sender<Heartbeat> {
         let (sender, mut queue) = mpsc::channel(WINDOW_REQUESTS);
-        let limit = self.shared.silence_limit;
+        let limit = self.shared.timers.stall_limit();
         self.tasks.spawn("read heartbeats", ExitPolicy::Fine, async move {
             while send_heartbeats(node, Appends::new(&mut peer, limit), &mut queue).await.is_err() {
                 sleep(RECONNECT_DELAY).await;
@@ -155,7 +155,7 @@ impl Quorum {
 }
 
 /// Whether `nodes` has a majority of each configuration.
-fn is_quorum(configs: &[BTreeSet<u64>], nodes: &[u64]) -> bool {
+pub(crate) fn is_quorum(configs: &[BTreeSet<u64>], nodes: &[u64]) -> bool {
     configs
         .iter()
         .all(|voters| 2 * voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len())

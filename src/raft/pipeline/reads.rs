@@ -21,8 +21,8 @@ const QUEUE_CAPACITY: usize = 8192;
 /// Number of reads released before yielding. Releasing all at once would delay the first response on a shared
 /// connection until the last is ready, leaving the clients and this node idle in turn.
 const READS_PER_YIELD: usize = 16;
-/// Maximum number of concurrent confirmations.
-const MAX_IN_FLIGHT: usize = 16;
+/// Maximum number of concurrent confirmations. A slow link has one in flight for each millisecond of its round trip.
+const MAX_IN_FLIGHT: usize = 320;
 /// Number of requests for a read point that a follower has in flight under a heavy load. With one, a read that just
 /// misses a batch waits for two round trips to the leader. More than two only make the batches smaller.
 const FORWARDED_IN_FLIGHT: usize = 2;
@@ -160,18 +160,19 @@ mod tests {
         let ((reads, waiting), start) = (Reads::channel(), tokio::time::Instant::now());
         let confirm = || async {
             let log_ms = u64::try_from(start.elapsed().as_millis()).unwrap();
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::time::sleep(Duration::from_millis(1900)).await;
             Ok(ReadPoint { index: 1, log_ms })
         };
-        let started_at = (0..18).map(|nth| (nth * 5, &reads)).map(|(ms, reads)| async move {
-            tokio::time::sleep(Duration::from_millis(ms)).await;
-            reads.confirm().await.unwrap().log_ms
-        });
+        let started_at =
+            (0..MAX_IN_FLIGHT as u64 + 2).map(|nth| (nth * 5, &reads)).map(|(ms, reads)| async move {
+                tokio::time::sleep(Duration::from_millis(ms)).await;
+                reads.confirm().await.unwrap().log_ms
+            });
         tokio::select! {
             times = futures_util::future::join_all(started_at) => {
                 assert_eq!(times[..2], [0, 5]);
-                assert!(times[MAX_IN_FLIGHT - 1] < 100);
-                assert_eq!(times[MAX_IN_FLIGHT..], [100, 100]);
+                assert!(times[MAX_IN_FLIGHT - 1] < 1900);
+                assert_eq!(times[MAX_IN_FLIGHT..], [1900, 1900]);
             }
             () = serve(waiting, 2, confirm) => unreachable!("the queue is open"),
         }

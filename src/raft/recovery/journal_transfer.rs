@@ -12,7 +12,7 @@ use crate::{
         peer_status,
         shared::Shared,
         transport::{
-            connection::{Connection, PeerError},
+            connection::{CONNECT_TIMEOUT, Connection, PeerError},
             handshake::Purpose,
             message::{Envelope, ForwardRequest, ForwardResponse},
         },
@@ -24,7 +24,6 @@ use serde::{Deserialize, Serialize};
 use std::{io, path::Path, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a peer to read and send one segment.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Retry delay if no peer has the missing records.

@@ -109,7 +109,7 @@ impl Cluster {
     }
 
     /// Injects a power failure on each node at a log write or fsync, then restarts the nodes after a delay.
-    async fn lose_power(&self, nodes: impl IntoIterator<Item = u64>) {
+    pub(super) async fn lose_power(&self, nodes: impl IntoIterator<Item = u64>) {
         let mut lost = Vec::new();
         for number in nodes {
             let Some(node) = self.node(number) else { continue };

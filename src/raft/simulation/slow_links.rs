@@ -128,6 +128,20 @@ fn failover_on_a_fast_network_takes_no_longer_than_the_election_timeout() {
 }
 
 #[test]
+fn new_leader_finds_the_end_of_a_lagging_log_without_a_search() {
+    with_cluster(0, 3, 300, async |cluster, leader| {
+        let (old, others) = (leader.status().node, followers(&leader));
+        join_all((0..1400).map(|_| leader.tick())).await;
+        pause(1000).await;
+        disconnect(cluster, old, &others[..1]);
+        leader.tick().await.unwrap();
+        disconnect(cluster, old, &others);
+        let failover_ms = failover_ms(cluster, old).await;
+        assert!(failover_ms < 3300, "{failover_ms} ms");
+    });
+}
+
+#[test]
 fn leader_that_reaches_one_of_three_connected_nodes_is_replaced() {
     for round_trip_ms in [2, 300] {
         with_cluster(0, 5, round_trip_ms, async |cluster, leader| {
@@ -182,19 +196,16 @@ fn leader_resumes_if_no_other_node_can_be_elected() {
     with_cluster(0, 3, 2, async |cluster, leader| {
         let (before, others) = (leader.status(), followers(&leader));
         cluster.stop_node(others[1]).await;
+        // The only other node lacks an entry, so it cannot win. Its restart drops what was in flight.
         disconnect(cluster, before.node, &others);
         let repair = async {
             pause(3000).await;
+            cluster.lose_power([others[0]]).await;
             cluster.wires.heal();
+            elapsed_ms()
         };
-        let started = elapsed_ms();
-        let write = async {
-            // The follower cannot get all of these entries from what was in flight.
-            pause(10).await;
-            join_all((0..300).map(|_| leader.tick())).await
-        };
-        tokio::join!(biased; write, repair);
-        cluster.heal(&Checker::new(0)).await;
-        assert!(elapsed_ms() - started < 8000);
+        let (written, repaired_ms) = tokio::join!(biased; leader.tick(), repair);
+        assert!(written.is_ok() && elapsed_ms() - repaired_ms < 3000);
+        assert_eq!(leader.status().term, before.term);
     });
 }

@@ -12,6 +12,9 @@ use tokio::{
     time::timeout,
 };
 
+/// Timeout for opening a connection. It allows for three slow round trips and a few lost packets.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
+
 const CLOSED_EARLY: &str = "the connection was closed during the handshake; check that this is the peer address, and that \
                             both nodes use TLS or neither does";
 
@@ -31,6 +34,13 @@ pub(crate) enum PeerError {
     /// The connection failed or the request timed out.
     #[error("the connection to {address} failed: {source}")]
     Broken { address: String, source: io::Error },
+}
+
+impl PeerError {
+    /// Whether nothing listens on the peer's address.
+    pub(crate) fn is_connection_refused(&self) -> bool {
+        matches!(self, Self::Unreachable { source, .. } if source.kind() == io::ErrorKind::ConnectionRefused)
+    }
 }
 
 /// A peer connection that has completed the handshake.

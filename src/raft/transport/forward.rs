@@ -2,9 +2,7 @@
 use super::{
     connection::{Connection, PeerError},
     frame,
-    handshake::Hello,
     message::{Envelope, ForwardRequest, ForwardResponse},
-    socket::PeerTransport,
 };
 use crate::{
     raft::{
@@ -13,7 +11,8 @@ use crate::{
     },
     tasks::{ExitPolicy, Tasks},
 };
-use std::{collections::HashMap, io, sync::Arc, time::Duration};
+use futures_util::future::BoxFuture;
+use std::{collections::HashMap, io, sync::Arc};
 use tokio::{
     io::AsyncWriteExt,
     sync::{Mutex, mpsc, oneshot},
@@ -23,7 +22,9 @@ use tokio::{
 const QUEUE_CAPACITY: usize = 4096;
 /// Maximum number of requests per write.
 const MAX_BATCH: usize = 256;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A connection attempt. It is boxed to keep the future of every forwarded request small.
+type Connecting<'a> = BoxFuture<'a, Result<Connection, PeerError>>;
 
 struct PendingRequest {
     call: ForwardRequest,
@@ -33,7 +34,6 @@ struct PendingRequest {
 /// The shared connection to the leader, opened on first use and after each leader change.
 pub(crate) struct Forwarder {
     tasks: Tasks,
-    transport: PeerTransport,
     /// The receiver of the grants that the leader reports.
     waiters: Arc<WaiterRegistry>,
     current: Mutex<LeaderConnection>,
@@ -50,8 +50,8 @@ enum LeaderConnection {
 }
 
 impl Forwarder {
-    pub(crate) fn new(tasks: Tasks, transport: PeerTransport, waiters: Arc<WaiterRegistry>) -> Arc<Self> {
-        Arc::new(Self { tasks, transport, waiters, current: Mutex::default() })
+    pub(crate) fn new(tasks: Tasks, waiters: Arc<WaiterRegistry>) -> Arc<Self> {
+        Arc::new(Self { tasks, waiters, current: Mutex::default() })
     }
 
     /// Sends a request to the leader at `address`. The caller must enforce a deadline.
@@ -59,13 +59,13 @@ impl Forwarder {
     /// # Errors
     /// Returns [`Unavailable::NoLeader`] if nothing was sent, or [`Unavailable::Uncertain`] if the connection
     /// failed while the request was pending.
-    pub(crate) async fn send_request(
+    pub(crate) async fn send_request<'a>(
         &self,
         address: &str,
-        hello: impl FnOnce() -> Hello,
+        connect: impl FnOnce() -> Connecting<'a>,
         call: ForwardRequest,
     ) -> Result<ForwardResponse, Unavailable> {
-        let queue = self.queue_to(address, hello).await?;
+        let queue = self.queue_to(address, connect).await?;
         let (responder, responded) = oneshot::channel();
         queue.try_send(PendingRequest { call, responder }).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Unavailable::Overloaded,
@@ -74,10 +74,10 @@ impl Forwarder {
         responded.await.map_err(|_| Unavailable::Uncertain)
     }
 
-    async fn queue_to(
+    async fn queue_to<'a>(
         &self,
         address: &str,
-        hello: impl FnOnce() -> Hello,
+        connect: impl FnOnce() -> Connecting<'a>,
     ) -> Result<mpsc::Sender<PendingRequest>, Unavailable> {
         let mut current = self.current.lock().await;
         if let LeaderConnection::Open(connected, queue) = &*current
@@ -86,9 +86,7 @@ impl Forwarder {
         {
             return Ok(queue.clone());
         }
-        // Boxed to keep the future of every forwarded request small.
-        let opened = Box::pin(Connection::open(&self.transport, address, &hello(), CONNECT_TIMEOUT)).await;
-        let (connection, _) = match opened {
+        let connection = match connect().await {
             Ok(opened) => opened,
             Err(error) => {
                 if !matches!(&*current, LeaderConnection::Dead(known) if known == address) {
@@ -189,9 +187,7 @@ impl<R: tokio::io::AsyncRead + Unpin> ResponseReader<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::transport::handshake::{PEER_VERSION, Purpose};
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use tokio::net::TcpListener;
     use tokio_util::sync::CancellationToken;
     use tracing::{Event, Level, Subscriber};
     use tracing_subscriber::{Layer, layer::Context, prelude::*, registry};
@@ -205,34 +201,19 @@ mod tests {
         }
     }
 
-    fn hello() -> Hello {
-        Hello {
-            version: PEER_VERSION,
-            audit_key: ringfence_audit::KeyName::NONE,
-            name: "test".to_owned(),
-            identity: None,
-            from: 2,
-            from_storage: String::new(),
-            to: 1,
-            to_storage: None,
-            purpose: Purpose::Forward,
-        }
-    }
-
-    /// Returns an address without a listener.
-    async fn nowhere() -> String {
-        TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string()
+    fn refuse() -> Connecting<'static> {
+        let source = io::ErrorKind::ConnectionRefused.into();
+        Box::pin(async { Err(PeerError::Unreachable { address: String::new(), source }) })
     }
 
     #[tokio::test]
     async fn unreachable_leader_is_logged_once() {
         let warnings = Warnings::default();
         let _listening = tracing::subscriber::set_default(registry().with(warnings.clone()));
-        let forwarder =
-            Forwarder::new(Tasks::new(CancellationToken::new()), PeerTransport::Plain, Arc::default());
-        for (leader, expected) in [(nowhere().await, 1), (nowhere().await, 2)] {
+        let forwarder = Forwarder::new(Tasks::new(CancellationToken::new()), Arc::default());
+        for (leader, expected) in [("first", 1), ("second", 2)] {
             for _ in 0..50 {
-                let refused = forwarder.send_request(&leader, hello, ForwardRequest::ReadPoint).await;
+                let refused = forwarder.send_request(leader, refuse, ForwardRequest::ReadPoint).await;
                 assert!(matches!(refused, Err(Unavailable::NoLeader)));
             }
             assert_eq!(warnings.0.load(Ordering::Relaxed), expected);

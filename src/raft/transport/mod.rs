@@ -8,6 +8,7 @@ pub(crate) mod forward;
 pub(crate) mod frame;
 pub(crate) mod handshake;
 pub(crate) mod health;
+pub(crate) mod links;
 pub(crate) mod message;
 pub(crate) mod pipelined;
 pub(crate) mod rpc;

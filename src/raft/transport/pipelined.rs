@@ -11,8 +11,8 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
-/// Maximum number of requests without a response.
-pub(crate) const WINDOW_REQUESTS: usize = 32;
+/// Maximum number of requests without a response. A smaller window would add a round trip on a slow, busy link.
+pub(crate) const WINDOW_REQUESTS: usize = 512;
 /// No request is added while those without a response have this many bytes.
 const WINDOW_BYTES: usize = 1 << 20;
 

@@ -147,7 +147,7 @@ pub(crate) async fn serve_connection<S: PeerService>(
     match (greeting, hello.purpose) {
         (HelloResponse::Refused(_), _) | (_, Purpose::Probe) => Ok(()),
         (_, Purpose::Raft) => {
-            let ended = serve_raft(reader, writer, &**service).await;
+            let ended = serve_raft(reader, writer, &hello, &**service).await;
             service.disconnected(hello.from);
             ended
         }
@@ -170,6 +170,7 @@ async fn read_hello(
 async fn serve_raft<S: PeerService>(
     reader: ReadHalf<BufReader<Stream>>,
     mut writer: WriteHalf<BufReader<Stream>>,
+    hello: &Hello,
     service: &S,
 ) -> io::Result<()> {
     let (mut buffer, mut parts) = (Vec::new(), Vec::new());
@@ -195,6 +196,10 @@ async fn serve_raft<S: PeerService>(
                     return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
                 }
                 Some(other) => {
+                    // A spare connection can outlive its node's membership. That node's next handshake gets the reason.
+                    if matches!(service.admit(hello).await?, Admission::Refuse(_)) {
+                        return Ok(());
+                    }
                     while let Some(response) = appends.next().await {
                         frame::push(&mut buffer, &response)?;
                     }

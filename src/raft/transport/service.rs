@@ -9,7 +9,8 @@ use crate::{
         Unavailable,
         adapter::types::TypeConfig,
         background::blocking,
-        membership::{MembershipManager, failover},
+        election::{crash, voting},
+        membership::MembershipManager,
         peer_status::PeerStatus,
         pipeline::{proposals::Proposals, reads::Reads},
         recovery::{
@@ -123,16 +124,17 @@ impl PeerService for Service {
             RaftRequest::Append(rpc) => {
                 to_response(raft.append_entries(rpc.into()).await.map(Into::into), RaftResponse::Append)
             }
-            RaftRequest::Vote(rpc) => {
-                to_response(raft.vote(rpc.received_at(own_vote())).await.map(Into::into), RaftResponse::Vote)
-            }
+            RaftRequest::Vote(rpc) => to_response(
+                voting::vote(&self.shared, rpc.received_at(own_vote())).await.map(Into::into),
+                RaftResponse::Vote,
+            ),
             RaftRequest::PreVote(rpc) => {
                 let is_early = rpc.leadership_transfer;
                 let request = rpc.received_at(own_vote());
                 if is_early {
-                    return RaftResponse::Vote(failover::confirm_crash(&self.shared, &request).into());
+                    return RaftResponse::Vote(crash::confirm_crash(&self.shared, &request).into());
                 }
-                to_response(raft.pre_vote(request).await.map(Into::into), RaftResponse::Vote)
+                to_response(voting::pre_vote(&self.shared, request).await.map(Into::into), RaftResponse::Vote)
             }
             RaftRequest::TransferLeader(rpc) => {
                 self.shared

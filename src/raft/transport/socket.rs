@@ -1,9 +1,10 @@
 //! Peer transport over plain TCP or mutual TLS.
 use super::handshake::{Hello, HelloRefusal};
 use crate::tls::{PeerName, PeerSource, Reloader, Stream};
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use rustix::net::sockopt;
 use std::{io, sync::Arc, time::Duration};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{net::TcpStream, time::sleep};
 
 /// The transport between nodes. All nodes of a cluster must use the same one.
 #[derive(Debug, Clone)]
@@ -25,6 +26,9 @@ impl PeerTransport {
             return net.connect(address).await;
         }
         let stream = dial(address).await?;
+        // Closing discards unsent requests. On a narrow link, they would delay their own retries, and keep a follower
+        // from noticing that its leader has yielded.
+        sockopt::set_socket_linger(&stream, Some(Duration::ZERO))?;
         prepare(&stream)?;
         match self {
             Self::Plain => Ok(Stream::Plain(stream)),
@@ -66,17 +70,19 @@ impl PeerTransport {
 #[cfg(target_os = "linux")]
 const TCP_USER_TIMEOUT_MS: u32 = 5000;
 
-/// Timeout of the first connection attempt. Doubles with each retry.
-const INITIAL_DIAL_TIMEOUT: Duration = Duration::from_millis(150);
+/// Delay before the second connection attempt. Doubles with each further one.
+const INITIAL_REDIAL_DELAY: Duration = Duration::from_millis(150);
 
-/// Connects, retrying attempts that time out until the caller cancels. The kernel takes a second to
-/// retransmit a lost SYN, which exceeds the election timeout.
+/// Connects, and starts further attempts until one ends or the caller cancels. The kernel takes a second to
+/// retransmit a lost SYN, which exceeds the election timeout. Earlier attempts continue, because the link may be slow.
 async fn dial(address: &str) -> io::Result<TcpStream> {
-    let mut limit = INITIAL_DIAL_TIMEOUT;
+    let (mut attempts, mut delay) = (FuturesUnordered::new(), INITIAL_REDIAL_DELAY);
     loop {
-        match timeout(limit, TcpStream::connect(address)).await {
-            Ok(connected) => return connected,
-            Err(_) => limit *= 2,
+        attempts.push(TcpStream::connect(address));
+        tokio::select! {
+            biased;
+            Some(connected) = attempts.next() => return connected,
+            () = sleep(delay) => delay *= 2,
         }
     }
 }

@@ -82,6 +82,14 @@ fn summarize(findings: impl Iterator<Item = Finding>) -> Vec<Finding> {
 fn quorum(health: &ClusterHealth) -> Finding {
     match health.leader.filter(|_| health.quorum) {
         Some(leader) => Finding::ok("quorum", format!("node {leader} is the leader in term {}", health.term)),
+        None if health.nodes.iter().all(|node| node.reachable) => Finding::fail(
+            "quorum",
+            format!(
+                "node {} reaches all members, but no majority responds in time, so it grants and renews no lease",
+                health.node
+            ),
+            "repair the slow links or disks; if round trips must exceed 300 ms, raise `raft.election_ms`",
+        ),
         None => Finding::fail(
             "quorum",
             format!("node {} cannot reach a majority, so it grants and renews no lease", health.node),

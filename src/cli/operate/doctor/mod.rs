@@ -19,11 +19,11 @@ use std::{process::ExitCode, time::Duration};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than a node waits for a quorum and for its peers.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than a node caches the cluster's health.
 const CONFIRM_DELAY: Duration = Duration::from_millis(1100);
 
-/// Check reachability, certificates, versions, replication lag, fsync latency, disk space, capacity, clocks, shared
+/// Check reachability, slow links, certificates, versions, replication lag, fsync latency, disk space, capacity, clocks, shared
 /// settings, webhooks, gateways and their credentials, unknown outcomes, backups and the files of `cluster init`.
 ///
 /// Prints the next step for each problem. Any token works. Exits with 1 if a check fails, and with 0 if there are

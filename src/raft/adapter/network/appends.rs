@@ -1,5 +1,5 @@
 //! Pipelined append requests to one follower.
-use super::{APPEND_TIMEOUT, AppendResponses, Peer, rolled_back, unexpected};
+use super::{AppendResponses, Peer, RESPONSE_TIMEOUT, rolled_back, unexpected};
 use crate::raft::{
     adapter::types::{LogId, TypeConfig, Vote},
     transport::{
@@ -14,10 +14,12 @@ use futures_util::{
     stream::{self, BoxStream, Fuse},
 };
 use openraft::{
-    errors::{NetworkError, RPCError},
-    raft::{AppendEntriesRequest, AppendError, AppendResult},
+    RaftNetworkV2 as _,
+    errors::{NetworkError, RPCError, Unreachable},
+    network::RPCOption,
+    raft::{AppendEntriesRequest, AppendError, AppendResult, ConflictHint, VoteRequest},
 };
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, io, sync::atomic::Ordering, time::Duration};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -52,6 +54,7 @@ impl<'a> Appends<'a> {
 
     /// Queues a request, which is sent during [`Self::receive`].
     pub(crate) async fn send(&mut self, request: Request) -> RpcResult<()> {
+        self.stop_if_yielded(request.vote)?;
         let (identity, vote, previous) = (&self.peer.local_identity, request.vote, request.prev_log_id);
         // After this error, openraft purges the log and falls back to sending a snapshot.
         if !request.entries.is_empty() && !identity.replicates_after(previous.map_or(0, |id| id.index)) {
@@ -80,6 +83,7 @@ impl<'a> Appends<'a> {
         match *response {
             AppendResponse::Success => {
                 self.peer.record_acknowledgement(sent.vote, sent.last);
+                self.stop_if_yielded(sent.vote)?;
                 Ok(Ok(sent.last))
             }
             // No release sends this.
@@ -91,9 +95,26 @@ impl<'a> Appends<'a> {
                     self.report_rollback(acknowledged).await;
                     return Err(rolled_back());
                 }
-                Ok(Err(AppendError::Conflict { log_id, hint: None }))
+                Ok(Err(AppendError::Conflict { log_id, hint: Box::pin(self.fetch_conflict_hint()).await }))
             }
         }
+    }
+
+    /// Fails while the leader yields. Closing the connection also stops the requests that are queued on it.
+    fn stop_if_yielded(&mut self, vote: Vote) -> RpcResult<()> {
+        if self.peer.local_identity.yielded_term.load(Ordering::Relaxed) != vote.leader_id.term {
+            return Ok(());
+        }
+        self.peer.connection = None;
+        Err(RPCError::Unreachable(Unreachable::new(&io::Error::other("this leader has yielded"))))
+    }
+
+    /// Asks where the follower's log ends. openraft would otherwise bisect the whole log, at a round trip for each step.
+    async fn fetch_conflict_hint(&mut self) -> Option<ConflictHint<TypeConfig>> {
+        // A pre-vote changes nothing, and every release responds to it with its last log ID.
+        let request = VoteRequest::new(Vote::new(0, self.peer.local_identity.node()), None);
+        let response = self.peer.pre_vote(request, RPCOption::new(self.limit)).await.ok()?;
+        Some(ConflictHint::new(Vec::from_iter(response.last_log_id)))
     }
 
     /// Notifies the follower that it lost acknowledged entries. If that fails, the next conflict retries.
@@ -102,7 +123,7 @@ impl<'a> Appends<'a> {
         // The connection is dropped, so that the next one offers the current protocol version.
         if let Some(mut connection) =
             self.peer.connection.take().filter(|open| open.version > MIN_PEER_VERSION)
-            && connection.push(&RaftRequest::RolledBack { acknowledged }, APPEND_TIMEOUT).is_ok()
+            && connection.push(&RaftRequest::RolledBack { acknowledged }, RESPONSE_TIMEOUT).is_ok()
         {
             while !connection.is_idle() && connection.response().await.is_ok() {}
         }

@@ -1,22 +1,21 @@
 //! The openraft network adapter.
 mod appends;
+mod identity;
 
 pub(crate) use appends::Appends;
+pub(crate) use identity::LocalIdentity;
 
 use super::{
     commit_coalescing,
     types::{LogId, Member, TypeConfig, Vote},
-    watch,
 };
 use crate::raft::{
-    recovery::rollback::{ROLLED_BACK, Rollbacks},
+    recovery::rollback::ROLLED_BACK,
     transport::{
-        connection::{Connection, PeerError},
-        handshake::{self, Hello, HelloRefusal, NodeInfo, Purpose},
-        health::PeerHealth,
+        connection::{CONNECT_TIMEOUT, Connection, PeerError},
+        handshake::Purpose,
         message::{RaftRequest, RaftResponse},
         pipelined::PipelinedConnection,
-        socket::PeerTransport,
     },
 };
 use bytes::Bytes;
@@ -33,16 +32,11 @@ use openraft::{
     type_config::alias::SnapshotOf,
 };
 use std::{
-    collections::BTreeMap,
     future::Future,
     io,
-    sync::{
-        Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::timeout;
 
 /// A follower's responses to a stream of append requests.
 type AppendResponses<'a> = BoxStream<'a, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
@@ -50,100 +44,11 @@ type AppendResponses<'a> = BoxStream<'a, Result<AppendResult<TypeConfig>, RPCErr
 /// Maximum size of a snapshot chunk, in bytes.
 const SNAPSHOT_PART_BYTES: usize = 1 << 20;
 
-/// Time allowed for a follower to persist a batch before the leader retries. Overrides openraft's timeout of
-/// one heartbeat interval, which a busy disk exceeds. Heartbeats use a separate connection.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for one connection attempt, which may span several RPCs.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Minimum time to wait for a response before the connection counts as broken. openraft proposes as little as one
+/// heartbeat interval, which a slow link or a busy disk exceeds, but it still uses a late response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for sending one snapshot chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// This node's identity, transport credentials and removal status. The identity changes once, when the node
-/// joins a cluster.
-#[derive(Debug)]
-pub(crate) struct LocalIdentity {
-    local: RwLock<NodeInfo>,
-    pub(crate) transport: PeerTransport,
-    removed: watch::Sender<bool>,
-    /// The index up to which entries are no longer replicated. 0 means that all entries are available.
-    given_up: AtomicU64,
-    /// The feature level of the cluster, which selects the protocol version to offer.
-    level: AtomicU32,
-    /// The current peer address of each member. openraft keeps its clients when an address changes.
-    addresses: RwLock<BTreeMap<u64, String>>,
-    health: PeerHealth,
-    /// Set during a shutdown. The peers may be stopping too, so their failures are no cause for a warning.
-    pub(crate) is_stopping: AtomicBool,
-    pub(crate) rollbacks: Rollbacks,
-}
-
-impl LocalIdentity {
-    pub(crate) fn new(local: NodeInfo, transport: PeerTransport) -> Self {
-        Self {
-            local: RwLock::new(local),
-            transport,
-            removed: watch::Sender::new(false),
-            given_up: AtomicU64::new(0),
-            level: AtomicU32::new(0),
-            health: PeerHealth::default(),
-            is_stopping: AtomicBool::default(),
-            addresses: RwLock::default(),
-            rollbacks: Rollbacks::default(),
-        }
-    }
-
-    pub(crate) fn get(&self) -> NodeInfo {
-        self.local.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub(crate) fn node(&self) -> u64 {
-        self.local.read().unwrap_or_else(PoisonError::into_inner).node
-    }
-
-    pub(crate) fn set(&self, local: NodeInfo) {
-        *self.local.write().unwrap_or_else(PoisonError::into_inner) = local;
-    }
-
-    /// Stops replicating entries up to `upto` so that they can be purged. Followers that need them get a
-    /// snapshot.
-    pub(crate) fn set_replication_floor(&self, upto: Option<u64>) {
-        self.given_up.store(upto.unwrap_or(0), Ordering::Relaxed);
-    }
-
-    /// Whether the entries after `index` are still replicated.
-    fn replicates_after(&self, index: u64) -> bool {
-        index >= self.given_up.load(Ordering::Relaxed)
-    }
-
-    /// Marks this node as removed from the cluster.
-    pub(crate) fn set_removed(&self) {
-        self.removed.send_replace(true);
-    }
-
-    pub(crate) fn is_removed(&self) -> bool {
-        *self.removed.borrow()
-    }
-
-    /// Waits until this node is marked as removed.
-    pub(crate) async fn removed(&self) {
-        let mut removed = self.removed.subscribe();
-        removed.wait_for(|removed| *removed).await.expect("the sender lives as long as `self`");
-    }
-
-    /// Builds the handshake request for a member.
-    pub(crate) fn hello(&self, to: u64, member: &Member, purpose: Purpose) -> Hello {
-        let version = handshake::version_at(self.level.load(Ordering::Relaxed));
-        Hello { version, ..self.get().hello(to, Some(member.storage.clone()), purpose) }
-    }
-
-    pub(crate) fn set_addresses(&self, addresses: BTreeMap<u64, String>) {
-        *self.addresses.write().unwrap_or_else(PoisonError::into_inner) = addresses;
-    }
-
-    pub(crate) fn set_level(&self, level: u32) {
-        self.level.store(level, Ordering::Relaxed);
-    }
-}
 
 /// The factory for peer clients. Each has its own connection, to avoid head-of-line blocking.
 pub(crate) struct Network {
@@ -156,10 +61,6 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     async fn new_client(&mut self, target: u64, node: &Member) -> Peer {
         Peer::new(Arc::clone(&self.local_identity), target, node.clone())
     }
-
-    async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Peer {
-        Peer { append_limit: None, ..self.new_client(target, node).await }
-    }
 }
 
 /// A client for one peer that connects on first use.
@@ -167,23 +68,11 @@ pub(crate) struct Peer {
     local_identity: Arc<LocalIdentity>,
     target: u64,
     member: Member,
-    /// The append timeout, or `None` to use openraft's.
-    append_limit: Option<Duration>,
     connection: Option<PipelinedConnection>,
-    /// The connection attempt in progress. The mutex only makes the type `Sync` and is never contended.
-    connecting: Mutex<Option<Connecting>>,
 }
 
-type Connecting = BoxFuture<'static, Result<Connection, PeerError>>;
-
-async fn open(identity: Arc<LocalIdentity>, target: u64, member: Member) -> Result<Connection, PeerError> {
-    let hello = identity.hello(target, &member, Purpose::Raft);
-    let opened = Connection::open(&identity.transport, &member.peer, &hello, CONNECT_TIMEOUT).await;
-    if matches!(&opened, Err(PeerError::Refused { refusal: HelloRefusal::Removed { node }, .. }) if *node == hello.from)
-    {
-        identity.set_removed();
-    }
-    opened.map(|(connection, _)| connection)
+fn response_timeout(option: &RPCOption) -> Duration {
+    option.soft_ttl().max(RESPONSE_TIMEOUT)
 }
 
 fn rpc_error(error: &PeerError) -> RPCError<TypeConfig> {
@@ -216,14 +105,23 @@ fn unexpected(response: &RaftResponse) -> RPCError<TypeConfig> {
 
 impl Peer {
     pub(crate) fn new(local_identity: Arc<LocalIdentity>, target: u64, member: Member) -> Self {
-        Self {
-            local_identity,
-            target,
-            member,
-            append_limit: Some(APPEND_TIMEOUT),
-            connection: None,
-            connecting: Mutex::default(),
+        Self { local_identity, target, member, connection: None }
+    }
+
+    /// Makes one request on a spare connection, which then becomes a spare again.
+    async fn call(
+        &mut self,
+        request: &RaftRequest,
+        limit: Duration,
+    ) -> Result<RaftResponse, RPCError<TypeConfig>> {
+        if self.local_identity.rollbacks.is_quarantined() {
+            return Err(rolled_back());
         }
+        let mut connection = self.connect().await.map_err(|error| self.fail(&error))?;
+        let response = connection.send_request(request, limit).await.map_err(|error| self.fail(&error))?;
+        self.local_identity.links.add_spare(self.target, Purpose::Raft, connection);
+        self.record_health(&response);
+        Ok(response)
     }
 
     async fn send_request(
@@ -248,7 +146,7 @@ impl Peer {
         }
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => self.connect(limit).await.map_err(|error| self.fail(&error))?.into(),
+            None => self.connect().await.map_err(|error| self.fail(&error))?.into(),
         };
         connection.push(call, limit).map_err(|error| self.fail(&error))?;
         self.connection = Some(connection);
@@ -272,7 +170,12 @@ impl Peer {
         }
         let Some(connection) = &mut self.connection else { return std::future::pending().await };
         let response = connection.response().await.map_err(|error| self.fail(&error))?;
-        let failure = if let RaftResponse::Failed(reason) = &response { Some(reason) } else { None };
+        self.record_health(&response);
+        Ok(response)
+    }
+
+    fn record_health(&self, response: &RaftResponse) {
+        let failure = if let RaftResponse::Failed(reason) = response { Some(reason) } else { None };
         match failure {
             _ if self.local_identity.is_stopping.load(Ordering::Relaxed) => {}
             Some(reason) if reason == ROLLED_BACK => {
@@ -284,7 +187,6 @@ impl Peer {
             }
             None => self.local_identity.health.succeeded(self.target),
         }
-        Ok(response)
     }
 
     fn record_acknowledgement(&self, vote: Vote, matched: Option<LogId>) {
@@ -297,24 +199,11 @@ impl Peer {
         }
     }
 
-    /// Connects to the peer. An attempt that outlasts `limit` is resumed by the next call: on a high-latency
-    /// link the handshake exceeds the heartbeat timeout and would otherwise never complete.
-    async fn connect(&mut self, limit: Duration) -> Result<Connection, PeerError> {
-        if let Some(current) =
-            self.local_identity.addresses.read().unwrap_or_else(PoisonError::into_inner).get(&self.target)
-        {
-            self.member.peer.clone_from(current);
+    async fn connect(&mut self) -> Result<Connection, PeerError> {
+        if let Some(current) = self.local_identity.address_of(self.target) {
+            self.member.peer = current;
         }
-        let address = self.member.peer.clone();
-        let pending = self.connecting.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let connecting = pending.get_or_insert_with(|| {
-            Box::pin(open(Arc::clone(&self.local_identity), self.target, self.member.clone()))
-        });
-        let Ok(opened) = timeout(limit, connecting).await else {
-            return Err(PeerError::Unreachable { address, source: io::ErrorKind::TimedOut.into() });
-        };
-        *pending = None;
-        opened
+        self.local_identity.connect(self.target, &self.member, Purpose::Raft, CONNECT_TIMEOUT).await
     }
 
     async fn send_snapshot(
@@ -357,7 +246,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        let limit = self.append_limit.unwrap_or_else(|| option.soft_ttl());
+        let limit = response_timeout(&option);
         let mut appends = Appends::new(self, limit);
         appends.send(rpc).await?;
         let response = appends.receive().await?;
@@ -372,7 +261,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let limit = self.append_limit.unwrap_or_else(|| option.soft_ttl());
+        let limit = response_timeout(&option);
         let responses = Appends::new(self, limit).stream(commit_coalescing::coalesce_commits(requests));
         Box::pin(std::future::ready(Ok(responses)))
     }
@@ -382,7 +271,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let reply = self.send_request(&RaftRequest::Vote(rpc.into()), option.soft_ttl()).await?;
+        let reply = self.call(&RaftRequest::Vote(rpc.into()), response_timeout(&option)).await?;
         if let RaftResponse::Vote(response) = reply { Ok(response.into()) } else { Err(unexpected(&reply)) }
     }
 
@@ -391,7 +280,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let reply = self.send_request(&RaftRequest::PreVote(rpc.into()), option.soft_ttl()).await?;
+        let reply = self.call(&RaftRequest::PreVote(rpc.into()), response_timeout(&option)).await?;
         if let RaftResponse::Vote(response) = reply { Ok(response.into()) } else { Err(unexpected(&reply)) }
     }
 
@@ -420,7 +309,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let reply = self.send_request(&RaftRequest::TransferLeader(req.into()), option.soft_ttl()).await?;
+        let reply = self.call(&RaftRequest::TransferLeader(req.into()), response_timeout(&option)).await?;
         if let RaftResponse::TransferLeader(response) = reply {
             Ok(response.map_err(Into::into))
         } else {
@@ -434,16 +323,19 @@ mod tests {
     use super::*;
     use crate::raft::{
         adapter::types::{Entry, Payload},
-        transport::handshake::{HelloResponse, Welcome},
+        transport::{
+            handshake::{Hello, HelloResponse, NodeInfo, Welcome},
+            socket::PeerTransport,
+        },
     };
     use futures_util::StreamExt;
     use openraft::{entry::RaftEntry as _, testing::log_id};
     use serde::{Serialize, de::DeserializeOwned};
+    use std::sync::atomic::AtomicU64;
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
         join,
         net::{TcpListener, TcpStream},
-        sync::oneshot,
     };
 
     #[tokio::test]
@@ -461,7 +353,7 @@ mod tests {
                 entries: vec![Entry::new_blank(log_id::<TypeConfig>(1, 1, prev + 1))],
                 leader_commit: None,
             };
-            follower.append_entries(rpc, RPCOption::new(APPEND_TIMEOUT)).await.unwrap_err()
+            follower.append_entries(rpc, RPCOption::new(RESPONSE_TIMEOUT)).await.unwrap_err()
         };
         assert!(matches!(comes_to(9, Some(10)).await, RPCError::Network(_)));
         for sent in [(10, Some(10)), (9, None)] {
@@ -495,7 +387,7 @@ mod tests {
             say(&mut stream, &HelloResponse::Welcome(Welcome::of(&local))).await;
             stream
         };
-        let (_stalled, connection) = join!(welcome, peer.connect(Duration::from_secs(60)));
+        let (_stalled, connection) = join!(welcome, peer.connect());
         peer.connection = Some(connection.unwrap().into());
 
         let taken = Arc::new(AtomicU64::new(0));
@@ -512,7 +404,7 @@ mod tests {
             }
         });
         tokio::time::pause();
-        let mut responses = peer.stream_append(log, RPCOption::new(APPEND_TIMEOUT)).await.unwrap();
+        let mut responses = peer.stream_append(log, RPCOption::new(RESPONSE_TIMEOUT)).await.unwrap();
         assert!(matches!(responses.next().await, Some(Err(RPCError::Network(_)))));
         assert!(responses.next().await.is_none());
         tokio::time::resume();
@@ -521,35 +413,7 @@ mod tests {
 
     #[tokio::test]
     async fn stalled_follower_gets_one_window_of_requests_or_bytes() {
-        assert_eq!(sent_to_stalled_follower(10).await, 32);
+        assert_eq!(sent_to_stalled_follower(10).await, 512);
         assert_eq!(sent_to_stalled_follower(300 << 10).await, 4);
-    }
-
-    #[tokio::test]
-    async fn slow_connection_attempt_survives_an_rpc_timeout() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let peer = listener.local_addr().unwrap().to_string();
-        let local = NodeInfo::numbered(1);
-        let member = Member { api: String::new(), peer, storage: "s2".into() };
-        let local_identity = Arc::new(LocalIdentity::new(local.clone(), PeerTransport::Plain));
-        let mut peer = Network { local_identity }.new_heartbeat_client(2, &member).await;
-        let (give_up, has_given_up) = oneshot::channel();
-        let answering = async {
-            let (mut stream, _) = listener.accept().await.unwrap();
-            hear::<Hello>(&mut stream).await;
-            has_given_up.await.unwrap();
-            say(&mut stream, &HelloResponse::Welcome(Welcome::of(&local))).await;
-            hear::<RaftRequest>(&mut stream).await;
-            say(&mut stream, &RaftResponse::MayLead(true)).await;
-        };
-        let asking = async {
-            for _ in 0..3 {
-                peer.send_request(&RaftRequest::MayLead, Duration::from_millis(5)).await.unwrap_err();
-            }
-            give_up.send(()).unwrap();
-            peer.send_request(&RaftRequest::MayLead, Duration::from_secs(60)).await.unwrap()
-        };
-        let ((), response) = join!(answering, asking);
-        assert!(matches!(response, RaftResponse::MayLead(true)));
     }
 }

@@ -10,7 +10,8 @@ use std::{
     time::Duration,
 };
 
-const TIMEOUT: Duration = Duration::from_millis(500);
+/// Allows for a new connection to a distant node.
+const TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// One running node, against which the files are tried.
 struct Probe<'a> {

@@ -6,27 +6,28 @@
 //! them starts an election without waiting for the leader lease to expire.
 //!
 //! A wrong guess costs one election, but never safety: no read or write relies on the leader lease.
+use super::last_log_id;
 use crate::{
     clock,
     raft::{
-        adapter::types::{LogId, TypeConfig, Vote},
-        shared::Shared,
-        transport::{
-            connection::{Connection, PeerError},
-            handshake::Purpose,
-            message::{RaftRequest, RaftResponse},
+        adapter::{
+            network::Peer,
+            types::{TypeConfig, Vote},
         },
+        shared::Shared,
+        transport::{connection::PeerError, handshake::Purpose},
     },
 };
 use futures_util::future::join_all;
 use openraft::{
+    RaftNetworkV2 as _,
     async_runtime::watch::WatchReceiver,
+    network::RPCOption,
     raft::{TransferLeaderRequest, VoteRequest, VoteResponse},
 };
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    io,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -65,15 +66,12 @@ pub(crate) fn confirm_crash(shared: &Shared, request: &VoteRequest<TypeConfig>) 
     VoteResponse { vote, vote_granted, last_log_id: last_log_id(shared) }
 }
 
-fn last_log_id(shared: &Shared) -> Option<LogId> {
-    shared.raft.data_metrics().borrow_watched().last_log
-}
-
-/// Checks the leader after each closed connection, for at most `election_timeout`.
-pub(crate) async fn run(shared: Arc<Shared>, election_timeout: Duration) {
+/// Checks the leader after each closed connection, for at most an election timeout.
+pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         shared.crash.closed.notified().await;
-        timeout(election_timeout, replace_crashed_leader(&shared, election_timeout / 2)).await.ok();
+        let limit = shared.timers.election + shared.round_trips(3);
+        timeout(limit, replace_crashed_leader(&shared, limit / 2)).await.ok();
         shared.crash.set_crashed(None);
     }
 }
@@ -82,12 +80,14 @@ pub(crate) async fn run(shared: Arc<Shared>, election_timeout: Duration) {
 async fn replace_crashed_leader(shared: &Shared, rpc_timeout: Duration) -> Option<()> {
     let (vote, me) = (shared.server.borrow_watched().vote, shared.local_identity.node());
     let leader = shared.leadership().leader.filter(|leader| *leader != me)?;
+    let member = shared.member(leader)?;
     let mut refused_since = None;
     while shared.server.borrow_watched().vote == vote && may_campaign(shared) {
-        let is_refused = match connect(shared, leader, Purpose::Probe, rpc_timeout).await? {
-            Err(PeerError::Unreachable { source, .. }) => source.kind() == io::ErrorKind::ConnectionRefused,
-            Ok(_) | Err(_) => return None,
-        };
+        let is_refused =
+            match shared.local_identity.connect(leader, &member, Purpose::Probe, rpc_timeout).await {
+                Err(error @ PeerError::Unreachable { .. }) => error.is_connection_refused(),
+                Ok(_) | Err(_) => return None,
+            };
         if is_refused && shared.has_leader_contact_since(*refused_since.get_or_insert_with(clock::monotonic))
         {
             return None;
@@ -113,21 +113,6 @@ fn may_campaign(shared: &Shared) -> bool {
         && !shared.local_identity.is_removed()
 }
 
-async fn connect(
-    shared: &Shared,
-    node: u64,
-    purpose: Purpose,
-    limit: Duration,
-) -> Option<Result<Connection, PeerError>> {
-    let member = shared.member(node)?;
-    let hello = shared.local_identity.hello(node, &member, purpose);
-    Some(
-        Connection::open(&shared.local_identity.transport, &member.peer, &hello, limit)
-            .await
-            .map(|(connection, _)| connection),
-    )
-}
-
 async fn wins_pre_vote(shared: &Shared, vote: Vote, leader: u64, limit: Duration) -> bool {
     let me = shared.local_identity.node();
     let configs = shared.server.borrow_watched().membership_config.membership().get_joint_config().clone();
@@ -140,10 +125,8 @@ async fn wins_pre_vote(shared: &Shared, vote: Vote, leader: u64, limit: Duration
             last_log_id: last_log_id(shared),
             leadership_transfer_from: Some(vote),
         };
-        let mut connection = connect(shared, node, Purpose::Raft, limit).await?.ok()?;
-        let response = connection.send_request(&RaftRequest::PreVote(request.into()), limit).await.ok()?;
-        let RaftResponse::Vote(response) = response else { return None };
-        let response = VoteResponse::<TypeConfig>::from(response);
+        let mut peer = Peer::new(Arc::clone(&shared.local_identity), node, shared.member(node)?);
+        let response = timeout(limit, peer.pre_vote(request, RPCOption::new(limit))).await.ok()?.ok()?;
         response.vote_granted.then_some((node, response.last_log_id))
     };
     let mut witnesses: BTreeMap<_, _> =
