@@ -221,7 +221,7 @@ pub struct RaftConfig {
     /// Heartbeat interval, in milliseconds. Range: 10 to half of `election_ms`. Default: 75.
     pub heartbeat_ms: u64,
     /// Base election timeout, in milliseconds. A node starts an election after 2.4 to 2.8 times this period
-    /// without a heartbeat. Range: twice `heartbeat_ms` to 10,000. Default: 200.
+    /// without a heartbeat, plus two measured round trips to the leader. Range: twice `heartbeat_ms` to 10,000. Default: 200.
     pub election_ms: u64,
     /// Maximum number of log entries between snapshots, which compact the log. Lower values reduce disk use
     /// and startup time. Minimum: 100. Default: 200,000.

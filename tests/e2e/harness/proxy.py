@@ -1,8 +1,9 @@
-"""A TCP proxy that throttles, cuts and records connections."""
+"""A TCP proxy that delays, throttles, cuts and records connections."""
 
 import socket
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -24,6 +25,7 @@ class Link:
 
     def __init__(self) -> None:
         self.mbit_per_s: float | None = None
+        self.delay_s = 0.0
         self.total_bytes = 0
         self._free_at = 0.0
         self._lock = threading.Lock()
@@ -57,6 +59,10 @@ class Proxy:
     def throttle(self, mbit_per_s: float | None) -> None:
         """Limit the bandwidth of each direction. `None` removes the limit."""
         self.to_server.mbit_per_s = self.to_client.mbit_per_s = mbit_per_s
+
+    def set_round_trip(self, seconds: float) -> None:
+        """Delay each direction by half of `seconds`."""
+        self.to_server.delay_s = self.to_client.delay_s = seconds / 2
 
     def cut(self) -> None:
         """Close open connections, and new ones until `heal`."""
@@ -98,13 +104,22 @@ class Proxy:
 
 
 def _copy(source: socket.socket, sink: socket.socket, link: Link, recorded: bytearray | None) -> None:
-    with suppress(OSError):
+    def send_at(due: float, chunk: bytes) -> None:
+        time.sleep(max(due - time.monotonic(), 0))
+        sink.sendall(chunk)
+
+    # One worker keeps delayed chunks in order.
+    with suppress(OSError), ThreadPoolExecutor(1) as in_transit:
+        last = None
         sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while chunk := source.recv(CHUNK_BYTES):
             link.transmit(len(chunk))
             if recorded is not None:
                 recorded.extend(chunk)
-            sink.sendall(chunk)
+            if link.delay_s or (last and not last.done()):
+                last = in_transit.submit(send_at, time.monotonic() + link.delay_s, chunk)
+            else:
+                sink.sendall(chunk)
     _shut_down(source, sink)
 
 

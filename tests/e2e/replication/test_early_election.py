@@ -45,8 +45,7 @@ def test_connection_resets_start_no_election(make_cluster):
 
 
 def test_follower_that_alone_finds_the_leader_dead_starts_no_election(make_cluster):
-    # A heartbeat that times out closes its connection, which would make the other follower a witness too.
-    cluster = make_cluster(config=PATIENT | {"raft.heartbeat_ms": 3000}, proxied=True)
+    cluster = make_cluster(config=PATIENT, proxied=True)
     leader, follower = cluster.leader(), cluster.followers()[0]
     run = cluster.run().at(leader.url)
     wait_until("all nodes are in one term", lambda: len(set(terms(cluster))) == 1)
