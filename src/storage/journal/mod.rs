@@ -25,6 +25,7 @@ use super::{
     durable,
     log::{
         disk::{Disk, SystemDisk},
+        paced::PacedDisk,
         record::{Codec, Frame, Kind, encoded_len},
         segment::{self, FIRST_SEGMENT, SECTOR, SEGMENT_HEADER},
     },
@@ -88,7 +89,8 @@ impl JournalDirectory {
         if let Some(log) = simulated::opened_last() {
             return Self { path: path.to_owned(), disk: log.disk(), segment_bytes: simulated::SEGMENT_BYTES };
         }
-        Self { path: path.to_owned(), disk: Arc::new(SystemDisk), segment_bytes: SEGMENT_BYTES }
+        let disk = Arc::new(PacedDisk::new(Arc::new(SystemDisk)));
+        Self { path: path.to_owned(), disk, segment_bytes: SEGMENT_BYTES }
     }
 
     /// Returns the directory's path.
@@ -250,7 +252,7 @@ impl Appender {
         Some(JournalPosition { segment: active.number, offset: (active.offset + self.buffer.len()) as u64 })
     }
 
-    /// Writes the buffered records so that readers can see them. Does not sync.
+    /// Writes the buffered records so that readers can see them. They are durable only after [`Self::sync`].
     ///
     /// # Errors
     /// Any error is fatal, because the file's contents are then unknown.

@@ -24,6 +24,7 @@
 
 pub(super) mod disk;
 mod error;
+pub(in crate::storage) mod paced;
 mod preallocate;
 mod queue;
 pub(super) mod record;

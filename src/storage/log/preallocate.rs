@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::disk::Disk;
 use super::error::WalError;
+use super::paced::PacedDisk;
 use super::segment;
 use super::stats::WalStats;
 
@@ -69,7 +70,8 @@ impl Preallocator {
             let state = ready.map_or(State::Idle { not_before: None }, State::Ready);
             return Ok(Self { maker, stats, state, orders: None, results, thread: None });
         }
-        let thread_maker = maker.clone();
+        let disk = Arc::new(PacedDisk::new(Arc::clone(&maker.disk)));
+        let thread_maker = SegmentFactory { disk, ..maker.clone() };
         let thread = thread::Builder::new()
             .name("wal-prepare".into())
             .spawn(move || {
