@@ -48,6 +48,11 @@ fn rejections_at_level_10_are_stored_as_release_0_1_3_stores_them() {
 }
 
 #[test]
+fn rejections_at_level_11_are_stored_as_release_0_1_4_stores_them() {
+    assert_eq!(digests(11), ["a262e8bbf66c8aaffef8168f2a2f45f3", "3da45544c6db816a7792113edf32fc90"]);
+}
+
+#[test]
 fn rejections_that_a_short_log_cannot_cause_keep_their_code_sentence_and_bytes() {
     let mut digest = Sha256::new();
     for refusal in rejections::rare() {

@@ -102,12 +102,8 @@ async fn request_pre_vote(shared: &Shared, node: u64, request: VoteRequest<TypeC
     };
 
     // Adopt a higher term, or a node with the longer log and one with the higher term would deny each other forever.
-    // This grants nothing: if that term's candidate asks, its log is still compared.
-    if !response.vote_granted && response.vote.leader_id.term >= term {
-        let higher = Vote { committed: false, ..response.vote };
-        if shared.leadership().term < higher.leader_id.term {
-            voting::vote(shared, VoteRequest::new(higher, last_log_id(shared))).await.ok();
-        }
+    if !response.vote_granted && response.vote.leader_id.term >= term.max(shared.leadership().term + 1) {
+        voting::vote(shared, voting::adoption_of(shared, response.vote)).await.ok();
     }
     response.vote_granted
 }

@@ -3,6 +3,7 @@
 //! openraft has one fixed lease for two purposes. A follower votes for no other node during it, so it must be short
 //! for a quick failover. A leader rejects writes once its last acknowledged heartbeat is older, so it must be long on
 //! a slow link. openraft therefore gets the long lease, and this module keeps the followers' timers.
+pub(crate) mod abandon;
 mod campaign;
 pub(crate) mod crash;
 mod stall;
@@ -31,9 +32,11 @@ pub(crate) struct Candidacy {
     pub(crate) is_suspended: AtomicBool,
     /// The candidates to which this node has granted a pre-vote.
     rivals: Mutex<Vec<campaign::Rival>>,
+    abandoned: abandon::Abandoned,
 }
 
-/// This node's vote, and the time since it changed or its leader was last heard.
+/// This node's vote, and the time since it changed or its leader was last heard. The silence of an abandoned vote
+/// is endless.
 #[derive(Debug, Clone, Copy)]
 struct VoteState {
     vote: Vote,
@@ -47,7 +50,12 @@ impl VoteState {
             vote: *state.vote_ref(),
             silence: state.vote_last_modified().map_or(Duration::MAX, |at| at.elapsed()),
         });
-        state.await.ok()
+        let state = state.await.ok()?;
+        Some(if abandon::is_abandoned(shared, state.vote) {
+            Self { silence: Duration::MAX, ..state }
+        } else {
+            state
+        })
     }
 
     /// Returns how long a silence must last before this node votes for another.
@@ -112,7 +120,7 @@ async fn campaign_after_silence(shared: &Arc<Shared>, handicap: Duration, tasks:
         let Some(state) = VoteState::of(shared).await else { return std::future::pending().await };
         match (state.lease(shared) + election_timeout + handicap).saturating_sub(state.silence) {
             Duration::ZERO => break state.vote,
-            left => sleep(left).await,
+            left => drop(timeout(left, shared.candidacy.abandoned.changed.notified()).await),
         }
     };
 

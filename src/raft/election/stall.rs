@@ -1,15 +1,24 @@
-//! A leader that cannot commit yields: it stops sending, so that its followers' timers expire.
+//! A leader that cannot commit yields: it tells its followers, and stops sending in case they do not hear that.
 //!
 //! Its messages may arrive although it gets no response, or too few, or although its entries queue on a narrow link.
 //! The followers cannot see that. The leader keeps its term, and resumes if a majority still wants it afterwards.
-use super::campaign;
+use super::{abandon::ANY_NODE, campaign};
 use crate::{
     clock,
-    raft::{adapter::types::Vote, membership::leader_transfer, pipeline::quorum::is_quorum, shared::Shared},
-    tasks::Tasks,
+    raft::{
+        adapter::{network::Peer, types::Vote},
+        membership::leader_transfer,
+        peer_status::others,
+        pipeline::quorum::is_quorum,
+        shared::Shared,
+    },
+    tasks::{ExitPolicy, Tasks},
 };
 use futures_util::future::join_all;
-use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
+use openraft::{
+    Instant as _, RaftNetworkV2 as _, async_runtime::watch::WatchReceiver, network::RPCOption,
+    raft::TransferLeaderRequest,
+};
 use std::{
     collections::VecDeque,
     sync::{Arc, atomic::Ordering},
@@ -122,6 +131,7 @@ async fn others_could_lead(shared: &Shared, stall: Stall) -> bool {
 /// Sends no appends or heartbeats until this node has lost the term, or has won a pre-vote after the others' turn.
 async fn yield_leadership(shared: &Arc<Shared>, term: u64, tasks: &Tasks) {
     let identity = &shared.local_identity;
+    let vote = Vote::new_committed(term, identity.node());
     let deposed = async {
         while shared.leading_term() == Some(term) {
             shared.leadership_changed().await;
@@ -129,12 +139,20 @@ async fn yield_leadership(shared: &Arc<Shared>, term: u64, tasks: &Tasks) {
     };
     let wanted = async {
         sleep(shared.timers.yield_time()).await;
-        while !campaign::wins_pre_vote(shared, Vote::new_committed(term, identity.node()), tasks).await {
+        while !campaign::wins_pre_vote(shared, vote, tasks).await {
             sleep(shared.timers.election).await;
         }
     };
 
     identity.yielded_term.store(term, Ordering::Relaxed);
+    for (node, member) in others(shared) {
+        let (mut peer, limit) = (Peer::new(Arc::clone(identity), node, member), shared.timers.yield_time());
+        tasks.spawn("yield", ExitPolicy::Fine, async move {
+            peer.transfer_leader(TransferLeaderRequest::new(vote, ANY_NODE, None), RPCOption::new(limit))
+                .await
+                .ok();
+        });
+    }
     tokio::select! {
         biased;
         // The old term stays silent, so that its queued requests are dropped.

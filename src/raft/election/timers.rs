@@ -36,6 +36,11 @@ impl Timers {
         self.stall_limit() * 2 / 5
     }
 
+    /// Returns the round trip to the leader above which a follower prefers another. It allows for one lost packet.
+    pub(super) fn ping_limit(self) -> Duration {
+        self.stall_limit() / 2
+    }
+
     /// Returns the time that the other nodes may need to notice a silent leader and elect another.
     pub(super) fn yield_time(self) -> Duration {
         self.follower_lease(MAX_ROUND_TRIP) + self.election_max + 5 * MAX_ROUND_TRIP

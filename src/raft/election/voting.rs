@@ -1,13 +1,17 @@
 //! Responses to candidates. A follower denies them while it hears its leader, and otherwise leaves them to openraft.
-use super::{VoteState, campaign, last_log_id};
-use crate::raft::{adapter::types::TypeConfig, shared::Shared};
+use super::{
+    VoteState,
+    abandon::{ANY_NODE, abandon},
+    campaign, last_log_id,
+};
+use crate::raft::{
+    adapter::types::{TypeConfig, Vote},
+    shared::Shared,
+};
 use openraft::{
     errors::RaftError,
     raft::{TransferLeaderRequest, VoteRequest, VoteResponse},
 };
-
-/// Node IDs start at 1.
-const NO_NODE: u64 = 0;
 
 type Response = Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>;
 
@@ -30,7 +34,23 @@ pub(crate) async fn vote(shared: &Shared, request: VoteRequest<TypeConfig>) -> R
     {
         return Ok(denial);
     }
-    Ok(shared.raft.vote(request).await?)
+    let response = shared.raft.vote(request.clone()).await?;
+
+    // The old leader's last entries can arrive between a pre-vote and its vote. This node then takes its turn at once.
+    if request.last_log_id < response.last_log_id
+        && request.vote.leader_id.term > response.vote.leader_id.term
+        && !shared.leadership().mine
+    {
+        abandon(shared, request.vote);
+        shared.raft.vote(adoption_of(shared, request.vote)).await?;
+    }
+    Ok(response)
+}
+
+/// Returns a request that makes this node adopt the term of `vote`. That grants nothing: if the term's candidate asks,
+/// its log is still compared.
+pub(super) fn adoption_of(shared: &Shared, vote: Vote) -> VoteRequest<TypeConfig> {
+    VoteRequest::new(Vote { committed: false, ..vote }, last_log_id(shared))
 }
 
 /// Returns a denial if the follower's lease is running. Otherwise it also ends openraft's longer lease.
@@ -52,6 +72,6 @@ async fn deny_during_lease(
     }
 
     // The notice of a transfer to another node has no other effect.
-    shared.raft.handle_transfer_leader(TransferLeaderRequest::new(state.vote, NO_NODE, None)).await.ok();
+    shared.raft.handle_transfer_leader(TransferLeaderRequest::new(state.vote, ANY_NODE, None)).await.ok();
     None
 }

@@ -75,6 +75,7 @@ pub(crate) fn simulate<T>(seed: u64, scenario: impl AsyncFnOnce(&Path, &Tasks) -
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
     let came = runtime.unwrap().block_on(async {
         simulated::begin(seed);
+        let _logging = std::env::var("RINGFENCE_LOG").ok().map(|filter| log_with_simulated_time(&filter));
         let tasks = Tasks::new(CancellationToken::new());
         let came = scenario(directory.path(), &tasks).await;
         tasks.stop().cancel();
@@ -82,6 +83,13 @@ pub(crate) fn simulate<T>(seed: u64, scenario: impl AsyncFnOnce(&Path, &Tasks) -
     });
     simulated::end();
     came
+}
+
+fn log_with_simulated_time(filter: &str) -> tracing::subscriber::DefaultGuard {
+    let timer: fn(&mut tracing_subscriber::fmt::format::Writer<'_>) -> std::fmt::Result =
+        |line| write!(line, "{}", simulated::elapsed_ms());
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_timer(timer).with_test_writer();
+    tracing::subscriber::set_default(subscriber.finish())
 }
 
 async fn run_scenario(seed: u64, directory: &Path, tasks: &Tasks) -> Summary {

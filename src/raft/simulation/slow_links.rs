@@ -25,7 +25,8 @@ fn with_cluster<T>(
         let cluster = Cluster::form(directory, network, nodes, 2000).await;
         cluster.heal(&Checker::new(seed)).await;
         pause(3000 + seed * 13).await;
-        scenario(&cluster, cluster.leader().unwrap()).await
+        let scenario = scenario(&cluster, cluster.leader().unwrap());
+        tokio::time::timeout(std::time::Duration::from_secs(60), scenario).await.expect("the scenario ends")
     })
 }
 

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     clock,
-    raft::{adapter::types::Member, peer_status::others, shared::Shared},
+    raft::{adapter::types::Member, election::abandon::watch_ping, peer_status::others, shared::Shared},
 };
 use futures_util::{FutureExt, StreamExt, future::join_all, stream::FuturesUnordered};
 use std::{
@@ -169,7 +169,8 @@ async fn ping_and_refill(shared: &Shared, node: u64, member: &Member) -> Result<
     let mut connection = identity.connect(node, member, Purpose::Raft, PING_TIMEOUT).await?;
     let sent = clock::monotonic();
     // Every release responds to this request without waiting for Raft or the disk.
-    let _: RaftResponse = connection.send_request(&RaftRequest::MayLead, PING_TIMEOUT).await?;
+    let ping = connection.send_request(&RaftRequest::MayLead, PING_TIMEOUT);
+    let _: RaftResponse = watch_ping(shared, node, ping).await?;
     identity.links.add_spare(node, Purpose::Raft, connection);
 
     let missing = identity.links.record_ping(node, clock::since(sent));

@@ -9,7 +9,7 @@ use crate::{
         Unavailable,
         adapter::types::TypeConfig,
         background::blocking,
-        election::{crash, voting},
+        election::{abandon, crash, voting},
         membership::MembershipManager,
         peer_status::PeerStatus,
         pipeline::{proposals::Proposals, reads::Reads},
@@ -24,6 +24,7 @@ use crate::{
 use bytes::Bytes;
 use openraft::{
     async_runtime::watch::WatchReceiver,
+    raft::TransferLeaderRequest,
     type_config::alias::{SnapshotMetaOf, SnapshotOf},
 };
 use ringfence_core::command::Request;
@@ -46,6 +47,17 @@ fn to_response<T, E: Display>(result: Result<T, E>, wrap: impl FnOnce(T) -> Raft
 }
 
 impl Service {
+    async fn transfer_leader(&self, request: TransferLeaderRequest<TypeConfig>) -> RaftResponse {
+        let shared = &self.shared;
+        if *request.to_node_id() == abandon::ANY_NODE {
+            abandon::abandon(shared, *request.from_leader());
+        } else {
+            shared.transferred_term.store(shared.leadership().term, std::sync::atomic::Ordering::Relaxed);
+        }
+        let result = shared.raft.handle_transfer_leader(request).await;
+        to_response(result.map(|result| result.map_err(Into::into)), RaftResponse::TransferLeader)
+    }
+
     fn quarantine(&self, acknowledged: u64) -> RaftResponse {
         // Marked first, so that a node that is seen to be quarantined stays so after a crash. This blocks the thread
         // once, and no request can slip in between.
@@ -136,15 +148,7 @@ impl PeerService for Service {
                 }
                 to_response(voting::pre_vote(&self.shared, request).await.map(Into::into), RaftResponse::Vote)
             }
-            RaftRequest::TransferLeader(rpc) => {
-                self.shared
-                    .transferred_term
-                    .store(self.shared.leadership().term, std::sync::atomic::Ordering::Relaxed);
-                to_response(
-                    raft.handle_transfer_leader(rpc.into()).await.map(|result| result.map_err(Into::into)),
-                    RaftResponse::TransferLeader,
-                )
-            }
+            RaftRequest::TransferLeader(rpc) => self.transfer_leader(rpc.into()).await,
             RaftRequest::RolledBack { acknowledged } => self.quarantine(acknowledged),
             RaftRequest::SnapshotPart(part) => {
                 parts.extend_from_slice(&part);

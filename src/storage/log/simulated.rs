@@ -101,6 +101,10 @@ impl SimulatedLog {
     pub(crate) fn write(&self) {
         if let Some(writer) = &mut *lock(&self.writer) {
             writer.process_batch(Some(Duration::ZERO));
+            // One notification can stand for more submissions than fit in a group.
+            if matches!(writer.inbox.wait(Some(Duration::ZERO)), super::queue::WaitOutcome::Work) {
+                self.notify_submitted();
+            }
         }
     }
 
