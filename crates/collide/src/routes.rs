@@ -51,7 +51,7 @@ pub struct Routes {
 pub struct ServerId {
     /// A JSON pointer into the body, or the name of a header whose last path segment is the ID.
     pub from: VersionAt,
-    /// The resource that the grant of that request must cover, such as `notes`.
+    /// The resource that the grant of that request must cover, such as `notes/new`.
     pub resource: ResourceId,
 }
 
@@ -382,7 +382,7 @@ writes:
     fn rejects_invalid_routes_with_a_reason() {
         for (from, to, part) in [
             ("writes:", "write:", "write"),
-            ("writes:", "server_id: { from: /id, resource: releases }\nwrites:", "a request in `create`"),
+            ("writes:", "server_id: { from: /id, resource: releases/new }\nwrites:", "a request in `create`"),
             ("writes:", "outside_edit: [touch, '{id}']\nwrites:", "`outside_edit` must"),
             ("resource: release/{id}", "resource: release//{id}", "`resource`"),
             ("'/v1/releases/{id}', version", "'/v1/releases/{ID}', version", "{ID}"),

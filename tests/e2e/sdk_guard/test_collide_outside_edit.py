@@ -22,7 +22,7 @@ ROUTES = {
     "resource": "note/{id}",
     "read": {"path": "/notes/{id}"},
     "create": [{"name": "create", "method": "POST", "path": "/notes", "body": {"title": "{value}"}}],
-    "server_id": {"from": "/id", "resource": "notes"},
+    "server_id": {"from": "/id", "resource": "notes/new"},
     "writes": [{"name": "edit", "method": "PUT", "path": "/notes/{id}", "body": {"title": "{value}"}}],
 }
 RUN_SQL = "import psycopg, sys; psycopg.connect(sys.argv[1], autocommit=True).execute(sys.argv[2])"
@@ -36,7 +36,7 @@ def application(guard, engine):
         return dict(db.execute(text(sql), values).mappings().first() or flask.abort(404))
 
     @app.post("/notes")
-    @guarded(guard, "notes", "create", database=db, protected=True, versioned=False)
+    @guarded(guard, "notes/new", "create", database=db, protected=True, versioned=False)
     def create():
         note = row("INSERT INTO notes (title) VALUES (:title) RETURNING *", **flask.request.json)
         return note, 201, {"Location": f"/notes/{note['id']}"}
@@ -85,10 +85,10 @@ def test_gate_fails_if_an_outside_edit_keeps_the_version(collide, dsn):
     code, output = collide("--gate", outside_edit=edit_of(dsn, "label"))
     assert (code, "1 unsafe" in output) == (1, True), output
 
-    code, output = collide("--gate", server_id={"from": "Location", "resource": "notes"})
+    code, output = collide("--gate", server_id={"from": "Location", "resource": "notes/new"})
     assert (code, "not tested: an edit by a writer without a grant" in output) == (0, True), output
 
-    code, output = collide("--gate", server_id={"from": "/key", "resource": "notes"})
+    code, output = collide("--gate", server_id={"from": "/key", "resource": "notes/new"})
     assert (code, "check `server_id.from`" in output) == (1, True), output
 
 

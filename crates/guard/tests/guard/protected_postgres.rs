@@ -31,7 +31,8 @@ impl Service {
     async fn new() -> Self {
         let ((config, db), cluster) = (prepared().await, Cluster::new());
         db.batch_execute(NOTES).await.unwrap();
-        let grant = cluster.verified(5, &["docs/a", "note/1", "notes"].map(|scope| (scope, Mode::Exclusive)));
+        let grant =
+            cluster.verified(5, &["docs/a", "note/1", "notes/new"].map(|scope| (scope, Mode::Exclusive)));
         Self { guard: cluster.guard().0, grant, db, person: connect(&config).await.unwrap() }
     }
 
@@ -87,7 +88,7 @@ fn guard_compares_the_version_and_returns_the_final_one() {
 fn creates_and_deletes_return_the_right_versions() {
     wait(async {
         let mut service = Service::new().await;
-        let create = attempt(&service.grant, "notes", 0).protected();
+        let create = attempt(&service.grant, "notes/new", 0).protected();
         let done = service.write(&create, "", "INSERT INTO notes DEFAULT VALUES").await.unwrap();
         assert_eq!(done.answer.header("etag").unwrap(), format!("\"{}\"", service.version("note/3").await));
 
