@@ -56,15 +56,16 @@ export type RouteHandler<Command> = (
 ) => WriteResult | Promise<WriteResult>;
 
 /** Adds a route that writes to the guard's database. A protected route takes an ordinary Express handler. */
-export type AddExpressRoute = (<Command>(
+export type AddExpressRoute = (<Command, Req = Request, Res = Response>(
   path: string,
-  options: RouteOptions<Command> & { protected?: never },
-  handler: RouteHandler<Command>,
+  options: RouteOptions<Command> & ProtectedOptions,
+  handler: (req: Req, res: Res, next: NextFunction) => unknown,
 ) => void) &
-  (<Command, Req = Request, Res = Response>(
+  // `Parameters` takes the last signature, which must be that of an ordinary route.
+  (<Command>(
     path: string,
-    options: RouteOptions<Command> & ProtectedOptions,
-    handler: (req: Req, res: Res, next: NextFunction) => unknown,
+    options: RouteOptions<Command> & { protected?: never },
+    handler: RouteHandler<Command>,
   ) => void);
 
 /** Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`. */
@@ -104,18 +105,19 @@ class GuardedRoutes {
     }
   }
 
+  /** Adds a protected route with an external effect. */
+  effect<Command, Req = Request, Res = Response>(
+    method: Method,
+    path: string,
+    options: EffectRouteOptions<Command, Request> & ExpressOptions & ProtectedOptions,
+    handler: (req: Req, res: Res, next: NextFunction) => unknown,
+  ): void;
   /** Adds a route with an external effect, such as a payment. */
   effect<Command>(
     method: Method,
     path: string,
     options: EffectRouteOptions<Command, Request> & ExpressOptions & { protected?: never },
     handler: EffectHandler<Command, Request>,
-  ): void;
-  effect<Command, Req = Request, Res = Response>(
-    method: Method,
-    path: string,
-    options: EffectRouteOptions<Command, Request> & ExpressOptions & ProtectedOptions,
-    handler: (req: Req, res: Res, next: NextFunction) => unknown,
   ): void;
   effect<Command>(
     method: Method,

@@ -55,15 +55,16 @@ export type FastifyProtectedHandler<Request = FastifyGuardedRequest> = (
 ) => unknown;
 
 /** Adds a route that writes to the guard's database. */
-export type AddFastifyRoute = (<Command>(
+export type AddFastifyRoute = (<Command, Request extends FastifyRequest = FastifyGuardedRequest>(
   path: string,
-  options: WriteRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions & { protected?: never },
-  handler: FastifyHandler<Write, Command>,
+  options: WriteRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions & ProtectedOptions,
+  handler: FastifyProtectedHandler<Request>,
 ) => void) &
-  (<Command, Request extends FastifyRequest = FastifyGuardedRequest>(
+  // `Parameters` takes the last signature, which must be that of an ordinary route.
+  (<Command>(
     path: string,
-    options: WriteRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions & ProtectedOptions,
-    handler: FastifyProtectedHandler<Request>,
+    options: WriteRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions & { protected?: never },
+    handler: FastifyHandler<Write, Command>,
   ) => void);
 
 /** Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`. */
@@ -102,18 +103,19 @@ class FastifyRoutes {
     }
   }
 
+  /** Adds a protected route with an external effect. */
+  effect<Command, Request extends FastifyRequest = FastifyGuardedRequest>(
+    method: Method,
+    path: string,
+    options: EffectRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions & ProtectedOptions,
+    handler: FastifyProtectedHandler<Request>,
+  ): void;
   /** Adds a route with an external effect, such as a payment. */
   effect<Command>(
     method: Method,
     path: string,
     options: EffectRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions & { protected?: never },
     handler: FastifyHandler<Claim, Command>,
-  ): void;
-  effect<Command, Request extends FastifyRequest = FastifyGuardedRequest>(
-    method: Method,
-    path: string,
-    options: EffectRouteOptions<Command, FastifyGuardedRequest> & FastifyOptions & ProtectedOptions,
-    handler: FastifyProtectedHandler<Request>,
   ): void;
   effect<Command>(
     method: Method,

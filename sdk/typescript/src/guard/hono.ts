@@ -40,13 +40,14 @@ export interface HonoOptions<E extends Env = Env> {
 /** Adds a route that writes to the guard's database. A protected route takes an ordinary Hono handler. */
 export type AddHonoRoute<E extends Env> = (<Command, Path extends string>(
   path: Path,
-  options: WriteRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & { protected?: never },
-  handler: WriteHandler<Command, Context<E, Path>>,
+  options: WriteRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & ProtectedOptions,
+  handler: Handler<E, Path>,
 ) => void) &
+  // `Parameters` takes the last signature, which must be that of an ordinary route.
   (<Command, Path extends string>(
     path: Path,
-    options: WriteRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & ProtectedOptions,
-    handler: Handler<E, Path>,
+    options: WriteRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & { protected?: never },
+    handler: WriteHandler<Command, Context<E, Path>>,
   ) => void);
 
 /** Returns an object that adds guarded routes to `app`, and lists them at `/.well-known/ringfence-guard`. */
@@ -86,18 +87,19 @@ class HonoRoutes<E extends Env> {
   /** Adds a `DELETE` route that writes to the guard's database. */
   readonly delete = this.#registrar("DELETE");
 
+  /** Adds a protected route with an external effect. */
+  effect<Command, Path extends string>(
+    method: Method,
+    path: Path,
+    options: EffectRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & ProtectedOptions,
+    handler: Handler<E, Path>,
+  ): void;
   /** Adds a route with an external effect, such as a payment. */
   effect<Command, Path extends string>(
     method: Method,
     path: Path,
     options: EffectRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & { protected?: never },
     handler: EffectHandler<Command, Context<E, Path>>,
-  ): void;
-  effect<Command, Path extends string>(
-    method: Method,
-    path: Path,
-    options: EffectRouteOptions<Command, Context<E, Path>> & HonoOptions<E> & ProtectedOptions,
-    handler: Handler<E, Path>,
   ): void;
   effect<Command, Path extends string>(
     method: Method,

@@ -1,0 +1,44 @@
+/** Compiled by `npm run lint`. `Parameters` must describe an ordinary route, and calls must infer both kinds. */
+import type { Env } from "hono";
+
+import type { GuardedRoutes } from "../../src/guard/express.js";
+import type { FastifyRoutes } from "../../src/guard/fastify.js";
+import type { HonoRoutes } from "../../src/guard/hono.js";
+
+const options = { resource: "note/{id}", action: "edit" };
+
+export function express(routes: GuardedRoutes, effect: Parameters<typeof routes.effect>[2]): void {
+  const put: Parameters<typeof routes.put> = ["/", options, (write) => ({ body: write.nextVersion(1) })];
+  routes.put(...put);
+  routes.put("/", { ...options, command: () => 1 }, (write, count) => ({ body: write.nextVersion(count) }));
+  routes.put("/", { ...options, protected: true }, (req, res) => res.json(req.params));
+  // @ts-expect-error A protected handler gets no `Write`.
+  routes.put("/", { ...options, protected: true }, (write) => write.nextVersion(1));
+
+  routes.effect("POST", "/", effect, (claim) => ({ body: claim.inDoubt }));
+  routes.effect("POST", "/", { ...effect, protected: true }, (req, res) => res.json(req.params));
+}
+
+export function fastify(routes: FastifyRoutes, effect: Parameters<typeof routes.effect>[2]): void {
+  const put: Parameters<typeof routes.put> = ["/", options, (write) => ({ body: write.nextVersion(1) })];
+  routes.put(...put);
+  routes.put("/", { ...options, command: () => 1 }, (write, count) => ({ body: write.nextVersion(count) }));
+  routes.put("/", { ...options, protected: true }, (request, reply) => reply.send(request.params));
+  // @ts-expect-error A protected handler gets no `Write`.
+  routes.put("/", { ...options, protected: true }, (write) => write.nextVersion(1));
+
+  routes.effect("POST", "/", effect, (claim) => ({ body: claim.inDoubt }));
+  routes.effect("POST", "/", { ...effect, protected: true }, (request, reply) => reply.send(request.params));
+}
+
+export function hono(routes: HonoRoutes<Env>, effect: Parameters<typeof routes.effect>[2]): void {
+  const put: Parameters<typeof routes.put> = ["/", options, (write) => ({ body: write.nextVersion(1) })];
+  routes.put(...put);
+  routes.put("/", { ...options, command: () => 1 }, (write, count) => ({ body: write.nextVersion(count) }));
+  routes.put("/", { ...options, protected: true }, (c) => c.json(c.req.path));
+  // @ts-expect-error A protected handler gets no `Write`.
+  routes.put("/", { ...options, protected: true }, (write) => write.nextVersion(1));
+
+  routes.effect("POST", "/", effect, (claim) => ({ body: claim.inDoubt }));
+  routes.effect("POST", "/", { ...effect, protected: true }, (c) => c.json(c.req.path));
+}
