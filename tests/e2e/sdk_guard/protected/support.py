@@ -1,5 +1,6 @@
 """The protected tables, and an agent that writes to them."""
 
+import contextvars
 import json
 import uuid
 from collections.abc import Callable
@@ -47,7 +48,8 @@ class Row:
         self.resource, self.path = f"note/{self.id}", f"/notes/{self.id}"
 
     def sql(self, query: str) -> Any:
-        cursor = self._person.execute(query.format(id=self.id))
+        # A test can call this from a handler, whose context a person does not share.
+        cursor = contextvars.Context().run(self._person.execute, query.format(id=self.id))
         return (cursor.fetchone() or [None])[0] if cursor.description else None
 
     @property

@@ -19,7 +19,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ..errors import ConfigurationError
 from ._asgi_etags import tagging
-from ._asgi_lookups import Flatten, LookupMiddleware
+from ._asgi_lookups import AccountOf, Flatten, LookupMiddleware
 from ._database import resolved
 from ._drivers import outage_response
 from ._messages import (
@@ -134,7 +134,7 @@ def declarations(app: Starlette, flatten: Flatten) -> Iterator[tuple[str, str, J
         yield method, path, endpoint.guard.describe(endpoint.route)
 
 
-def install(app: Starlette, flatten: Flatten, check: Check) -> None:
+def install(app: Starlette, flatten: Flatten, check: Check, lookup_account: AccountOf = account_of) -> None:
     async def discovery(_: requests.Request) -> responses.Response:
         routes = [
             {"method": method, "path": path, **declared}
@@ -149,7 +149,9 @@ def install(app: Starlette, flatten: Flatten, check: Check) -> None:
     app.router.routes.insert(0, Route(DISCOVERY_PATH, discovery, include_in_schema=False))
     app.add_exception_handler(Rejection, reject)
     # Innermost, so that the response passes through the application's middleware.
-    app.user_middleware.append(Middleware(LookupMiddleware, owner=app, flatten=flatten))
+    app.user_middleware.append(
+        Middleware(LookupMiddleware, owner=app, flatten=flatten, account_of=lookup_account)
+    )
     app.user_middleware.append(Middleware(_report_outages))
     _note_arrivals(app, flatten)
     _check_at_startup(app, flatten, check)

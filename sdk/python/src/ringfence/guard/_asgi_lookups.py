@@ -1,11 +1,13 @@
 """The middleware that answers lookups in a Starlette or FastAPI application."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
+from anyio import from_thread
 from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import Headers, MutableHeaders
+from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Match
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
@@ -14,13 +16,15 @@ from ._lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
 from ._startup import Endpoint, answer_lookup, endpoint_of
 
 Flatten = Callable[[Any], Iterable[Any]]
+AccountOf = Callable[[Endpoint, Request], Coroutine[Any, Any, str | None]]
 
 
 class LookupMiddleware:
-    def __init__(self, app: ASGIApp, owner: Starlette, flatten: Flatten) -> None:
+    def __init__(self, app: ASGIApp, owner: Starlette, flatten: Flatten, account_of: AccountOf) -> None:
         self._app = app
         self._owner = owner
         self._flatten = flatten
+        self._account_of = account_of
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
@@ -32,6 +36,9 @@ class LookupMiddleware:
         def find(method: str) -> Endpoint | None:
             return self._find(self._owner.routes, unrouted | {"method": method})
 
+        def identify(endpoint: Endpoint) -> str | None:
+            return from_thread.run(self._account_of, endpoint, Request(scope, receive))
+
         async def send_with_guard_id(message: Message) -> None:
             if message["type"] == "http.response.start" and "headers" in message:
                 sent = MutableHeaders(scope=message)
@@ -40,7 +47,7 @@ class LookupMiddleware:
             await send(message)
 
         is_lookup = scope["method"] == "GET" and LOOKUP_HEADER in headers
-        if is_lookup and (answer := await run_in_threadpool(answer_lookup, headers, find)):
+        if is_lookup and (answer := await run_in_threadpool(answer_lookup, headers, find, identify)):
             return await Response(answer.body, answer.status, answer.headers)(scope, receive, send)
         await self._app(scope, receive, send_with_guard_id if "ringfence-grant" in headers else send)
 

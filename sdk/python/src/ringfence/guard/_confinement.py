@@ -19,6 +19,16 @@ _TOKEN = re.compile(
 )
 _COMMENT_DELIMITER = re.compile(r"/\*|\*/")
 
+_WRITE_KEYWORD = re.compile(r"\b(copy|delete|insert|merge|truncate|update)\b", re.IGNORECASE)
+_IDENTIFIER = r'(?:"[^"]+"|\w[\w$]*)'
+_TABLE = rf"{_IDENTIFIER}(?: \. {_IDENTIFIER})?"
+_WRITE = re.compile(
+    rf" (?:insert into|merge into|delete from|update)(?: only)? ({_TABLE})"
+    rf"|; copy ({_TABLE})(?: \([^)]*\))? from\b"
+    rf"|; truncate(?: table)? ((?:only )?{_TABLE}(?: , (?:only )?{_TABLE})*)",
+    re.IGNORECASE,
+)
+
 
 def transaction_ended() -> ConfigurationError:
     return ConfigurationError(
@@ -54,11 +64,20 @@ class Confinement:
                 raise transaction_ended()
 
 
+def written_tables(query: str) -> set[str]:
+    """Return the targets of a query's writes. Some may be keywords, such as the `SET` of an upsert."""
+    if not _WRITE_KEYWORD.search(query):
+        return set()
+    tokens = (token for token in _tokens(query) if token[0] != "$" and token[-1] != "'")
+    targets = _WRITE.findall(" ".join((";", *tokens)))
+    return {name for groups in targets for name in re.findall(_TABLE, "".join(groups))}
+
+
 def _statements(query: str) -> Iterator[str]:
     """Yield each statement in lowercase, without comments and with one space between its tokens."""
     tokens: list[str] = []
     in_function_body = False
-    for token in (*_tokens(query), ";"):
+    for token in (*map(str.lower, _tokens(query)), ";"):
         if token != ";" or in_function_body:
             tokens.append(token)
             if tokens[0] == "create" and tokens[-2:] == ["begin", "atomic"]:
@@ -75,7 +94,7 @@ def _tokens(query: str) -> Iterator[str]:
     while token := _TOKEN.search(query, position):
         position = _end_of_comment(query, token.start()) if token[0] == "/*" else token.end()
         if not token[0].startswith(("--", "/*")):
-            yield token[0].lower()
+            yield token[0]
 
 
 def _end_of_comment(query: str, start: int) -> int:

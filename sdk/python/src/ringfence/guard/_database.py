@@ -98,6 +98,10 @@ class Database(ABC):
         """Make a blocking call, in a thread if this database is used from an event loop."""
         return await asyncio.to_thread(call) if self.is_async else call()
 
+    async def driver_connection(self) -> object:
+        """Return the driver's connection, which an ORM wraps."""
+        return self.native
+
     async def backend_pid(self) -> int | None:
         """Return the process ID from the handshake, if the guard can turn off prepared statements."""
         return None

@@ -55,6 +55,9 @@ class Django(Database):
         elif self.native.in_atomic_block:
             self.native.on_commit(call)
 
+    async def driver_connection(self) -> object:
+        return self.native.connection
+
     async def _row(self, query: str, parameters: Sequence[object]) -> Any:
         with self.native.cursor() as cursor:
             cursor.execute(query, parameters)

@@ -18,12 +18,14 @@ from ._connection import Source, transact
 from ._database import Database, entered, resolved, run_blocking
 from ._drivers import is_disconnection, raised_rejection, transient_rejection
 from ._keys import log
-from ._messages import Response, split_status, version_headers
+from ._messages import Response, problem_response, split_status, version_headers
 from ._receipts import MAX_CHANGED_FIELDS, Receipts, claims_of_attempt
 from ._recent import RecentWrites, record_deletion
 from ._rejection import Json, Rejection, from_verdict
 from ._replays import stored_headers, stored_response
 from ._revocations import Revocations
+from ._second_connections import Watch, watching
+from ._setup import DatabaseCheck
 from ._spellings import fold
 from ._warnings import RouteWarnings
 from ._write import Write
@@ -33,7 +35,7 @@ T = TypeVar("T")
 _ENTER = "SELECT ringfence.enter(CAST(%s AS jsonb), CAST(%s AS text), CAST(%s AS bigint))::text"
 _COMPLETE = """
     SELECT ringfence.complete(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
-        'succeeded', CAST(%s AS bigint), CAST(%s AS jsonb))"""
+        CAST(%s AS text), CAST(%s AS bigint), CAST(%s AS jsonb))"""
 _FINISH = """
     SELECT ringfence.finish(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
         CAST(%s AS text), CAST(%s AS text), CAST(%s AS integer), CAST(%s AS bigint), CAST(%s AS jsonb))"""
@@ -52,6 +54,7 @@ class Services:
     settings: Json
     receipts: Receipts | None
     recent: RecentWrites
+    database_check: DatabaseCheck
     warnings: RouteWarnings = field(default_factory=RouteWarnings)
     revocations: Revocations = field(default_factory=Revocations)
     test_database: Callable[[], Database | None] | None = None
@@ -117,10 +120,13 @@ class Execution:
         self._write = Write(attempt, db.native)
         self._verdict: Json | None = None
         self._finished = False
+        self._wrote_nothing = False
 
     async def run(self) -> Response:
         try:
-            return await (self._preview() if self._attempt.preview else self._run())
+            # If another handler has made this write, it is still a guarded one.
+            with watching(None):
+                return await (self._preview() if self._attempt.preview else self._run())
         except ErrorResponse as error:
             return error.response
 
@@ -163,6 +169,8 @@ class Execution:
                 raise
             # Even if the commit has raised it, nothing was applied.
             self._finished = False
+            if self._wrote_nothing and rejection.code in ("busy", "stale_version"):
+                raise _protection.SuspectedBypass(self._attempt.resource) from error
             raise rejection from error
 
     async def _on_own_connection(self, work: Callable[[Database], Coroutine[Any, Any, T]]) -> T:
@@ -286,7 +294,7 @@ class Execution:
 
         commits = db.absorbing_commits(confinement) if route.commits else nullcontext()
         try:
-            async with entered(commits), entered(db.confined(confinement)):
+            async with self._watching_connections(), entered(commits), entered(db.confined(confinement)):
                 # Dependencies and middleware have run before the lock, so their reads may be out of date.
                 await db.reload()
                 if route.protected and route.effect:
@@ -297,6 +305,20 @@ class Execution:
         except psycopg.Rollback as error:  # psycopg's `transaction()` would swallow it.
             raise transaction_ended() from error
         return response
+
+    @asynccontextmanager
+    async def _watching_connections(self) -> AsyncIterator[None]:
+        route = self._attempt.route
+        if not route.protected:
+            yield
+            return
+
+        watch = Watch(await self._db.driver_connection(), self._services.database_check)
+        with watching(watch):
+            yield
+            # The claim of an effect already keeps a retry from repeating it.
+            if not route.effect and not self._write._confinement.ended:
+                self._wrote_nothing = await _protection.wrote_nothing(self._db, watch)
 
     async def _finish(self, response: Response, fields: list[str]) -> None:
         if not await self._store_success(response, fields):
@@ -322,7 +344,7 @@ class Execution:
             return bool(result["finished"])
 
         if is_deferred:
-            await db.value(_COMPLETE, document, *_stored(document, response), version, fields)
+            await db.value(_COMPLETE, document, *_stored(document, response), "succeeded", version, fields)
             return True
         return await finish(db, document, "succeeded", response, reference, version, fields)
 
@@ -372,9 +394,25 @@ class Execution:
         if isinstance(error, Rejection):
             await self._add_details(db, error)
             await self._add_receipt(db, "rejected", status=error.status, error=error.code)
+            if isinstance(error, _protection.SuspectedBypass):
+                await self._store_rejection(db, problem_response(error))
         else:
             status = getattr(error, "status_code", None)
             await self._add_receipt(db, "rejected", status=status if isinstance(status, int) else None)
+
+    async def _store_rejection(self, db: Database, response: Response) -> None:
+        """Claim the key again after the rollback, whatever the version is now."""
+        document = self._document | {"compare": False}
+        verdict = json.loads(await db.value(_ENTER, document, fold(self._attempt.resource), None))
+        if verdict["verdict"] != "permitted":
+            return
+
+        if verdict.get("record_deferred"):
+            await db.value(_COMPLETE, document, *_stored(document, response), "failed", None, [])
+        else:
+            await finish(db, document, "failed", response)
+        if db.in_test_case():
+            await db.value(_protection.LEAVE)
 
     async def _add_details(self, db: Database, rejection: Rejection) -> None:
         attempt = self._attempt

@@ -98,10 +98,14 @@ class Guard:
         self._migrate = migrate
         self._retention_ms = _milliseconds("retention", retention, 1)
         settings = {"leeway_ms": _milliseconds("leeway", leeway, 0), "retention_ms": self._retention_ms}
-        self._services = Services(
-            database, settings, Receipts(receipt_key) if receipts else None, RecentWrites()
-        )
         self._database_check = DatabaseCheck(database)
+        self._services = Services(
+            database,
+            settings,
+            Receipts(receipt_key) if receipts else None,
+            RecentWrites(),
+            self._database_check,
+        )
         self._checked_routes: set[tuple[str, str]] = set()
         self._incarnations: set[str] = set()
         self._key_refresh_s = _milliseconds("key_refresh", key_refresh, 1) / 1000
@@ -371,14 +375,16 @@ class Guard:
             log.warning("failed to start the guard: %s", error)
             raise _not_started() from error
 
-    def _look_up(self, lookup: Lookup, grant: str | None) -> Response:
+    def _look_up(self, lookup: Lookup, grant: str | None, account: str | None) -> Response:
         """Answer a lookup for one of this guard's routes, or raise `Rejection`. Blocks."""
         if grant is None:
             raise Rejection("precondition_required", "a lookup needs `Ringfence-Grant`")
         try:
             self._start_for_request()
             claims = self._claims(grant)
-            response = self._services.transact(lambda db: lookup.run(db, claims, self._services.settings))
+            response = self._services.transact(
+                lambda db: lookup.run(db, claims, account, self._services.settings)
+            )
         except Exception as error:
             if not transient_rejection(error):
                 raise

@@ -25,12 +25,13 @@ _FIND = r"""
             'headers', CASE WHEN is_shown THEN headers END,
             'body', CASE WHEN is_shown THEN replace(encode(body, 'base64'), E'\n', '') END)), '{}')
         FROM ringfence.operations AS operation, LATERAL (
-            SELECT responses AND now < ended_unix_ms + retention_ms
+            SELECT responses AND now < ended_unix_ms + retention_ms AND (account <> caller) IS NOT TRUE
                 AND jsonb_path_query_array(claims, '$.scopes[*].s')
                     ?| (ringfence.covering(resource) || resource) AS is_shown) AS checked
         WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
             AND key = ANY (ARRAY(SELECT jsonb_array_elements_text(keys)))))::text
     FROM ringfence.expand_grant(CAST(%s AS jsonb)) AS claims, CAST(%s AS jsonb) AS keys,
+        CAST(%s AS text) AS caller,
         CAST(%s AS boolean) AS responses, CAST(%s AS bigint) AS retention_ms, ringfence.now_of('{}') AS now"""
 
 
@@ -56,15 +57,20 @@ class Lookup:
         detail = f"`Ringfence-Lookup` must be JSON with a `method` and at most {_MAX_KEYS} `keys`"
         raise Rejection("invalid_precondition", detail)
 
-    async def run(self, db: Database, grant: Json, settings: Json) -> Response:
-        """Return the response, which may be sent only after the commit."""
+    async def run(self, db: Database, grant: Json, account: str | None, settings: Json) -> Response:
+        """Return the response, which may be sent only after the commit.
+
+        Another account still gets each state and status. A worker that takes over a job may have no
+        credentials yet, and would repeat a write whose record is hidden.
+        """
         if await db.value("SELECT ringfence.now_of('{}')") >= grant["exp"] * 1000 + settings["leeway_ms"]:
             raise from_verdict({"error": "grant_expired", "lease": grant["lease"]})
 
         # This waits for an earlier holder's open write, whose record only a later statement can see.
         await db.value(OBSERVE, grant)
         await db.value(_FLUSH)
-        found = json.loads(await db.value(_FIND, grant, self.keys, self.responses, settings["retention_ms"]))
+        parameters = (grant, self.keys, account, self.responses, settings["retention_ms"])
+        found = json.loads(await db.value(_FIND, *parameters))
 
         for record in found["records"].values():
             if record["headers"]:

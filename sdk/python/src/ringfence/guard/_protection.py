@@ -6,13 +6,35 @@ from ..errors import ConfigurationError
 from ._attempt import Attempt
 from ._database import Database
 from ._messages import Response, version_headers
-from ._rejection import Json
+from ._rejection import Json, Rejection
+from ._second_connections import REMEDY, Watch
 
 _CONCLUDE = """
     SELECT ringfence.conclude(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
         NULL, '[]', CAST(%s AS boolean), CAST(%s AS text), CAST(%s AS integer))::text"""
 RESUME = "SELECT ringfence.resume(CAST(%s AS jsonb), CAST(%s AS jsonb))"
 LEAVE = "SELECT ringfence.leave()"
+_IS_UNCHANGED = """
+    SELECT concat(current_setting('ringfence.subject_state', true),
+        current_setting('ringfence.has_unchecked', true)) = ''"""
+
+
+class SuspectedBypass(Rejection):
+    """Stored for the key, because a retry would repeat a write that has bypassed the transaction."""
+
+    def __init__(self, resource: str) -> None:
+        detail = (
+            f"{resource} changed while its handler wrote nothing in the guard's transaction, so the handler "
+            f"may have used a second connection; read the resource, and make the handler {REMEDY}"
+        )
+        super().__init__("internal", detail, applied="unknown")
+
+
+async def wrote_nothing(db: Database, watch: Watch) -> bool:
+    if watch.has_own_write:
+        return False
+    # This finds the writes of SQL functions. It also flushes an ORM, whose statements the watch then sees.
+    return bool(await db.value(_IS_UNCHANGED)) and not watch.has_own_write
 
 
 def require_table(attempt: Attempt, verdict: Json) -> None:

@@ -79,15 +79,16 @@ class Psycopg(Database):
 
 @functools.cache
 def _confined_cursor(plain: type) -> type:
-    def checked(method: Callable[..., Any]) -> Callable[..., Any]:
+    def checked(name: str) -> Callable[..., Any]:
         def call(cursor: Any, *args: Any, **options: Any) -> Any:
             connection = cursor.connection
             if confinement := getattr(connection, _CONFINEMENT, None):
                 query = args[0] if args else options.get("query", options.get("statement"))
                 confinement.check(text_of(query, connection), is_idle(connection))
-            return method(cursor, *args, **options)
+            # The method may be wrapped after this class has been cached.
+            return getattr(plain, name)(cursor, *args, **options)
 
         return call
 
     names = ("execute", "executemany", "copy", "stream")
-    return type(plain.__name__, (plain,), {name: checked(getattr(plain, name)) for name in names})
+    return type(plain.__name__, (plain,), {name: checked(name) for name in names})

@@ -40,6 +40,7 @@ CODES = {
     "limit_exceeded": (422, "busy", "caller"),
     "mutable_reference": (422, "invalid", "caller"),
     "precondition_required": (428, "invalid", "caller"),
+    "internal": (500, "internal", "operator"),
     "busy": (503, "unavailable", "wait"),
     "outcome_uncertain": (503, "unavailable", "wait"),
 }

@@ -7,11 +7,11 @@ from ._connection import Source, transact
 from ._database import Database, entered
 
 # The start time, in microseconds, tells servers apart, even a replica from its primary.
-_IDENTITY = "current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())"
+IDENTITY = "current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())"
 _MARK = "SELECT set_config('ringfence.checking', 'on', true)"
 _PROBE = f"""
     SELECT jsonb_build_array(current_setting('ringfence.checking', true),
-        current_setting('transaction_isolation'), current_database(), {_IDENTITY}, pg_backend_pid())::text"""
+        current_setting('transaction_isolation'), current_database(), {IDENTITY}, pg_backend_pid())::text"""
 _NO_TRANSACTION = "25P01"
 
 
@@ -23,7 +23,14 @@ class DatabaseCheck:
 
     def identify(self) -> None:
         """Look up the guard's own database, so that a check needs no second connection from a pooler."""
-        self._identity = transact(self._source, lambda db: db.value(f"SELECT {_IDENTITY}"))
+        self._identity = transact(self._source, lambda db: db.value(f"SELECT {IDENTITY}"))
+
+    def is_own(self, identity: str) -> bool:
+        """Whether a result of `IDENTITY` names the guard's database. Blocks if only the server differs."""
+        name, own_name = (str(each).rpartition(" ")[0] for each in (identity, self._identity))
+        if name == own_name and identity != self._identity:  # The server may have restarted.
+            self.identify()
+        return identity == self._identity
 
     async def run(self, db: Database) -> None:
         db.is_pooled = self.found_pooler

@@ -68,6 +68,9 @@ class SqlAlchemy(Database):
     async def reload(self) -> None:
         await self._sync(_reload)
 
+    async def driver_connection(self) -> object:
+        return await self._sync(lambda db: _connection(db).connection.driver_connection)
+
     async def backend_pid(self) -> int | None:
         driver = await self._sync(_psycopg_connection)
         return int(driver.info.backend_pid) if driver else None

@@ -43,18 +43,36 @@ class Endpoint:
         return () if self.route.protected else (write,)
 
 
+Identify = Callable[[Endpoint], str | None]
+"""Returns the account that has sent a lookup for an endpoint."""
+
+
 def endpoint_of(view: object) -> Endpoint | None:
     return getattr(view, _ENDPOINT, None)
 
 
-def answer_lookup(headers: Any, find: Callable[[str], Endpoint | None]) -> Response | None:
+def answer_lookup(
+    headers: Any, find: Callable[[str], Endpoint | None], identify: Identify
+) -> Response | None:
     """Respond to a lookup, or return `None` if `find` has no guarded endpoint for its method. Blocks."""
     try:
         lookup = Lookup.parse(headers[LOOKUP_HEADER])
-        endpoint = find(lookup.method)
-        return endpoint.guard._look_up(lookup, headers.get("ringfence-grant")) if endpoint else None
+        if not (endpoint := find(lookup.method)):
+            return None
+        account = _lookup_account(endpoint, identify) if lookup.responses and endpoint.guard._agent else None
+        return endpoint.guard._look_up(lookup, headers.get("ringfence-grant"), account)
     except Rejection as rejection:
         return problem_response(rejection)
+
+
+def _lookup_account(endpoint: Endpoint, identify: Identify) -> str:
+    """Return the account, or an empty string if the caller is not known to be an agent."""
+    try:
+        return identify(endpoint) or ""
+    except Exception as error:
+        # The function may rely on the route's own authentication, which has not run.
+        log.info("a lookup gets no stored responses, because `agent` raised %s", type(error).__name__)
+        return ""
 
 
 @contextmanager

@@ -166,7 +166,11 @@ class LookupMiddleware(MiddlewareMixin):
         """Respond to a lookup instead of the view."""
         if request.method != "GET" or LOOKUP_HEADER not in request.headers:
             return None
-        answer = answer_lookup(request.headers, lambda method: _endpoint(callback, method))
+        answer = answer_lookup(
+            request.headers,
+            lambda method: _endpoint(callback, method),
+            lambda endpoint: endpoint.account_of(_view_request(request, callback)),
+        )
         return to_native(answer) if answer else None
 
     def process_response(self, request: HttpRequest, response: HttpResponse) -> HttpResponse:
@@ -175,6 +179,16 @@ class LookupMiddleware(MiddlewareMixin):
         if OUTCOME_HEADER in response and match and (endpoint := _endpoint(match.func, request.method or "")):
             response.setdefault(GUARD_HEADER, endpoint.guard._id)
         return response
+
+
+def _view_request(request: HttpRequest, callback: Any) -> object:
+    """Return the request as the view would get it. Django REST framework's authenticates on first use."""
+    if not hasattr(getattr(callback, "cls", None), "initialize_request"):
+        return request
+    view = callback.cls(**callback.initkwargs)
+    view.action_map = getattr(callback, "actions", {})
+    view.setup(request)
+    return view.initialize_request(request)
 
 
 def start() -> None:

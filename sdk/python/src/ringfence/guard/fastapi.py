@@ -5,6 +5,7 @@ import functools
 import inspect
 import time
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 from typing import Annotated, Any
 
 import fastapi
@@ -12,7 +13,7 @@ from fastapi.concurrency import run_in_threadpool
 from fastapi.datastructures import DefaultPlaceholder
 from fastapi.exception_handlers import request_validation_exception_handler
 from fastapi.exceptions import RequestValidationError
-from fastapi.routing import serialize_response
+from fastapi.routing import APIRoute, serialize_response
 from fastapi.utils import is_body_allowed_for_status_code
 from typing_extensions import Unpack
 
@@ -107,7 +108,7 @@ def install(app: fastapi.FastAPI) -> None:
     When the application starts, it then checks the database of each guarded route. The validation errors of
     guarded routes get ringfence's error codes, unless the application has its own handler for them.
     """
-    _asgi.install(app, _flatten, _check)
+    _asgi.install(app, _flatten, _check, _lookup_account)
     plain_openapi = app.openapi
 
     def openapi() -> Json:
@@ -206,6 +207,25 @@ def _account_dependency(endpoint: Endpoint, agent: Callable[..., Any]) -> Callab
     untyped = (inspect.Parameter.empty, Any, "Any")
     is_plain = any(each.annotation in untyped and each.default is each.empty for each in parameters)
     return from_request if is_plain else from_dependency
+
+
+async def _lookup_account(endpoint: Endpoint, request: fastapi.Request) -> str | None:
+    """Run `agent` and its dependencies in a route of their own, because a lookup reaches no route."""
+    assert endpoint.guard._agent
+    dependency = _account_dependency(endpoint, endpoint.guard._agent)
+    found: str | None = None
+
+    async def capture(account: Annotated[str | None, fastapi.Depends(dependency)]) -> None:
+        nonlocal found
+        found = account
+
+    async def discard(_message: object) -> None:
+        pass
+
+    route = APIRoute("/", capture, dependency_overrides_provider=request.app)
+    async with AsyncExitStack() as stack:
+        await route.app({**request.scope, "fastapi_middleware_astack": stack}, request.receive, discard)
+    return found
 
 
 def _public_signature(endpoint: Endpoint) -> tuple[str, inspect.Signature]:

@@ -134,10 +134,13 @@ def _serve_lookups(app: flask.Flask) -> None:
         except HTTPException:
             return None
 
+    def identify(endpoint: Endpoint) -> str | None:
+        return endpoint.account_of(flask.request)
+
     def dispatch() -> Any:
         request = flask.request
         is_lookup = request.method == "GET" and LOOKUP_HEADER in request.headers
-        if is_lookup and (answer := answer_lookup(request.headers, find)):
+        if is_lookup and (answer := answer_lookup(request.headers, find, identify)):
             return _to_native(answer)
 
         response: Any = plain_dispatch()

@@ -12,7 +12,9 @@ DATABASES = {
         "OPTIONS": _options,
     }
 }
+DATABASES["second"] = DATABASES["default"] | {"TEST": {"MIRROR": "default"}}
 INSTALLED_APPS = ["notes"]
-MIDDLEWARE = ["test_views.LoadNote"]
+MIDDLEWARE = ["test_views.LoadNote", "ringfence.guard.django.LookupMiddleware"]
+REST_FRAMEWORK = {"UNAUTHENTICATED_USER": None}
 ROOT_URLCONF = "test_views"
 SECRET_KEY = "test"

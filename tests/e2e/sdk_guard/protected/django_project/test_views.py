@@ -1,8 +1,10 @@
 """Shared Django views, in a `TestCase` and with real transactions."""
 
+import json
 import uuid
 from unittest import mock
 
+import pytest
 from asgiref.sync import async_to_sync
 from django.db import connection, transaction
 from django.http import HttpResponse
@@ -10,11 +12,19 @@ from django.test import TestCase, TransactionTestCase
 from django.urls import path
 from django.utils.deprecation import MiddlewareMixin
 from notes.models import Note
+from rest_framework.authentication import BaseAuthentication
+from rest_framework.decorators import api_view, authentication_classes
+from ringfence import ConfigurationError
 from ringfence.guard import Guard
 from ringfence.guard.django import connect, etag, guarded
 from ringfence.testing import local_grants
 
-guard = Guard(connect, agent=lambda request: request.headers.get("Authorization"))
+
+def agent(request):
+    return request.user if request.path.endswith("/api") else request.headers.get("Authorization")
+
+
+guard = Guard(connect, agent=agent)
 shared = guarded(guard, "note/{id}", "edit", protected=True, commits=True)
 BOT = {"Authorization": "bot"}
 hooks = []
@@ -55,7 +65,31 @@ def manual(request, id):
     return HttpResponse()
 
 
-urlpatterns = [path("<int:id>", view), path("<int:id>/async", async_view), path("<int:id>/manual", manual)]
+@shared
+def other_alias(request, id):
+    Note.objects.using("second").filter(id=id).update(text=request.GET["text"])
+    return HttpResponse()
+
+
+class ByHeader(BaseAuthentication):
+    def authenticate(self, request):
+        return request.headers["Authorization"], None
+
+
+@api_view(["PUT"])
+@authentication_classes([ByHeader])
+@shared
+def api(request, id):
+    return HttpResponse("private")
+
+
+urlpatterns = [
+    path("<int:id>/alias", other_alias),
+    path("<int:id>/api", api),
+    path("<int:id>", view),
+    path("<int:id>/async", async_view),
+    path("<int:id>/manual", manual),
+]
 
 
 class Cases:
@@ -114,6 +148,24 @@ class InOneTransaction(Cases, TestCase):
 
 
 class WithCommits(Cases, TransactionTestCase):
+    databases = "__all__"
+
+    def test_only_people_write_through_another_alias(self):
+        with pytest.raises(ConfigurationError, match="second connection"):
+            self.put("/alias?text=agent", self.headers())
+        assert Note.objects.get().text == "old"
+        assert self.put("/alias?text=person") == (200, "person")
+
+    def test_a_lookup_shows_the_response_only_to_its_account(self):
+        for suffix in ("?text=agent", "/api"):
+            self.put(suffix, headers := self.headers())
+            key = headers["Idempotency-Key"]
+            headers["Ringfence-Lookup"] = json.dumps({"method": "PUT", "keys": [key], "responses": True})
+            del headers["Authorization"]
+            for user in (BOT, {"Authorization": "bot2"}, {}):
+                record = self.client.get(self.url + suffix, headers=headers | user).json()["records"][key]
+                assert (record["state"], bool(record["body"])) == ("succeeded", user == BOT)
+
     def test_hooks_run_after_the_real_commit_and_not_for_a_replay(self):
         for is_atomic in (False, True):
             hooks.clear()
