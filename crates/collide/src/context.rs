@@ -97,8 +97,9 @@ impl<'a> ScenarioContext<'a> {
     }
 
     /// Continues with a new resource, if the routes have `{id}`.
-    pub(crate) fn change_resource(&mut self) {
+    pub(crate) async fn change_resource(&mut self) -> Result<(), Abort> {
         self.id = new_id(self.kit);
+        self.create_with_server_id().await
     }
 
     /// Acquires a lease on the resource for a run.
@@ -202,7 +203,7 @@ impl<'a> ScenarioContext<'a> {
     }
 
     async fn create(&mut self, draft: &Draft) -> Result<TargetResponse, Abort> {
-        let response = self.send("owner", draft).await?;
+        let response = self.send_first("owner", draft).await?;
         self.require(
             response.status < 300,
             &format!("failed to create the resource: {}", format_status(&response)),
@@ -381,6 +382,18 @@ impl<'a> ScenarioContext<'a> {
                 last.times += 1;
             }
             _ => self.shown.push(shown),
+        }
+    }
+
+    /// Sends a write that may be the service's first. A guard is busy until it has reached its cluster.
+    pub(crate) async fn send_first(
+        &mut self,
+        who: &'static str,
+        draft: &Draft,
+    ) -> Result<TargetResponse, Abort> {
+        match self.send(who, draft).await? {
+            response if has_code(&response, ErrorCode::Busy) => self.send_until_settled(who, draft).await,
+            response => Ok(response),
         }
     }
 

@@ -144,7 +144,7 @@ impl Report {
         let untested = if has_outside_edit {
             ""
         } else {
-            "; not tested: an edit by a writer without a grant (see `outside_edit` in the routes file)"
+            "; not tested: an edit by a writer without a grant (scenario `outside-edit`)"
         };
         format!("{}: {}{warning}{untested}", self.target, counts.join(", "))
     }

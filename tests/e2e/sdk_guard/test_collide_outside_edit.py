@@ -94,5 +94,5 @@ def test_gate_fails_if_an_outside_edit_keeps_the_version(collide, dsn):
 
 @pytest.mark.long
 def test_all_scenarios_work_with_ids_that_the_server_chooses(collide, dsn):
-    code, output = collide(outside_edit=edit_of(dsn, "title"))
+    code, output = collide(outside_edit=edit_of(dsn, "title"), follows_revocations=True)
     assert code == 0, output

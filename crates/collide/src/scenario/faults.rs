@@ -9,7 +9,7 @@ pub(super) async fn faults(context: &mut ScenarioContext<'_>) -> Result<(), Abor
     for fault in &context.write.faults {
         check_fault(context, fault).await?;
         context.release_leases().await;
-        context.change_resource();
+        context.change_resource().await?;
     }
     Ok(())
 }

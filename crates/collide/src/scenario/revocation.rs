@@ -54,7 +54,7 @@ async fn check_mode(
     for &delay_ms in delays_ms {
         context.findings.truncate(findings);
         context.shown.truncate(shown);
-        context.change_resource();
+        context.change_resource().await?;
         let grant = context.grant(context.kit.a, mode).await?;
         context.prepare(&grant).await?;
         let seen = context.read("A").await?;

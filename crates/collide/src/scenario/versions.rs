@@ -18,7 +18,7 @@ pub(super) async fn proper(context: &mut ScenarioContext<'_>) -> Result<(), Abor
     context.prepare(&a).await?;
     let before = context.read("A").await?;
     let draft = context.draft(&a, &before);
-    let response = context.send("A", &draft).await?;
+    let response = context.send_first("A", &draft).await?;
     let taken = response.status < 300;
     if !taken {
         context.unclear(format!("a valid write was rejected: {}", format_status(&response)));
@@ -81,7 +81,7 @@ pub(super) async fn race(context: &mut ScenarioContext<'_>) -> Result<(), Abort>
 /// A resource that does not exist has no row to lock, so a check that protects updates can still fail here.
 pub(super) async fn create_race(context: &mut ScenarioContext<'_>) -> Result<(), Abort> {
     let round = async |context: &mut ScenarioContext<'_>| {
-        context.change_resource();
+        context.change_resource().await?;
         let a = context.grant(context.kit.a, Mode::Optimistic).await?;
         let b = context.grant(context.kit.b, Mode::Optimistic).await?;
         race_once(context, &a, &b).await
