@@ -113,6 +113,11 @@ fn may_campaign(shared: &Shared) -> bool {
     !shared.candidacy.is_suspended.load(Ordering::Relaxed) && voters.any(|voter| voter == me)
 }
 
+fn excess_delay_to_majority(shared: &Shared) -> Duration {
+    let membership = Arc::clone(&shared.server.borrow_watched().membership_config);
+    shared.local_identity.links.excess_delay(membership.voter_ids(), membership.voter_ids().count() / 2)
+}
+
 /// Waits until the leader has been silent for its lease and an election timeout, and then campaigns once.
 async fn campaign_after_silence(shared: &Arc<Shared>, handicap: Duration, tasks: &Tasks) {
     let election_timeout = shared.timers.draw_election_timeout();
@@ -123,6 +128,14 @@ async fn campaign_after_silence(shared: &Arc<Shared>, handicap: Duration, tasks:
             left => drop(timeout(left, shared.candidacy.abandoned.changed.notified()).await),
         }
     };
+
+    // A node with poor links can win an election by luck, and would then stall. The others go first.
+    let delay = (2 * excess_delay_to_majority(shared)).min(shared.timers.stall_limit() * 2 / 3);
+    sleep(delay).await;
+    let is_still_silent = |state: VoteState| state.vote == vote && state.silence >= delay + election_timeout;
+    if !VoteState::of(shared).await.is_some_and(is_still_silent) {
+        return;
+    }
 
     let started = clock::monotonic();
     if may_campaign(shared) && campaign::wins_pre_vote(shared, vote, tasks).await {

@@ -113,7 +113,7 @@ async fn run_scenario(seed: u64, directory: &Path, tasks: &Tasks) -> Summary {
     };
     let exchange = async {
         // Replace a node in half of the runs.
-        if below(2) == 0 {
+        if seed.is_multiple_of(2) {
             pause(below(2500)).await;
             cluster.replace_node(&judge).await;
         }

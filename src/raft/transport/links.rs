@@ -16,7 +16,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     iter::repeat_n,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::{io::AsyncBufReadExt, time::sleep};
 
@@ -41,6 +41,8 @@ struct Link {
     spares: VecDeque<(Purpose, Connection)>,
     /// The durations of the pings since the last failure, oldest first.
     round_trips: VecDeque<Duration>,
+    /// The start of the ping that is in flight.
+    pinged_at: Option<Instant>,
 }
 
 impl Link {
@@ -77,6 +79,17 @@ impl Links {
     pub(crate) fn longest_round_trip(&self) -> Duration {
         let longest = self.lock().values().filter_map(|link| link.round_trips.back().copied()).max();
         longest.unwrap_or_default().min(MAX_ROUND_TRIP)
+    }
+
+    /// Returns by how much the recent pings to the best `count` of `peers` have exceeded [`MAX_ROUND_TRIP`].
+    pub(crate) fn excess_delay(&self, peers: impl Iterator<Item = u64>, count: usize) -> Duration {
+        let links = self.lock();
+        let worst_of = |link: &Link| {
+            link.round_trips.iter().rev().take(3).copied().chain(link.pinged_at.map(clock::since)).max()
+        };
+        let mut worst: Vec<_> = peers.filter_map(|peer| worst_of(links.get(&peer)?)).collect();
+        worst.sort_unstable();
+        worst.into_iter().take(count).max().unwrap_or_default().saturating_sub(MAX_ROUND_TRIP)
     }
 
     /// Returns the peers whose link is slow, each with its shortest recent round trip.
@@ -116,6 +129,7 @@ impl Links {
             link.round_trips.pop_front();
         }
         link.round_trips.push_back(round_trip);
+        link.pinged_at = None;
 
         let count = |purpose| link.spares.iter().filter(|(spare, _)| *spare == purpose).count();
         SPARES
@@ -168,6 +182,7 @@ async fn ping_and_refill(shared: &Shared, node: u64, member: &Member) -> Result<
     let identity = &shared.local_identity;
     let mut connection = identity.connect(node, member, Purpose::Raft, PING_TIMEOUT).await?;
     let sent = clock::monotonic();
+    identity.links.lock().entry(node).or_default().pinged_at = Some(sent);
     // Every release responds to this request without waiting for Raft or the disk.
     let ping = connection.send_request(&RaftRequest::MayLead, PING_TIMEOUT);
     let _: RaftResponse = watch_ping(shared, node, ping).await?;
@@ -202,6 +217,13 @@ mod tests {
         assert!(after_pings(&[900; 4]).slow().is_empty());
         assert!(after_pings(&[900, 900, 49, 900, 900]).slow().is_empty());
         assert_eq!(after_pings(&[1, 90, 80, 90, 90, 90]).slow(), [(2, Duration::from_millis(80))].into());
+    }
+
+    #[test]
+    fn excess_delay_counts_only_the_links_that_are_needed() {
+        let links = after_pings(&[2000, 1, 800, 1]);
+        links.record_ping(3, MAX_ROUND_TRIP);
+        assert_eq!([1, 2].map(|count| links.excess_delay(2..=4, count).as_millis()), [0, 500]);
     }
 
     #[test]
