@@ -104,7 +104,7 @@ def test_unsupported_set_up_fails_in_install(protect, shared_dsn):
         with pytest.raises(ConfigurationError, match=f"{advice}.*use a `postgresql"):
             install(app)
     app = Flask(__name__)
-    with pytest.raises(ConfigurationError, match="after registering"):
+    with pytest.raises(ConfigurationError, match=r"after registering.*wrap the registered view itself"):
         install(app)
     protect()(app.post("/<id>")(lambda write, id: ""))
     with pytest.raises(ConfigurationError, match="below Flask's decorator"):

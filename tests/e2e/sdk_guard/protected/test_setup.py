@@ -98,7 +98,7 @@ def test_only_agents_wait_for_the_cluster(make_cluster, shared_dsn, note):
     ):
         began = time.monotonic()
         assert {write(headers) for _ in range(10)} == {(503, "busy")}
-        assert time.monotonic() - began < 5
+        assert time.monotonic() - began < 8
         assert write({"Authorization": "bot"}) == (428, "precondition_required")
 
         cluster.start()

@@ -120,7 +120,12 @@ class Guard:
             return self._start()
         # A wrong schema stops the service, but an unreachable cluster must not.
         self._prepare_schema()
-        self._starter.begin()
+        self._starter.begin_at_startup()
+
+    def _start_early(self) -> None:
+        # Without `agent`, the first write waits for the whole start.
+        if self._agent and not self._background:
+            self._starter.begin()
 
     def _prepare_schema(self) -> None:
         (_migrations.migrate if self._migrate else _migrations.require_migrated)(self._database)
@@ -366,7 +371,7 @@ class Guard:
 
     def _start_for_request(self) -> None:
         if self._agent and not self._background:
-            self._starter.begin()
+            self._starter.begin_for_request()
             if not self._background:
                 raise _not_started()
         try:

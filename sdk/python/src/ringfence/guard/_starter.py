@@ -7,7 +7,9 @@ from collections.abc import Callable
 from ._keys import log
 
 _RETRY_DELAY_S = 1.0
-_FIRST_ATTEMPT_WAIT_S = 2.0
+_STARTUP_WAIT_S = 2.0
+# Below the default timeout of httpx, so that the agent still gets its 503.
+_REQUEST_WAIT_S = 4.0
 
 
 class Starter:
@@ -17,18 +19,27 @@ class Starter:
         self._thread: threading.Thread | None = None
         self._stopped = threading.Event()
         self._attempted = threading.Event()
-        self._wait_until = 0.0
+        self._wait_until: float | None = None
 
     def begin(self) -> None:
-        """Keep trying to start. Only the first callers wait, because agents could occupy every worker."""
+        """Keep trying to start, without waiting."""
         with self._lock:
             if not self._thread:
                 self._stopped.clear()
                 self._attempted.clear()
-                self._wait_until = time.monotonic() + _FIRST_ATTEMPT_WAIT_S
+                self._wait_until = None
                 self._thread = threading.Thread(target=self._run, name="ringfence: start", daemon=True)
                 self._thread.start()
-        self._attempted.wait(max(0.0, self._wait_until - time.monotonic()))
+
+    def begin_at_startup(self) -> None:
+        self.begin()
+        self._attempted.wait(_STARTUP_WAIT_S)
+
+    def begin_for_request(self) -> None:
+        """Wait for the first attempt. Requests share a deadline, because agents could occupy every worker."""
+        self.begin()
+        deadline = self._wait_until = self._wait_until or time.monotonic() + _REQUEST_WAIT_S
+        self._attempted.wait(max(0.0, deadline - time.monotonic()))
 
     def stop(self) -> None:
         with self._lock:

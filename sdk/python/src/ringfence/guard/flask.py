@@ -1,6 +1,7 @@
 """Guards Flask views."""
 
 import functools
+import os
 import re
 import time
 from collections.abc import Callable, Iterator
@@ -38,6 +39,7 @@ __all__ = ["etag", "guarded", "install"]
 
 _UNWRAPPED = "x_ringfence_unwrapped"
 _MATCHED = "ringfence.view_args"
+_STARTED_PID = "ringfence.started_pid"
 
 
 def guarded(
@@ -97,7 +99,8 @@ def install(app: flask.Flask) -> None:
             )
     if not (found := list(_endpoints(app))):
         raise ConfigurationError(
-            "the application has no guarded view; call `install` after registering the views"
+            "the application has no guarded view; call `install` after registering the views, and make "
+            "`guarded` wrap the registered view itself, not a function or method that the view calls"
         )
     for _, _, endpoint in found:
         with checking(endpoint), app.test_request_context(), _open(endpoint) as db:
@@ -157,6 +160,16 @@ def _note_arrival(app: flask.Flask, **_: object) -> None:
     flask.request.environ[RECEIVED_AT] = time.monotonic()
     # A `url_value_preprocessor` can move a path parameter to `g`, where the view still reads it.
     flask.request.environ[_MATCHED] = dict(flask.request.view_args or {})
+
+
+@flask.request_started.connect
+def _start_guards(app: flask.Flask, **_: object) -> None:
+    """Start at each process's first request, because `install` also runs before forks and in CLI commands."""
+    if app.extensions.get(_STARTED_PID) == os.getpid():
+        return
+    app.extensions[_STARTED_PID] = os.getpid()
+    for _method, _rule, endpoint in _endpoints(app):
+        endpoint.guard._start_early()
 
 
 @flask.request_started.connect
