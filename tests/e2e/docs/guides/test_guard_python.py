@@ -33,7 +33,7 @@ def protect_products(guide):
     guide.unchecked.remove("protect_products.py")
 
 
-@runs("protect_products.py", "shop.py", "shop_app.py", "test_shop.py")
+@runs("protect_products.py", "shop.py", "shop_app.py", "discount.py", "test_shop.py")
 def test_existing_application(guide):
     protect_products(guide)
     guide.serve("shop_app.py", "uvicorn shop_app:app --port 8080")
@@ -46,6 +46,11 @@ def test_existing_application(guide):
         "PUT", "/products/1", "product/1", bot | {"If-Match": created.headers["etag"]}, json={"cents": 2}
     )
     assert guide.sql("TABLE products") == "1|2"
+
+    # A person edits the product between the agent's first read and its write.
+    edit = 'httpx.put(url, json={"cents": 200}, headers={"Authorization": "Bearer ann-token"})'
+    guide.replace("price = {", f"if read.json()['cents'] == 2: {edit}\n        price = {{")
+    guide.run("discount.py", output="{'cents': 180}\n")
     guide.pytest("test_shop.py")
 
 
