@@ -13,6 +13,7 @@ interface WrappedError {
   code?: string;
   message?: string;
   detail?: string;
+  routine?: string;
   syscall?: string;
   originalCode?: string;
   cause?: WrappedError;
@@ -21,6 +22,8 @@ interface WrappedError {
 
 /** Lock timeout, deadlock, serialization failure and statement timeout. */
 const BUSY_STATES = ["55P03", "40P01", "40001", "57014"];
+/** The server's functions that report a lock timeout, and the `RAISE` in `ringfence.yield_to_people`. */
+const YIELDING_ROUTINES = ["ProcessInterrupts", "exec_stmt_raise"];
 /** A failed connection, a lack of resources, a shutdown, a standby, or a database that is being restored. */
 const OUTAGE_STATES = /^(08|53|57P|25006|25P03|55000|3D000|ECONN|ETIMEDOUT|E(HOST|NET)UNREACH)/;
 /** `pg` gives its own errors no code or class. */
@@ -146,6 +149,12 @@ export function asRejection(error: unknown, attempt?: Attempt): Rejection | unde
   if (refusal) return rejectionFor(refusal, attempt);
   if (!BUSY_STATES.includes(sqlState(error))) return undefined;
   return new Rejection("busy", "the database is busy and nothing was written; retry the request");
+}
+
+/** `NOWAIT` has the same SQLSTATE as a lock timeout, and messages are translated. */
+export function isFailedNowait(error: unknown): boolean {
+  const { code, routine = "" } = (error ?? {}) as WrappedError;
+  return code === "55P03" && !YIELDING_ROUTINES.includes(routine);
 }
 
 /** The checks of protected tables raise their verdict, because they can run as late as the commit. */

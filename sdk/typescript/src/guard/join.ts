@@ -3,7 +3,7 @@ import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Client, ClientBase, Pool, PoolClient } from "pg";
 import { logError } from "../log.js";
 import { Connections } from "./connections.js";
-import { asRejection } from "./database.js";
+import { asRejection, isFailedNowait } from "./database.js";
 import { type Interceptor, type Send, intercepting } from "./driver.js";
 import { type Query, isSubmittable, textOf, withConventions } from "./queries.js";
 import { FinalRejection, type Rejection } from "./rejection.js";
@@ -113,12 +113,25 @@ export class Join implements Interceptor {
     const control = controlOf(textOf(query));
     if (control === "rollback" || control === "undo") this.#connections.noteRollback();
     else if (!this.#hasEnded) await this.#connections.adoptSettings(origin);
+
+    if (isSubmittable(query)) {
+      // The driver reports an error to the query object, and not to its caller.
+      const handleError: (error: unknown, ...rest: unknown[]) => void = query.handleError.bind(query);
+      query.handleError = (error, ...rest: unknown[]) => {
+        this.#noteError(error);
+        handleError(error, ...rest);
+      };
+    }
     try {
       return await (client.query as Send)(query, values);
     } catch (error) {
-      this.#conflict ??= asRejection(error);
+      this.#noteError(error);
       throw error;
     }
+  }
+
+  #noteError(error: unknown): void {
+    if (!isFailedNowait(error)) this.#conflict ??= asRejection(error);
   }
 
   /** A task that outlives a committed handler is a writer like any other. */

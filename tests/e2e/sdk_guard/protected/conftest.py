@@ -1,12 +1,16 @@
 """One database with protected tables, and a guard that shares its routes and has no cluster."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
+from typing import Any
 
 import psycopg
 import pytest
 from ringfence.guard import Guard, migrate
+from ringfence.guard._database import resolved
 from ringfence.testing import LocalGrants, local_grants
-from sqlalchemy import Engine, create_engine
+from sqlalchemy import Engine, NullPool, create_engine
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
 
 from harness import Postgres
 
@@ -15,6 +19,16 @@ from ..support import temporary_database
 from .support import SCHEMA, Row, agent_of
 
 collect_ignore = ["django_project"]
+
+DRIVERS = [
+    "psycopg",
+    "autocommit",
+    "async psycopg",
+    "session",
+    "connection",
+    "async session",
+    "async connection",
+]
 
 
 @pytest.fixture(scope="package")
@@ -51,6 +65,22 @@ def note(make_note: Callable[[], Row]) -> Row:
 def engine(shared_dsn: str) -> Iterator[Engine]:
     yield (engine := create_engine(url_of(shared_dsn)))
     engine.dispose()
+
+
+@pytest.fixture(params=DRIVERS)
+async def db(request: pytest.FixtureRequest, shared_dsn: str, engine: Engine) -> AsyncIterator[Any]:
+    asyncpg = create_async_engine(url_of(shared_dsn, "asyncpg"), poolclass=NullPool)
+    connect: dict[str, Callable[[], Any]] = {
+        "psycopg": lambda: psycopg.connect(shared_dsn),
+        "autocommit": lambda: psycopg.connect(shared_dsn, autocommit=True),
+        "async psycopg": lambda: psycopg.AsyncConnection.connect(shared_dsn),
+        "session": lambda: Session(engine),
+        "connection": engine.connect,
+        "async session": lambda: AsyncSession(asyncpg),
+        "async connection": asyncpg.connect,
+    }
+    yield (db := await resolved(connect[request.param]()))
+    await resolved(db.close())
 
 
 @pytest.fixture

@@ -8,42 +8,15 @@ import pytest
 from ringfence import ConfigurationError
 from ringfence.guard import Route
 from ringfence.guard._database import entered, resolved, run_blocking
-from sqlalchemy import NullPool, event, text
+from sqlalchemy import event, text
 from sqlalchemy.exc import IntegrityError
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from guard.support import PREVIEW
 
-from ..library.support import url_of
 from .support import Note, result
 
 ROUTE = Route("note/{id}", "edit", protected=True, commits=True)
-DRIVERS = [
-    "psycopg",
-    "autocommit",
-    "async psycopg",
-    "session",
-    "connection",
-    "async session",
-    "async connection",
-]
-
-
-@pytest.fixture(params=DRIVERS)
-async def db(request, shared_dsn, engine):
-    asyncpg = create_async_engine(url_of(shared_dsn, "asyncpg"), poolclass=NullPool)
-    connect = {
-        "psycopg": lambda: psycopg.connect(shared_dsn),
-        "autocommit": lambda: psycopg.connect(shared_dsn, autocommit=True),
-        "async psycopg": lambda: psycopg.AsyncConnection.connect(shared_dsn),
-        "session": lambda: Session(engine),
-        "connection": engine.connect,
-        "async session": lambda: AsyncSession(asyncpg),
-        "async connection": asyncpg.connect,
-    }
-    yield (db := await resolved(connect[request.param]()))
-    await resolved(db.close())
 
 
 async def script(db, note):

@@ -18,6 +18,7 @@ from ._connection import Source, transact
 from ._database import Database, entered, resolved, run_blocking
 from ._drivers import is_disconnection, raised_rejection, transient_rejection
 from ._keys import log
+from ._lock_conflicts import raising_lock_conflicts
 from ._messages import Response, problem_response, split_status, version_headers
 from ._receipts import MAX_CHANGED_FIELDS, Receipts, claims_of_attempt
 from ._recent import RecentWrites, record_deletion
@@ -315,7 +316,8 @@ class Execution:
 
         watch = Watch(await self._db.driver_connection(), self._services.database_check)
         with watching(watch):
-            yield
+            with raising_lock_conflicts(watch.connection):
+                yield
             # The claim of an effect already keeps a retry from repeating it.
             if not route.effect and not self._write._confinement.ended:
                 self._wrote_nothing = await _protection.wrote_nothing(self._db, watch)

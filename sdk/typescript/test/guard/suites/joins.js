@@ -155,6 +155,29 @@ export default function joins() {
     assert.equal((await agent(await etag())).result, "503 busy");
   });
 
+  test("a caught lock timeout fails the write, but a caught NOWAIT does not", async (t) => {
+    const [person, client] = [await newClient(t), await newClient(t)];
+    const catching = (query) => async (id) => {
+      await client.query("BEGIN");
+      await assert.rejects(query(id), { code: "55P03" });
+      await client.query("ROLLBACK");
+    };
+    const lock = "SELECT FROM notes WHERE id = $1 FOR UPDATE";
+    const results = [];
+    for (const query of [
+      (id) => client.query(lock, [id]),
+      (id) => once(client.query(new pg.Query(lock, [id])), "end"),
+      (id) => client.query(`${lock} NOWAIT`, [id]),
+    ]) {
+      const { agent, etag, id } = await serveNotes(t, { work: catching(query) });
+      await person.query("BEGIN");
+      await person.query(lock, [id]);
+      results.push((await agent(await etag())).result);
+      await person.query("ROLLBACK");
+    }
+    assert.deepEqual(results, ["503 busy", "503 busy", "200 created"]);
+  });
+
   test("`idleTimeoutMs` replaces the database's limit", async (t) => {
     const pool = await newPool(t, { idle_in_transaction_session_timeout: 1000 });
     const work = (id) => pool.query(UPDATE, [id, "b"]).then(() => sleep(1500));

@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 from asgiref.sync import async_to_sync
-from django.db import connection, transaction
+from django.db import DatabaseError, connection, connections, transaction
 from django.http import HttpResponse
 from django.test import TestCase, TransactionTestCase
 from django.urls import path
@@ -71,6 +71,16 @@ def other_alias(request, id):
     return HttpResponse()
 
 
+@shared
+def catching(request, id):
+    try:
+        with transaction.atomic():
+            Note.objects.select_for_update(nowait="nowait" in request.GET).get(id=id)
+    except DatabaseError:
+        return HttpResponse(status=422)
+    return HttpResponse()
+
+
 class ByHeader(BaseAuthentication):
     def authenticate(self, request):
         return request.headers["Authorization"], None
@@ -88,6 +98,7 @@ urlpatterns = [
     path("<int:id>/api", api),
     path("<int:id>", view),
     path("<int:id>/async", async_view),
+    path("<int:id>/catching", catching),
     path("<int:id>/manual", manual),
 ]
 
@@ -149,6 +160,12 @@ class InOneTransaction(Cases, TestCase):
 
 class WithCommits(Cases, TransactionTestCase):
     databases = "__all__"
+
+    def test_a_caught_lock_timeout_is_busy(self):
+        with transaction.atomic("second"), connections["second"].cursor() as person:
+            person.execute("SELECT FROM notes_note FOR UPDATE")
+            assert self.put("/catching?nowait", self.headers()) == (422, "old")
+            assert self.put("/catching", self.headers()) == (503, "old")
 
     def test_only_people_write_through_another_alias(self):
         with pytest.raises(ConfigurationError, match="second connection"):

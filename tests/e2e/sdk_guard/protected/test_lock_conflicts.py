@@ -1,0 +1,68 @@
+"""An agent that loses a conflict over locks gets 503, even if its handler catches the error."""
+
+import inspect
+
+import psycopg
+import pytest
+from ringfence.guard import Route
+from ringfence.guard._database import resolved, run_blocking
+from sqlalchemy import text
+from sqlalchemy.exc import SQLAlchemyError
+
+from .support import result
+
+pytestmark = pytest.mark.anyio
+
+UPDATE = "UPDATE notes SET text = 'agent' WHERE id = {id}"
+LOCK = "SELECT FROM notes WHERE id = {id} FOR UPDATE"
+
+
+@pytest.fixture
+def person(shared_dsn, note):
+    with psycopg.connect(shared_dsn) as person:
+        person.execute(LOCK.format(id=note.id))
+        yield person
+
+
+@pytest.fixture
+def write(guard, db, note):
+    async def write(query, status=422, **options):
+        async def handler(_):
+            statement = query.format(id=note.id)
+            try:
+                await resolved(db.execute(statement if hasattr(db, "pgconn") else text(statement)))
+            except (SQLAlchemyError, psycopg.Error):
+                await resolved(db.rollback())
+                return {"error": "own"}, status
+            return {}
+
+        route = Route("note/{id}", "edit", **{"protected": True, "commits": True, **options})
+        request = note.request(headers)
+        if inspect.iscoroutinefunction(db.commit):
+            return result(await guard.execute_async(db, route, request, handler))
+        return result(guard.execute(db, route, request, lambda write: run_blocking(handler(write))))
+
+    headers = note.headers()
+    return write
+
+
+async def test_a_caught_lock_timeout_can_be_retried_with_the_same_key(write, person, note):
+    assert await write(UPDATE) == (503, "busy")
+    assert await write(UPDATE, 200) == (503, "busy")
+    assert await write(UPDATE, commits=False) == (503, "busy")
+
+    person.rollback()
+    assert (await write(UPDATE), note.text) == ((200, "created"), "agent")
+
+
+async def test_other_caught_conflicts_are_busy(write):
+    # The trigger that stops a slow agent raises the last one.
+    for condition in ("deadlock_detected", "serialization_failure", "lock_not_available"):
+        assert await write(f"DO $$ BEGIN RAISE {condition}; END $$") == (503, "busy")
+
+
+async def test_a_handler_keeps_its_own_errors(write, person):
+    assert await write(f"{LOCK} NOWAIT") == (422, "own")
+    assert await write("LOCK notes NOWAIT") == (422, "own")
+    assert await write("INSERT INTO notes (id) VALUES (-1), (-1)") == (422, "own")
+    assert await write(UPDATE, protected=False) == (422, "own")
