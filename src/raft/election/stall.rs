@@ -97,7 +97,8 @@ impl StallMonitor {
         let (metrics, limit) = (shared.raft.metrics(), shared.timers.stall_limit());
         let metrics = metrics.borrow_watched();
         let is_acknowledged = metrics.last_quorum_acked.as_ref().is_some_and(|at| at.elapsed() <= limit);
-        if !is_acknowledged && now - since > limit {
+        // A new leader may first have to open its connections.
+        if !is_acknowledged && now - since > 2 * limit {
             return Some(Stall::Heartbeats);
         }
 

@@ -182,7 +182,9 @@ impl<'a> Survey<'a> {
             );
         }
         links.into_iter().map(|((one, other), round_trip)| {
-            let message = format!("the link between nodes {one} and {other} is slow: a round trip takes {} ms", round_trip.as_millis());
+            let silent = [one, other].into_iter().find(|end| self.reports.iter().all(|(node, _)| node != end));
+            let unknown = silent.map(|node| format!("; the other links of node {node} are unknown")).unwrap_or_default();
+            let message = format!("the link between nodes {one} and {other} is slow: a round trip takes {} ms{unknown}", round_trip.as_millis());
             let next = "unless the nodes are that far apart, check the link for congestion and loss, and both hosts for a lack of CPU time";
             warning("links", message, next)
         })

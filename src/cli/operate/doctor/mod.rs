@@ -96,7 +96,8 @@ async fn probe(url: &str, client: &Client) -> (Finding, bool) {
     match client.send(Call::get("/readyz").within(PROBE_TIMEOUT)).await {
         Ok(_) => (Finding::ok(CHECK, format!("{url} is ready")), true),
         Err(error) => {
-            let cause = error.problem().map_or_else(|| error.to_string(), |problem| problem.detail.clone());
+            let late = "it is running, but did not hear from a leader in time, as happens on a slow link";
+            let cause = error.problem().map_or(late, |problem| problem.detail.as_str());
             (
                 Finding::fail(
                     CHECK,
