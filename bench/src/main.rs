@@ -49,7 +49,7 @@ enum Command {
     /// Start every system on loopback, measure each load and write a report. Install the other systems with
     /// `bench/peers`.
     Compare {
-        /// Measure only the main rows, in about twelve minutes.
+        /// Measure only the main rows, in about fifteen minutes.
         #[arg(long)]
         quick: bool,
         /// Comma-separated systems to compare with. `shared` is ringfence with all clients on one connection.

@@ -78,7 +78,7 @@ impl Plan {
         }
     }
 
-    /// Selects the main rows, which take about twelve minutes with etcd and ZooKeeper.
+    /// Selects the main rows, which take about fifteen minutes with etcd and ZooKeeper.
     pub(crate) fn quick() -> Self {
         let loads = summary::LOADS.map(|(_, work, clients)| summary::spread(work, clients));
         let loads = loads
