@@ -115,7 +115,11 @@ fn may_campaign(shared: &Shared) -> bool {
 
 fn excess_delay_to_majority(shared: &Shared) -> Duration {
     let membership = Arc::clone(&shared.server.borrow_watched().membership_config);
-    shared.local_identity.links.excess_delay(membership.voter_ids(), membership.voter_ids().count() / 2)
+    match membership.voter_ids().count() {
+        // The two possible successors depend on the same link, so waiting would favour neither.
+        ..=3 => Duration::ZERO,
+        voters => shared.local_identity.links.excess_delay(membership.voter_ids(), voters / 2),
+    }
 }
 
 /// Waits until the leader has been silent for its lease and an election timeout, and then campaigns once.
