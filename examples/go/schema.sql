@@ -1,4 +1,4 @@
--- The application's table. The triggers give it a new version after every change, whoever makes it.
+-- The application's table. The triggers give it a new version after every change, regardless of the writer.
 -- With a sequence, a note that is deleted and created again does not repeat an earlier version.
 CREATE TABLE notes (id BIGINT PRIMARY KEY, body MEDIUMTEXT NOT NULL, version BIGINT NOT NULL DEFAULT 0) CHARSET utf8mb4;
 CREATE SEQUENCE versions;
