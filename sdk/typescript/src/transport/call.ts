@@ -1,7 +1,7 @@
-import { EventEmitter } from "node:events";
 import { fromProblem, messageOf, OutcomeUnknown, Unavailable } from "../errors.js";
 import { backoffMs, now, timerMs } from "../time.js";
 import type { Problem } from "../types.js";
+import { Attempt } from "./attempt.js";
 import { type Nodes, NotSent } from "./nodes.js";
 import { isCertificateRejected } from "./tls.js";
 import { isTransient, parseJson, parseProblem, locate } from "./wire.js";
@@ -32,14 +32,6 @@ export interface Reply<T> {
   body: T;
   /** The send time of the attempt that got this response. */
   sentAt: number;
-}
-
-/** One send. It is also undici's abort signal, which costs less than an `AbortController`. */
-class Attempt extends EventEmitter {
-  readonly sentAt = now();
-  constructor(readonly node: number) {
-    super();
-  }
 }
 
 /**
@@ -124,13 +116,12 @@ export class Call<T> {
   }
 
   async #exchange(attempt: Attempt): Promise<void> {
-    const { method, path, headers, body, urgent, waitMs } = this.request;
+    const { method, headers, body, urgent, waitMs } = this.request;
     const agent = urgent || waitMs > 0 ? this.nodes.unlimited : this.nodes.pooled;
     try {
-      const address = locate(this.nodes.url(attempt.node), path);
-      const response = await agent.request({ ...address, method, headers, body, signal: attempt });
-      const text = await response.body.text();
-      if (this.#inFlight.delete(attempt)) this.#onResponse(attempt, response.statusCode, text);
+      const { origin, path } = locate(this.nodes.url(attempt.node), this.request.path);
+      const { status, text } = await attempt.send(agent, { origin, path, method, headers, body });
+      if (this.#inFlight.delete(attempt)) this.#onResponse(attempt, status, text);
     } catch (error) {
       if (!this.#inFlight.delete(attempt)) return;
       this.#unanswered ||= !(error instanceof NotSent || isCertificateRejected(error));
@@ -199,7 +190,7 @@ export class Call<T> {
   #abandon(attempt: Attempt): void {
     this.#unanswered = true;
     this.#inFlight.delete(attempt);
-    attempt.emit("abort");
+    attempt.abort();
   }
 
   #fail(error: unknown): void {

@@ -43,6 +43,18 @@ describe("transport", { concurrency: true, timeout: 120_000 }, () => {
     await assert.rejects(client.getRun("id", { timeoutMs: 200 }), { name: "Unavailable" });
   });
 
+  it("does not send a request that was aborted while it waited for a connection", async () => {
+    const { url, requests } = await keep(serve(text(200, "1")));
+    const client = cluster.connect({ url, token: "test" });
+    const controller = new AbortController();
+    const aborted = client.request("POST", "/v1/aborted", { signal: controller.signal });
+    controller.abort();
+    await assert.rejects(aborted, { name: "AbortError" });
+
+    await client.request("POST", "/v1/runs");
+    assert.deepEqual(new Set(requests.map(({ path }) => path)), new Set(["/v1/runs"]));
+  });
+
   it("retries rate limits, elections and proxy errors", async () => {
     const failures = [problem(429, "rate_limited"), problem(503, "no_leader"), text(502, "<html>")];
     const client = await clientOf((...exchange) => (failures.shift() ?? text(200, "1"))(...exchange));
