@@ -129,11 +129,11 @@ export async function take<T>(
     const lease = run.adopt({ body: { ...info, waited_ms: 0 }, sentAt }, body.name, options);
     const takeover = { client, run, lease, writeSet: info.write_set, isFinished: false };
     const job = () => takeovers.run(takeover, () => lease.during(() => work(lease)));
-    if (attempt) run.worker = new Worker(assignment, attempt, lease, fetch);
+    if (attempt) run.worker = new Worker(assignment, body.labels, lease, fetch);
 
     const result = await (run.worker ? run.worker.run(job) : job());
-    await finish(run, lease, assignment);
-    takeover.isFinished = true;
+    if (!run.worker) await finish(run, lease, assignment);
+    takeover.isFinished = run.worker?.isFinished ?? true;
     return result;
   });
 }

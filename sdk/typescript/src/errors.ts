@@ -66,6 +66,8 @@ export class AssignmentFinished extends AssignmentError {}
 export class AssignmentExpired extends AssignmentError {}
 /** The job was canceled or revoked. Do not assign it again automatically. */
 export class AssignmentCanceled extends AssignmentExpired {}
+/** A worker has paused the job. Assign it again once the reason for the pause has passed. */
+export class AssignmentPaused extends AssignmentError {}
 /** The assignment is malformed, unknown in this cluster and tenant, or meant for other workers. */
 export class ForeignAssignment extends AssignmentError {}
 /** A strict job has broken a rule, as with a write outside a step or a repeated name. Correct the job's code. */
@@ -78,10 +80,11 @@ export class AlreadyWritten extends RingfenceError {
   /** The response to the earlier request, if the target still has it. */
   readonly response?: Response;
 
-  constructor(step: string, response?: Response) {
+  constructor(step: string, response?: Response, details?: { key?: string }) {
     super(
       "already_written",
       `an earlier request of the step "${step}" has taken effect; catch this error inside the step, and continue with its \`response\``,
+      details,
     );
     this.response = response;
   }
@@ -200,6 +203,7 @@ export function fromProblem(problem: Problem, context: ErrorDetails = {}): Ringf
 
 function classOf({ error, category, field, state }: Problem): typeof RingfenceError {
   if (error === "assignment_expired" && state === "canceled") return AssignmentCanceled;
+  if (error === "assignment_expired" && field === "paused") return AssignmentPaused;
   if (field === "redo" && error === "invalid_transition") return WriteLost;
   if (field === "step" && error !== "limit_exceeded") return StepError;
   return BY_CODE[error] ?? BY_CATEGORY[category] ?? ApiError;

@@ -8,6 +8,7 @@ import { Attempt } from "./once/attempt.js";
 import { rejectUnknown } from "./options.js";
 import {
   type Fetch,
+  isMcp,
   isRequest,
   isWrite,
   methodOf,
@@ -82,9 +83,10 @@ export function guardFetch(
     noteRequest();
     if (READS.includes(methodOf(input, init))) return fetch(input, init);
     init = withHeaders(init);
-    if (isWrite(input, init)) checkStepRun(lease.run);
+    const mayWrite = isWrite(input, init);
+    if (mayWrite) checkStepRun(lease.run);
     const attempt = worker?.runOnceAttempt;
-    const isRecorded = worker && !attempt && isWrite(input, init);
+    const isRecorded = worker && !attempt && mayWrite;
 
     return releasing(prepare(input, init), async (preparing) => {
       if (isRecorded) return worker.write(adapter, preparing);
@@ -138,10 +140,12 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
     if (url.origin !== gateway)
       throw new ConfigurationError(`${url.origin} is not the gateway ${gateway}; use a plain fetch for it`);
     init = withHeaders(init);
-    if (isWrite(input, init)) checkStepRun(run);
-    const isRecorded = worker && isWrite(input, init);
+    const mayWrite = isWrite(input, init);
+    if (mayWrite) checkStepRun(run);
+    const isRecorded = worker && mayWrite;
 
     return releasing(prepare(isRequest(input) ? input : url, init), async (preparing) => {
+      if (isRecorded && isMcp(input, init)) return worker.sendMcp(adapter, preparing);
       if (isRecorded) return worker.write(adapter, preparing);
       const request = await preparing;
       // A route can declare a GET as a write.

@@ -11,6 +11,7 @@ export {
   AssignmentError,
   AssignmentExpired,
   AssignmentFinished,
+  AssignmentPaused,
   Busy,
   ConfigurationError,
   Conflict,

@@ -1,6 +1,8 @@
 /** Keeps the SDK's own output from ending the process. */
+import { debuglog } from "node:util";
 
 const ignore = () => {};
+const debug = debuglog("ringfence");
 
 /** Call this before any output. Without a listener, a failed write to standard error can be an uncaught exception. */
 export function tolerateStderrErrors(): void {
@@ -15,4 +17,11 @@ export function logWarning(message: string): void {
 export function logError(error: Error): void {
   tolerateStderrErrors();
   console.error(error);
+}
+
+/** Logs a decision about a job, if `NODE_DEBUG` lists `ringfence`. */
+export function debugJob({ job }: { job: string }, format: string, ...values: unknown[]): void {
+  if (!debug.enabled) return;
+  tolerateStderrErrors();
+  debug(`job %j: ${format}`, job, ...values);
 }

@@ -82,6 +82,10 @@ export interface AssignedJob extends Extensible {
   history: HistoryEntry[];
   /** The later assignment of the same job, which has its attempts and its history. */
   continued_by: string | null;
+  /** Whether a worker has paused the job. Its `state` is then `expired`. */
+  is_paused?: boolean;
+  /** The reason that the job needs a person. */
+  attention?: { cause: string; step?: string | null } | null;
 }
 
 /** One worker's attempt at a job. */
@@ -128,6 +132,20 @@ export interface HistoryEntry extends Extensible {
   undoes: number | null;
   /** The number of the entry that has undone this step. */
   undone_by: number | null;
+  /** The headers and query parameters that a lookup needs. Those that may be secret are withheld, and have a digest. */
+  route?: { headers?: [string, string][]; query?: string[]; withheld?: [string, string][] } | null;
+  /** A person's decision about the step. */
+  resolution?: "done" | "again" | null;
+  /** The tool call that the step stands for. */
+  tool?: { name: string; conversation: string; reply: string; arguments: string } | null;
+  /** The digest of the step's arguments. */
+  arguments?: string | null;
+  /** A number that rises each time that a tool call starts to run. */
+  order?: number | null;
+  /** Whether the step's last write was rejected as stale. */
+  is_stale?: boolean;
+  /** Whether the gateway has rejected a write that another client sent for the step. */
+  is_rejected?: boolean;
 }
 
 /** The holders, waiters and gateway writes of a resource. */

@@ -3,13 +3,15 @@
 import math
 import os
 import re
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, Literal
 
 from . import _exit
+from ._directory import read_gateway_url
 from ._keeper import loss_reason
 from ._lease import MAX_WAIT_S, POLL_S, RETRY_S, LeaseState
-from ._log import warn_once
+from ._log import log, warn_once
 from ._run import RunState
 from ._session import Call, Reply, Session, new_key
 from ._strict.context import current_step
@@ -17,11 +19,21 @@ from ._strict.job import StrictJob
 from ._strict.lookup import Lookups
 from ._time import now
 from ._types import Json, present
-from .errors import AssignmentCanceled, Error, ForeignAssignment, InvalidRequest, NotFound, StepError
+from .errors import (
+    AssignmentCanceled,
+    AssignmentPaused,
+    Error,
+    ForeignAssignment,
+    InvalidRequest,
+    NotFound,
+    StepError,
+)
 
 MIN_PAUSE_S = 0.1
 MAX_PAUSE_S = 1.0
 _NOT_STRICT = "a retry of a job that is not strict can skip or repeat a write; assign it with `strict=True`"
+# These would give a child process the worker's own tokens, or the run or the keys of another job.
+_NOT_INHERITED = ("RINGFENCE_DIR", "RINGFENCE_JOIN", "RINGFENCE_JOB", "RINGFENCE_HISTORY_FILE")
 _TAKEN: ContextVar["Takeover | None"] = ContextVar("ringfence_takeover", default=None)
 
 
@@ -98,6 +110,10 @@ class Takeover(LeaseState):
         self._lookups = Lookups(self, http)
         self._name = ""
         self._outer: Takeover | None = None
+        self._has_tried_to_pause = False
+        self.outcome: Literal["finished", "paused"] | None = None
+        self.ending_error: Error | None = None
+        """The reason that the job could not finish or pause."""
 
     @property
     def job(self) -> str:
@@ -152,31 +168,75 @@ class Takeover(LeaseState):
     def _adopt(self, run: Json) -> None:
         self.run.adopt(run)
         self._name = run["name"]
-        if attempt := run["labels"].get("strict_attempt"):
-            self.run.job = StrictJob(self, self._path, int(attempt), self._lookups)
+        if run["labels"].get("strict_attempt"):
+            self.run.job = StrictJob(self, self._path, run["labels"], self._lookups)
         else:
             self.run.keys.job = self._name
             warn_once(_NOT_STRICT)
 
     async def release(self, check: bool = False) -> None:
         """With `check`, finish the job or raise. Otherwise, leave it to the next worker."""
+        # The job's code has caught the error of `pause`, and a normal exit would pass for a finished job.
+        if check and self._has_tried_to_pause and self.ending_error:
+            raise self.ending_error
+        await self._end(self._finish if check else None)
+
+    async def pause(self) -> None:
+        self.strict_job.require_level_12("`pause()`")
+        if step := current_step():
+            message = f"the step {step.name!r} is still running; call `pause()` after it has returned"
+            raise StepError(message, code="invalid_transition")
+        if self.outcome != "paused":
+            self.grant()
+            self._has_tried_to_pause = True
+            await self._end(self._pause)
+
+    def raise_if_paused(self) -> None:
+        """Keep a queue from taking the return of a paused job for its completion."""
+        if self.outcome == "paused":
+            raise AssignmentPaused(f"job {self.job!r} is paused; assign it again to continue it")
+
+    async def _finish(self) -> None:
+        if self.run.job:
+            await self.run.job.prepare_finish(self._session)
+        await self._session.post(f"{self._path}/finish", None)
+        self.outcome = "finished"
+
+    async def _pause(self) -> None:
+        await self.strict_job.prepare_end(self._session)
+        await self._session.post(f"{self._path}/pause", None)
+        self.outcome = "paused"
+
+    async def _end(self, conclude: Callable[[], Awaitable[None]] | None) -> None:
         if self._owner_pid != os.getpid():
             return
-        self._owner_pid, outcome = None, "failed"
+        self._owner_pid = None
         if _TAKEN.get() is self:
             _TAKEN.set(self._outer)
+
         try:
-            if check:
+            if conclude:
                 self.grant()
-                if self.run.job:
-                    await self.run.job.prepare_finish(self._session)
-                await self._session.post(f"{self._path}/finish", None)
-                outcome = "finished"
+                await conclude()
         except Error as error:
+            self.ending_error = error
             self.raise_if_lost(error)
             raise
         finally:
-            await self._end_run(outcome)
+            log.debug("job %r: the attempt has %s", self.job, self.outcome or "failed")
+            await self._end_run(self.outcome or "failed")
+
+    async def env(self, blocking: bool) -> dict[str, str]:
+        job, nodes = self.strict_job, self._session.nodes
+        job.require_level_12("`env()`")
+        self.grant()
+        await job.adopt(job.session(blocking))
+
+        inherited = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
+        if nodes.directory and (gateway := read_gateway_url(nodes.directory)):
+            inherited.setdefault("RINGFENCE_GATEWAY_URL", gateway)
+        own = {"RINGFENCE_URL": ",".join(nodes.urls), "RINGFENCE_TOKEN": str(self._session.token)}
+        return inherited | nodes.variables | own
 
     def raise_if_lost(self, error: BaseException) -> None:
         if isinstance(error, Error) and (reason := loss_reason(error)):

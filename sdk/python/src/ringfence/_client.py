@@ -2,6 +2,7 @@
 
 import functools
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any, Generic, Literal, TypeVar
 
 from typing_extensions import Self
@@ -57,6 +58,9 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         files = TlsFiles(ca_file or variable("CA_FILE") or profile_ca, cert_file, key_file)
         tls = functools.cache(lambda is_green: tls_context(urls, files))
         self._nodes = Nodes(urls, tls, seconds("timeout", timeout), compact_grants)
+        self._nodes.variables = files.variables()
+        if profile := directory or variable("DIR"):
+            self._nodes.directory = Path(profile).absolute()
         self._root = Session(self._nodes, Credential(token, source, role), isinstance(self, Blocking))
         # Only the main thread can do this, and it may never acquire a lease itself.
         handle_sigterm()

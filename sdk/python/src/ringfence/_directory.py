@@ -50,6 +50,13 @@ def find_ca(directory: Path) -> Path | None:
     return file if _is_profile(directory) and os.path.exists(file) else None
 
 
+def read_gateway_url(directory: Path) -> str | None:
+    try:
+        return (directory / "gateway.url").read_text("utf-8-sig", "replace").strip()
+    except OSError:
+        return None
+
+
 def _is_profile(directory: Path) -> bool:
     return os.path.exists(directory / PROFILE) and not os.path.exists(directory / "cluster.json")
 

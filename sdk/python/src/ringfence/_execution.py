@@ -43,6 +43,7 @@ class _Done:
 class Execution:
     _claim: Claim
     _records: Records | None = None
+    _has_awaited_approval = False
 
     def __init__(self, owner: Owner, intent: Intent) -> None:
         self._owner, self._intent, self._options = owner, intent, intent.options
@@ -153,6 +154,13 @@ class Execution:
         return await report(self._intent, self._operation, ending, self._session, self._owner.session)
 
     async def _continuation(self, history: History) -> str | None:
+        # A job cannot choose another slot. A call that has itself waited in vain reports the expiry first.
+        job = self._owner.run.job if self._owner.run else None
+        has_expired = self._operation.get("cancel_reason") == "approval_expired"
+        if job and has_expired and not (self._has_awaited_approval or history.started):
+            job.debug("the approval of %s has expired, so it is requested again", self._operation["id"])
+            return derive_key(self._operation["key"], self._operation["id"])
+
         try:
             return await continuation(self._session, self._intent, self._operation)
         except Conflict:
@@ -180,7 +188,7 @@ class Execution:
                 await wait_for_approval(self._session, approval, 0)
 
     async def _await_approval(self) -> None:
-        approval = self._operation["approval"]
+        approval, self._has_awaited_approval = self._operation["approval"], True
         current = await self._session.get(f"/v1/approvals/{approval}")
         if current["state"] == "pending":
             if self._options.on_approval:

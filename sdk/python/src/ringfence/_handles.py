@@ -139,7 +139,9 @@ class TakenLease(BaseTakenLease, Lease):
             args: The function's arguments, which identify the effect and must be the same in every attempt.
                 The lease, and values from a closure or `functools.partial`, are not compared.
             undoes: The name of a step that this one reverses. Afterwards, both can run again under new keys.
-            kwargs: Further arguments, by name.
+            kwargs: Further arguments, by name. `rerunnable=True` is instead an option, unless the function
+                accepts that keyword. It declares that the step is safe to run again, which it then does after
+                a later step's write was rejected as stale.
 
         Returns:
             The function's first result. With `undoes`, `None` without a call if that step had no effect.
@@ -167,6 +169,29 @@ class TakenLease(BaseTakenLease, Lease):
         """
         job = self._state.strict_job
         return block(job.resume(job.session(blocking=True)))
+
+    def env(self) -> dict[str, str]:
+        """Return the environment in which `ringfence exec` and `ringfence mcp` act for this attempt.
+
+        It is that of this process, with the attempt's credential as `RINGFENCE_TOKEN`. From now on, any
+        client's gateway write with that credential is the write of the running step. It is rejected unless
+        exactly one step is running.
+
+        Raises:
+            StepError: The job is not strict, or the cluster is below feature level 12.
+        """
+        return block(self._state.env(blocking=True))
+
+    def pause(self) -> None:
+        """End this attempt and free the write set. The job continues from its history when assigned again.
+
+        Leave the `with` block afterwards. Another `take` of this assignment raises `AssignmentPaused`.
+
+        Raises:
+            StepError: A step is running, the job is not strict, or the cluster is below feature level 12.
+            OutcomeUnknown: The write of a step is still unknown. The job is left to the next worker.
+        """
+        block(self._state.pause())
 
     def finish(self) -> None:
         """Finish the job, as a normal exit from the `with` block does. Raises `LeaseLost` after a loss."""
@@ -214,6 +239,14 @@ class AsyncTakenLease(BaseTakenLease, AsyncLease):
         """Return the writes of the job so far, like `TakenLease.resume`."""
         job = self._state.strict_job
         return await job.resume(job.session(blocking=False))
+
+    async def env(self) -> dict[str, str]:
+        """Return the environment for a child process or another client, like `TakenLease.env`."""
+        return await self._state.env(blocking=False)
+
+    async def pause(self) -> None:
+        """End this attempt and free the write set, like `TakenLease.pause`."""
+        await self._state.pause()
 
     async def finish(self) -> None:
         """Finish the job, as a normal exit from the `with` block does. Raises `LeaseLost` after a loss."""

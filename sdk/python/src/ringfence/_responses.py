@@ -1,7 +1,7 @@
 """Reads from a response of httpx, httpx2 or requests whether its write took effect."""
 
 import re
-from typing import Any
+from typing import Any, Literal
 
 from ._redirects import trace_of
 
@@ -44,7 +44,7 @@ def deciding_response(request: Any, response: Any) -> Any:
     return next(filter(is_success, reversed(writes)), writes[0] if writes else response)
 
 
-def evidence_in(response: Any) -> str | None:
+def evidence_in(response: Any) -> Literal["done", "rejected", "spent"] | None:
     """Return whether a write is `done` or `rejected` or its key is `spent`, or `None` if that is unknown."""
     if is_success(response):
         return "done"

@@ -8,6 +8,7 @@ import ssl
 import uuid
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 from urllib.parse import quote, urlencode
 
@@ -103,6 +104,9 @@ class Nodes:
         self.urls = urls
         self.timeout_s = timeout_s
         self.compact_grants = compact_grants
+        self.directory: Path | None = None
+        self.variables: dict[str, str] = {}
+        """The further settings that a child process needs to connect."""
         self.preferred = 0
         self.closed = False
         self.warnings = ThrottledWarnings()

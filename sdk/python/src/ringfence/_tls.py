@@ -22,6 +22,10 @@ class TlsFiles:
         files = ca, cert or variable("CLIENT_CERT_FILE"), key or variable("CLIENT_KEY_FILE")
         self.ca, self.cert, self.key = (Path(file).absolute() if file else None for file in files)
 
+    def variables(self) -> dict[str, str]:
+        files = {"CA_FILE": self.ca, "CLIENT_CERT_FILE": self.cert, "CLIENT_KEY_FILE": self.key}
+        return {f"RINGFENCE_{name}": str(file) for name, file in files.items() if file}
+
     def read_identity(self) -> tuple[bytes, bytes]:
         return _read(self.cert), _read(self.key)
 

@@ -15,6 +15,7 @@ __all__ = [
     "AssignmentError",
     "AssignmentExpired",
     "AssignmentFinished",
+    "AssignmentPaused",
     "Busy",
     "ConfigurationError",
     "Conflict",
@@ -156,6 +157,12 @@ class AssignmentCanceled(AssignmentExpired):
     """The assignment was canceled or revoked. Do not assign the job again without a decision to redo it."""
 
 
+class AssignmentPaused(AssignmentError, Gone):
+    """A worker has paused the job. Assign it again once the reason for the pause has passed."""
+
+    code = "assignment_expired"
+
+
 class ForeignAssignment(AssignmentError, Forbidden):
     """The assignment is unknown in this cluster and tenant, or is meant for other workers."""
 
@@ -263,6 +270,8 @@ def _class_of(problem: Mapping[str, Any]) -> type[Error]:
         return WriteLost
     if code == AssignmentExpired.code and problem.get("state") == "canceled":
         return AssignmentCanceled
+    if code == AssignmentPaused.code and field == "paused":
+        return AssignmentPaused
     return _BY_CODE.get(code) or _BY_CATEGORY.get(problem.get("category", ""), Error)
 
 

@@ -8,10 +8,14 @@ import type { History } from "../strict/history.js";
 import { unrecordedWrite } from "../strict/refusals.js";
 import type { Worker } from "../strict/worker.js";
 import { now } from "../time.js";
+import { readGatewayUrl } from "../transport/directory.js";
 import { quoteKey } from "../transport/wire.js";
 import type { LeaseInfo, PreviousHolder } from "../types.js";
 import type { Holder } from "./holder.js";
 import type { LeaseState } from "./state.js";
+
+/** These would give a child process the worker's own tokens, or the run or the keys of another job. */
+const NOT_INHERITED = ["RINGFENCE_DIR", "RINGFENCE_JOIN", "RINGFENCE_JOB", "RINGFENCE_HISTORY_FILE"];
 
 /** A lease that is renewed in the background until it is released or lost. */
 export class Lease {
@@ -149,6 +153,8 @@ export class Lease {
 export interface StepOptions {
   /** The name of the step that this one reverses. Afterwards, both can run again under new keys. */
   undoes?: string;
+  /** Whether the step is safe to run again, which it then does after a later step's write was rejected as stale. Default: false. */
+  rerunnable?: boolean;
 }
 
 /** The lease of a worker that has taken an assignment. */
@@ -184,7 +190,12 @@ export class TakenLease extends Lease {
    * @example
    * for (const user of users) await lease.step(`notify-${user}`, user, notify);
    */
-  step<Input, Result>(name: string, input: Input, work: Work<Input, Result>): Promise<Result>;
+  step<Input, Result>(
+    name: string,
+    input: Input,
+    work: Work<Input, Result>,
+    options?: StepOptions & { undoes?: undefined },
+  ): Promise<Result>;
   /**
    * Runs a step that undoes another. Returns `undefined` without running if the original has had no effect, and throws
    * `OutcomeUnknown` if that cannot be determined.
@@ -199,7 +210,7 @@ export class TakenLease extends Lease {
     name: string,
     input: Input,
     work: Work<Input, unknown>,
-    { undoes, ...rest }: StepOptions = {},
+    { undoes, rerunnable, ...rest }: StepOptions = {},
   ): Promise<unknown> {
     rejectUnknown(rest);
     if (typeof name !== "string" || typeof work !== "function")
@@ -207,7 +218,7 @@ export class TakenLease extends Lease {
         "invalid_field",
         'a step needs a name, an input and a function, as in `lease.step("notify-ann", "ann", notify)`',
       );
-    return this.#strictWorker("step").step(name, input, work, undoes);
+    return this.strictWorker("step").step(name, input, work, { undoes, rerunnable });
   }
 
   /**
@@ -217,7 +228,40 @@ export class TakenLease extends Lease {
    * done can no longer take effect. Throws `StepError` if this attempt has called a step.
    */
   async resume(): Promise<History> {
-    return this.#strictWorker("resume").resume();
+    return this.strictWorker("resume").resume();
+  }
+
+  /**
+   * Returns the environment in which `ringfence exec` and `ringfence mcp` act for this attempt.
+   *
+   * It is that of this process, with the attempt's credential as `RINGFENCE_TOKEN`. From now on, any client's gateway
+   * write with that credential is the write of the running step. It is rejected unless exactly one step is running.
+   * Throws `StepError` if the job is not strict, or the cluster is below feature level 12.
+   */
+  async env(): Promise<Record<string, string> & { RINGFENCE_TOKEN: string }> {
+    const worker = this.strictWorker("env");
+    worker.requireLevel12("`lease.env()`");
+    this.check();
+    await worker.adopt();
+
+    const { urls, dir, tls } = this.run.session.nodes;
+    const { ca, cert, key } = tls.files;
+    const gateway = process.env.RINGFENCE_GATEWAY_URL ?? (dir && readGatewayUrl(dir));
+    const files = { RINGFENCE_CA_FILE: ca, RINGFENCE_CLIENT_CERT_FILE: cert, RINGFENCE_CLIENT_KEY_FILE: key };
+    const variables = Object.entries({ ...process.env, ...files, RINGFENCE_GATEWAY_URL: gateway }).filter(
+      (pair): pair is [string, string] => pair[1] !== undefined && !NOT_INHERITED.includes(pair[0]),
+    );
+    return { ...Object.fromEntries(variables), RINGFENCE_URL: urls.join(), RINGFENCE_TOKEN: this.run.token };
+  }
+
+  /**
+   * Ends this attempt and frees the write set. The job continues from its history when it is assigned again.
+   *
+   * Return from the callback of `take` afterwards. Another `take` of this assignment throws `AssignmentPaused`. Throws
+   * `StepError` while a step is running or below feature level 12, and `OutcomeUnknown` while a step's write is unknown.
+   */
+  async pause(): Promise<void> {
+    return this.strictWorker("pause").pause();
   }
 
   /** Returns an idempotency key that is the same on every worker. Throws `StepError` in a strict job, which uses `step`. */
@@ -226,7 +270,8 @@ export class TakenLease extends Lease {
     return stepKey(this.job, step);
   }
 
-  #strictWorker(method: string): Worker {
+  /** @internal */
+  strictWorker(method: string): Worker {
     if (this.worker) return this.worker;
     throw new StepError(
       "invalid_transition",

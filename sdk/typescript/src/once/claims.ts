@@ -41,10 +41,13 @@ export class Claims {
   }
 
   /** Continues with the operation that took the slot or the business key of a canceled one, or throws the reason to stop. */
-  async afterCancellation(operation: Operation): Promise<void> {
+  async afterCancellation(operation: Operation, mayAskAgain: boolean): Promise<void> {
     const { id, key, detail, business_key, resource, action } = operation;
-    if (operation.cancel_reason === "replaced") {
-      // The command that replaced this one may have had no effect either. Otherwise the next claim conflicts.
+    if (
+      operation.cancel_reason === "replaced" ||
+      (operation.cancel_reason === "approval_expired" && mayAskAgain)
+    ) {
+      // A command that replaced this one may have had no effect either. Otherwise the next claim conflicts.
       this.key = successorKey(key, id);
       return;
     }

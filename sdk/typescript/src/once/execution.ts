@@ -30,6 +30,7 @@ export class Execution {
   /** A nested call joins the wait queue only after it has seen that its own caller is not the holder. */
   #mayQueue = enclosingAttempts().length === 0;
   #deadlockAt?: number;
+  #hasAwaitedApproval = false;
 
   static async run(handles: Context, intent: Intent): Promise<unknown> {
     const context = withinTakeover(handles, intent.request);
@@ -101,7 +102,9 @@ export class Execution {
         );
       return { result: replay(operation, outcome, parse) };
     }
-    if (state === "canceled") return this.claims.afterCancellation(operation);
+    // A job cannot choose another slot. A call that has itself waited in vain reports the expiry first.
+    const mayAskAgain = !!this.context.run?.worker && !this.#hasAwaitedApproval && !earlier;
+    if (state === "canceled") return this.claims.afterCancellation(operation, mayAskAgain);
     if (state === "unknown" && !(own && idempotent))
       throw unknown(operation, operation.detail ?? "no result was reported");
     if (state === "queued" && !own && this.#isAbandoned(id)) return this.#preempt(id);
@@ -122,6 +125,7 @@ export class Execution {
   async #awaitDecision(operation: Operation): Promise<void> {
     const { onApproval, approvalWaitMs, waitMs, signal } = this.intent;
     const id = operation.approval!;
+    this.#hasAwaitedApproval = true;
     await onApproval?.(await this.api.getApproval(id, { signal }));
     const { state } = await this.api.waitForApproval(id, { waitMs: approvalWaitMs, signal });
     if (

@@ -17,15 +17,29 @@ export interface Prepared {
 
 /** Reads the whole body, because the key depends on it and a resend must be identical. Call `release` afterwards. */
 export async function prepare(input: FetchInput, init?: RequestInit): Promise<Prepared> {
-  const request = new Request(isRequest(input) ? adopt(input, init) : input, init);
+  // `Request` would turn text into a stream, which is slow to create and to read.
+  const text =
+    typeof init?.body === "string" && !isRequest(input) && !READS.includes(methodOf(input, init))
+      ? init.body
+      : undefined;
+  const request = new Request(
+    isRequest(input) ? adopt(input, init) : input,
+    text === undefined ? init : { ...init, body: null },
+  );
   const { url, method, headers } = request;
+  if (text !== undefined && !headers.has("Content-Type"))
+    headers.set("Content-Type", "text/plain;charset=UTF-8");
+
   const signal = init?.signal ?? (isRequest(input) ? input.signal : undefined);
   const digest = new RequestDigest(request);
   signal?.throwIfAborted();
 
   let body: ArrayBuffer | Spool | null = null;
   if (isInMemory(init?.body)) {
-    body = await request.arrayBuffer();
+    body =
+      text === undefined
+        ? await request.arrayBuffer()
+        : (new TextEncoder().encode(text).buffer as ArrayBuffer);
     digest.update(new Uint8Array(body));
   } else if (request.body) {
     body = await Spool.collect(digested(request.body, digest, signal));
@@ -58,8 +72,17 @@ export function methodOf(input: FetchInput, init?: RequestInit): string {
 /** Returns whether a request is neither a read nor a preview. */
 export function isWrite(input: FetchInput, init?: RequestInit): boolean {
   if (READS.includes(methodOf(input, init))) return false;
-  const headers = new Headers(init?.headers ?? (isRequest(input) ? [...input.headers] : []));
-  return headers.get("Ringfence-Preview") !== "true";
+  return headersOf(input, init).get("Ringfence-Preview") !== "true";
+}
+
+export function isMcp(input: FetchInput, init?: RequestInit): boolean {
+  const headers = headersOf(input, init);
+  return headers.has("MCP-Protocol-Version") || headers.has("Mcp-Session-Id");
+}
+
+function headersOf(input: FetchInput, init?: RequestInit): Headers {
+  if (init?.headers instanceof Headers) return init.headers;
+  return new Headers(init?.headers ?? (isRequest(input) ? [...input.headers] : []));
 }
 
 /** Returns the request's idempotency key without its quotes. */

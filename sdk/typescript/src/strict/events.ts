@@ -1,27 +1,61 @@
 /** The events that a worker records in the history of its job. */
+import { createHash } from "node:crypto";
 import { warnOnce } from "../errors.js";
 import { type Evidence, isSuccess } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
 import type { HistoryEntry } from "../types.js";
+import type { Route } from "./route.js";
+
+const MAX_CONDITION_BYTES = 256;
 
 export interface Begin {
   step: string;
   arguments: string;
   undoes?: string;
+  rerunnable?: boolean;
+  tool?: NonNullable<HistoryEntry["tool"]>;
+  /** The pairs of marks between which a tool call's conversation has read. */
+  reads?: [from: number, to: number][];
+  unguarded?: boolean;
+}
+
+/** A write that is about to be sent. */
+export interface Write {
+  step?: string;
+  key?: string;
+  name?: string;
+  target?: string;
+  route?: Route;
+}
+
+export interface End {
+  step: string;
+  result?: string;
+  finding?: Finding;
+  /** The version that the last write required, if it was rejected as stale. */
+  stale?: string;
+  no_effect?: boolean;
 }
 
 export type HistoryEvent =
   | { begin: Begin }
-  | { send: { step?: string; key?: string; name?: string; target?: string } }
-  | { end: { step: string; result?: string; finding?: Finding } }
+  | { send: Write }
+  | { end: End }
   | { report: Finding[] }
-  | { resume: Record<string, never> };
+  | { repeat: string }
+  | { resume: Record<string, never> }
+  | { adopt: Record<string, never> }
+  | { mark: Record<string, never> };
 
 export interface HistoryUpdate {
   /** After `begin`, `null` means that there is nothing to undo. */
   entry: HistoryEntry | null;
   /** After `begin`, the result of a finished step. */
   result: string | null;
+  mark?: number;
+  /** After a stale write, the steps that run again, or else those that are not declared safe to. */
+  reset?: string[];
+  blocked_by?: string[];
 }
 
 /** Evidence about one send of a write. */
@@ -60,4 +94,12 @@ export function warnIfUnguarded({ url }: Prepared, { ok, headers }: Response): v
     `a route of ${new URL(url).origin} is not guarded, so a retry can repeat a write to it`,
     "guard the route, call it through the gateway, or make the write in a run-once function",
   );
+}
+
+export function staleCondition({ init }: Prepared, { status, headers }: Response): string | undefined {
+  if (status !== 412 && headers.get("Ringfence-Error") !== "stale_version") return undefined;
+  const condition = init.headers.get("If-Match") ?? init.headers.get("Ringfence-If-Version") ?? "";
+  return Buffer.byteLength(condition) <= MAX_CONDITION_BYTES
+    ? condition
+    : createHash("sha256").update(condition).digest("hex");
 }

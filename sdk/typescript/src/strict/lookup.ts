@@ -1,17 +1,17 @@
 /** The request with which a worker asks a guarded service which of the job's writes it has. */
-import { isError, messageOf, Unavailable, warnOnce } from "../errors.js";
-import type { Lease } from "../lease/lease.js";
+import { isError, messageOf, Unavailable } from "../errors.js";
+import type { TakenLease } from "../lease/lease.js";
+import { debugJob } from "../log.js";
 import { problemOf } from "../request/evidence.js";
 import type { Fetch, Prepared } from "../request/prepare.js";
 import { backoffMs, now, sleep } from "../time.js";
-import type { HistoryEntry, OperationState } from "../types.js";
+import type { OperationState } from "../types.js";
 import { guardOf } from "./events.js";
+import { type Part, partsOf, split } from "./route.js";
 
-const MAX_KEYS = 50;
 const RETRY_FOR_MS = 3000;
 /** A guard first waits for any write of an earlier holder that is still open. */
 const TIMEOUT_MS = 30_000;
-const CREDENTIAL_HEADER = /^(?!ringfence-|idempotency-).*(auth|cookie|key|secret|session|token)/;
 const TLS_ERROR = /CERT|SSL|TLS|UNABLE_TO_VERIFY/;
 
 export interface LookupRecord {
@@ -29,99 +29,89 @@ export interface LookupResult {
   guard?: string;
 }
 
-/** Splits the writes to guarded services into batches that one lookup can cover. */
-export function lookupBatches(entries: HistoryEntry[]): HistoryEntry[][] {
-  const batches: HistoryEntry[][] = [];
-  const latest = new Map<string, HistoryEntry[]>();
-  for (const entry of entries) {
-    if (entry.operation || !entry.target) continue;
-    const group = entry.guard ?? entry.target;
-    let batch = latest.get(group);
-    if (!batch || batch.length === MAX_KEYS) batches.push((batch = []));
-    latest.set(group, batch);
-    batch.push(entry);
-  }
-  return batches;
+/** Everything besides its URL that decides where a request arrives. */
+export interface Access extends Pick<RequestInit, "dispatcher"> {
+  fetch: Fetch;
+  parts: Part[];
 }
 
-/** Sends the lookups of one attempt. */
-export class Lookups {
-  /** The way in which this attempt last wrote to each origin. */
-  readonly #origins = new Map<
-    string,
-    { fetch: Fetch; init: Pick<RequestInit, "dispatcher"> & { headers: object } }
-  >();
+export function accessOf(fetch: Fetch, { url, init }: Prepared): Access {
+  return { fetch, dispatcher: init.dispatcher, parts: partsOf(url, init.headers) };
+}
 
-  constructor(
-    private readonly lease: Lease,
-    private readonly fetch?: Fetch,
-  ) {}
+/** Returns `undefined` if the service does not answer lookups. Throws `Unavailable` if it is unreachable. */
+export async function lookUp(
+  lease: TakenLease,
+  target: string,
+  access: Access,
+  {
+    keys,
+    responses = false,
+    retryForMs = RETRY_FOR_MS,
+  }: { keys: string[]; responses?: boolean; retryForMs?: number },
+): Promise<LookupResult | undefined> {
+  const [method, url] = target.split(" ") as [string, string];
+  const deadline = now() + retryForMs;
 
-  /** Lets lookups pass the service's own authentication as this write does. */
-  noteWrite(fetch: Fetch, { url, init }: Prepared): void {
-    if (this.fetch) return;
-    const all = [...new Headers(init.headers)];
-    const headers = Object.fromEntries(all.filter(([name]) => CREDENTIAL_HEADER.test(name)));
-    this.#origins.set(new URL(url).origin, { fetch, init: { headers, dispatcher: init.dispatcher } });
-  }
+  for (let failures = 0; ; failures++) {
+    const timeout = new AbortController();
+    // `AbortSignal.timeout` would keep its timer for long after the response.
+    const timer = setTimeout(() => timeout.abort(new Error("the lookup timed out")), TIMEOUT_MS).unref();
+    try {
+      return await send(lease, url, access, JSON.stringify({ method, keys, responses }), timeout.signal);
+    } catch (cause) {
+      lease.check();
+      const reason = (isError(cause) && cause.cause) || cause;
+      // The message can quote the query, and with it a credential.
+      const problem = messageOf(reason).replace(/\?\S+/g, "");
+      debugJob(lease, "a lookup at %s has failed (%s)", url, problem);
 
-  /** Returns `undefined` if the service does not answer lookups. Throws `Unavailable` if it is unreachable. */
-  async find(batch: HistoryEntry[], responses: boolean): Promise<LookupResult | undefined> {
-    const [method, url] = batch[0]!.target!.split(" ") as [string, string];
-    const lookup = JSON.stringify({ method, keys: batch.map(({ key }) => key), responses });
-    const deadline = now() + RETRY_FOR_MS;
-
-    for (let failures = 0; ; failures++) {
-      try {
-        return await this.#send(url, lookup);
-      } catch (cause) {
-        this.lease.check();
-        const reason = (isError(cause) && cause.cause) || cause;
-        if (isError(reason) && "code" in reason && TLS_ERROR.test(String(reason.code)))
-          return void warnUnanswered(url, reason);
-        if (now() >= deadline) {
-          const message = `cannot ask ${url} about the job's writes (${messageOf(reason)}); retry once it is reachable`;
-          throw new Unavailable("unavailable", message, { cause });
-        }
+      if (isError(reason) && "code" in reason && TLS_ERROR.test(String(reason.code))) return undefined;
+      if (now() >= deadline) {
+        const message = `cannot ask ${url} about the job's writes (${problem}); retry once it is reachable`;
+        throw new Unavailable("unavailable", message, { cause });
       }
-      await sleep(backoffMs(failures), this.lease.signal);
+    } finally {
+      clearTimeout(timer);
     }
-  }
-
-  async #send(url: string, lookup: string): Promise<LookupResult | undefined> {
-    const { fetch = this.fetch ?? globalThis.fetch, init } = this.#origins.get(new URL(url).origin) ?? {};
-    // A wrapper that spreads the headers would drop those of a `Headers` object.
-    const headers = {
-      ...init?.headers,
-      "Ringfence-Lookup": lookup,
-      "Ringfence-Grant": this.lease.grant,
-      "Cache-Control": "no-cache, no-store",
-    };
-    const signal = AbortSignal.timeout(TIMEOUT_MS);
-    const response = await fetch(url, { ...init, method: "GET", headers, signal, redirect: "manual" });
-
-    if (response.ok && response.headers.get("Ringfence-Outcome") === "lookup") {
-      const { fenced, records } = (await response.json()) as {
-        fenced: boolean;
-        records: Record<string, LookupRecord>;
-      };
-      return { fenced, records: new Map(Object.entries(records)), guard: guardOf(response) };
-    }
-
-    const { error, retryable } = await problemOf(response);
-    response.body?.cancel().catch(() => {});
-    const { status } = response;
-    const failure = new Error(`the lookup got ${status} ${error ?? response.statusText}`);
-    const isTemporary = (status >= 500 && status !== 501) || status === 408 || status === 429 || retryable;
-    if (isTemporary || error === "grant_expired") throw failure;
-    return void warnUnanswered(url, failure);
+    await sleep(backoffMs(failures), lease.signal);
   }
 }
 
-function warnUnanswered(url: string, reason: unknown): void {
-  warnOnce(
-    `${new URL(url).origin} does not answer lookups, so unknown or lost writes cannot be found; ` +
-      "upgrade its guard, or pass `take` a `fetch` that has the service's credentials",
-    reason,
-  );
+async function send(
+  lease: TakenLease,
+  url: string,
+  { fetch, dispatcher, parts }: Access,
+  lookup: string,
+  signal: AbortSignal,
+): Promise<LookupResult | undefined> {
+  const route = split(parts);
+  // A wrapper that spreads the headers would drop those of a `Headers` object.
+  const headers = {
+    ...Object.fromEntries(route.headers),
+    "Ringfence-Lookup": lookup,
+    "Ringfence-Grant": lease.grant,
+    "Cache-Control": "no-cache, no-store",
+  };
+  const query = route.query.length > 0 ? `?${route.query.join("&")}` : "";
+  const init = { ...(dispatcher && { dispatcher }), method: "GET", headers, signal };
+  const response = await fetch(url + query, { ...init, redirect: "manual" });
+
+  if (response.ok && response.headers.get("Ringfence-Outcome") === "lookup") {
+    const { fenced, records } = (await response.json()) as {
+      fenced: boolean;
+      records: Record<string, LookupRecord>;
+    };
+    return { fenced, records: new Map(Object.entries(records)), guard: guardOf(response) };
+  }
+
+  const { error, retryable } = await problemOf(response);
+  response.body?.cancel().catch(() => {});
+  const { status } = response;
+  const failure = new Error(`the lookup got ${status} ${error ?? response.statusText}`);
+  const isTemporary = (status >= 500 && status !== 501) || status === 408 || status === 429 || retryable;
+  if (isTemporary || error === "grant_expired") throw failure;
+
+  debugJob(lease, "%s does not answer lookups (%s)", url, failure.message);
+  return undefined;
 }

@@ -1,11 +1,18 @@
-import { LeaseLost, OutcomeUnknown, STOP_ATTEMPT, Unavailable } from "../errors.js";
+import { AlreadyWritten, LeaseLost, OutcomeUnknown, STOP_ATTEMPT, Unavailable } from "../errors.js";
 import { isRunOver } from "../lease/keeper.js";
-import type { Lease } from "../lease/lease.js";
+import type { TakenLease } from "../lease/lease.js";
+import { debugJob } from "../log.js";
+import type { Fetch } from "../request/prepare.js";
 import { now, sleep } from "../time.js";
 import type { AssignedJob, HistoryEntry } from "../types.js";
+import { addAdvice, type JobRecord, resolveCommand } from "./advice.js";
 import { DeferredBegins } from "./deferral.js";
 import type { Begin, Finding, HistoryEvent, HistoryUpdate } from "./events.js";
-import { lookupBatches, type LookupResult, type Lookups } from "./lookup.js";
+import { KnownEntries } from "./known.js";
+import type { Access, LookupResult } from "./lookup.js";
+import { storedResponses } from "./responses.js";
+import type { Route } from "./route.js";
+import { Routing } from "./routing.js";
 
 /** Time that a gateway gets to report a write that is in flight. */
 const REPORT_WAIT_MS = 15_000;
@@ -14,31 +21,59 @@ const POLL_MS = 100;
 /** Keeps the cluster's history of a job up to date during one attempt. */
 export class Recorder {
   readonly begins = new DeferredBegins();
+  readonly attempt: number;
+  readonly hasLevel12: boolean;
+  readonly known: KnownEntries;
+  readonly routing: Routing;
   #sequence = 0;
 
   constructor(
     private readonly assignment: string,
-    readonly lease: Lease,
-    readonly lookups: Lookups,
-  ) {}
+    readonly lease: TakenLease,
+    labels: Record<string, string>,
+    fetch?: Fetch,
+  ) {
+    this.attempt = Number(labels.strict_attempt);
+    this.hasLevel12 = Number(labels.history_version) >= 2;
+    this.known = new KnownEntries(this.attempt === 1 && this.hasLevel12 && !labels.history_incomplete);
+    this.routing = new Routing(lease, this.hasLevel12, fetch);
+  }
 
   async job(): Promise<AssignedJob> {
     const job = await this.#call<AssignedJob>("GET", "");
     this.begins.observe(job);
+    this.known.isCurrent = false;
+    for (const entry of job.history) this.known.note(entry);
     return job;
   }
 
   /** Returns nothing if the step is new. Its next event then carries the `begin`. */
   async begin(begin: Begin): Promise<HistoryUpdate | undefined> {
     this.lease.check();
-    return this.begins.defer(begin) ? undefined : this.recordSettled({ begin });
+    return this.begins.defer(begin, ++this.#sequence) ? undefined : this.recordSettled({ begin });
   }
 
-  async record(event: HistoryEvent): Promise<HistoryUpdate> {
+  record(event: HistoryEvent): Promise<HistoryUpdate> {
     const { step = "" } = "send" in event ? event.send : "end" in event ? event.end : {};
-    const body = { sequence: ++this.#sequence, event, begin: this.begins.pending.get(step) };
-    const update = await this.#call<HistoryUpdate>("POST", "/history", body);
+    return this.#record(event, step, ++this.#sequence);
+  }
+
+  /** Records an event that does not come from `step`, but for which the cluster must know of it. */
+  recordWithBegin(event: HistoryEvent, step: string): Promise<HistoryUpdate> {
+    return this.#record(event, step, this.begins.pending.get(step)?.sequence ?? ++this.#sequence);
+  }
+
+  async #record(event: HistoryEvent, step: string, sequence: number): Promise<HistoryUpdate> {
+    const body = { sequence, event, begin: this.begins.pending.get(step)?.begin };
+    let update: HistoryUpdate | undefined;
+    try {
+      update = await this.#call<HistoryUpdate>("POST", "/history", body);
+    } finally {
+      if (!update?.entry || update.reset?.length) this.known.isCurrent = false;
+    }
+
     this.begins.pending.delete(step);
+    if (update.entry) this.known.note(update.entry);
     return update;
   }
 
@@ -58,39 +93,114 @@ export class Recorder {
   /** Compares the history with the records of the guarded services, reports the differences, and returns the result. */
   async settle(): Promise<AssignedJob> {
     const job = await this.#jobAfterReports();
+    return (await this.#reportDifferences(job.history)) ? this.job() : job;
+  }
+
+  /** Like `settle`, when no step is running. It does not read a history that the worker already knows. */
+  async settleAtEnd(): Promise<JobRecord> {
+    const history = this.known.history();
+    if (!history) return this.settle();
+    if (await this.#reportDifferences(history)) return this.job();
+    return { id: this.assignment, job: this.lease.job, history, may_be_incomplete: false };
+  }
+
+  /** Returns one entry after a comparison with its target. */
+  async settleEntry({ number }: HistoryEntry): Promise<HistoryEntry> {
+    const entry = (await this.#jobAfterReports(number)).history[number - 1]!;
+    return (await this.#reportDifferences([entry])) ? (await this.job()).history[number - 1]! : entry;
+  }
+
+  async end(verb: "finish" | "pause"): Promise<void> {
+    await this.#call("POST", `/${verb}`);
+  }
+
+  /** Returns the route of a write to a guard, or throws if an earlier copy may be in another database. */
+  async checkedRoute(target: string, access: Access, earlier?: HistoryEntry): Promise<Route | undefined> {
+    const route = await this.routing.routeOf(target, access);
+    if (earlier?.target !== target || !mayBeWritten(earlier)) return route;
+    if (await this.routing.mayResend(earlier, access, route)) return route;
+
+    const entry = await this.settleEntry(earlier);
+    debugJob(this.lease, "write %d is %s on another route", entry.number, entry.outcome);
+    if (!mayBeWritten(entry)) return route;
+    throw entry.outcome === "done" ? await this.alreadyWritten(entry) : this.unknown(entry);
+  }
+
+  async alreadyWritten(entry: HistoryEntry): Promise<Error> {
+    if (entry.outcome === "failed") return this.unknown(entry);
+    const { name, key, number } = entry;
+    return new AlreadyWritten(name ?? key, (await storedResponses(this, [entry])).get(number), { key });
+  }
+
+  /** Returns the error for a write that may have taken effect, with what helps most first. */
+  unknown(entry: HistoryEntry, cause?: unknown): OutcomeUnknown {
+    const { name, key, operation, outcome, is_in_flight, called_in } = entry;
+    const resolve = `check the target and run \`ringfence op resolve ${operation}\``;
+    const retry = called_in ? "call the step again" : "send the same request again";
+    let advice =
+      operation && outcome === "unknown" && !is_in_flight
+        ? `${resolve}. Until then, another call helps only if the target recognizes retries`
+        : `${retry}, or ${operation ? resolve : "let the job fail and retry"}`;
+    if (this.hasLevel12)
+      advice += `. If the job stays stuck, a person can run ${resolveCommand(this.lease.job, entry, "--done|--again")}`;
+
+    const subject = called_in ? `the write of the step "${name}"` : `the write "${name ?? key}"`;
+    return new OutcomeUnknown(`${subject} may have taken effect; ${advice}`, {
+      key,
+      operation: operation ?? undefined,
+      cause,
+    });
+  }
+
+  async #reportDifferences(entries: HistoryEntry[]): Promise<boolean> {
     let hasChanged = false;
-    for (const batch of lookupBatches(job.history.filter(({ outcome }) => outcome !== "lost"))) {
+    for (const batch of this.routing.batches(entries)) {
       const report = await this.#findings(batch);
       if (report.length === 0) continue;
       await this.record({ report });
       hasChanged = true;
     }
-    return hasChanged ? this.job() : job;
+    return hasChanged;
   }
 
-  async #jobAfterReports(): Promise<AssignedJob> {
+  async #jobAfterReports(only?: number): Promise<AssignedJob> {
     const deadline = now() + REPORT_WAIT_MS;
     for (;;) {
       const job = await this.job();
-      if (now() >= deadline || !job.history.some((entry) => entry.is_in_flight)) return job;
+      if (
+        now() >= deadline ||
+        !job.history.some(({ is_in_flight, number }) => is_in_flight && number === (only ?? number))
+      )
+        return job;
       await sleep(POLL_MS, this.lease.signal);
     }
   }
 
   async #findings(batch: HistoryEntry[]): Promise<Finding[]> {
-    const found = await this.lookups.find(batch, false).catch((error) => {
+    const found = await this.routing.find(batch, false).catch((error) => {
+      if (!(error instanceof Unavailable)) throw error;
       // A service that is down may be in the middle of a restore.
-      const mayHaveLost = batch.some(({ outcome, guard }) => outcome === "done" && guard);
-      if (mayHaveLost || !(error instanceof Unavailable)) throw error;
+      const done = batch.find(({ outcome, guard }) => outcome === "done" && guard);
+      const command = done && resolveCommand(this.lease.job, done, "--done");
+      if (command) throw addAdvice(error, `If the service has moved, check its data and run ${command}`);
     });
     if (!found) return [];
 
-    return batch.flatMap((entry) => {
-      const [{ number, sends, key }, kind] = [entry, differenceOf(entry, found)];
-      return kind
-        ? [{ number, sends, kind, status: found.records.get(key)?.status, guard: found.guard }]
-        : [];
-    });
+    const findings: Finding[] = [];
+    for (const entry of batch) {
+      const [{ number, sends }, record, kind] = [
+        entry,
+        found.records.get(entry.key),
+        differenceOf(entry, found),
+      ];
+      if (!record && !found.isSameDatabase) {
+        debugJob(this.lease, "write %d stays %s, as another database may have it", number, entry.outcome);
+      } else if (kind) {
+        debugJob(this.lease, "a lookup shows that write %d is %s", number, kind);
+        findings.push({ number, sends, kind, status: record?.status, guard: found.guard });
+      }
+    }
+    return findings;
   }
 
   async #call<T>(method: string, path: string, body?: unknown): Promise<T> {
@@ -103,6 +213,10 @@ export class Recorder {
       throw isRunOver(error) ? new LeaseLost(this.lease.id, "run_ended", STOP_ATTEMPT) : error;
     }
   }
+}
+
+function mayBeWritten({ outcome }: HistoryEntry): boolean {
+  return outcome === "done" || outcome === "unknown";
 }
 
 function differenceOf(

@@ -30,7 +30,7 @@ export function unrecordedWrite(method: string): StepError {
  */
 export async function sendIfRead(adapter: Adapter, request: Prepared, refusal: StepError): Promise<Response> {
   if (!adapter.isGateway) throw refusal;
-  request.init.headers.set("Idempotency-Key", randomUUID());
+  request.init.headers.set("Idempotency-Key", `unnamed.${randomUUID()}`);
   return checkNotRefused(request, await adapter.send(request), refusal);
 }
 

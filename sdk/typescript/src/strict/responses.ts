@@ -1,7 +1,6 @@
 /** The responses that guards and operations have stored for a job's writes. */
 import { Forbidden, Gone, NotFound } from "../errors.js";
 import type { HistoryEntry, Operation } from "../types.js";
-import { lookupBatches } from "./lookup.js";
 import type { Recorder } from "./recorder.js";
 
 const WITHOUT_BODY = [204, 205, 304];
@@ -15,12 +14,12 @@ interface Stored {
 
 /** Returns the responses that are still available for writes that are done, by entry number. */
 export async function storedResponses(
-  { lease, lookups }: Recorder,
+  { lease, routing }: Recorder,
   entries: HistoryEntry[],
 ): Promise<Map<number, Response | undefined>> {
   const responses = new Map<number, Response | undefined>();
-  for (const batch of lookupBatches(entries)) {
-    const found = await lookups.find(batch, true);
+  for (const batch of routing.batches(entries)) {
+    const found = await routing.find(batch, true);
     for (const { number, key } of batch) {
       const { status, headers, body } = found?.records.get(key) ?? {};
       if (status && body != null)

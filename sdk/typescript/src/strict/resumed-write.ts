@@ -1,7 +1,8 @@
 import { type Evidence, evidenceOf, evidenceOfError, markUnsent } from "../request/evidence.js";
 import { keyOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
-import { findingOf, targetOf, warnIfUnguarded } from "./events.js";
+import { findingOf, targetOf, warnIfUnguarded, type Write } from "./events.js";
+import { accessOf } from "./lookup.js";
 import type { Recorder } from "./recorder.js";
 import { checkNotRefused } from "./refusals.js";
 
@@ -11,10 +12,12 @@ export async function sendResumed(
   adapter: Adapter,
   request: Prepared,
 ): Promise<Response> {
-  const announce = (target?: string) =>
-    recorder.recordSettled({ send: { key: keyOf(request), name: adapter.name, target } }).catch((error) => {
-      throw markUnsent(error);
-    });
+  const key = keyOf(request)!;
+  const throwUnsent = (error: unknown) => {
+    throw markUnsent(error);
+  };
+  const announce = (write?: Write) =>
+    recorder.recordSettled({ send: { key, name: adapter.name, ...write } }).catch(throwUnsent);
 
   // The cluster records a gateway's write itself, and lacks only its name.
   if (adapter.isGateway) {
@@ -22,14 +25,16 @@ export async function sendResumed(
     return checkNotRefused(request, await adapter.send(request));
   }
 
-  const { entry } = await announce(targetOf(request));
+  const [target, access] = [targetOf(request), accessOf(adapter.fetch, request)];
+  const route = await recorder.checkedRoute(target, access, recorder.known.get(key)).catch(throwUnsent);
+  const { entry } = await announce({ target, route });
   const report = async (evidence: Evidence, response?: Response) => {
     const finding = findingOf(entry!, evidence, response);
     // A failed report must not look like a failed write. A lookup finds the outcome again.
     if (finding) await recorder.record({ report: [finding] }).catch(() => {});
   };
 
-  recorder.lookups.noteWrite(adapter.fetch, request);
+  recorder.routing.noteWrite(key, access);
   const response = await adapter.send(request).catch(async (error) => {
     await report(evidenceOfError(error));
     throw error;

@@ -1,13 +1,14 @@
-import { AlreadyWritten, hasCode, OutcomeUnknown, StepError } from "../errors.js";
+import { hasCode, StepError } from "../errors.js";
+import { debugJob } from "../log.js";
 import { findByKey } from "../once/claims.js";
 import { evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
 import type { HistoryEntry } from "../types.js";
-import { type Finding, findingOf, targetOf, warnIfUnguarded } from "./events.js";
+import { type Finding, findingOf, targetOf, warnIfUnguarded, type Write } from "./events.js";
+import { type Access, accessOf } from "./lookup.js";
 import type { Recorder } from "./recorder.js";
 import { checkNotRefused } from "./refusals.js";
-import { storedResponses } from "./responses.js";
 
 /** Sends a step's requests under the key of its entry, and moves to a new entry if that key is spent. */
 export class StepWrite {
@@ -25,14 +26,15 @@ export class StepWrite {
   ) {}
 
   async toGuard(adapter: Adapter, request: Prepared, mayResend = true): Promise<Response> {
-    await this.announce({ target: targetOf(request) }).catch(async (error) => {
+    const access = accessOf(adapter.fetch, request);
+    await this.#announceRequest(targetOf(request), access).catch(async (error) => {
       // An earlier call of the step has written to another URL.
       throw hasCode(error, "fingerprint_conflict")
-        ? await this.#alreadyWritten(await this.#reread())
+        ? await this.recorder.alreadyWritten(await this.#reread())
         : markUnsent(error);
     });
 
-    this.recorder.lookups.noteWrite(adapter.fetch, request);
+    this.recorder.routing.noteWrite(this.entry!.key, access);
     const response = await this.#send(adapter, request).catch((error) => {
       this.finding = findingOf(this.entry!, evidenceOfError(error));
       throw error;
@@ -42,7 +44,8 @@ export class StepWrite {
     warnIfUnguarded(request, response);
 
     if (isSuccess(response)) return response;
-    if (evidence === "done" || this.entry!.outcome === "done") throw await this.#alreadyWritten(this.entry!);
+    if (evidence === "done" || this.entry!.outcome === "done")
+      throw await this.recorder.alreadyWritten(this.entry!);
     return evidence === "spent" && mayResend ? this.toGuard(adapter, request, false) : response;
   }
 
@@ -61,39 +64,32 @@ export class StepWrite {
     if (!isConflict && !isDone) return checkNotRefused(request, response);
 
     const entry = await this.#holderOfKey();
-    if (isDone || entry.outcome === "done") throw await this.#alreadyWritten(entry);
-    if (entry.outcome !== "not_done") throw this.unknown(entry);
+    if (isDone || entry.outcome === "done") throw await this.recorder.alreadyWritten(entry);
+    if (entry.outcome !== "not_done") throw this.recorder.unknown(entry);
     if (!mayResend) return response;
     this.finding = findingOf(entry, "spent");
     return this.toGateway(adapter, request, false);
   }
 
+  async #announceRequest(target: string, access: Access): Promise<void> {
+    await this.#report();
+    await this.announce({ target, route: await this.recorder.checkedRoute(target, access, this.entry) });
+  }
+
   /** Records that a request to `target`, or the claim of an operation's `key`, is about to be sent. */
-  async announce(write: { target?: string; key?: string }): Promise<void> {
+  async announce(write: Write): Promise<void> {
     await this.#report();
     const event = { send: { step: this.step, ...write } };
     this.entry = (await this.recorder.recordSettled(event, () => this.#checkRunning())).entry!;
     this.#isKeyUsed = true;
+    debugJob(this.recorder.lease, "write %d is about to be sent", this.entry.number);
   }
 
   /** Returns the entry after asking its target about it. */
   async settle(): Promise<HistoryEntry> {
     this.entry ??= (await this.recorder.record({ send: { step: this.step } })).entry!;
     await this.#report();
-    return (await this.recorder.settle()).history[this.entry.number - 1]!;
-  }
-
-  unknown({ key, operation, outcome, is_in_flight }: HistoryEntry, cause?: unknown): OutcomeUnknown {
-    const resolve = `check the target and run \`ringfence op resolve ${operation}\``;
-    const advice =
-      operation && outcome === "unknown" && !is_in_flight
-        ? `${resolve}. Until then, another call helps only if the target recognizes retries`
-        : `send the same request again in that step, or ${operation ? resolve : "let the job fail and retry"}`;
-    return new OutcomeUnknown(`the write of the step "${this.step}" may have taken effect; ${advice}`, {
-      key,
-      operation: operation ?? undefined,
-      cause,
-    });
+    return this.recorder.settleEntry(this.entry);
   }
 
   async #send(adapter: Adapter, request: Prepared): Promise<Response> {
@@ -126,11 +122,6 @@ export class StepWrite {
 
   async #reread(): Promise<HistoryEntry> {
     return (await this.recorder.job()).history[this.entry!.number - 1]!;
-  }
-
-  async #alreadyWritten(entry: HistoryEntry): Promise<Error> {
-    if (entry.outcome === "failed") return this.unknown(entry);
-    return new AlreadyWritten(this.step, (await storedResponses(this.recorder, [entry])).get(entry.number));
   }
 
   async #report(): Promise<void> {

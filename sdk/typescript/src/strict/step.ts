@@ -1,16 +1,17 @@
 import { AsyncLocalStorage } from "node:async_hooks";
-import { AlreadyWritten, StepError, WriteRejected } from "../errors.js";
+import { AlreadyWritten, isError, RingfenceError, StepError, warn, WriteRejected } from "../errors.js";
+import { debugJob } from "../log.js";
 import { type Evidence, evidenceOf, evidenceOfError, isSuccess } from "../request/evidence.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
 import type { Run } from "../run.js";
 import type { HistoryEntry } from "../types.js";
-import { targetOf } from "./events.js";
+import { addAdvice, staleAdvice } from "./advice.js";
+import { type End, type HistoryUpdate, staleCondition, targetOf } from "./events.js";
 import type { Recorder } from "./recorder.js";
 import { sendIfRead } from "./refusals.js";
 import { copyOf } from "./responses.js";
 import { StepWrite } from "./step-write.js";
-import { serializeResult } from "./values.js";
 
 export const stepCalls = new AsyncLocalStorage<StepCall | undefined>();
 
@@ -33,6 +34,21 @@ export function noteRequest(): void {
 /** Records the key of an operation before a run-once call claims it. */
 export type BeforeClaim = (key: string) => Promise<void>;
 
+/** How the outcome of a step's function is recorded. */
+export interface StepRules {
+  /** Returns the result as JSON text. */
+  encode: (value: unknown) => string;
+  /** Returns whether an unguarded tool has failed without an effect. */
+  noEffect?: (error: unknown) => boolean;
+}
+
+export interface StepResult {
+  /** The result as JSON text. */
+  text: string;
+  entry: HistoryEntry;
+  isReplay: boolean;
+}
+
 /** A request or run-once call that did not succeed. */
 interface Failure {
   request?: Prepared;
@@ -46,8 +62,11 @@ export class StepCall {
   hasMadeRequest = false;
   /** The error of an unsent write that may have been meant as this step's. */
   refusal?: StepError;
+  /** The cluster's response to the end of the step. */
+  ending?: HistoryUpdate;
   readonly #write: StepWrite;
   #hasWritten = false;
+  #staleCondition?: string;
   #failures: Failure[] = [];
   /** Requests take turns, because only the response to one shows whether the next is a second write. */
   #queue: Promise<unknown> = Promise.resolve();
@@ -65,24 +84,59 @@ export class StepCall {
   }
 
   /** Runs the function, and returns its result as the cluster has stored it. */
-  async run(work: () => unknown): Promise<string> {
-    let result: string, entry: HistoryEntry;
+  async run(work: () => unknown, { encode, noEffect }: StepRules): Promise<StepResult> {
+    let hasReturned = false;
     try {
       const value = await stepCalls.run(this, work);
+      hasReturned = true;
       // The function may have started a write without awaiting it.
       for (let awaited; awaited !== this.#queue;) await (awaited = this.#queue);
       this.#write.hasEnded = true;
 
       await this.#checkConfirmed();
-      result = serializeResult(this.name, value, this.recorder.lease);
-      entry = await this.#end(result);
+      const text = encode(value);
+      const entry = await this.#end({ result: text });
+      if (!entry.is_finished) throw this.#unfinished(entry);
+      return { text, entry, isReplay: false };
     } catch (error) {
-      // If this fails too, a step that the cluster has begun stays open, and only a later attempt can finish the job.
-      await this.#end().catch(() => this.recorder.begins.pending.delete(this.name));
+      await this.#fail(error, !hasReturned && noEffect?.(error));
       throw error;
     }
-    if (!entry.is_finished) throw this.#write.unknown(entry);
-    return result;
+  }
+
+  async #fail(error: unknown, hadNoEffect?: boolean): Promise<void> {
+    const { lease, begins, hasLevel12 } = this.recorder;
+    debugJob(lease, "the step %j has thrown %s", this.name, isError(error) ? error.name : typeof error);
+
+    const end = hasLevel12 ? { stale: this.#staleCondition, no_effect: hadNoEffect || undefined } : {};
+    if (!this.ending)
+      await this.#end(end).catch((cause) => {
+        // The cluster has rejected the deferred `begin`, as when the history is full.
+        const field = cause instanceof RingfenceError && cause.problem?.field;
+        if (begins.pending.delete(this.name) && (field === "step" || field === "redo")) return;
+        // The cluster may count the step as running or returned, and would take another call for a mistake in the job.
+        lease.interrupt();
+      });
+
+    const advice = this.ending && staleAdvice(lease.job, this.ending);
+    if (!advice) return;
+    warn(`the step "${this.name}" of the job ${lease.job} was rejected`, advice);
+    addAdvice(error, advice);
+  }
+
+  /** Returns the error for a step that the cluster has not finished, because of a write that another client sent. */
+  #unfinished(entry: HistoryEntry): Error {
+    if (!entry.is_rejected || entry.outcome === "unknown" || entry.outcome === "failed")
+      return this.recorder.unknown(entry);
+
+    const error = Object.assign(new WriteRejected(this.name), {
+      status: entry.outcome === "done" ? undefined : (entry.status ?? undefined),
+    });
+    if (entry.outcome === "done")
+      error.message =
+        `the step "${this.name}" has already made a write, so a different one was not sent; ` +
+        "give each write a step of its own, and keep it the same in a retry";
+    return error;
   }
 
   /** Sends a request that is the step's write, unless the gateway treats it as a read. */
@@ -96,8 +150,10 @@ export class StepCall {
 
       if (!isSuccess(response)) {
         failure.response = await copyOf(response);
+        if (!refusal) this.#staleCondition = staleCondition(request, response);
       } else if (!refusal && (!adapter.isGateway || response.headers.has("Ringfence-Operation"))) {
         this.#hasWritten = true;
+        this.#staleCondition = undefined;
       } else {
         // The request is a read, and so were its earlier copies.
         this.#failures = this.#failures.filter((each) => each.request?.digest !== request.digest);
@@ -137,10 +193,13 @@ export class StepCall {
   #refusalOf(what: string, key?: string): StepError | undefined {
     const refuse = (why: string) =>
       new StepError("forbidden", `${what} was not sent, because the step "${this.name}" ${why}`);
-    if (this.#hasWritten) return refuse("has made its write; give each write a step of its own");
+    if (this.#hasWritten) return refuse("has already made a write; give each write a step of its own");
     // The advice of `OutcomeUnknown` leads a caller to pass the step's key.
     if (key !== undefined && key !== this.#write.entry?.key)
-      return refuse("has a key of its own; remove the Idempotency-Key header");
+      return refuse(
+        "has its own key; remove the Idempotency-Key header. " +
+          "A gateway client that always sends one needs the credential from `lease.env()` instead",
+      );
     return undefined;
   }
 
@@ -151,6 +210,13 @@ export class StepCall {
         ? this.#write.toGateway(adapter, request)
         : this.#write.toGuard(adapter, request));
       failure.evidence = await evidenceOf(response);
+      debugJob(
+        this.recorder.lease,
+        "write %d got the status %d (%s)",
+        this.#write.entry!.number,
+        response.status,
+        failure.evidence,
+      );
       return response;
     } catch (error) {
       failure.evidence = evidenceOfError(error);
@@ -163,13 +229,15 @@ export class StepCall {
     const other = this.#failures.find(
       ({ evidence, request }) => evidence === "unknown" && targetOf(request!) !== target,
     );
-    if (other) throw this.#write.unknown(this.#write.entry!, other.error);
+    if (other) throw this.recorder.unknown(this.#write.entry!, other.error);
   }
 
   /** `fetch` does not throw for an error status, so a function can easily return without having written. */
   async #checkConfirmed(): Promise<void> {
     const last = this.#failures.at(-1);
-    if (this.#hasWritten || (!last && !this.refusal && this.#write.entry?.outcome !== "unknown")) return;
+    // An unguarded tool is unknown without a target, until its own return confirms it.
+    const isUnknown = this.#write.entry?.outcome === "unknown" && this.#write.entry.target;
+    if (this.#hasWritten || (!last && !this.refusal && !isUnknown)) return;
 
     const entry = await this.#write.settle();
     if (entry.outcome === "done") return;
@@ -178,13 +246,15 @@ export class StepCall {
     // The cluster knows nothing of a request that has not reached the gateway yet.
     const mayArrive = !entry.operation && this.#failures.some(({ evidence }) => evidence === "unknown");
     if (mayArrive || entry.outcome === "unknown" || entry.outcome === "failed")
-      throw this.#write.unknown(entry, last?.error);
+      throw this.recorder.unknown(entry, last?.error);
     throw this.refusal ?? new WriteRejected(this.name, last?.response, { cause: last?.error });
   }
 
-  async #end(result?: string): Promise<HistoryEntry> {
+  async #end(end: Partial<End>): Promise<HistoryEntry> {
     this.#write.hasEnded = true;
-    return (await this.recorder.record({ end: { step: this.name, result, finding: this.#write.finding } }))
-      .entry!;
+    this.ending = await this.recorder.record({
+      end: { step: this.name, finding: this.#write.finding, ...end },
+    });
+    return this.ending.entry!;
   }
 }

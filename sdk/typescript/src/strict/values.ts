@@ -21,16 +21,23 @@ export function digestInput(step: string, input: unknown): string {
   }
 }
 
+/** Returns why the cluster must not store a result. */
+export function resultProblem(text: string, { run, grant }: Lease): string | undefined {
+  if (Buffer.byteLength(text) > MAX_RESULT_BYTES) return "exceeds 32 KiB";
+  // Every renewal brings another grant, but all of them have the same header.
+  const secrets = [run.token, run.client.session.token, grant.replace(/\..*/, ".")];
+  return secrets.some((secret) => secret && text.includes(secret))
+    ? "contains a credential or a grant"
+    : undefined;
+}
+
 export function serializeResult(step: string, value: unknown, lease: Lease): string {
   const subject = `the result of the step "${step}"`;
-  // Every renewal brings another grant, but all of them have the same header.
-  const secrets = [lease.run.token, lease.grant.replace(/\..*/, ".")];
   try {
     const { body, simplified } = encodeResult(value);
     const text = JSON.stringify(body);
-    if (Buffer.byteLength(text) > MAX_RESULT_BYTES) throw new RangeError("its JSON exceeds 32 KiB");
-    if (secrets.some((secret) => text.includes(secret)))
-      throw new TypeError("its JSON contains a credential or a grant");
+    const problem = resultProblem(text, lease);
+    if (problem) throw new TypeError(`its JSON ${problem}`);
     if (simplified.length > 0) warn(`${subject} loses its methods; return plain data`, simplified[0]);
     return text;
   } catch (cause) {

@@ -1,36 +1,43 @@
-import { StepError, warn } from "../errors.js";
-import type { Lease } from "../lease/lease.js";
+import { randomUUID } from "node:crypto";
+import { StepError } from "../errors.js";
+import type { StepOptions, TakenLease } from "../lease/lease.js";
+import { debugJob } from "../log.js";
 import type { Attempt } from "../once/attempt.js";
 import { enclosingAttempts } from "../once/invocation.js";
 import { type Fetch, labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
 import type { AssignedJob, HistoryEntry } from "../types.js";
+import { warnAboutSteps } from "./advice.js";
+import type { Begin } from "./events.js";
 import { type History, historyOf } from "./history.js";
-import { Lookups } from "./lookup.js";
 import { Recorder } from "./recorder.js";
-import { sendIfRead, unnamedWrite } from "./refusals.js";
+import { checkNotRefused, sendIfRead, unnamedWrite } from "./refusals.js";
+import { storedResponses } from "./responses.js";
 import { sendResumed } from "./resumed-write.js";
-import { type BeforeClaim, StepCall, stepCalls } from "./step.js";
-import { digestInput, parseResult } from "./values.js";
+import { type BeforeClaim, type StepCall, stepCalls, type StepResult, type StepRules } from "./step.js";
+import { Steps } from "./steps.js";
+import { digestInput, parseResult, resultProblem, serializeResult } from "./values.js";
 
 /** One attempt at a strict job. It passes each write to the running step, or records it as new after a resumption. */
 export class Worker {
+  readonly attempt: number;
+  /** If set, a return of the job's code does not finish it, and this is the error's message. */
+  finishRefusal?: string;
+  isFinished = false;
   readonly #recorder: Recorder;
+  readonly #steps: Steps;
   /** The steps and resumed writes in progress, of which the cluster may not know yet. */
   readonly #pending = new Set<{ what: string }>();
   /** Once the cluster may have the request to resume, it no longer stops a gateway write. */
   #isResuming = false;
   #isResumed = false;
-  readonly #running = new Set<StepCall>();
-  #hasEmptyStep = false;
+  #isAdopting = false;
+  #ending?: { verb: string; done: Promise<void> };
 
-  constructor(
-    assignment: string,
-    readonly attempt: number,
-    lease: Lease,
-    fetch?: Fetch,
-  ) {
-    this.#recorder = new Recorder(assignment, lease, new Lookups(lease, fetch));
+  constructor(assignment: string, labels: Record<string, string>, lease: TakenLease, fetch?: Fetch) {
+    this.#recorder = new Recorder(assignment, lease, labels, fetch);
+    this.#steps = new Steps(this.#recorder);
+    this.attempt = this.#recorder.attempt;
   }
 
   /** The job's run-once function that the caller is inside. Its operation stands for its write in the history. */
@@ -38,66 +45,134 @@ export class Worker {
     return enclosingAttempts().find(({ lease }) => lease === this.#recorder.lease);
   }
 
-  /** Runs the job's code between two comparisons of the history with the services' records. */
+  /** Runs the job's code between two comparisons of the history with the services' records, and finishes the job. */
   async run<T>(work: () => Promise<T>): Promise<T> {
     if (this.attempt > 1) await this.#recorder.settle();
     const result = await work();
 
+    if (this.finishRefusal && !this.#ending) throw new StepError("invalid_transition", this.finishRefusal);
+    await (this.#ending?.done ?? this.finish());
+    return result;
+  }
+
+  finish(): Promise<void> {
+    return this.#endOnce("finish");
+  }
+
+  async pause(): Promise<void> {
+    this.requireLevel12("`lease.pause()`");
+    return this.#endOnce("pause");
+  }
+
+  async #endOnce(verb: "finish" | "pause"): Promise<void> {
     const [pending] = this.#pending;
     if (pending)
-      throw new StepError("invalid_transition", `the job returned during ${pending.what}; await it`);
+      throw new StepError(
+        "invalid_transition",
+        `${pending.what} is still running; await it before the job ends`,
+      );
 
-    const job = await this.#recorder.settle();
-    if (!this.#isResumed) warnAboutSteps(job, this.attempt);
-    return result;
+    this.#ending ??= { verb, done: this.#end(verb) };
+    await this.#ending.done;
+    if (this.#ending.verb !== verb) throw this.#recorder.lease.lossError();
+  }
+
+  async #end(verb: "finish" | "pause"): Promise<void> {
+    const { lease } = this.#recorder;
+    let outcome = "failed";
+    try {
+      const job = await this.#recorder.settleAtEnd();
+      if (verb === "finish" && !this.#isResumed) warnAboutSteps(job, this.attempt);
+      await this.#recorder.end(verb);
+      this.isFinished = verb === "finish";
+      outcome = this.isFinished ? "finished" : "paused";
+    } finally {
+      debugJob(lease, "the attempt has %s", outcome);
+      await lease.run.end(outcome);
+    }
+  }
+
+  requireLevel12(feature: string): void {
+    if (this.#recorder.hasLevel12) return;
+    throw new StepError(
+      "invalid_transition",
+      `${feature} needs a cluster at feature level 12; upgrade all of its nodes`,
+    );
+  }
+
+  read(): Promise<AssignedJob> {
+    return this.#recorder.job();
+  }
+
+  settle(): Promise<AssignedJob> {
+    return this.#recorder.settle();
+  }
+
+  /** Returns a number that separates the gateway reads so far from the later ones. */
+  async mark(): Promise<number> {
+    return (await this.#recorder.record({ mark: {} })).mark!;
+  }
+
+  /** Lets a gateway write without a step's key be the write of the one step that is running. */
+  async adopt(): Promise<void> {
+    if (this.#isAdopting || this.#isResumed) return;
+    const deferred = this.#recorder.begins.disable();
+    for (const step of deferred.length > 0 ? deferred : [""])
+      await this.#recorder.recordWithBegin({ adopt: {} }, step);
+    this.#isAdopting = true;
+    debugJob(this.#recorder.lease, "the running step now adopts the writes of other clients");
+  }
+
+  responses(entries: HistoryEntry[]): Promise<Map<number, Response | undefined>> {
+    return storedResponses(this.#recorder, entries);
+  }
+
+  resultProblem(text: string): string | undefined {
+    return resultProblem(text, this.#recorder.lease);
   }
 
   async step<Input>(
     name: string,
     input: Input,
     work: (input: Input) => unknown,
-    undoes?: string,
+    { undoes, rerunnable }: StepOptions,
   ): Promise<unknown> {
-    if (this.#call ?? this.runOnceAttempt)
-      throw new StepError(
-        "invalid_transition",
-        `the step "${name}" is inside another step or a run-once function; call it after that has returned`,
-      );
     const digest = digestInput(name, input);
     const checkedWork = () => {
       // A loop can change the object before the function starts.
-      if (digestInput(name, input) === digest) return work(input);
+      if (typeof input !== "object" || digestInput(name, input) === digest) return work(input);
       throw new StepError(
         "invalid_field",
         `the input of the step "${name}" changed during the call; pass each step its own copy`,
       );
     };
 
-    return this.#during(`the step "${name}"`, async () => {
-      const { entry, result } = (await this.#recorder.begin({ step: name, arguments: digest, undoes })) ?? {};
-      if (entry === null) return undefined;
-      return result ? parseResult(result) : this.#runStep(name, entry, checkedWork);
+    const { lease, hasLevel12 } = this.#recorder;
+    const begin = {
+      step: name,
+      arguments: digest,
+      undoes,
+      rerunnable: (rerunnable && hasLevel12) || undefined,
+    };
+    const result = await this.callStep(begin, checkedWork, {
+      encode: (value) => serializeResult(name, value, lease),
     });
+    return result && parseResult(result.text);
   }
 
-  async #runStep(name: string, entry: HistoryEntry | undefined, work: () => unknown): Promise<unknown> {
-    const call = new StepCall(this.#recorder, name, entry);
-    this.#running.add(call);
-    const value = parseResult(await call.run(work).finally(() => this.#running.delete(call)));
-
-    if (value === undefined && !call.hasMadeRequest && entry?.outcome !== "done" && !this.#hasEmptyStep) {
-      this.#hasEmptyStep = true;
-      warn(
-        `the step "${name}" is recorded as finished without a write`,
-        "if it should write, send the request with `guardFetch(lease)` or `gatewayFetch(lease)`, and check `response.ok`",
+  /** Returns `undefined` if there is nothing to undo. */
+  async callStep(begin: Begin, work: () => unknown, rules: StepRules): Promise<StepResult | undefined> {
+    if (this.#call ?? this.runOnceAttempt)
+      throw new StepError(
+        "invalid_transition",
+        `the step "${begin.step}" is inside another step or a run-once function; call it after that has returned`,
       );
-    }
-    return value;
+    return this.#during(`the step "${begin.step}"`, () => this.#steps.call({ ...begin }, work, rules));
   }
 
   /** Keeps the step of an unsent write from finishing without one. If the context is lost, that can be any running step. */
   refuse(error: StepError): StepError {
-    for (const call of this.#call ? [this.#call] : this.#running) call.refusal = error;
+    for (const call of this.#call ? [this.#call] : this.#steps.running) call.refusal = error;
     return error;
   }
 
@@ -113,7 +188,17 @@ export class Worker {
     });
     const history = await historyOf(this.#recorder, await this.#recorder.job());
     this.#isResumed = true;
+    debugJob(this.#recorder.lease, "the attempt has resumed, so its writes are new");
     return history;
+  }
+
+  /** Sends a message of an MCP client. Only the gateway knows which are writes, and the cluster finds their step. */
+  async sendMcp(adapter: Adapter, preparing: Promise<Prepared>): Promise<Response> {
+    if (this.#isResuming || !this.#recorder.hasLevel12) return this.write(adapter, preparing);
+    const request = await preparing;
+    await this.adopt();
+    request.init.headers.set("Idempotency-Key", randomUUID());
+    return checkNotRefused(request, await adapter.send(request));
   }
 
   async write(adapter: Adapter, preparing: Promise<Prepared>): Promise<Response> {
@@ -149,38 +234,5 @@ export class Worker {
     const pending = { what };
     this.#pending.add(pending);
     return action().finally(() => this.#pending.delete(pending));
-  }
-}
-
-/** Reports what an attempt with steps cannot have taken into account. */
-function warnAboutSteps({ id, job, history, may_be_incomplete }: AssignedJob, attempt: number): void {
-  const advice = `compare \`ringfence job show ${id}\` with the service's data`;
-  if (may_be_incomplete) warn(`the history of the job ${job} may lack some of its writes`, advice);
-
-  for (const { name } of stillLost(history))
-    warn(`the step "${name}" of the job ${job} was lost in a restore, and has not run again`, advice);
-
-  for (const { name, outcome, called_in, undoes, undone_by } of history) {
-    const step = `the step "${name}" of the job ${job}`;
-    if (outcome === "done" && called_in !== attempt && !undoes && !undone_by)
-      warn(
-        `${step} is still in effect, although this attempt did not call it`,
-        "if it reverses another step, declare that with `undoes`. If it is a fallback for another step, " +
-          "both may have taken effect, so check the data and put both requests in one step",
-      );
-  }
-}
-
-/** Yields the lost writes, unless their step has written since, or what they undid was lost too. */
-function* stillLost(history: HistoryEntry[]): Iterable<HistoryEntry> {
-  // A redo writes in a step's first lost entry, so the numbers alone do not give the order of the writes.
-  const rewritten = new Set<HistoryEntry["name"]>();
-  for (const entry of [...history].sort((a, b) => b.attempt - a.attempt || b.number - a.number)) {
-    if (entry.outcome === "done") rewritten.add(entry.name);
-    if (entry.outcome !== "lost" || rewritten.has(entry.name)) continue;
-
-    // An original that was sent after its undoing has been lost and redone.
-    const original = entry.undoes && history[entry.undoes - 1];
-    if (!(original && (original.outcome === "lost" || original.attempt > entry.attempt))) yield entry;
   }
 }

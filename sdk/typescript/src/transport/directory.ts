@@ -29,6 +29,11 @@ export function findCa(dir: string): string | undefined {
   return isProfile(dir) && existsSync(path) ? path : undefined;
 }
 
+export function readGatewayUrl(dir: string): string | undefined {
+  const path = join(dir, "gateway.url");
+  return existsSync(path) ? read(path, "set RINGFENCE_GATEWAY_URL", String) : undefined;
+}
+
 function isProfile(dir: string): boolean {
   return existsSync(join(dir, PROFILE)) && !existsSync(join(dir, "cluster.json"));
 }

@@ -17,6 +17,7 @@ export class NotSent extends Error {}
 /** The connections to a cluster, and the node to try first. A client shares them with its runs. */
 export class Nodes {
   readonly urls: readonly string[];
+  readonly dir?: string;
   readonly timeoutMs: number;
   readonly compactGrants: boolean;
   readonly tls: Tls;
@@ -26,8 +27,9 @@ export class Nodes {
   preferred = 0;
   closed = false;
 
-  constructor({ urls, timeoutMs, compactGrants, tls }: Settings) {
+  constructor({ urls, dir, timeoutMs, compactGrants, tls }: Settings) {
     this.urls = urls;
+    this.dir = dir;
     this.timeoutMs = timeoutMs;
     this.compactGrants = compactGrants;
     this.tls = tls;

@@ -38,6 +38,7 @@ export interface TokenSource {
 
 export interface Settings {
   urls: string[];
+  dir?: string;
   token?: string;
   tokenSource?: TokenSource;
   tls: Tls;
@@ -74,6 +75,7 @@ export function resolveSettings(options: ClientOptions): Settings {
       : undefined;
   return {
     urls: urls.map(baseUrl),
+    dir: tokenDir,
     token: tokenSource ? tokenSource.read() : checkToken(token),
     tokenSource,
     tls: new Tls({ ca: caFile, cert: certFile, key: keyFile }),

@@ -15,7 +15,7 @@ const REPEAT_WARNING_MS = 60_000;
 type Parts = Partial<Record<"ca" | "cert" | "key", string>>;
 
 export class Tls {
-  readonly #files: Parts;
+  readonly files: Parts;
   readonly #repeatAt = new Map<string, number>();
   #contents: Parts = {};
   #context?: SecureContext;
@@ -25,7 +25,7 @@ export class Tls {
       throw new ConfigurationError("mutual TLS needs both `certFile` and `keyFile`");
     try {
       // The process may change its working directory before the files are read again.
-      this.#files = mapParts(files, resolve);
+      this.files = mapParts(files, resolve);
       const contents = mapParts(files, (file) => readFileSync(file, "utf8"));
       // Node accepts any content as a list of CAs, and then trusts no server.
       if (files.ca && !contents.ca?.includes("CERTIFICATE-----"))
@@ -38,7 +38,7 @@ export class Tls {
 
   /** Reads the files again, and returns the context for a new connection. */
   context(): SecureContext | undefined {
-    const { ca, cert, key } = this.#files;
+    const { ca, cert, key } = this.files;
     if (ca) this.#reload({ ca });
     if (cert) this.#reload({ cert, key });
     return this.#context;

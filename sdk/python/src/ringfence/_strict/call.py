@@ -2,16 +2,28 @@
 
 import functools
 from collections.abc import Callable
+from dataclasses import dataclass, replace
 from typing import Any
 
+from .._log import log
 from .._session import Session
-from .._types import Json, present
+from .._types import Json
 from .._uninterrupted import uninterrupted
 from ..errors import Error, InvalidRequest, OutcomeUnknown, StepError
+from .advice import add_advice, stale_advice
 from .context import CURRENT_STEP, RUNNING_STEPS, current_step
 from .job import StrictJob, needs_settling
+from .records import Begin, End, Entry
 from .step import UNRECORDED, Step
-from .values import StepValues
+from .values import StepValues, takes_keyword
+
+
+@dataclass(frozen=True)
+class StepResult:
+    text: str
+    """The result as JSON text."""
+    entry: Entry
+    is_replay: bool
 
 
 async def run_step(
@@ -22,42 +34,114 @@ async def run_step(
     args: tuple[Any, ...],
     kwargs: Json,
 ) -> Any:
-    if outer := current_step():
-        raise StepError(f"the step {name!r} was called inside the step {outer.name!r}; call them in turn")
+    # The option is newer than `step`, so a function that accepts this keyword still gets it.
+    is_option = "rerunnable" in kwargs and not takes_keyword(function, "rerunnable")
+    is_rerunnable = is_option and bool(kwargs.pop("rerunnable"))
     values = StepValues(name, function, args, kwargs)
-    result = await _StepCall(job, name, undoes, values).run(functools.partial(function, *args, **kwargs))
+
+    begin = Begin(name, values.arguments, undoes, is_rerunnable and job.has_level_12)
+    encode = functools.partial(values.encode, problem_of=job.result_problem)
+    call = _StepCall(job, job.session(job.lease.blocking), begin, encode)
+    result = await call.run(functools.partial(function, *args, **kwargs))
     # The first attempt gets the result in the form in which later ones will.
-    return None if result is None else values.decode(result)
+    return values.decode(result.text) if result else None
 
 
+async def call_step(
+    job: StrictJob,
+    session: Session,
+    begin: Begin,
+    function: Callable[[], Any],
+    encode: Callable[[Any], str],
+    no_effect: Callable[[BaseException], bool] | None = None,
+) -> StepResult:
+    """Run a tool call as a step. `no_effect` says whether an unguarded tool has failed without an effect."""
+    result = await _StepCall(job, session, begin, encode, no_effect).run(function)
+    assert result, "only a step that undoes another can lack a result"
+    return result
+
+
+@dataclass
 class _StepCall:
     """A cancellation waits for each event, so that the worker always knows whether the step is open."""
 
-    def __init__(self, job: StrictJob, name: str, undoes: str | None, values: StepValues) -> None:
-        self._job, self._name, self._values = job, name, values
-        self._call = present(step=name, arguments=values.arguments, undoes=undoes)
-        self._session = job.session(job.lease.blocking)
-        self._may_be_open = False
-        self._step: Step | None = None
-        self._result: str | None = None
+    _job: StrictJob
+    _session: Session
+    _call: Begin
+    _encode: Callable[[Any], str]
+    _no_effect: Callable[[BaseException], bool] | None = None
+    _may_be_open: bool = False
+    _has_started: bool = False
+    _had_no_effect: bool = False
+    _step: Step | None = None
+    _result: StepResult | None = None
+    _advice: str | None = None
 
-    async def run(self, function: Callable[[], Any]) -> str | None:
-        """Return the result as JSON text, or `None` if there is nothing to undo."""
+    @property
+    def _name(self) -> str:
+        return self._call.step
+
+    async def run(self, function: Callable[[], Any]) -> StepResult | None:
+        """Return `None` if there is nothing to undo."""
+        job, name = self._job, self._name
+        if outer := current_step():
+            raise StepError(f"the step {name!r} was called inside the step {outer.name!r}; call them in turn")
+
+        job.calling.append(name)
         try:
-            self._job.lease.grant()
-            if self._job.begins.defer(self._call):
-                self._may_be_open, self._step = True, Step(self._job, self._name, UNRECORDED)
-            else:
-                await self._begin_settled()
+            await self._open()
             if self._step:
+                job.debug("the step %r runs", name)
                 await self._execute(self._step, function)
         except BaseException as error:
-            if self._result is not None:
-                self._job.undelivered[self._name] = self._call, self._result
-            elif self._may_be_open and not isinstance(error, GeneratorExit):
-                await uninterrupted(self._session, self._interrupt)
+            await self._fail(error)
             raise
+        else:
+            self._note_return()
+        finally:
+            job.calling.remove(name)
         return self._result
+
+    def _note_return(self) -> None:
+        job, name, result = self._job, self._name, self._result
+        if not result:
+            job.debug("the step %r has nothing to undo", name)
+            return
+
+        job.debug("the step %r is %s", name, "replayed" if result.is_replay else "finished")
+        job.returned.add(name)
+        if self._call.tool:
+            job.replayable[name] = self._call, result
+
+    async def _fail(self, error: BaseException) -> None:
+        self._job.debug("the step %r has raised %s", self._name, type(error).__name__)
+        if self._result:
+            self._job.replayable[self._name] = self._call, self._result
+        elif self._may_be_open and not isinstance(error, GeneratorExit):
+            await uninterrupted(self._session, self._interrupt)
+
+        if self._advice:
+            log.warning("job %r: %s", self._job.lease.job, self._advice)
+            add_advice(error, self._advice)
+
+    async def _open(self) -> None:
+        job = self._job
+        job.lease.grant()
+        was_called = self._has_other_call()
+        try:
+            if job.begins.defer(self._call):
+                self._may_be_open, self._step = True, Step(job, self._name, UNRECORDED)
+            else:
+                await self._begin_settled()
+        except StepError as error:
+            is_repeat = error.code == "invalid_transition" and (was_called or self._has_other_call())
+            if is_repeat and not self._call.tool:
+                await uninterrupted(self._session, functools.partial(job.report_repeat, step=self._name))
+            raise
+
+    def _has_other_call(self) -> bool:
+        name = self._name
+        return isinstance(name, str) and (self._job.calling.count(name) > 1 or name in self._job.returned)
 
     async def _begin_settled(self) -> None:
         try:
@@ -65,64 +149,78 @@ class _StepCall:
         except InvalidRequest as error:
             raise StepError(f"the step {self._name!r} cannot run: {error}", problem=error.problem) from None
         except StepError:
-            # The cluster takes this for a repeated name, but the first call never returned.
-            call, result = self._job.undelivered.get(self._name, (None, None))
-            if call != self._call:
+            # The cluster takes this for a repeated name.
+            if self._name not in self._job.replayable:
                 raise
-            self._result = result
+            first, result = self._job.replayable[self._name]
+            if (first.arguments, first.undoes) != (self._call.arguments, self._call.undoes):
+                raise
+            self._result = replace(result, is_replay=True)
         except OutcomeUnknown as error:
             if not needs_settling(error):
                 raise
             await self._job.settle(self._session)
             await uninterrupted(self._session, self._begin)
-        self._job.undelivered.pop(self._name, None)
+        self._job.replayable.pop(self._name, None)
 
     async def _begin(self, session: Session) -> None:
         self._may_be_open = True
         try:
-            update = await self._job.record(session, begin=self._call)
+            update = await self._job.begin(session, self._call)
         except Error as error:
             self._may_be_open = error.in_doubt and error.status is None
             raise
 
-        self._result = update["result"]
-        if update["entry"] and self._result is None:
-            self._step = Step(self._job, self._name, update["entry"])
-        else:
-            self._may_be_open = False
+        if update.entry and update.result is not None:
+            self._result = StepResult(update.result, update.entry, is_replay=True)
+        elif update.entry:
+            self._step = Step(self._job, self._name, update.entry)
+            self._job.returned.discard(self._name)
+        self._may_be_open = self._step is not None
 
     async def _execute(self, step: Step, function: Callable[[], Any]) -> None:
-        session, token = self._session, CURRENT_STEP.set(step)
+        session, value = self._session, await self._call_function(step, function)
+
+        # The function may have ignored an error, or seen the effect of a write whose response was lost.
+        result = None
+        if not step.is_unconfirmed or (await step.settle(session)).outcome == "done":
+            result = self._encode(value)
+
+        await uninterrupted(session, functools.partial(self._end, result=result))
+        if not self._result:
+            raise step.unconfirmed_error()
+        if value is None and not (step.has_made_request or self._call.tool) and step.entry.outcome != "done":
+            self._job.warn_of_empty_step(self._name)
+
+    async def _call_function(self, step: Step, function: Callable[[], Any]) -> Any:
+        token = CURRENT_STEP.set(step)
         RUNNING_STEPS.add(step)
+        self._has_started = True
         try:
-            value = await session.io.call(function)
+            return await self._session.io.call(function)
+        except BaseException as error:
+            self._had_no_effect = bool(self._no_effect and self._no_effect(error))
+            raise
         finally:
             step.is_running = False
             RUNNING_STEPS.discard(step)
             CURRENT_STEP.reset(token)
 
-        # The function may have ignored an error, or seen the effect of a write whose response was lost.
-        result = None
-        if not step.is_unconfirmed or (await step.settle(session))["outcome"] == "done":
-            lease = self._job.lease
-            secrets = [session.token, lease.run.creator.token, lease.hold.grant, *step.grants]
-            result = self._values.encode(value, secrets)
-
-        await uninterrupted(session, functools.partial(self._end, result=result))
-        if self._result is None:
-            raise step.unconfirmed_error()
-        if value is None and not step.has_made_request and step.entry["outcome"] != "done":
-            self._job.warn_of_empty_step(self._name)
-
     async def _end(self, session: Session, result: str | None = None) -> None:
         step = self._step
-        end = present(step=self._name, result=result, finding=step and step.finding)
-        entry = (await self._job.record(session, end=end))["entry"]
+        no_effect = self._call.unguarded and (self._had_no_effect or not self._has_started)
+        stale = step.latest.stale_condition if step and step.latest and result is None else None
+        end = End(self._name, result, step.finding if step else None, stale, no_effect)
+        update = await self._job.end(session, end)
+        assert update.entry
 
         self._may_be_open = False
-        self._result = result if entry["is_finished"] else None
+        self._advice = stale_advice(self._job.lease.job, update)
+        self._job.returned.difference_update(update.reset or ())
+        if result is not None and update.entry.is_finished:
+            self._result = StepResult(result, update.entry, is_replay=False)
         if step:
-            step.entry = entry
+            step.entry = update.entry
 
     async def _interrupt(self, session: Session) -> None:
         try:

@@ -27,6 +27,7 @@ def note_request() -> None:
 def refuse(error: Error) -> NoReturn:
     """Raise the error of an unsent write. A step that ignores it cannot finish without a write."""
     if step := current_step():
+        step.job.debug("a write of the step %r is refused (%s)", step.name, error.code)
         step.refusal = error
     raise error
 

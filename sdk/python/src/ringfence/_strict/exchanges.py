@@ -1,6 +1,8 @@
 """The requests of a strict job, which are recorded before they are sent and again with their outcome."""
 
+import hashlib
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, NoReturn
 
 import httpx
@@ -13,16 +15,20 @@ from .._log import warn_once
 from .._redirects import trace_of
 from .._responses import deciding_response, evidence_in, field_of, guard_of, is_gateway_read, is_success
 from .._session import key_header, new_key
-from .._types import Json
 from ..errors import AlreadyWritten, Error, Forbidden, OutcomeUnknown, StepError, from_problem
 from .context import refuse, refuse_unnamed, unnamed
-from .job import StrictJob, finding
+from .job import StrictJob
 from .lookup import origin_of
+from .records import Entry, Finding, FindingKind, Outcome, Write
+from .route import Route, parts_of
 from .step import UNRECORDED, Send, Step
 
 # Marks the key of an httpx request as the SDK's, in case the caller sends that object again.
 _ISSUED = "ringfence_key"
 _MAX_DETAIL_CHARS = 1000
+_MAX_CONDITION_BYTES = 256
+# No step adopts a write whose key starts with this.
+_UNNAMED = "unnamed."
 
 
 class JobExchange(Exchange):
@@ -45,7 +51,9 @@ class JobExchange(Exchange):
 
     async def start(self, request: Any) -> None:
         if not self._has_own_key(request):
-            self._set_key(request, new_key())
+            self._set_key(request, _UNNAMED + new_key())
+        elif self._job.is_adopting:
+            self._set_key(request, _UNNAMED + _digest(key_of(request)))
 
     def _has_own_key(self, request: Any) -> bool:
         return KEY in request.headers and key_of(request) != getattr(request, "extensions", {}).get(_ISSUED)
@@ -87,8 +95,16 @@ class JobExchange(Exchange):
             raise rejection
 
 
+class McpExchange(JobExchange):
+    """A message of an MCP client. Its task lacks the step's context, so the cluster finds the step."""
+
+    async def start(self, request: Any) -> None:
+        await self._job.adopt(self._session)
+        self._set_key(request, new_key())
+
+
 class _RecordedExchange(JobExchange):
-    _entry: Json
+    _entry: Entry
 
     def __init__(self, job: StrictJob, request: Any, is_gateway: bool) -> None:
         super().__init__(job, request, is_gateway)
@@ -99,9 +115,30 @@ class _RecordedExchange(JobExchange):
     def _renew_grant(self, request: Any) -> None:
         if not self._is_gateway:
             request.headers["Ringfence-Grant"] = self._job.lease.required_grant()
-            self._job.lookups.keep_credentials(request)
+            self._job.routing.note_write(self._entry.key, self._target, parts_of(request))
 
-    def _finding_in(self, response: Any, kind: str) -> Json:
+    async def _checked_route(self, entry: Entry | None) -> Route | None:
+        """Return the route of a write to a guard, or raise if an earlier copy may be in another database."""
+        routing, parts = self._job.routing, parts_of(self._request)
+        routing.note_credentials(self._target, parts)
+        route = await routing.route_of(self._session, self._target, parts)
+        if not (entry and entry.target == self._target and entry.outcome in ("done", "unknown")):
+            return route
+        if await routing.may_resend(self._session, entry, parts, route):
+            return route
+
+        [entry] = (await self._job.settle(self._session, only=entry.number)).history
+        self._job.debug("write %d is %s on another route", entry.number, entry.outcome)
+        if entry.outcome in ("done", "unknown"):
+            await self._raise_earlier_write(entry)
+        return route
+
+    async def _raise_earlier_write(self, entry: Entry) -> NoReturn:
+        if entry.outcome != "done":
+            raise self._job.unknown(entry, f"an earlier, different request for {entry.name or entry.key!r}")
+        raise await self._already_written(entry)
+
+    def _finding_in(self, response: Any, kind: FindingKind) -> Finding:
         has_succeeded = is_success(response)
         if has_succeeded and "Ringfence-Outcome" not in response.headers:
             warn_once(
@@ -112,15 +149,15 @@ class _RecordedExchange(JobExchange):
         status = response.status_code if has_succeeded or kind != "done" else None
         # Lookups go to the recorded URL, where another guard may respond than after a redirect.
         guard = guard_of(response) if response.request.url == self._request.url else None
-        return finding(self._entry, kind, status, guard)
+        return self._entry.finding(kind, status, guard)
 
-    async def _already_written(self, entry: Json) -> AlreadyWritten:
+    async def _already_written(self, entry: Entry) -> AlreadyWritten:
         error = AlreadyWritten(
-            f"an earlier request for {entry['name'] or entry['key']!r} has taken effect in place of "
+            f"an earlier request for {entry.name or entry.key!r} has taken effect in place of "
             f"{self._target}; catch AlreadyWritten around the request, and continue with its `response`"
         )
-        error.response = (await self._job.responses(self._session, [entry])).get(entry["number"])
-        error.key = entry["key"]
+        error.response = (await self._job.responses(self._session, [entry])).get(entry.number)
+        error.key = entry.key
         return error
 
 
@@ -139,9 +176,13 @@ class ResumedExchange(_RecordedExchange):
 
     async def _announce(self) -> None:
         # The cluster records a gateway write itself, and lacks only its name.
-        if self._name or not self._is_gateway:
-            key, target = key_of(self._request), None if self._is_gateway else self._target
-            self._entry = await self._job.announce(self._session, key=key, name=self._name, target=target)
+        key = key_of(self._request)
+        write = Write(key=key, name=self._name)
+        if not self._is_gateway:
+            route = await self._checked_route(self._job.entries.get(key))
+            write = replace(write, target=self._target, route=route)
+        if write.name or write.target:
+            self._entry = await self._job.announce(self._session, write)
         self._is_announced = True
 
     def on_send(self) -> None:
@@ -160,7 +201,7 @@ class ResumedExchange(_RecordedExchange):
         if kind := evidence_in(response):
             # A failed report must not look like a failed write. A lookup finds the outcome again.
             with suppress(Error):
-                await self._job.record(self._session, report=[self._finding_in(response, kind)])
+                await self._job.report(self._session, [self._finding_in(response, kind)])
         if kind == "done" and not is_success(response):
             self.settle(response)
             raise await self._already_written(self._entry)
@@ -177,12 +218,16 @@ class StepExchange(_RecordedExchange):
         self._has_new_key = self._is_redirect_after_success = False
 
     async def start(self, request: Any) -> None:
+        # The advice of `OutcomeUnknown` leads a caller to pass the step's key.
+        has_own_key = self._has_own_key(request) and key_of(request) != self._step.entry.key
         # One URL of a gateway can serve both reads and writes, as with GraphQL.
-        has_own_key = self._has_own_key(request)
         self._identity = identity_of(request) if self._is_gateway and not has_own_key else self._target
         try:
             if has_own_key:
-                raise StepError(f"the step {self._step.name!r} has its own key; remove the {KEY} header")
+                raise StepError(
+                    f"the step {self._step.name!r} has its own key; remove the {KEY} header. A gateway "
+                    "client that always sends one needs the credential from `lease.env()` instead"
+                )
             await self._announce()
         except (StepError, OutcomeUnknown) as error:
             if self._send or not self._is_gateway:
@@ -192,9 +237,8 @@ class StepExchange(_RecordedExchange):
         self._authorize(request)
 
     def _authorize(self, request: Any) -> None:
-        self._set_key(request, self._entry["key"])
+        self._set_key(request, self._entry.key)
         self._renew_grant(request)
-        self._step.grants.add(request.headers.get("Ringfence-Grant", ""))
 
     async def _announce(self) -> None:
         step = self._step
@@ -202,9 +246,14 @@ class StepExchange(_RecordedExchange):
         self._stop()
         self._send = step.admit(self._target, self._identity)
         try:
+            if not self._is_gateway:
+                await step.report(self._session)
+                await step.announce(
+                    self._session, target=self._target, route=await self._checked_route(step.entry)
+                )
             # The cluster records a gateway write itself, so that needs an event only to get a key.
-            if not (self._is_gateway and has_unused_key):
-                await step.announce(self._session, target=None if self._is_gateway else self._target)
+            elif not has_unused_key:
+                await step.announce(self._session)
         except StepError as error:
             if error.code != "fingerprint_conflict":
                 raise
@@ -231,11 +280,11 @@ class StepExchange(_RecordedExchange):
         finally:
             has_ended = watch_send()
             self._is_announced, self._send.is_in_flight = False, lambda: not has_ended()
-        return key_header(self._entry["key"])[KEY]
+        return key_header(self._entry.key)[KEY]
 
     def __exit__(self, *_: object) -> None:
         if self._send and (trace := trace_of(self._request)) and trace.is_unsent:
-            self._send.is_rejected, self._step.finding = True, finding(self._entry, "rejected")
+            self._send.is_rejected, self._step.finding = True, self._entry.finding("rejected")
         self._stop()
 
     async def receive(self, request: Any, response: Any) -> bool:
@@ -252,6 +301,10 @@ class StepExchange(_RecordedExchange):
         await self._read(response)
         kind = evidence_in(response)
         send.response, send.is_rejected = response, kind in ("rejected", "spent")
+        send.stale_condition = _stale_condition(request, response)
+        self._job.debug(
+            "write %d got the status %d (%s)", self._entry.number, response.status_code, kind or "unknown"
+        )
         if kind and not self._is_gateway:
             step.finding = self._finding_in(response, kind)
         if is_success(response):
@@ -260,6 +313,7 @@ class StepExchange(_RecordedExchange):
 
         if not await self._is_key_spent(response, kind) or self._has_new_key:
             return False
+        self._job.debug("the key of write %d is spent, so the step gets another", self._entry.number)
         self._has_new_key = True
         send.is_rejected, send.has_earlier_copy = True, False
         await self._announce()
@@ -272,41 +326,49 @@ class StepExchange(_RecordedExchange):
         if self._is_gateway and not is_conflict:
             self._raise_refusal(response)
         # A service can reject a reworded request before it looks up the key. At a gateway, it may be a read.
-        was_done = self._entry["outcome"] == "done" and not self._is_gateway
+        was_done = self._entry.outcome == "done" and not self._is_gateway
         if not (is_conflict or kind == "done" or was_done):
             return kind == "spent"
 
         entry = await self._current_entry()
-        if not is_conflict or entry["outcome"] not in ("not_done", "lost"):
+        if not is_conflict or entry.outcome not in ("not_done", "lost"):
             await self._raise_earlier_write(entry)
-        self._step.finding = finding(entry, "spent")
+        self._step.finding = entry.finding("spent")
         return True
 
-    async def _current_entry(self) -> Json:
+    async def _current_entry(self) -> Entry:
         entry = await self._step.settle(self._session)
 
         # The operation of a key can outlast the job's earlier history.
-        if (
-            self._is_gateway
-            and not entry["target"]
-            and (operation := await find(self._session, entry["key"]))
-        ):
-            outcomes = {"succeeded": "done", "running": "unknown", "unknown": "unknown"}
+        if self._is_gateway and not entry.target and (operation := await find(self._session, entry.key)):
+            outcomes: dict[str, Outcome] = {"succeeded": "done", "running": "unknown", "unknown": "unknown"}
             outcome = outcomes.get(operation["state"], "not_done")
-            entry |= {"operation": operation["id"], "outcome": outcome, "target": self._target}
+            entry = replace(entry, operation=operation["id"], outcome=outcome, target=self._target)
         return entry
 
-    async def _raise_earlier_write(self, entry: Json) -> NoReturn:
-        if entry["outcome"] != "done":
-            raise self._step.unknown("an earlier, different request")
-        error = await self._already_written(entry)
+    async def _already_written(self, entry: Entry) -> AlreadyWritten:
+        error = await super()._already_written(entry)
         self._step.has_written = True
-        raise error
+        return error
+
+
+def _stale_condition(request: Any, response: Any) -> str | None:
+    if response.status_code != 412 and response.headers.get("Ringfence-Error") != "stale_version":
+        return None
+    condition = str(request.headers.get("If-Match") or request.headers.get("Ringfence-If-Version", ""))
+    return condition if len(condition.encode()) <= _MAX_CONDITION_BYTES else _digest(condition)
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()
 
 
 def exchange_for(
     job: StrictJob, step: Step | None, request: Any, is_gateway: bool, name: str | None
 ) -> JobExchange:
+    is_mcp = "MCP-Protocol-Version" in request.headers or "Mcp-Session-Id" in request.headers
+    if is_gateway and is_mcp and job.has_level_12 and not job.is_resumed:
+        return McpExchange(job, request, is_gateway)
     if step:
         return StepExchange(step, request, is_gateway)
     if job.is_resumed and is_write(request):

@@ -6,7 +6,7 @@ from typing import Literal
 
 import httpx
 
-from .._types import Json
+from .records import JobRecord
 
 MAX_EXCERPT_CHARS = 200
 _OUTCOMES = {
@@ -75,13 +75,13 @@ class History:
         return self.text
 
 
-def history_of(job: Json, responses: dict[int, httpx.Response]) -> History:
+def history_of(job: JobRecord, responses: dict[int, httpx.Response]) -> History:
     writes = []
-    for entry in job["history"]:
-        if entry["target"]:
-            values = {**entry, "response": responses.get(entry["number"])}
+    for entry in job.history:
+        if entry.target:
+            values = {**vars(entry), "response": responses.get(entry.number)}
             writes.append(HistoryWrite(*(values[field.name] for field in fields(HistoryWrite))))
-    return History(writes, job["may_be_incomplete"])
+    return History(writes, job.may_be_incomplete)
 
 
 def _describe(write: HistoryWrite) -> str:

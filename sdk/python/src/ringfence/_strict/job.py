@@ -1,11 +1,8 @@
 """One attempt at a strict job: its requests to the cluster, and the settling of its history."""
 
-import base64
 import itertools
-from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import httpx
 
@@ -13,37 +10,55 @@ from .._log import log
 from .._session import Call, Session
 from .._time import now
 from .._types import Json, present
-from ..errors import Error, Gone, NotFound, OutcomeUnknown
+from ..errors import Error, OutcomeUnknown, StepError
+from .advice import finish_warnings, resolve_command
 from .deferral import DeferredBegins
 from .history import History, history_of
-from .lookup import Found, Lookups
+from .lookup import Lookups
+from .records import Begin, End, Entry, Finding, FindingKind, JobRecord, Update, Write, to_json
+from .responses import stored_responses
+from .routing import Found, Routing
 
 if TYPE_CHECKING:
     from .._assignment import Takeover
+    from .call import StepResult
 
 # The time that a gateway gets to report a write that was in flight during the takeover.
 REPORT_WAIT_S = 15
 POLL_S = 0.25
 MAX_FINDINGS = 500
 MAX_RESPONSES = 200
-
-
-def finding(entry: Json, kind: str, status: int | None = None, guard: str | None = None) -> Json:
-    return present(number=entry["number"], sends=entry["sends"], kind=kind, status=status, guard=guard)
+MAX_RESULT_BYTES = 32 << 10
 
 
 class StrictJob:
     """The methods take a session, because a blocking client can write under an asynchronous lease."""
 
-    def __init__(self, lease: "Takeover", path: str, attempt: int, lookups: Lookups) -> None:
-        self.lease, self.attempt, self.lookups = lease, attempt, lookups
-        self.is_resumed = False
-        self.begins = DeferredBegins()
-        self.undelivered: dict[str, tuple[Json, str]] = {}
-        """The call and the result of each step that finished while its caller was being cancelled."""
+    def __init__(self, lease: "Takeover", path: str, labels: dict[str, str], lookups: Lookups) -> None:
+        self.lease, self.attempt = lease, int(labels["strict_attempt"])
+        self.has_level_12 = int(labels.get("history_version", 1)) >= 2
+        self.routing = Routing(lease.job, lookups, self.has_level_12)
+        self.is_resumed = self.is_adopting = False
+        self.finish_refusal: str | None = None
+        """If set, the job cannot finish, and this is the error's message."""
+        self.entries: dict[str, Entry] = {}
+        """The entries as the cluster last returned them, by key."""
+        self.calling: list[str] = []
+        self.returned: set[str] = set()
+        self.replayable: dict[str, tuple[Begin, StepResult]] = {}
+        """The finished steps that can be called again: tool calls, and those whose caller was cancelled."""
         self._path = path
         self._sequence = itertools.count(1)
+        self.begins = DeferredBegins(self._sequence)
         self._has_empty_step = False
+
+    def debug(self, message: str, *args: object) -> None:
+        log.debug(f"job %r: {message}", self.lease.job, *args)
+
+    def require_level_12(self, feature: str) -> None:
+        if not self.has_level_12:
+            message = f"{feature} needs a cluster at feature level 12; upgrade all of its nodes"
+            raise StepError(message, code="invalid_transition")
 
     def session(self, blocking: bool) -> Session:
         return replace(self.lease.run.session, blocking=blocking)
@@ -56,77 +71,141 @@ class StrictJob:
             self.lease.raise_if_lost(error)
             raise
 
-    async def read(self, session: Session) -> Json:
-        job = await self._send(session, Call("GET", self._path))
+    async def read(self, session: Session) -> JobRecord:
+        job = JobRecord.parse(await self._send(session, Call("GET", self._path)))
         self.begins.observe(job)
+        self.entries.update({entry.key: entry for entry in job.history})
         return job
 
-    async def record(self, session: Session, **event: Any) -> Json:
-        step = (event.get("send") or event.get("end") or {}).get("step", "")
-        body = present(sequence=next(self._sequence), event=event, begin=self.begins.pending.get(step))
-        update = await self._send(session, Call("POST", f"{self._path}/history", body))
+    async def _record(
+        self, session: Session, kind: str, event: object, step: str = "", sequence: int | None = None
+    ) -> Update:
+        """Send an event, with the `begin` of `step` if that is deferred."""
+        deferred = self.begins.pending.get(step)
+        body = present(
+            sequence=sequence or next(self._sequence),
+            event={kind: to_json(event)},
+            begin=deferred and to_json(deferred.begin),
+        )
+        update = Update.parse(await self._send(session, Call("POST", f"{self._path}/history", body)))
+
         self.begins.pending.pop(step, None)
+        if update.entry:
+            self.entries[update.entry.key] = update.entry
         return update
 
-    async def announce(self, session: Session, **write: str | None) -> Json:
+    async def begin(self, session: Session, begin: Begin) -> Update:
+        return await self._record(session, "begin", begin)
+
+    async def end(self, session: Session, end: End) -> Update:
+        if not self.has_level_12:
+            end = replace(end, stale=None)
+        return await self._record(session, "end", end, end.step)
+
+    async def report(self, session: Session, findings: list[Finding]) -> None:
+        for start in range(0, len(findings), MAX_FINDINGS):
+            await self._record(session, "report", findings[start : start + MAX_FINDINGS])
+
+    async def report_repeat(self, session: Session, step: str) -> None:
+        """Keep a retry that starts at the second call of a name from replaying the first."""
+        self.debug("the name %r is used twice", step)
+        if self.has_level_12:
+            await self._record(session, "repeat", step, step, self.begins.sequence_of(step))
+
+    async def mark(self, session: Session) -> int:
+        """Return a number that separates the gateway reads so far from the later ones."""
+        return (await self._record(session, "mark", {})).mark
+
+    async def adopt(self, session: Session) -> None:
+        """Let a gateway write without a step's key be the write of the one step that is running."""
+        if self.is_adopting or self.is_resumed:
+            return
+        for step in self.begins.disable() or [""]:
+            await self._record(session, "adopt", {}, step, self.begins.sequence_of(step))
+        self.is_adopting = True
+        self.debug("the running step now adopts the writes of other clients")
+
+    async def announce(self, session: Session, write: Write) -> Entry:
         """Record a write that is about to be sent, and return its entry."""
         try:
-            update = await self.record(session, send=present(**write))
+            update = await self._record(session, "send", write, write.step or "")
         except OutcomeUnknown as error:
             if not needs_settling(error):
                 raise
             await self.settle(session)
-            update = await self.record(session, send=present(**write))
-        return dict(update["entry"])
+            update = await self._record(session, "send", write, write.step or "")
 
-    async def settle(self, session: Session, only: int | None = None) -> Json:
+        assert update.entry
+        self.debug("write %d is about to be sent", update.entry.number)
+        return update.entry
+
+    async def settle(self, session: Session, only: int | None = None) -> JobRecord:
         """Bring the history up to date with the targets, and return the job. `only` selects one entry."""
 
-        async def read_selected() -> Json:
+        async def read_selected() -> JobRecord:
             job = await self.read(session)
-            return job | {"history": [each for each in job["history"] if only in (None, each["number"])]}
+            return replace(job, history=[each for each in job.history if only in (None, each.number)])
 
         job, deadline = await read_selected(), now() + REPORT_WAIT_S
-        while any(each["is_in_flight"] for each in job["history"]) and now() < deadline:
+        while any(each.is_in_flight for each in job.history) and now() < deadline:
             await session.io.sleep(POLL_S)
             job = await read_selected()
 
-        findings = [
-            finding(found.entry, kind, found.record.get("status"), found.guard)
-            for found in await self.lookups.find(session, job["history"], responses=False)
-            if (kind := _kind_of(found))
-        ]
-        for start in range(0, len(findings), MAX_FINDINGS):
-            await self.record(session, report=findings[start : start + MAX_FINDINGS])
+        findings = []
+        for found in await self.routing.find(session, job.history, responses=False):
+            entry, record = found.entry, found.record
+            if not (record or found.is_same_database):
+                self.debug("write %d stays %s, as another database may have it", entry.number, entry.outcome)
+            elif kind := _kind_of(found):
+                self.debug("a lookup shows that write %d is %s", entry.number, kind)
+                findings.append(entry.finding(kind, record.status if record else None, found.result.guard))
+
+        await self.report(session, findings)
         return await read_selected() if findings else job
 
-    async def responses(self, session: Session, entries: list[Json]) -> dict[int, httpx.Response]:
-        """Return the responses that the guards and the operations still have, by the entry's number."""
-        responses = {}
-        for entry, record, *_ in await self.lookups.find(session, entries, responses=True):
-            if record.get("status") and record.get("body") is not None:
-                headers = [(name, value) for name, value in record.get("headers") or ()]
-                body = base64.b64decode(record["body"])
-                responses[entry["number"]] = _response(entry, record["status"], headers, body)
+    async def responses(self, session: Session, entries: list[Entry]) -> dict[int, httpx.Response]:
+        return await stored_responses(session, self.routing, entries)
 
-        for entry in (each for each in entries if each["operation"]):
-            with suppress(NotFound, Gone):
-                operation = await session.get(f"/v1/operations/{entry['operation']}")
-                if response := _gateway_response(entry, operation.get("result") or {}):
-                    responses[entry["number"]] = response
-        return responses
+    def result_problem(self, text: str) -> str | None:
+        """Return why the cluster must not store a result."""
+        run = self.lease.run
+        # Every renewal brings another grant, but all of them have the same header.
+        header, dot, _ = self.lease.hold.grant.partition(".")
+        if len(text.encode()) > MAX_RESULT_BYTES:
+            return "exceeds 32 KiB"
+        if any(secret and secret in text for secret in (run.session.token, run.creator.token, header + dot)):
+            return "contains a credential or a grant"
+        return None
+
+    def unknown(self, entry: Entry, subject: str) -> OutcomeUnknown:
+        """Return the error for a write that may have taken effect, with what helps most first."""
+        advice = "call the step again" if entry.called_in else "send the same request again"
+        resolve = f"check the target and run `ringfence op resolve {entry.operation}`"
+        if entry.operation and entry.outcome == "unknown" and not entry.is_in_flight:
+            advice = f"{resolve}. Until then, another call helps only if the target recognizes retries"
+        else:
+            advice += f", or {resolve if entry.operation else 'let the job fail and retry'}"
+        if self.has_level_12:
+            command = resolve_command(self.lease.job, entry.label, "--done|--again")
+            advice += f". If the job stays stuck, a person can run {command}"
+
+        problem = {"operation": entry.operation}
+        error = OutcomeUnknown(f"{subject} may have taken effect; {advice}", problem=problem)
+        error.key = entry.key or None
+        return error
 
     async def resume(self, session: Session) -> History:
         self.begins.stop("a job uses either steps or `resume()`, so remove one of them")
         # The takeover has settled the writes of earlier attempts, but not those of this one.
         if self.is_resumed:
             await self.settle(session)
-        await self.record(session, resume={})
+        await self._record(session, "resume", {})
         job = await self.read(session)
-        done = [each for each in job["history"] if each["outcome"] == "done"]
+        done = [each for each in job.history if each.outcome == "done"]
         history = history_of(job, await self.responses(session, done[-MAX_RESPONSES:]))
 
         self.is_resumed = True
+        self.debug("the attempt has resumed, so its writes are new")
         return history
 
     def warn_of_empty_step(self, name: str) -> None:
@@ -139,45 +218,21 @@ class StrictJob:
                 name,
             )
 
-    async def prepare_finish(self, session: Session) -> None:
-        """Report any write that a restore has lost, which keeps the cluster from finishing the job."""
+    async def prepare_end(self, session: Session) -> JobRecord:
+        """Report any write that a restore has lost, which keeps the cluster from ending the job."""
         job = await self.settle(session)
         self.begins.stop("wait for it before the job ends")
+        return job
+
+    async def prepare_finish(self, session: Session) -> None:
+        if self.finish_refusal:
+            raise StepError(self.finish_refusal, code="invalid_transition")
+        job = await self.prepare_end(session)
+
         # A resumed attempt has seen the history.
         if not self.is_resumed:
-            for warning in _warnings(job, self.attempt):
-                log.warning("job %r: %s", job["job"], warning)
-
-
-def _warnings(job: Json, attempt: int) -> Iterator[str]:
-    if job["may_be_incomplete"]:
-        yield "the history may lack writes, as after a restore of the cluster; check the services' data"
-    for entry in _still_lost(job["history"]):
-        yield f"the step {entry['name']!r} was lost in a restore and not redone; check the service's data"
-    for entry in job["history"]:
-        is_in_effect = entry["outcome"] == "done" and not (entry["undoes"] or entry["undone_by"])
-        if is_in_effect and entry["called_in"] not in (None, attempt):
-            yield (
-                f"the step {entry['name']!r}, which this attempt did not call, is still in effect; if it "
-                "reverses another step, pass that one's name as `undoes`. If it is a fallback for another "
-                "step, both may have taken effect, so check the data and put both requests in one step"
-            )
-
-
-def _still_lost(history: list[Json]) -> Iterator[Json]:
-    """Yield the lost writes, unless their step has written since, or what they undid was lost too."""
-    # A redo writes in a step's first lost entry, so the numbers alone do not give the order of the writes.
-    rewritten = set()
-    for entry in sorted(history, key=lambda each: (each["attempt"], each["number"]), reverse=True):
-        if entry["outcome"] == "done":
-            rewritten.add(entry["name"])
-        if entry["outcome"] != "lost" or entry["name"] in rewritten:
-            continue
-
-        # An original that was sent after its undoing has been lost and redone.
-        original = entry["undoes"] and history[entry["undoes"] - 1]
-        if not (original and (original["outcome"] == "lost" or original["attempt"] > entry["attempt"])):
-            yield entry
+            for warning in finish_warnings(job, self.attempt):
+                log.warning("job %r: %s", self.lease.job, warning)
 
 
 def needs_settling(error: OutcomeUnknown) -> bool:
@@ -185,33 +240,13 @@ def needs_settling(error: OutcomeUnknown) -> bool:
     return error.problem.get("field") == "step"
 
 
-def _kind_of(found: Found) -> str | None:
-    outcome, state = found.entry["outcome"], found.record.get("state")
+def _kind_of(found: Found) -> FindingKind | None:
+    outcome, state = found.entry.outcome, found.record and found.record.state
     if state == "succeeded":
         return None if outcome == "done" else "done"
     if outcome == "done":
         # An unguarded route keeps no records, so a missing one does not show a loss there.
-        return "lost" if found.entry["guard"] or found.is_fenced else None
+        return "lost" if found.entry.guard or found.result.is_fenced else None
     if outcome == "unknown" and state == "failed":
         return "spent"
-    return "absent" if outcome == "unknown" and not state and found.is_fenced else None
-
-
-def _gateway_response(entry: Json, result: Json) -> httpx.Response | None:
-    stored = result.get("body")
-    if not (result.get("status") and isinstance(stored, dict) and stored.keys() & {"text", "base64"}):
-        return None
-    headers = [
-        (name, value)
-        for name, values in stored.get("headers", {}).items()
-        for value in (values if isinstance(values, list) else [values])
-    ]
-    body = stored["text"].encode() if "text" in stored else base64.b64decode(stored["base64"])
-    return _response(entry, result["status"], headers, body)
-
-
-def _response(entry: Json, status: int, headers: list[tuple[str, str]], body: bytes) -> httpx.Response:
-    # Without a request, `raise_for_status` would fail even for a success.
-    method, _, url = entry["target"].partition(" ")
-    request = httpx.Request(method, url)
-    return httpx.Response(status, headers=httpx.Headers(headers, "utf-8"), content=body, request=request)
+    return "absent" if outcome == "unknown" and not state and found.result.is_fenced else None

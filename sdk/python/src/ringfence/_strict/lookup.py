@@ -6,8 +6,6 @@ import inspect
 import json
 import os
 import re
-from collections import defaultdict
-from collections.abc import Iterable, Iterator
 from contextlib import closing
 from typing import Any, NamedTuple
 
@@ -16,35 +14,40 @@ import httpx
 from .._green import has_green_threads
 from .._hints import lineage
 from .._lease import RETRY_S, LeaseState
-from .._log import warn_once
 from .._responses import field_of, guard_of
 from .._session import TLS_FAILURE, Session
 from .._time import now
-from .._types import Json
 from ..errors import InvalidRequest, Unavailable
+from .route import Part, Parts, parts_of
 
-MAX_KEYS = 50
 PATIENCE_S = 3
 # The guard first waits for any open write of an earlier attempt.
 TIMEOUT_S = 30
-_CREDENTIAL = re.compile(r"(?i)(?!ringfence-|idempotency-|proxy-).*(auth|cookie|key|secret|session|token)")
 
 
-class Found(NamedTuple):
-    """A guard's record of one write, which is empty if it has none."""
+class GuardRecord(NamedTuple):
+    """A guard's record of one write. The body is in base64."""
 
-    entry: Json
-    record: Json
+    state: str
+    status: int | None
+    headers: list[list[str]] | None
+    body: str | None
+
+
+class LookupResult(NamedTuple):
+    records: dict[str, GuardRecord]
     is_fenced: bool
+    """Whether the route is guarded, and now rejects the grants of earlier attempts."""
     guard: str | None
+    parts: frozenset[Part]
+    """The parts of the lookup as it was sent, after the caller's client has added or replaced any."""
 
 
 class Lookups:
     """`http` is the caller's client, a function from a URL to one, or `None`."""
 
     def __init__(self, lease: LeaseState, http: Any) -> None:
-        self._lease, self._http = lease, http
-        self._credentials: dict[str, dict[str, str]] = {}
+        self._lease, self.http = lease, http
         if not (http is None or callable(http)):
             self._check_client(http)
 
@@ -55,55 +58,47 @@ class Lookups:
                 "requests session, and an asynchronous one only to AsyncClient"
             )
 
-    def keep_credentials(self, request: Any) -> None:
-        """Let lookups pass the service's own authentication, as this write does."""
-        headers = {name: value for name, value in request.headers.items() if _CREDENTIAL.match(name)}
-        self._credentials[origin_of(str(request.url))] = headers
-
-    async def find(self, session: Session, entries: Iterable[Json], responses: bool) -> list[Found]:
-        """Return the records of those writes whose service answers lookups."""
-        found: list[Found] = []
-        outages: dict[str, Unavailable] = {}
-        for batch in _batches(entries):
-            origin = origin_of(batch[0]["target"].partition(" ")[2])
-            if origin not in outages:
-                try:
-                    found += await self._find_batch(session, batch, responses)
-                except Unavailable as error:
-                    outages[origin] = error
-
-            # A service that is down may be in the middle of a restore.
-            if origin in outages and any(each["outcome"] == "done" and each["guard"] for each in batch):
-                raise outages[origin]
-        return found
-
-    async def _find_batch(self, session: Session, batch: list[Json], responses: bool) -> list[Found]:
-        method, _, url = batch[0]["target"].partition(" ")
-        lookup = {"method": method, "keys": [each["key"] for each in batch], "responses": responses}
-        response = await self._send_patiently(session, url, json.dumps(lookup))
+    async def send(
+        self,
+        session: Session,
+        target: str,
+        parts: Parts,
+        keys: list[str],
+        responses: bool = False,
+        is_patient: bool = True,
+    ) -> LookupResult | None:
+        """Return `None` if the service does not answer lookups. Raise `Unavailable` if it is unreachable."""
+        method, _, url = target.partition(" ")
+        lookup = json.dumps({"method": method, "keys": keys, "responses": responses})
+        deadline = now() + (PATIENCE_S if is_patient else 0)
+        response = await self._send_until(deadline, session, url, parts, lookup)
         if response is None or not _is_lookup(response):
-            warn_once(
-                f"{origin_of(url)} does not answer lookups, so unknown or lost writes cannot be found there; "
-                "upgrade its guard, and pass a client with its credentials and CA to `take` as `http`"
-            )
-            return []
+            return None
 
-        body, guard = response.json(), guard_of(response)
-        return [Found(each, body["records"].get(each["key"], {}), body["fenced"], guard) for each in batch]
+        body = response.json()
+        records = {
+            key: GuardRecord(*map(each.get, GuardRecord._fields)) for key, each in body["records"].items()
+        }
+        return LookupResult(
+            records, body["fenced"], guard_of(response), frozenset(parts_of(response.request))
+        )
 
-    async def _send_patiently(self, session: Session, url: str, lookup: str) -> Any:
+    async def _send_until(
+        self, deadline: float, session: Session, url: str, parts: Parts, lookup: str
+    ) -> Any:
         """Return the response, or `None` after a TLS failure, which no retry can fix."""
-        deadline = now() + PATIENCE_S
         while True:
             try:
-                response = await self._send(session, url, lookup)
+                response = await self._send(session, url, parts, lookup)
             except Exception as error:
                 if not _is_http_error(error):
                     raise
                 if TLS_FAILURE.search(str(error)):
                     return None
                 # A hook of the caller's client may raise for a status.
-                response, cause = getattr(error, "response", None), str(error) or type(error).__name__
+                response = getattr(error, "response", None)
+                # The message can quote the query, and with it a credential.
+                cause = re.sub(r"\?\S+", "", str(error)) or type(error).__name__
 
             if response is not None:
                 if not _is_temporary(response):
@@ -113,22 +108,28 @@ class Lookups:
                 raise Unavailable(f"failed to look up the job's writes at {url} ({cause}); retry the job")
             await session.io.sleep(RETRY_S)
 
-    async def _send(self, session: Session, url: str, lookup: str) -> Any:
+    async def _send(self, session: Session, url: str, parts: Parts, lookup: str) -> Any:
         headers = {
+            **{part.name: part.value for part in parts if not part.is_query},
             "Ringfence-Lookup": lookup,
             "Ringfence-Grant": self._lease.required_grant(),
             "Cache-Control": "no-cache, no-store",
         }
-        http = self._http(url) if callable(self._http) else self._http
+        http = self.http(url) if callable(self.http) else self.http
         if http is not None:
             self._check_client(http)
+        if query := "&".join(part.pair for part in parts if part.is_query):
+            url += f"?{query}"
 
         # A blocking write under an asynchronous lease cannot await the caller's client.
         if http is None or (session.blocking and _is_async(http)):
-            send = functools.partial(_get, url, self._credentials.get(origin_of(url), {}) | headers)
+            send = functools.partial(_get, url, headers)
         else:
             option = "follow_redirects" if hasattr(http, "follow_redirects") else "allow_redirects"
             send = functools.partial(http.get, url, headers=headers, timeout=TIMEOUT_S, **{option: False})
+            if "authorization" in headers:
+                # The client's own `auth` would replace the write's credential.
+                send = functools.partial(send, auth=lambda request: request)
             if _is_async(http):
                 return await send()
         return send() if session.blocking else await asyncio.to_thread(send)
@@ -139,14 +140,8 @@ def origin_of(url: str) -> str:
     return f"{parsed.scheme}://{parsed.netloc.decode()}"
 
 
-def _batches(entries: Iterable[Json]) -> Iterator[list[Json]]:
-    """Group the writes that one lookup can cover. Those with the same guard are in one database."""
-    groups = defaultdict(list)
-    for entry in entries:
-        if entry["target"] and not entry["operation"] and entry["outcome"] != "lost":
-            groups[entry["guard"] or entry["target"]].append(entry)
-    for group in groups.values():
-        yield from (group[start : start + MAX_KEYS] for start in range(0, len(group), MAX_KEYS))
+def url_of(target: str) -> str:
+    return target.partition(" ")[2]
 
 
 def _is_async(http: Any) -> bool:
@@ -163,7 +158,11 @@ def _is_lookup(response: Any) -> bool:
 
 def _is_temporary(response: Any) -> bool:
     status = response.status_code
-    return status >= 500 or status in (408, 429) or field_of(response, "error") == "grant_expired"
+    if (status >= 500 and status != 501) or status in (408, 429):
+        return True
+    return status >= 400 and (
+        field_of(response, "error") == "grant_expired" or field_of(response, "retryable") is True
+    )
 
 
 @functools.cache

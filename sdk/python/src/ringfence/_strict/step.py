@@ -7,13 +7,14 @@ from dataclasses import dataclass
 from typing import Any
 
 from .._session import Session
-from .._types import Json
 from ..errors import Error, OutcomeUnknown, StepError, WriteRejected
 from .context import unnamed
 from .job import StrictJob
+from .records import Entry, Finding, Write
+from .route import Route
 
 # Stands for the entry of a step whose `begin` is deferred, until the first response of the cluster.
-UNRECORDED: Json = {"key": None, "operation": None, "outcome": "not_done"}
+UNRECORDED = Entry(number=0, key="", outcome="not_done")
 
 
 @dataclass(eq=False)
@@ -25,6 +26,8 @@ class Send:
     is_in_flight: Callable[[], bool] = lambda: True
     is_rejected: bool = False
     response: Any = None
+    stale_condition: str | None = None
+    """The version that the request required, if it was rejected as stale."""
 
     @property
     def may_take_effect(self) -> bool:
@@ -35,7 +38,7 @@ class Send:
 
 
 class Step:
-    def __init__(self, job: StrictJob, name: str, entry: Json) -> None:
+    def __init__(self, job: StrictJob, name: str, entry: Entry) -> None:
         self.job, self.name, self.entry = job, name, entry
         self.is_running = True
         self.has_made_request = False
@@ -43,9 +46,8 @@ class Step:
         self.refusal: Error | None = None
         self.sends: dict[Hashable, Send] = {}
         """The latest send of each request, in the order of sending."""
-        self.finding: Json | None = None
+        self.finding: Finding | None = None
         """An outcome that the cluster does not have yet. The end of the step reports it."""
-        self.grants = {job.lease.hold.grant}
         self._lock = threading.Lock()
 
     @property
@@ -54,9 +56,9 @@ class Step:
 
     @property
     def is_unconfirmed(self) -> bool:
-        return not self.has_written and (
-            bool(self.sends or self.refusal) or self.entry["outcome"] == "unknown"
-        )
+        # An unguarded tool is unknown without a target, until its own return confirms it.
+        is_unknown = self.entry.outcome == "unknown" and self.entry.target
+        return not self.has_written and bool(self.sends or self.refusal or is_unknown)
 
     def admit(self, target: str, identity: Hashable) -> Send:
         """Let a request be the step's write, or raise why it cannot be."""
@@ -79,21 +81,22 @@ class Step:
 
     async def report(self, session: Session) -> None:
         if self.finding:
-            await self.job.record(session, report=[self.finding])
+            await self.job.report(session, [self.finding])
             self.finding = None
 
-    async def settle(self, session: Session) -> Json:
+    async def settle(self, session: Session) -> Entry:
         """Return the step's entry after a comparison with its target."""
         if self.entry is UNRECORDED:
             await self.announce(session)
         await self.report(session)
-        entries: list[Json] = (await self.job.settle(session, only=self.entry["number"]))["history"]
-        [self.entry] = entries
+        [self.entry] = (await self.job.settle(session, only=self.entry.number)).history
         return self.entry
 
-    async def announce(self, session: Session, key: str | None = None, target: str | None = None) -> None:
+    async def announce(
+        self, session: Session, key: str | None = None, target: str | None = None, route: Route | None = None
+    ) -> None:
         await self.report(session)
-        self.entry = await self.job.announce(session, step=self.name, key=key, target=target)
+        self.entry = await self.job.announce(session, Write(self.name, key, target=target, route=route))
 
     @contextmanager
     def run_once_call(self, slot: str) -> Iterator[None]:
@@ -108,36 +111,28 @@ class Step:
             send.stop()
 
     def unknown(self, subject: str = "the write") -> OutcomeUnknown:
-        operation = self.entry["operation"]
-        advice, resolve = (
-            "call the step again",
-            f"check the target and run `ringfence op resolve {operation}`",
-        )
-        if operation and self.entry["outcome"] == "unknown" and not self.entry["is_in_flight"]:
-            advice = f"{resolve}. Until then, another call helps only if the target recognizes retries"
-        elif operation:
-            advice += f", or {resolve}"
-
-        error = OutcomeUnknown(
-            f"{subject} of the step {self.name!r} may have taken effect; {advice}",
-            problem={"operation": operation},
-        )
-        error.key = self.entry["key"]
-        return error
+        return self.job.unknown(self.entry, f"{subject} of the step {self.name!r}")
 
     def unconfirmed_error(self) -> Error:
         """Return the error for a function that has returned although its write is not done."""
-        send = self.latest
-        if not (send and send.is_rejected and self.entry["outcome"] in ("not_done", "lost")):
+        send, entry = self.latest, self.entry
+        if entry.is_rejected and entry.outcome == "done":
+            message = f"the step {self.name!r} has already made a write, so a different one was not sent"
+            return WriteRejected(
+                f"{message}; give each write a step of its own, and keep it the same in a retry"
+            )
+        is_rejected = send.is_rejected if send else entry.is_rejected
+        if not (is_rejected and entry.outcome in ("not_done", "lost")):
             return self.refusal or self.unknown()
 
-        status = None if send.response is None else send.response.status_code
+        response, target = (send.response, send.target) if send else (None, entry.target or "its write")
+        status = getattr(response, "status_code", None) if send else entry.status
         problem = f"was rejected with the status {status}" if status else "had no effect"
         error = WriteRejected(
-            f"the step {self.name!r} is not finished, because {send.target} {problem}; call the step again, "
+            f"the step {self.name!r} is not finished, because {target} {problem}; call the step again, "
             "or catch WriteRejected around it if the job can do without the write. A retry of the job runs "
             "the step again, so put any fallback inside the same step",
             problem={"status": status},
         )
-        error.response = send.response
+        error.response = response
         return error

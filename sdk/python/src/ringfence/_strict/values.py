@@ -1,8 +1,9 @@
 """The digest of a step's arguments, and the stored form of its result."""
 
 import hashlib
+import inspect
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any
 
 import rfc8785
@@ -13,8 +14,6 @@ from .._signature import Signature
 from .._types import Json
 from .._view import LeaseView
 from ..errors import InvalidRequest, StepError
-
-MAX_RESULT_BYTES = 32 << 10
 
 
 class StepValues:
@@ -33,16 +32,13 @@ class StepValues:
         self.arguments = "sha256:" + hashlib.sha256(rfc8785.dumps(passed)).hexdigest()
         self._hint = signature.initial_result_hint
 
-    def encode(self, value: Any, secrets: Iterable[str | None]) -> str:
+    def encode(self, value: Any, problem_of: Callable[[str], str | None]) -> str:
         result, _ = result_of(value, self._hint)
         text = json.dumps(result["body"], ensure_ascii=False, separators=(",", ":"))
+        problem = problem_of(text)
         if "reference" in result:
             problem = f"is a {type(value).__qualname__} that cannot be rebuilt from the return annotation"
-        elif len(text.encode()) > MAX_RESULT_BYTES:
-            problem = "exceeds 32 KiB"
-        elif any(secret and secret in text for secret in secrets):
-            problem = "contains a credential or a grant"
-        else:
+        if not problem:
             return text
         raise StepError(
             f"the result of the step {self._name!r} {problem}; return only what the job needs, such as an ID"
@@ -54,3 +50,11 @@ class StepValues:
         except Unreadable as error:
             message = f"the stored result of the step {self._name!r} {error}; restore the earlier annotation"
             raise StepError(message) from None
+
+
+def takes_keyword(function: Callable[..., Any], name: str) -> bool:
+    try:
+        inspect.signature(function).bind_partial(**{name: None})
+    except (TypeError, ValueError):
+        return False
+    return True

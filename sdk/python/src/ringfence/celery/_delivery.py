@@ -61,6 +61,7 @@ class Delivery:
                 return self._recover(error)
         if isinstance(result, Ignore):
             raise result
+        lease._state.raise_if_paused()
         return result
 
     def has_worker(self) -> bool:
@@ -112,6 +113,9 @@ class Delivery:
         except Retry:
             raise
         except Exception as error:
+            # The job has itself ended the attempt, or tried to, so the end of its lease is not a loss.
+            if lease._state.outcome or lease._state.ending_error:
+                raise
             # A target can reject a fenced-out worker before that worker notices its loss. The failure must
             # not cancel the assignment under its successor.
             if lease.lost or self.client.get_lease(lease.id)["state"] != "held":

@@ -11,7 +11,7 @@ from celery.exceptions import Reject
 from .._client import Client
 from .._handles import TakenLease
 from .._time import Duration, seconds
-from ..errors import AssignmentError, ConfigurationError, StepError, WriteLost
+from ..errors import AssignmentError, AssignmentPaused, ConfigurationError, StepError, WriteLost
 from ._delivery import Delivery, is_held_error
 
 P = ParamSpec("P")
@@ -37,7 +37,8 @@ def assigned_task(
     worker dies just before that, they do not run, and the next delivery logs a warning.
 
     `AssignmentExpired`, `AssignmentCanceled`, `ForeignAssignment`, `StepError` and `WriteLost` fail the task,
-    whatever `autoretry_for` lists.
+    whatever `autoretry_for` lists. So does `AssignmentPaused` once the function has called `lease.pause()`
+    and returned, which stops a chain but does not cancel the job.
 
     Args:
         app: The application. With Redis, its `visibility_timeout` must be at most 300 s. Otherwise, starting
@@ -113,7 +114,7 @@ def _check_visibility_timeout(conf: Any) -> None:
 # Unlike the task's `on_failure`, these also run if the worker's main process decides the outcome.
 @signals.task_failure.connect
 def _cancel_failed(sender: object, args: Sequence[Any], exception: BaseException, **_: Any) -> None:
-    if isinstance(sender, AssignedTask) and args:
+    if isinstance(sender, AssignedTask) and args and not isinstance(exception, AssignmentPaused):
         delivery = sender.delivery_of(args[0])
         # An eager call cannot return to the queue, so it fails if its wait for another worker times out.
         if not (is_held_error(exception) and delivery.has_worker()):

@@ -47,7 +47,8 @@ def assigned(
 
     `AssignmentExpired`, `AssignmentCanceled`, `ForeignAssignment`, `StepError` and `WriteLost` become a
     non-retryable `ApplicationError` with that `type`. If a canceled job is not strict, the `type` is
-    `AssignmentExpired`, and that of its `cause` is `AssignmentCanceled`.
+    `AssignmentExpired`, and that of its `cause` is `AssignmentCanceled`. If the function calls
+    `lease.pause()` and returns, the activity fails in the same way with `AssignmentPaused`.
 
     Args:
         client: A client with the worker's token: an `AsyncClient` for an `async def`, otherwise a `Client`.
@@ -94,7 +95,7 @@ def _awaiting(function: Function, client: AsyncClient, **options: Any) -> Functi
                     lease = await stack.enter_async_context(takeover)
                 except AssignmentCanceled as error:
                     raise cancellation(error, await is_strict_async(client, assignment)) from error
-            return await function(lease, *args, **kwargs) if lease else None
+            return _unless_paused(lease, await function(lease, *args, **kwargs)) if lease else None
 
     return run
 
@@ -108,9 +109,15 @@ def _blocking(function: Function, client: Client, **options: Any) -> Function:
                     lease = stack.enter_context(client.take(assignment, **options, **_delivery_options()))
                 except AssignmentCanceled as error:
                     raise cancellation(error, is_strict(client, assignment)) from error
-            return function(lease, *args, **kwargs) if lease else None
+            return _unless_paused(lease, function(lease, *args, **kwargs)) if lease else None
 
     return run
+
+
+def _unless_paused(lease: TakenLease | AsyncTakenLease, result: Any) -> Any:
+    with classified_errors():
+        lease._state.raise_if_paused()
+    return result
 
 
 def _describe(wrapper: Function, function: Function) -> Function:

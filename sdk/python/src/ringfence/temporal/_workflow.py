@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import Any, TypeVar, overload
 
 from temporalio import workflow
-from temporalio.exceptions import ActivityError
+from temporalio.exceptions import ActivityError, ApplicationError
 
 from .._types import WriteSet, entries
 from ._assigner import ASSIGN, ATTEMPT_WAIT_S, CANCEL, QUEUE_SUFFIX
@@ -54,7 +54,8 @@ async def execute_assigned(
 
     An `assigner` must be running. The assignment is canceled if the activity fails with no retry left, or if
     this call is canceled. To limit the wait, use `asyncio.wait_for`. A strict job stays canceled, also for
-    a retry of the whole workflow, until it is assigned with `redo`.
+    a retry of the whole workflow, until it is assigned with `redo`. A job that pauses is not canceled: catch
+    the `ActivityError` whose cause has the `type` `AssignmentPaused`, and call this again to continue it.
 
     Args:
         activity: The activity or its name.
@@ -73,8 +74,10 @@ async def execute_assigned(
     options.setdefault("heartbeat_timeout", HEARTBEAT_TIMEOUT)
     try:
         return await workflow.execute_activity(activity, args=[assignment, *args], **options)
-    except (ActivityError, asyncio.CancelledError):
-        await _cancel(assignment)
+    except (ActivityError, asyncio.CancelledError) as error:
+        cause = error.__cause__
+        if not (isinstance(cause, ApplicationError) and cause.type == "AssignmentPaused"):
+            await _cancel(assignment)
         raise
 
 

@@ -1,0 +1,96 @@
+import { hasCode, RingfenceError, StepError, warn } from "../errors.js";
+import { debugJob } from "../log.js";
+import type { HistoryEntry } from "../types.js";
+import type { Begin, HistoryUpdate } from "./events.js";
+import type { Recorder } from "./recorder.js";
+import { StepCall, type StepResult, type StepRules } from "./step.js";
+import { parseResult } from "./values.js";
+
+/** The steps of one attempt. Decides whether a call runs, is replayed or repeats a name. */
+export class Steps {
+  readonly running = new Set<StepCall>();
+  readonly #calling = new Set<Begin>();
+  readonly #returned = new Set<string>();
+  /** A framework can run a finished tool call again, which the cluster would take for a repeated name. */
+  readonly #toolResults = new Map<string, StepResult>();
+  #hasEmptyStep = false;
+
+  constructor(private readonly recorder: Recorder) {}
+
+  /** Returns `undefined` if there is nothing to undo. */
+  async call(begin: Begin, work: () => unknown, rules: StepRules): Promise<StepResult | undefined> {
+    const [{ step, tool }, { lease }] = [begin, this.recorder];
+    const toolCall = `${begin.arguments} ${step}`;
+    lease.check();
+    if (tool && this.#toolResults.has(toolCall)) return this.#toolResults.get(toolCall);
+
+    this.#calling.add(begin);
+    try {
+      const { entry, result: text } = (await this.#begin(begin)) ?? {};
+      if (entry === null) return void debugJob(lease, "the step %j has nothing to undo", step);
+
+      const result = text
+        ? { text, entry: entry!, isReplay: true }
+        : await this.#run(begin, entry, work, rules);
+      debugJob(lease, "the step %j is %s", step, result.isReplay ? "replayed" : "finished");
+      this.#returned.add(step);
+      if (tool) this.#toolResults.set(toolCall, { ...result, isReplay: true });
+      return result;
+    } finally {
+      this.#calling.delete(begin);
+    }
+  }
+
+  async #begin(begin: Begin): Promise<HistoryUpdate | undefined> {
+    const [{ step }, { recorder }] = [begin, this];
+    try {
+      return await recorder.begin(begin);
+    } catch (error) {
+      if (error instanceof StepError && hasCode(error, "invalid_transition") && this.#isRepeated(begin)) {
+        debugJob(recorder.lease, "the name %j is used twice", step);
+        // A retry that starts at the second call would otherwise replay the first.
+        if (recorder.hasLevel12) await recorder.recordWithBegin({ repeat: step }, step);
+      } else if (error instanceof RingfenceError && error.inDoubt && error.problem?.field !== "step") {
+        // The cluster may count the step as running, and would take another call for a mistake in the job.
+        await recorder
+          .record({ end: { step, no_effect: begin.unguarded } })
+          .catch(() => recorder.lease.interrupt());
+      }
+      throw error;
+    }
+  }
+
+  #isRepeated(begin: Begin): boolean {
+    const hasOtherCall = [...this.#calling].some((other) => other !== begin && other.step === begin.step);
+    return !begin.tool && (hasOtherCall || this.#returned.has(begin.step));
+  }
+
+  async #run(
+    { step, tool }: Begin,
+    entry: HistoryEntry | undefined,
+    work: () => unknown,
+    rules: StepRules,
+  ): Promise<StepResult> {
+    debugJob(this.recorder.lease, "the step %j runs", step);
+    const call = new StepCall(this.recorder, step, entry);
+    this.#returned.delete(step);
+    this.running.add(call);
+    try {
+      const result = await call.run(work, rules);
+      if (!tool && !call.hasMadeRequest) this.#warnIfEmpty(step, result);
+      return result;
+    } finally {
+      this.running.delete(call);
+      for (const name of call.ending?.reset ?? []) this.#returned.delete(name);
+    }
+  }
+
+  #warnIfEmpty(step: string, { text, entry }: StepResult): void {
+    if (this.#hasEmptyStep || entry.outcome === "done" || parseResult(text) !== undefined) return;
+    this.#hasEmptyStep = true;
+    warn(
+      `the step "${step}" is recorded as finished without a write`,
+      "if it should write, send the request with `guardFetch(lease)` or `gatewayFetch(lease)`, and check `response.ok`",
+    );
+  }
+}
