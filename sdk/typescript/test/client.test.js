@@ -13,4 +13,5 @@ import "./client/uploads.js";
 import "./client/jobs.js";
 import "./client/assignments.js";
 import "./client/redeliveries.js";
+import "./client/steps.js";
 import "./client/failover.js";

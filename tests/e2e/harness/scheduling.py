@@ -22,6 +22,7 @@ LONGEST_FIRST = [
     "conformance",
     "s3",
     "kubernetes",
+    "jobs",
     "sdk_python",
     "deploy",
     "replication",

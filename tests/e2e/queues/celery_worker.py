@@ -38,6 +38,12 @@ def follow_script(lease: ringfence.TakenLease, *attempts: str) -> int:
     if "repeat" in steps:
         for _ in range(2):
             lease.step("same", lambda: None)
+    if "pause" in steps:
+        lease.pause()
+    if "wrap" in steps:
+        lease._state.strict_job.finish_refusal = "call the wrapper's finish()"
+    if "finish" in steps:
+        lease.finish()
     if "lose" in steps:
         raise ringfence.WriteLost("a restore has lost a write")
     if "fail" in steps:

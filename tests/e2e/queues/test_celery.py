@@ -66,6 +66,20 @@ def test_retry_keeps_the_assignment(app, assignment):
     assert app.send_task("retrying", [assignment, "fail"]).get(90) == 2
 
 
+def test_paused_job_is_neither_retried_nor_canceled(app, orchestrator, assignment, job):
+    for _ in range(2):
+        with pytest.raises(ringfence.AssignmentPaused):
+            app.send_task("retrying", [assignment, "pause"]).get(90)
+    continued = orchestrator.assign(job, f"jobs/{job}", workers=["worker"], strict=True)
+    assert app.send_task("retrying", [continued, "pause", "finish"]).get(90) == 2
+
+
+@pytest.mark.parametrize("script", ["wrap", "wrap finish"])
+def test_wrapped_job_fails_without_its_own_finish(app, assignment, script):
+    with pytest.raises(ringfence.StepError, match="wrapper"):
+        app.send_task("retrying", [assignment, script]).get(90)
+
+
 def test_final_failure_cancels_the_assignment(app, orchestrator, assignment):
     with pytest.raises(ringfence.Busy, match="own error"):
         app.send_task("retrying", [assignment, *["fail"] * 9]).get(90)

@@ -82,6 +82,17 @@ async def succeed(lease, _):
     return lease.job
 
 
+async def test_paused_job_is_neither_retried_nor_canceled(serve):
+    async def pause_once(lease, _):
+        if lease.attempt == 1:
+            await lease.pause()
+        return lease.attempt
+
+    start = await serve(pause_once)
+    assert (await failure(await start(strict=True))).cause.type == "AssignmentPaused"
+    assert await (await start(strict=True)).result() == 2
+
+
 async def test_retry_takes_over_and_a_finished_job_does_not_run_again(serve):
     attempts = []
 

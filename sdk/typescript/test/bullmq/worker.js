@@ -1,8 +1,8 @@
 // A BullMQ worker that loses and delays requests, and is killed during some jobs.
 import { Worker } from "bullmq";
 import { AssignmentFinished, Client } from "ringfence";
-import { Faults, NETWORK_FAULTS } from "../strict/faults.js";
-import { CALM_ATTEMPT, processOrder, randomOf } from "../strict/order.js";
+import { Faults, NETWORK_FAULTS } from "./faults.js";
+import { CALM_ATTEMPT, processOrder, randomOf } from "./order.js";
 
 const { queue, connection } = JSON.parse(process.argv[2]);
 const client = new Client();

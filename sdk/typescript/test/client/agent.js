@@ -52,13 +52,6 @@ const scenarios = {
       await client.run(name, (run) => gatewayFetch(run, { url })("/notes", { method: "POST" }));
   },
 
-  async assigning({ scope }) {
-    for (const [number, strict] of [true, false, false].entries()) {
-      await client.take(await client.assign(`${scope}/${number}`, scope, { strict }), () => {});
-      console.error("finished", number);
-    }
-  },
-
   async uploading({ scope, mebibytes }) {
     setFlagsFromString("--expose-gc");
     const collectGarbage = runInNewContext("gc");

@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import express from "express";
-import { Guard, guardRoutes, Rejection } from "ringfence/express";
+import { Guard, guardRoutes } from "ringfence/express";
 import { Postgres } from "../guard/support/postgres.js";
 import { binary, Process } from "../support/process.js";
 
@@ -14,12 +14,9 @@ const ROUTE = {
   action: "write",
   versioned: false,
   query: ["reason"],
-  previews: true,
 };
 const GATEWAY_ROUTES = `[
   { method = "POST", path = "/{job}/{action}", resource = "order/{job}", action = "write", query = ["reason"] },
-  { method = "PUT", path = "/{job}/{action}", resource = "order/{job}", action = "write" },
-  { method = "POST", path = "/search", resource = "catalog/all", kind = "read" },
 ]`;
 
 async function insert(db, { params: { job, action }, headers }, { item }) {
@@ -27,33 +24,22 @@ async function insert(db, { params: { job, action }, headers }, { item }) {
   return (await db.query(INSERT, [job, effect, headers["idempotency-key"]])).rows[0];
 }
 
-/** Both ways reject a request whose `text` is "invalid". */
 function application(guard, pool) {
   const app = express();
-  const routes = guardRoutes(app, guard);
-  for (const method of ["post", "put"])
-    routes[method]("/guarded/:job/:action", ROUTE, async (write, body, req) => {
-      if (body.text === "invalid") throw new Rejection("invalid_field", "the text is invalid");
-      return { status: 201, body: await insert(write.db, req, body) };
-    });
-
-  app.post("/plain/search", (_, res) => res.json([]));
-  for (const method of ["post", "put"])
-    app[method]("/plain/:job/:action", express.json(), async (req, res) => {
-      if (req.body.text === "invalid") res.status(400).json({ detail: "the text is invalid" });
-      else if (req.body.text === "drop") res.destroy();
-      else res.status(201).json(await insert(pool, req, req.body));
-    });
+  guardRoutes(app, guard).post("/guarded/:job/:action", ROUTE, async (write, body, req) => ({
+    status: 201,
+    body: await insert(write.db, req, body),
+  }));
+  app.post("/plain/:job/:action", express.json(), async (req, res) =>
+    res.status(201).json(await insert(pool, req, req.body)),
+  );
   return app;
 }
 
 async function startGateway(cluster, upstream) {
-  const upstreams = { gateway: "", transparent: 'mode = "transparent"', approved: 'approval = "writes"' };
-  const sections = Object.entries(upstreams).map(
-    ([name, setting]) => `[upstreams.${name}]\n${setting}\nurl = "${upstream}"\nroutes = ${GATEWAY_ROUTES}`,
-  );
+  const section = `[upstreams.gateway]\nurl = "${upstream}"\nroutes = ${GATEWAY_ROUTES}`;
   const file = join(cluster.directory, "shop.toml");
-  writeFileSync(file, ['listen = "127.0.0.1:0"', "limits.wait_ms = 100", ...sections].join("\n"));
+  writeFileSync(file, ['listen = "127.0.0.1:0"', "limits.wait_ms = 100", section].join("\n"));
   const env = { RINGFENCE_URL: cluster.urls.join(), RINGFENCE_TOKEN: await cluster.token("gateway", "shop") };
   return new Process(binary("ringfence"), ["gateway", "--config", file], { env });
 }
@@ -82,21 +68,12 @@ export class Shop {
     const gateway = await startGateway(cluster, this.urls.unguarded);
     this.#cleanups.push(() => gateway.kill());
     const url = await gateway.printed(/^listening (\S+)\n/m);
-    for (const name of ["gateway", "transparent", "approved"]) this.urls[name] = `${url}/${name}`;
+    this.urls.gateway = `${url}/gateway`;
   }
 
   async effects(job) {
     const { rows } = await this.#pool.query("SELECT effect FROM effects WHERE job = $1 ORDER BY id", [job]);
     return rows.map(({ effect }) => effect);
-  }
-
-  /** Removes an effect and the guard's record of it, as a restore does. */
-  async lose(job, effect) {
-    await this.#pool.query(
-      `WITH lost AS (DELETE FROM effects WHERE job = $1 AND effect = $2 RETURNING key)
-       DELETE FROM ringfence.operations WHERE key IN (SELECT key FROM lost)`,
-      [job, effect],
-    );
   }
 
   async close() {

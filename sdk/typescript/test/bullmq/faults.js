@@ -1,6 +1,5 @@
 // Injects faults into the requests of one attempt.
 export const NETWORK_FAULTS = ["lost request", "delayed request", "lost response"];
-export const FAULTS = [...NETWORK_FAULTS, "crash before", "crash after"];
 
 const forever = () => new Promise(() => {});
 

@@ -13,22 +13,22 @@ export function randomOf(...seed) {
 }
 
 /** Returns a function that sends an effect, such as "comment ann", to the shop at `url`. */
-export function writerOf(lease, url, defaults) {
-  return (effect, { method = "POST", text, query = "", job = lease.job, headers, ...rest } = {}) => {
+function writerOf(lease, url, defaults) {
+  return (effect, { text, query, ...rest }) => {
     const [action, item] = effect.split(" ");
     const options = { ...defaults, ...rest };
-    const isDirect = /(guarded|plain)$/.test(url);
+    const isDirect = url.endsWith("guarded");
     const fetch = isDirect ? guardFetch(lease, options) : gatewayFetch(lease, { url, ...options });
-    return fetch(`${url}/${job}/${action}${query}`, {
-      method,
-      headers: { "Content-Type": "application/json", ...headers },
+    return fetch(`${url}/${lease.job}/${action}${query}`, {
+      method: "POST",
+      headers: { "Content-Type": "application/json" },
       body: JSON.stringify({ item, text }),
     });
   };
 }
 
 /** Returns the ID that a write has created, as the guide does. */
-export async function idOf(writing) {
+async function idOf(writing) {
   const response = await writing.catch((error) => {
     if (error instanceof AlreadyWritten) return error.response;
     throw error;
@@ -67,11 +67,6 @@ const STYLES = {
       if (!response.ok) throw new Error(await response.text());
       done.push(effect);
     };
-  },
-
-  counting: (_, send) => async (effect) => {
-    const { error } = await (await send(effect)).json();
-    if (error && error !== "fingerprint_conflict") throw new Error(error);
   },
 };
 
