@@ -1,50 +1,13 @@
-"""The list of jobs, and a job's attempts and history."""
-
-import itertools
+"""The list of jobs, and a job's attempts and history, and the resolution of its steps."""
 
 from playwright.sync_api import expect
 
 from approvals.tenant import Run
-from harness import Api
+from jobs.plain_worker import TARGET, Worker, assign, change_arguments, end, expire_half_done
 
 from .browser import check_appearance
 from .history import HOSTILE, HOSTILE_SHOWN, ORDER
 from .tab import navigate
-
-TARGET = f"POST https://shop.test/{ORDER}"
-
-
-def assign(tenant, name, scope=ORDER, **fields):
-    body = {"job": name, "write_set": [{"scope": scope, "mode": "exclusive"}], "strict": True, **fields}
-    return tenant.orchestrator.call("POST", "/v1/assignments", body)["id"]
-
-
-def end(tenant, run, reason):
-    tenant.orchestrator.call("POST", f"/v1/runs/{run}/end", {"reason": reason})
-
-
-class Worker:
-    """An attempt that records its steps as an SDK does, but sends no write."""
-
-    def __init__(self, tenant, job):
-        self._path, self._sequence = f"/v1/assignments/{job}", itertools.count(1)
-        run = tenant.orchestrator.call("POST", f"{self._path}/take", {"strict": True, "ttl_ms": 300_000})
-        self.id, self.api = run["id"], Api(tenant.cluster.urls, run["token"])
-
-    def record(self, **event):
-        body = {"sequence": next(self._sequence), "event": event}
-        return self.api.call("POST", f"{self._path}/history", body)["entry"]
-
-    def begin(self, step, undoes=None):
-        self.record(begin={"step": step, "arguments": f"sha256:{'0' * 64}", "undoes": undoes})
-
-    def send(self, step, undoes=None):
-        self.begin(step, undoes)
-        return self.record(send={"step": step, "target": TARGET})
-
-    def write(self, step, undoes=None):
-        finding = {"number": self.send(step, undoes)["number"], "sends": 1, "kind": "done", "status": 201}
-        self.record(end={"step": step, "result": "null", "finding": finding})
 
 
 def rows(page, table):
@@ -52,7 +15,7 @@ def rows(page, table):
 
 
 def test_a_job_shows_its_attempts_and_history(tenant, open_console):
-    earlier = assign(tenant, HOSTILE)
+    earlier = assign(tenant, HOSTILE, ORDER)
     first = Worker(tenant, earlier)
     first.begin("plan")
     first.record(end={"step": "plan", "result": "1"})
@@ -60,7 +23,7 @@ def test_a_job_shows_its_attempts_and_history(tenant, open_console):
     first.write("release", undoes="reserve")
     end(tenant, first.id, HOSTILE)
     end(tenant, earlier, "canceled")
-    job = assign(tenant, HOSTILE, redo=True)
+    job = assign(tenant, HOSTILE, ORDER, redo=True)
     second = Worker(tenant, job)
     second.send(HOSTILE)
     second.begin("charge")
@@ -127,3 +90,83 @@ def test_a_full_history_is_paged_and_filtered(tenant, open_console):
     expect(page.get_by_text("No entry matches")).to_be_visible()
     page.get_by_role("button", name="All 20,000").click()
     expect(names).to_have_text(["row-19999"])
+
+
+def test_paused_and_stuck_jobs_are_listed_with_their_cause(tenant, open_console):
+    Worker(tenant, assign(tenant, "waits")).release("pause")
+    expire_half_done(tenant, "abandoned")
+    change_arguments(tenant, "deployed")
+
+    page = open_console("/ui/jobs", "auditor")
+    states, notice = rows(page, "Jobs").locator('[data-label="State"]'), page.locator("#content .notice")
+    page.get_by_role("link", name="Stuck").click()
+    expect(states).to_have_text(["Reserved Stuck: other arguments", "Expired Stuck: half done"])
+    page.get_by_role("link", name="Paused").click()
+    expect(states).to_have_text(["Paused"])
+
+    for name, text in (("waits", "is paused"), ("abandoned", "half done"), ("deployed", "An approver can")):
+        navigate(page, "/ui/jobs")
+        page.get_by_role("link", name=name).click()
+        expect(notice).to_contain_text(text)
+        expect(page.get_by_role("button", name="Resolve")).to_have_count(0)
+
+
+def test_an_unknown_tool_call_is_resolved_as_done(tenant, open_console):
+    job = assign(tenant, "refund")
+    worker = Worker(tenant, job)
+    tool = dict.fromkeys(("name", "conversation", "reply", "arguments"), HOSTILE)
+    worker.write("reserve")
+    worker.begin(HOSTILE, tool=tool, unguarded=True)
+    worker.fail()
+
+    page = open_console(f"/ui/jobs/{job}", "approver", "auditor")
+    row, dialog = rows(page, "History").first, page.get_by_role("dialog")
+    row.get_by_text("Arguments").click()
+    expect(row.locator(".text")).to_have_text([HOSTILE_SHOWN] * 4)
+    page.get_by_role("button", name="Resolve this step").click()
+    dialog.get_by_role("radio", name="Done").check()
+    dialog.get_by_label("Evidence").fill("the ledger has it")
+    dialog.get_by_label("Result").fill("re_81")
+    dialog.get_by_role("button", name="Resolve step").click()
+    expect(dialog.get_by_role("alert")).to_contain_text("expected JSON")
+    expect(page.locator("#content img")).to_have_count(0)
+    assert not {"\u202e", "\u200b"} & set(page.content())
+    check_appearance(page, "resolve-step")
+
+    dialog.get_by_label("Result").fill("9007199254740993")
+    dialog.get_by_role("button", name="Resolve step").click()
+    expect(row.locator('[data-label="Outcome"]')).to_have_text("Done resolved as done")
+    expect(page.locator("#content .notice")).to_have_count(0)
+    assert Worker(tenant, job).begin(HOSTILE, tool=tool)["result"] == "9007199254740993"
+
+    navigate(page, f"/ui/runs/{job}")
+    expect(rows(page, "Audit records")).to_contain_text(["the ledger has it", "Job needs a person"])
+
+
+def test_a_step_runs_again_only_as_the_person_has_seen_it(tenant, open_console):
+    job = assign(tenant, "ship")
+    worker = Worker(tenant, job)
+    entry = worker.send("pay")
+
+    page = open_console(f"/ui/jobs/{job}", "approver")
+    dialog, confirm = page.get_by_role("dialog"), page.get_by_role("button", name="Resolve step")
+    page.get_by_role("button", name="Resolve entry 1").click()
+    expect(dialog.get_by_role("alert")).to_contain_text("A worker holds the job")
+    worker.confirm(entry)
+    worker.fail()
+    page.evaluate("import('/ui/assets/lib/poll.js').then((poll) => poll.refreshAll())")
+    expect(dialog.get_by_role("alert")).to_contain_text("The step has changed")
+    expect(confirm).to_be_disabled()
+    dialog.get_by_role("button", name="Cancel").click()
+    expect(page.locator("dialog")).to_have_count(0)
+
+    # The result of the abandoned decision must not be sent.
+    page.get_by_role("button", name="Resolve entry 1").click()
+    dialog.get_by_role("radio", name="Done").check()
+    dialog.get_by_label("Result").fill("1")
+    dialog.get_by_role("radio", name="Run again").check()
+    expect(dialog).to_contain_text("makes a second one")
+    dialog.get_by_label("Evidence").fill("refunded by hand")
+    confirm.click()
+    expect(rows(page, "History")).to_contain_text(["resolved to run again"])
+    assert Worker(tenant, job).begin("pay")["result"] is None

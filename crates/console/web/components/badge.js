@@ -11,7 +11,7 @@ export const Badge = ({ tone = "neutral", children }) => html`<span class="badge
 /** @type {[Tone, string[]][]} */
 const TONES = [
   ["success", ["active", "approved", "consumed", "done", "finished", "held", "succeeded"]],
-  ["info", ["queued", "reserved", "running", "taken"]],
+  ["info", ["paused", "queued", "reserved", "running", "taken"]],
   ["warning", ["awaiting_approval", "pending", "unknown", "waiting"]],
   ["danger", ["denied", "failed", "lost", "revoked"]],
 ];

@@ -36,6 +36,13 @@ const REQUESTS = {
   "assignment.end_step": ["End of a step", "Step ended"],
   "assignment.report": ["Outcome report", "Outcomes of writes reported"],
   "assignment.resume": ["Resumption of a job", "Job resumed"],
+  "assignment.repeat_step": ["Report of a repeated name", "Name of a step used twice"],
+  "assignment.adopt": ["Adoption of writes", "Steps adopt the writes of other clients"],
+  "assignment.mark": ["Mark of reads", "Reads marked"],
+  "assignment.pause": ["Pause of a job", "Job paused"],
+  "assignment.resolve": ["Resolution of a step", "Step resolved"],
+  "assignment.load": ["Loading of a job", "Job loaded from the archive"],
+  "job.stuck": ["Job", "Job needs a person"],
   "assignment.finish": ["End of a job", "Job finished"],
   "gateway.lock": ["Lock change", "Lock changed"],
   "gateway.session": ["MCP session change", "MCP session changed"],
@@ -226,7 +233,7 @@ export function describe(record) {
 export function facts(record) {
   const { fence, action, precondition, resulting_etag, provider_reference, reason } = record;
   // These records have the name of a job, step or write in `reason`.
-  const isName = record.event.startsWith("assignment.");
+  const isName = record.event.startsWith("assignment.") && record.event !== "assignment.resolve";
   return [
     action,
     isWriteStep(record) && `${record.method} ${record.route}`,

@@ -6,18 +6,21 @@ import { Section } from "../components/layout.js";
 import { OperationLink, ResourceLink } from "../components/links.js";
 import { Pager, Table, usePager } from "../components/table.js";
 import { Text } from "../components/text.js";
+import { Folded } from "../gateway/parts.js";
 import { formatCount, humanize } from "../lib/format.js";
 import { html, useState } from "../lib/ui.js";
+import { latestSteps, ResolveButton } from "./resolve.js";
 
 /** @import { HistoryEntry } from "./types.js" */
 
 const PAGE_SIZE = 50;
+const RESOLUTIONS = { done: "resolved as done", again: "resolved to run again" };
 
 /** @param {HistoryEntry} entry */
 function outcomeOf(entry) {
   if (entry.undone_by) return "undone";
   // "Not done" would suggest that the step still has to run.
-  return entry.is_finished && !entry.target ? "no_write" : entry.outcome;
+  return entry.is_finished && !entry.target && entry.outcome === "not_done" ? "no_write" : entry.outcome;
 }
 
 /** @param {{entry: HistoryEntry}} props */
@@ -25,10 +28,24 @@ function Outcome({ entry }) {
   const notes = [
     entry.undone_by ? `by entry ${entry.undone_by}` : entry.status && `status ${entry.status}`,
     entry.undoes && `undoes entry ${entry.undoes}`,
+    entry.is_stale && "rejected as stale",
+    entry.resolution && RESOLUTIONS[entry.resolution],
   ];
   return html`<${StateBadge} state=${outcomeOf(entry)} />${" "}
     <span class="small muted">${notes.filter(Boolean).join(" · ")}</span>`;
 }
+
+/** @param {HistoryEntry} entry */
+const showName = ({ name, tool }) => [
+  name && html`<${Text} value=${name} />`,
+  tool &&
+    html`<div class="small muted">
+      Call of <${Text} mono value=${tool.name} />
+      ${tool.conversation && html` by the sub-agent <${Text} mono value=${tool.conversation} />`}
+    </div>`,
+  // The cluster omits the arguments for a viewer who may not inspect the job.
+  tool?.arguments && html`<${Folded} label="Arguments"><${Text} mono ordered value=${tool.arguments} /><//>`,
+];
 
 /** @param {HistoryEntry} entry */
 const showTarget = ({ target, resource, operation }) => [
@@ -42,11 +59,22 @@ const showTarget = ({ target, resource, operation }) => [
 /** @type {{label: string, cell: (entry: HistoryEntry) => unknown, class?: string}[]} */
 const COLUMNS = [
   { label: "Entry", cell: (entry) => entry.number, class: "nowrap" },
-  { label: "Name", cell: (entry) => entry.name && html`<${Text} value=${entry.name} />` },
+  { label: "Name", cell: showName },
   { label: "Target", cell: showTarget },
   { label: "Attempt", cell: (entry) => entry.attempt, class: "nowrap" },
   { label: "Outcome", cell: (entry) => html`<${Outcome} entry=${entry} />` },
 ];
+
+/**
+ * @param {HistoryEntry[]} entries
+ * @param {(entry: HistoryEntry) => void} onResolve
+ */
+function actionColumn(entries, onResolve) {
+  const steps = latestSteps(entries);
+  const cell = (/** @type {HistoryEntry} */ entry) =>
+    steps.get(entry.name) === entry && html`<${ResolveButton} entry=${entry} onResolve=${onResolve} />`;
+  return { label: "Action", cell, class: "nowrap" };
+}
 
 /** @param {{entries: HistoryEntry[], selected: string, onSelect: (outcome: string) => void}} props */
 function OutcomeFilter({ entries, selected, onSelect }) {
@@ -62,8 +90,8 @@ function OutcomeFilter({ entries, selected, onSelect }) {
   </div>`;
 }
 
-/** @param {{entries: HistoryEntry[]}} props Oldest first. */
-export function History({ entries }) {
+/** @param {{entries: HistoryEntry[], onResolve?: (entry: HistoryEntry) => void}} props Oldest first. */
+export function History({ entries, onResolve }) {
   const [outcome, setOutcome] = useState("");
   const [text, setText] = useState("");
   const pager = usePager(`${outcome} ${text}`);
@@ -77,11 +105,14 @@ export function History({ entries }) {
     (entry) =>
       entry.number < before &&
       (!outcome || outcomeOf(entry) === outcome) &&
-      [entry.name, entry.target, entry.resource].some((part) => (part ?? "").toLowerCase().includes(wanted)),
+      [entry.name, entry.tool?.name, entry.target, entry.resource].some((part) =>
+        (part ?? "").toLowerCase().includes(wanted),
+      ),
   );
   const rows = matches.slice(-PAGE_SIZE).reverse();
   const next = matches.length > PAGE_SIZE ? String(rows[PAGE_SIZE - 1].number) : null;
 
+  const columns = onResolve ? [...COLUMNS, actionColumn(entries, onResolve)] : COLUMNS;
   const filters = html`<div class="actions">
     <${FilterInput} label="Filter by name or target" value=${text} onChange=${setText} />
     <${OutcomeFilter} entries=${entries} selected=${outcome} onSelect=${setOutcome} />
@@ -89,7 +120,7 @@ export function History({ entries }) {
   return html`<${Section} flush title="History" actions=${filters}>
     ${
       rows.length > 0
-        ? html`<${Table} label="History" columns=${COLUMNS} rows=${rows}
+        ? html`<${Table} label="History" columns=${columns} rows=${rows}
           rowKey=${(/** @type {HistoryEntry} */ entry) => entry.number} />`
         : html`<p class="card-body muted">No entry matches the filters.</p>`
     }

@@ -3,12 +3,15 @@
 /**
  * @typedef {{number: number, run: string, worker: string, fence: number, started_at: string,
  *   is_resumed: boolean, reason: string | null}} Attempt
+ * @typedef {{name: string, conversation: string, arguments: string}} ToolCall
  * @typedef {{number: number, name: string | null, target: string | null, operation: string | null,
  *   resource: string | null, attempt: number, outcome: string, status: number | null, is_finished: boolean,
- *   undoes: number | null, undone_by: number | null}} HistoryEntry
+ *   undoes: number | null, undone_by: number | null, called_in: number | null, is_stale?: boolean,
+ *   resolution?: "done" | "again", tool?: ToolCall}} HistoryEntry
  * @typedef {{id: string, job: string, state: string, strict: boolean, created_by: string, created_at: string,
  *   write_set: import("../explore/types.js").WriteSetEntry[], attempts: Attempt[], may_be_incomplete: boolean,
- *   history: HistoryEntry[], continued_by: string | null}} Job
+ *   history: HistoryEntry[], continued_by: string | null, is_paused?: boolean,
+ *   attention?: {cause: string, step: string | null}}} Job
  */
 
 export {};

@@ -1,6 +1,5 @@
 // One assigned job, with its attempts and its history, newest first.
 
-import { StateBadge } from "../components/badge.js";
 import { DefinitionList, PageHeader, Section } from "../components/layout.js";
 import { ResourceLink, RunLink } from "../components/links.js";
 import { ShortList } from "../components/short-list.js";
@@ -9,11 +8,14 @@ import { Table } from "../components/table.js";
 import { Text } from "../components/text.js";
 import { Time } from "../components/time.js";
 import { History } from "../jobs/history.js";
+import { ResolveStepDialog } from "../jobs/resolve.js";
+import { JobBadges, StoppedNotice, StuckStepNotice } from "../jobs/status.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
-import { html, useRef } from "../lib/ui.js";
+import { html, useRef, useState } from "../lib/ui.js";
+import { canResolve } from "../operations/resolve.js";
 
-/** @import { Attempt, Job } from "../jobs/types.js" */
+/** @import { Attempt, HistoryEntry, Job } from "../jobs/types.js" */
 
 const INTERVAL_MS = 3000;
 /** Each poll loads the whole history, which can have several megabytes. */
@@ -81,13 +83,19 @@ export function JobPage({ id }) {
   const { data } = query;
   entries.current = data?.history.length ?? 0;
 
+  const [resolving, setResolving] = useState(/** @type {HistoryEntry | null} */ (null));
+  const onResolve = canResolve() && data?.state !== "finished" ? setResolving : undefined;
+
   return html`
     <${PageHeader} title=${data?.job ?? "Job"} parent=${{ href: urls.jobs(), label: "Jobs" }}
-      badge=${data && !query.stale && html`<${StateBadge} state=${data.state} />`} />
+      badge=${data && !query.stale && html`<${JobBadges} job=${data} />`} />
     <${Loaded} query=${query}>${(/** @type {Job} */ job) => html`
+      <${StuckStepNotice} job=${job} onResolve=${onResolve} />
+      <${StoppedNotice} job=${job} />
       <${HistoryNotice} job=${job} />
       <${Details} job=${job} />
       ${!job.continued_by && html`<${Attempts} attempts=${job.attempts} />`}
-      ${!job.continued_by && job.strict && html`<${History} entries=${job.history} />`}
-    `}<//>`;
+      ${!job.continued_by && job.strict && html`<${History} entries=${job.history} onResolve=${onResolve} />`}
+    `}<//>
+    ${data && resolving && html`<${ResolveStepDialog} job=${data} entry=${resolving} onClose=${() => setResolving(null)} />`}`;
 }

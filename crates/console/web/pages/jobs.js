@@ -1,12 +1,12 @@
 // The tenant's assigned jobs, newest first.
 
-import { StateBadge } from "../components/badge.js";
 import { FilterInput, StateFilter } from "../components/filter.js";
 import { PageHeader } from "../components/layout.js";
 import { EmptyState, Loaded } from "../components/states.js";
 import { Pager, Table, usePager } from "../components/table.js";
 import { Text } from "../components/text.js";
 import { Ago } from "../components/time.js";
+import { JobBadges } from "../jobs/status.js";
 import { useApi } from "../lib/poll.js";
 import { navigate, urls, useLocation } from "../lib/router.js";
 import { html } from "../lib/ui.js";
@@ -16,12 +16,12 @@ import { html } from "../lib/ui.js";
 /** @import { Job } from "../jobs/types.js" */
 
 const PAGE_SIZE = 50;
-const STATES = ["waiting", "reserved", "taken", "finished", "canceled", "expired"];
+const STATES = ["waiting", "reserved", "taken", "paused", "stuck", "finished", "canceled", "expired"];
 
 /** @type {{label: string, cell: (job: Job) => unknown, class?: string}[]} */
 const COLUMNS = [
   { label: "Job", cell: (job) => html`<a href=${urls.job(job.id)}><${Text} value=${job.job} /></a>` },
-  { label: "State", cell: (job) => html`<${StateBadge} state=${job.state} />` },
+  { label: "State", cell: (job) => html`<${JobBadges} job=${job} />` },
   { label: "Strict", cell: (job) => (job.strict ? "Yes" : "No") },
   { label: "Attempts", cell: (job) => job.attempts.at(-1)?.number ?? 0 },
   { label: "Assigned by", cell: (job) => job.created_by },

@@ -1,0 +1,58 @@
+// The state of a job, and the reason that it needs a person.
+
+import { Badge, StateBadge } from "../components/badge.js";
+import { ActionButton } from "../components/dialog.js";
+import { Notice } from "../components/states.js";
+import { Text } from "../components/text.js";
+import { humanize } from "../lib/format.js";
+import { html } from "../lib/ui.js";
+import { latestSteps } from "./resolve.js";
+
+/** @import { HistoryEntry, Job } from "./types.js" */
+
+/**
+ * The problem of a step and its remedy, by cause.
+ * @type {Record<string, string>}
+ */
+const PROBLEMS = {
+  other_arguments:
+    "has already run with other arguments. If its first result still holds, resolve it as done.",
+  repeated_name: "was called twice in one attempt. Give each call its own name, and then resolve the step.",
+  stale_step: "has a stale result. If it has no effect that must not be repeated, let it run again.",
+  unknown_write: "has a write whose outcome is unknown. Check the target, and then resolve the step.",
+  lost_write:
+    "has lost its write in a restore of the service's database. Check the data, and then resolve the step.",
+};
+
+/** @param {{job: Job}} props */
+export function JobBadges({ job }) {
+  const cause = job.attention?.cause;
+  const problem = cause === "expired" ? "half done" : cause && humanize(cause).toLowerCase();
+  return html`<${StateBadge} state=${job.is_paused ? "paused" : job.state} />${" "}
+    ${problem && html`<${Badge} tone="danger">Stuck: ${problem}<//>`}`;
+}
+
+/** @param {{job: Job, onResolve?: (entry: HistoryEntry) => void}} props */
+export function StuckStepNotice({ job, onResolve }) {
+  if (!job.attention?.step) return null;
+
+  const { cause, step } = job.attention;
+  const entry = latestSteps(job.history).get(step);
+  return html`<${Notice} tone="danger"><div class="stack tight">
+    <p>The step <strong><${Text} value=${step} /></strong> ${PROBLEMS[cause] ?? "needs a person."}</p>
+    ${!onResolve && html`<p>An approver can resolve it.</p>`}
+    ${entry && onResolve && html`<p><${ActionButton} small onClick=${() => onResolve(entry)}>Resolve this step<//></p>`}
+  </div><//>`;
+}
+
+/** @param {{job: Job}} props */
+export function StoppedNotice({ job }) {
+  if (job.state !== "expired" || !job.strict || job.continued_by) return null;
+
+  const isHalfDone = job.attention?.cause === "expired";
+  const expiry = isHalfDone ? "has expired half done" : "has expired";
+  return html`<${Notice} tone=${isHalfDone ? "danger" : "info"}>
+    The job ${job.is_paused ? "is paused" : expiry}, and its write set is free. Assign it again to continue it, or
+    run <code>ringfence job cancel</code>.
+  <//>`;
+}
