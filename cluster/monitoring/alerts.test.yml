@@ -633,3 +633,21 @@ tests:
             exp_annotations:
               summary: Gateway a fails more than 10% of the writes for billing.
               runbook_url: docs/operating/runbook.md#ringfencegatewayrequestsfailing
+
+  - name: RingfenceJobsStuck fires once for a cluster, and not for a job that is soon assigned again
+    interval: 1m
+    input_series:
+      - series: ringfence_jobs_stuck{job="ringfence",instance="a",cluster="stuck"}
+        values: 1x9
+      - series: ringfence_jobs_stuck{job="ringfence",instance="b",cluster="stuck"}
+        values: 1x9
+      - series: ringfence_jobs_stuck{job="ringfence",instance="c",cluster="recovering"}
+        values: 1x3 0 1x3 0
+    alert_rule_test:
+      - alertname: RingfenceJobsStuck
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: stuck}
+            exp_annotations:
+              summary: Jobs have expired half done, or cannot continue without a person.
+              runbook_url: docs/operating/runbook.md#ringfencejobsstuck

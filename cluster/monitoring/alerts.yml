@@ -324,6 +324,16 @@ groups:
           summary: Operations with an unknown outcome are waiting for a person to resolve them.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfenceoperationsunknown'
 
+      # The delay leaves time for an orchestrator to assign an expired job again.
+      - alert: RingfenceJobsStuck
+        expr: max by (cluster, namespace) (ringfence_jobs_stuck{job="ringfence"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Jobs have expired half done, or cannot continue without a person.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencejobsstuck'
+
       - alert: RingfenceApprovalExpiring
         expr: |
           min by (cluster, namespace) (

@@ -126,7 +126,7 @@ def prometheus(directory, start, nodes, gateway):
 
 @pytest.fixture(scope="module")
 def workload(stack, directory, nodes, gateway):
-    """A function that acquires a lease, queues behind it, and sends an approved write through the gateway."""
+    """A function that queues behind a lease, sends an approved write through the gateway, and runs a job."""
     tls = ssl.create_default_context(cafile=directory / "tenant/ca.pem")
     client = stack.enter_context(httpx.Client(verify=tls, trust_env=False, timeout=30))
     tokens = SimpleNamespace(
@@ -158,6 +158,11 @@ def workload(stack, directory, nodes, gateway):
         send(tokens.approver, "POST", f"/v1/approvals/{operation['approval']}/approve", approval)
         assert send(*write).status_code == 201
         assert send(holder["token"], "DELETE", f"/v1/leases/{lease['id']}").is_success
+
+        job = {"job": holder["id"], "write_set": request["write_set"], "strict": True}
+        path = f"/v1/assignments/{send(tokens.orchestrator, 'POST', '/v1/assignments', job).json()['id']}"
+        worker = send(tokens.orchestrator, "POST", f"{path}/take", {"strict": True}).json()
+        assert send(worker["token"], "POST", f"{path}/finish", {}).is_success
 
     return run
 

@@ -18,6 +18,7 @@ ADDED_AFTER_0_1_2 = {
     "ringfence_gateway_mcp_server_up",
     "ringfence_gateway_requests_total",
     "ringfence_incarnation_timestamp_seconds",
+    "ringfence_jobs_stuck",
     "ringfence_last_backup_timestamp_seconds",
     "ringfence_log_lines_dropped_total",
     "ringfence_operations_unknown",
@@ -35,6 +36,8 @@ FALLBACKS = [
     "rolling_restart",
     "upstream_is_down",
 ]
+# A scenario that assigns no job keeps this at 0, so its recording may lack it.
+JOB_METRICS = {"ringfence_jobs_stuck"}
 # It takes a bug or a forged journal to cause this one.
 SYNTHETIC_ONLY = {"RingfenceJournalDiffers"}
 
@@ -42,7 +45,7 @@ SYNTHETIC_ONLY = {"RingfenceJournalDiffers"}
 @pytest.mark.parametrize("name", recorded())
 def test_rules_match_the_recording(name, tmp_path):
     recording = Recording.load(name)
-    assert rule_metrics() <= set(recording.metrics), "record again with RINGFENCE_RECORD=1"
+    assert rule_metrics() - JOB_METRICS <= set(recording.metrics), "record again with RINGFENCE_RECORD=1"
     replay(recording, tmp_path)
 
 

@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from approvals.tenant import GATED, Run, Tenant
+from jobs.plain_worker import Worker, assign, expire_half_done
 from webhooks.receiver import Receiver
 
 from .testbed import repeating
@@ -22,6 +23,16 @@ def test_run_once_command_is_killed(scenario):
         alerts.pass_minutes(12)
         alerts.fires("RingfenceOperationsUnknown")
         site.resolve_unknown()
+
+
+def test_job_expires_half_done(scenario):
+    with scenario(1) as site:
+        alerts = site.start()
+        Worker(site.tenant, assign(site.tenant, "ship-6")).release("pause")
+        alerts.is_quiet()
+        expire_half_done(site.tenant, "ship-7")
+        alerts.fires("RingfenceJobsStuck")
+        assign(site.tenant, "ship-7")
 
 
 def test_approval_is_overlooked(scenario):

@@ -17,7 +17,7 @@ from .support import CONSOLE, FILTERED_TENANT, gated_tenant
 def receivers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Receiver]]:
     directory = tmp_path_factory.mktemp("receivers")
     with ExitStack() as stack:
-        names = ["all", "brief", "slack", "filtered", "faulty"]
+        names = ["all", "brief", "slack", "filtered", "faulty", "jobs"]
         yield {name: stack.enter_context(closing(Receiver(name, directory))).start() for name in names}
 
 
@@ -34,6 +34,7 @@ def cluster(
         receivers["slack"].config(format="slack", url=None, url_file="slack.url", secret_file=None),
         receivers["filtered"].config(events=["gateway.unfreeze"], tenants=[FILTERED_TENANT]),
         receivers["faulty"].config(),
+        receivers["jobs"].config(events=["job.stuck", "gateway.freeze", "gateway.unfreeze"]),
     ]
     with closing(Cluster(directory, binaries, 1, {"webhooks": webhooks, "console.url": CONSOLE})) as cluster:
         cluster.nodes[0].env["RINGFENCE_LOG"] = "info,ringfence=debug"
@@ -47,7 +48,7 @@ def tenant(cluster: Cluster) -> Tenant:
 
 @pytest.fixture
 def receiver(receivers: dict[str, Receiver]) -> Receiver:
-    """The receiver of all events, in JSON."""
+    """The receiver of the default events, in JSON."""
     return receivers["all"]
 
 
