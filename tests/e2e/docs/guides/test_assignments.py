@@ -14,16 +14,15 @@ def test_worker_has_at_most_15_lines(page_programs):
     assert len(page_programs["worker.py"].code.splitlines()) <= 15
 
 
-@runs("shop.py", "worker.py", "undo.py", "agent.py", "reword.py", "fallback.py")
+@runs("shop.py", "worker.py", "undo.py", "review.py", "reword.py", "fallback.py")
 def test_retries_and_redo(guide):
     *scripts, redo = blocks(PAGE, "sh")
     guide.serve("shop.py")
     for name, script, output in zip(
-        ("worker.py", "undo.py", "agent.py"), scripts, blocks(PAGE, "text"), strict=True
+        ("worker.py", "undo.py", "review.py", "review.py"), scripts, blocks(PAGE, "text"), strict=True
     ):
         # The shop's responses have no final newline.
-        guide.run(name, command=script, output=output.rstrip() if "curl" in script else output)
-    assert guide.get("/orders/9").json() == ["reserve", "pay", "ship"]
+        guide.run(name, command=script, output=output.rstrip())
     guide.run("reword.py")
     guide.run("fallback.py")
 
@@ -34,6 +33,12 @@ def test_retries_and_redo(guide):
     )
     guide.run("worker.py", command=redo, output="")
     assert guide.get("/orders/7").json() == ["reserve", "pay", "ship"]
+
+
+@runs("redraft.py")
+def test_stale_draft(guide):
+    guide.example("groups", port=8081)
+    guide.run("redraft.py")
 
 
 @runs("jobs.py", "activities.py", "workflows.py", "onboard.py")
