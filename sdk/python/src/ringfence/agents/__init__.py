@@ -1,0 +1,5 @@
+"""Runs an agent as a strict job. Each framework has a submodule with its `AgentJob`."""
+
+from ._calls import ToolCall, Unfinished
+
+__all__ = ["ToolCall", "Unfinished"]

@@ -1,0 +1,118 @@
+"""The records that pass between a framework's adapter and the rule."""
+
+import hashlib
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+from ..errors import Error, StepError
+
+MAX_ARGUMENTS_BYTES = 4000
+
+
+@dataclass(frozen=True)
+class ToolCall:
+    """A writing call that has failed or was not sent.
+
+    Attributes:
+        tool: The name of the tool.
+        arguments: The arguments as JSON text, truncated after 4,000 bytes.
+        conversation: The names of the delegating tools, each followed by `/`. Empty for the main agent.
+    """
+
+    tool: str
+    arguments: str
+    conversation: str
+
+
+class Unfinished(Error):
+    """An agent's job cannot finish yet. The worker still holds it, so the agent can continue."""
+
+    code = "job_unfinished"
+    calls: Sequence[ToolCall] = ()
+    """The failed calls that are open. Empty if the agent's run has not ended."""
+
+
+@dataclass(frozen=True)
+class Call:
+    """One call in a model's reply. `receipts` are those of its conversation before that reply."""
+
+    tool: str
+    arguments: Any
+    reply: str
+    position: int
+    receipts: Sequence[str]
+    conversation: str = ""
+
+    @property
+    def id(self) -> str:
+        return f"{self.reply}#{self.position}"
+
+    @cached_property
+    def digest(self) -> str:
+        return digest_of([self.tool, self.arguments])
+
+    @property
+    def summary(self) -> ToolCall:
+        return ToolCall(self.tool, shorten(_json(self.arguments), MAX_ARGUMENTS_BYTES), self.conversation)
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The result of a call: the tool's value, or a text of the rule in its place."""
+
+    value: Any
+    receipts: Sequence[str] = ()
+    is_error: bool = False
+
+
+@dataclass(frozen=True)
+class Framework:
+    """The conversions of a framework's results, and the exceptions with which a tool asks a person."""
+
+    encode: Callable[[Any], Any] = lambda value: value
+    decode: Callable[[Any], Any] = lambda stored: stored
+    describe: Callable[[Any], str] = str
+    interrupts: tuple[type[BaseException], ...] = ()
+
+
+class ErrorResult(Exception):
+    """Carries a result that a tool has marked as an error through the rule, for which it is a failure."""
+
+
+def position_of(call: Any, calls: Sequence[Any], id_of: Callable[[Any], object]) -> int:
+    """Find a call in its reply. A framework may have copied or edited it, and a provider may repeat IDs."""
+    for matches in (
+        [each is call for each in calls],
+        [each == call for each in calls],
+        [id_of(each) == id_of(call) for each in calls],
+    ):
+        if matches.count(True) == 1:
+            return matches.index(True)
+    raise StepError(
+        f"the tool call {id_of(call)!r} has no unique position in the model's last reply; keep that reply in "
+        "the conversation, and give its calls different IDs"
+    )
+
+
+def digest_of(value: Any) -> str:
+    return f"sha256:{_sha256(value)}"
+
+
+def short_hash(*parts: Any) -> str:
+    return _sha256(parts)[:16]
+
+
+def shorten(text: str, limit_bytes: int) -> str:
+    data = text.encode(errors="replace")
+    return data[:limit_bytes].decode(errors="ignore") + ("…" if len(data) > limit_bytes else "")
+
+
+def _json(value: Any) -> str:
+    return json.dumps(value, ensure_ascii=False, sort_keys=True, separators=(",", ":"), default=str)
+
+
+def _sha256(value: Any) -> str:
+    return hashlib.sha256(_json(value).encode(errors="surrogatepass")).hexdigest()

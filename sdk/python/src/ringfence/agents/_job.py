@@ -1,0 +1,68 @@
+"""The public interface that all adapters share."""
+
+from collections.abc import Callable, Collection, Coroutine
+from typing import Any, ClassVar, Generic, TypeVar, overload
+
+from .._dual import block
+from .._handles import AsyncTakenLease, TakenLease
+from ..errors import InvalidRequest
+from ._calls import Framework, ToolCall
+from ._rule import Roles, Rule
+
+L = TypeVar("L", TakenLease, AsyncTakenLease)
+Dismiss = Callable[[ToolCall], bool]
+
+
+class BaseAgentJob(Generic[L]):
+    _framework: ClassVar[Framework]
+
+    def __init__(
+        self,
+        lease: L,
+        *,
+        reads: Collection[str] = (),
+        delegates: Collection[str] = (),
+        guarded: bool | Collection[str] = False,
+    ) -> None:
+        """Take charge of a strict job, which only `finish` can then finish.
+
+        Args:
+            lease: The lease from `take`.
+            reads: The names of the tools that do not write.
+            delegates: The names of the tools that only run a sub-agent, whose tools this job wraps too.
+            guarded: The names of the tools that write only through a guard, the gateway or a run-once
+                function, or `True` for all. If any other tool fails before such a request, its outcome is
+                unknown unless it raises `NoEffect`.
+        """
+        if any(isinstance(names, str) for names in (reads, delegates, guarded)):
+            raise InvalidRequest("`reads`, `delegates` and `guarded` take a list of names, and not a string")
+        self._is_blocking: bool = lease._state.blocking
+        self._rule: Rule = Rule(lease._state.strict_job, Roles(reads, delegates, guarded), self._framework)
+
+    def _has_ended(self, result: Any) -> bool:
+        raise NotImplementedError
+
+    @overload
+    def finish(
+        self: "BaseAgentJob[TakenLease]", result: object, *, dismiss: Dismiss | None = None
+    ) -> list[ToolCall]: ...
+    @overload
+    def finish(
+        self: "BaseAgentJob[AsyncTakenLease]", result: object, *, dismiss: Dismiss | None = None
+    ) -> Coroutine[Any, Any, list[ToolCall]]: ...
+    def finish(self, result: object, *, dismiss: Dismiss | None = None) -> Any:
+        """Finish the job. Await this if the lease is from an `AsyncClient`.
+
+        Args:
+            result: The result of the framework's last run, which shows whether it only stopped for a person.
+            dismiss: A function that returns whether the job can do without a failed call.
+
+        Returns:
+            The calls that this attempt has held, and has not sent later with the same arguments.
+
+        Raises:
+            Unfinished: The run has not ended, or a failed call is open.
+            OutcomeUnknown: A write may have taken effect. It cannot be dismissed.
+        """
+        finishing = self._rule.finish(self._has_ended(result), dismiss)
+        return block(finishing) if self._is_blocking else finishing

@@ -1,0 +1,280 @@
+"""The rule: a tool call may write only if its conversation has seen the job's latest writes."""
+
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field, replace
+from itertools import dropwhile
+from typing import Any, NoReturn
+
+from .._session import Session
+from .._strict.advice import resolve_command
+from .._strict.job import StrictJob
+from .._strict.records import Entry
+from ..errors import Error, LeaseLost, OutcomeUnknown, StepError, WriteLost
+from . import _texts
+from ._calls import Call, Framework, Outcome, ToolCall, Unfinished, short_hash
+from ._ledger import Ledger, Record, latest, read_receipt, read_windows
+from ._steps import Steps, causes
+from ._turns import Turns, wait_for
+
+MAX_HOLD_RESULTS = 20
+MAX_HOLD_WINDOWS = 20
+
+Function = Callable[[], Any]
+
+
+@dataclass(frozen=True)
+class Roles:
+    reads: Collection[str]
+    delegates: Collection[str]
+    guarded: bool | Collection[str]
+
+    def writes(self, tool: str) -> bool:
+        return tool not in self.reads and tool not in self.delegates
+
+    def is_guarded(self, tool: str) -> bool:
+        return self.guarded if isinstance(self.guarded, bool) else tool in self.guarded
+
+
+@dataclass(eq=False)
+class _Frame:
+    """A call in progress, with the receipts that its sub-agent has seen."""
+
+    rule: "Rule"
+    call: Call
+    receipts: set[str] = field(default_factory=set)
+
+
+_FRAME: ContextVar[_Frame | None] = ContextVar("ringfence_tool_call", default=None)
+
+
+class Rule:
+    """The tool calls of one attempt at a job."""
+
+    def __init__(self, job: StrictJob, roles: Roles, framework: Framework) -> None:
+        job.require_level_12("wrapping an agent")
+        if job.finish_refusal:
+            raise StepError("the lease already has an AgentJob; use that one for all agents of the job")
+        job.finish_refusal = (
+            "the job has an agent, so only its AgentJob can finish it; call `job.finish(result)`, or "
+            "`lease.pause()` if the agent waits for a person"
+        )
+
+        self.roles = roles
+        self._job, self._name = job, job.lease.job
+        self._steps, self._turns = Steps(job, framework), Turns()
+        self._interrupts = framework.interrupts
+        self._frames: set[_Frame] = set()
+        self._fatal: Error | None = None
+        self._held: dict[str, ToolCall] = {}
+        self._unrecorded: dict[tuple[str, str], Call] = {}
+        """The writing calls without an outcome. One that is canceled while it waits is in no history."""
+
+    def check(self) -> None:
+        """Raise the error that must end the agent, even if its framework has passed it to the model."""
+        if self._fatal:
+            raise self._fatal
+        self._job.lease.grant()
+
+    def stop(self, error: Error) -> NoReturn:
+        self._fatal = self._fatal or error
+        raise error
+
+    async def call(self, locate: Callable[[], Call], function: Function, blocking: bool) -> Outcome:
+        """Run, replay or hold a call. A tool's own exception passes through."""
+        self.check()
+        parent = frame if (frame := _FRAME.get()) and frame.rule is self else None
+        try:
+            call = self._place(locate(), parent)
+            with self._enter(call) as frame:
+                outcome = await self._dispatch(self._job.session(blocking), frame, function)
+        except Exception as error:
+            for cause in causes(error):
+                if isinstance(cause, LeaseLost | StepError | WriteLost):
+                    self._fatal = self._fatal or cause
+            raise
+
+        if parent:
+            parent.receipts.update(call.receipts, outcome.receipts)
+        return outcome
+
+    def _place(self, call: Call, parent: _Frame | None) -> Call:
+        if not parent:
+            return replace(call, reply=short_hash(call.reply, call.receipts))
+
+        outer = parent.call
+        if outer.tool not in self.roles.delegates:
+            raise StepError(f"the tool {outer.tool!r} runs an agent; list it in `delegates`")
+        reply = f"{outer.reply}/{short_hash(outer.position, outer.digest, call.reply, call.receipts)}"
+        return replace(call, reply=reply, conversation=f"{outer.conversation}{outer.tool}/")
+
+    @contextmanager
+    def _enter(self, call: Call) -> Iterator[_Frame]:
+        frame = _Frame(self, call)
+        token = _FRAME.set(frame)
+        self._frames.add(frame)
+        try:
+            yield frame
+        finally:
+            self._frames.discard(frame)
+            _FRAME.reset(token)
+
+    async def _dispatch(self, session: Session, frame: _Frame, function: Function) -> Outcome:
+        call = frame.call
+        if call.tool in self.roles.reads:
+            return await self._read(session, call, function)
+        if call.tool in self.roles.delegates:
+            return await self._delegate(session, frame, function)
+
+        self._unrecorded[call.id, call.digest] = call
+        async with self._turns.take(session.blocking):
+            outcome = await self._write(session, call, function)
+            self._unrecorded.pop((call.id, call.digest), None)
+            return outcome
+
+    async def _read(self, session: Session, call: Call, function: Function) -> Outcome:
+        async with self._turns.take(session.blocking, group=call.reply) as turn:
+            start = await self._job.mark(session)
+            value = await session.io.call(function)
+            end = await self._job.mark(session)
+
+        # The window also covers the reads of overlapping calls, which the model sees only if those succeed.
+        await wait_for(turn.peers, session.blocking)
+        if not all(peer.has_succeeded for peer in turn.peers):
+            return Outcome(value)
+        return Outcome(value, [read_receipt(self._name, call.conversation, start, end)])
+
+    async def _delegate(self, session: Session, frame: _Frame, function: Function) -> Outcome:
+        # A sub-agent needs only its own receipts, so it would repeat a write that another agent has made.
+        call = frame.call
+        async with self._turns.take(session.blocking):
+            ledger = await self._ledger(session)
+            if not ledger.has_seen_writes(call, is_delegation=True):
+                return await self._hold(session, ledger, call)
+
+        self._held.pop(call.digest, None)
+        value = await session.io.call(function)
+        self.check()
+
+        conversation = f"{call.conversation}{call.tool}/"
+        writes = (await self._ledger(session, settle=False)).writes(conversation)
+        if not {each.receipt for each in latest(writes, conversation)} <= frame.receipts:
+            return Outcome(value)
+        return Outcome(value, [each.receipt for each in latest(writes, call.conversation)])
+
+    async def _write(self, session: Session, call: Call, function: Function) -> Outcome:
+        self.check()
+        ledger = await self._ledger(session)
+        record = ledger.record_of(call)
+
+        if record and record.has_succeeded:
+            if not ledger.may_replay(record):
+                return await self._hold(session, ledger, call)
+            # Only a guarded tool can run again to rebuild a result that a crash or an interrupt has cut off.
+            if record.entry.is_finished or not (record.entry.target and self.roles.is_guarded(call.tool)):
+                self._job.debug("replaying the call %s", record.step)
+                return await self._steps.replay(session, record)
+
+        for entry in ledger.unknown:
+            is_resend = record and record.entry is entry and entry.target
+            if not is_resend:
+                return self._block(ledger, entry, call)
+
+        if not ledger.has_seen_writes(call) or (not record and ledger.rewords_unseen_failure(call)):
+            return await self._hold(session, ledger, call)
+        return await self._send(session, call, record, function)
+
+    async def _send(self, session: Session, call: Call, record: Record | None, function: Function) -> Outcome:
+        def start() -> Any:
+            # From here on, the history shows whether a call with these arguments has succeeded.
+            self._held.pop(call.digest, None)
+            for key in self._unrecorded.copy():
+                if key[1] == call.digest:
+                    self._unrecorded.pop(key, None)
+            return function()
+
+        try:
+            outcome = await self._steps.run(session, call, record, start, self.roles.is_guarded(call.tool))
+        except Exception as error:
+            if any(isinstance(cause, StepError) for cause in causes(error)):
+                await self._keep_open(session, call)
+            elif not isinstance(error, self._interrupts):
+                await self._check_resend(session, record)
+            raise
+        await self._check_resend(session, record)
+        return outcome
+
+    async def _keep_open(self, session: Session, call: Call) -> None:
+        """After a refused second write, the first would make the call look successful to the next attempt."""
+        record = (await self._ledger(session)).record_of(call)
+        if record and record.has_succeeded:
+            await self._steps.record_failure(session, record)
+
+    async def _check_resend(self, session: Session, record: Record | None) -> None:
+        """If a resend has not settled an unknown write, the model can do nothing more about it."""
+        if record and record.entry.outcome == "unknown":
+            for entry in (await self._ledger(session)).unknown:
+                self.stop(self._unknown(entry))
+
+    def _block(self, ledger: Ledger, entry: Entry, call: Call) -> Outcome:
+        unknown = next((each for each in ledger.records if each.entry is entry), None)
+        if not (unknown and entry.target):
+            self.stop(self._unknown(entry))
+
+        self._job.debug("the unknown write of %s blocks a call of %s", entry.name, call.tool)
+        self._held[call.digest] = call.summary
+        return Outcome(_texts.blocked(unknown, call.conversation), is_error=True)
+
+    async def _hold(self, session: Session, ledger: Ledger, call: Call) -> Outcome:
+        self._job.debug("holding a call of %s, whose conversation lacks receipts", call.tool)
+        self._held[call.digest] = call.summary
+
+        writes, seen = ledger.writes(call.conversation), set(call.receipts)
+        unseen = list(dropwhile(lambda each: each.receipt in seen, writes))
+        failures = ledger.repeatable_calls(call.conversation)
+        failures = sorted(failures, key=lambda each: each.receipt in seen)[: _texts.MAX_FAILURES]
+        text = _texts.hold(unseen, await self._steps.excerpts(session, unseen[-MAX_HOLD_RESULTS:]), failures)
+
+        # A conversation that keeps only its last results would otherwise lose its reads to the hold.
+        windows = read_windows(self._name, call)[-MAX_HOLD_WINDOWS:]
+        reads = [read_receipt(self._name, call.conversation, *window) for window in windows]
+        return Outcome(text, [each.receipt for each in latest(writes, call.conversation) + failures] + reads)
+
+    async def _ledger(self, session: Session, settle: bool = True) -> Ledger:
+        job = await self._job.read(session)
+        if settle and any(entry.outcome == "unknown" for entry in job.history):
+            job = await self._job.settle(session)
+        return Ledger(self._name, self._job.attempt, job.history)
+
+    def _unknown(self, entry: Entry) -> OutcomeUnknown:
+        command = resolve_command(self._name, str(entry.name), "--done")
+        return OutcomeUnknown(
+            f"the call {entry.name!r} may have taken effect, so the job cannot write or finish; check its "
+            f"target, and run {command}, or the same with `--again`"
+        )
+
+    async def finish(self, has_ended: bool, dismiss: Callable[[ToolCall], bool] | None) -> list[ToolCall]:
+        self.check()
+        if self._frames or not has_ended:
+            raise Unfinished(
+                "the agent's run has not ended; continue it, or call `lease.pause()` if it waits for a person"
+            )
+
+        ledger = await self._ledger(self._job.session(self._job.lease.blocking))
+        if ledger.unknown:
+            raise self._unknown(ledger.unknown[0])
+
+        failed = [each.call for each in ledger.open_calls()]
+        failed += [each.summary for each in self._unrecorded.values() if each.summary not in failed]
+        if calls := [call for call in failed if not (dismiss and dismiss(call))]:
+            error = Unfinished(
+                f"the job has failed calls of {', '.join(sorted({call.tool for call in calls}))}; have the "
+                "agent repeat them with the same arguments, or pass `dismiss` if the job can do without them"
+            )
+            error.calls = calls
+            raise error
+
+        self._job.finish_refusal = None
+        await self._job.lease.release(check=True)
+        return list(self._held.values())

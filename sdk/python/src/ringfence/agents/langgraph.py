@@ -1,0 +1,201 @@
+"""Runs a LangGraph agent as a strict job."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, cast
+
+from langchain_core.messages import AIMessage, ToolMessage
+from langchain_core.runnables import RunnableConfig, patch_config
+from langchain_core.tools import BaseTool
+from langchain_core.tools.base import _handle_validation_error
+from langgraph.errors import GraphInterrupt
+from langgraph.prebuilt import ToolNode
+from langgraph.prebuilt.tool_node import ToolCallRequest
+from langgraph.types import Command, GraphOutput, StateSnapshot
+from pydantic import ValidationError
+
+from .._dual import block
+from ..errors import InvalidRequest
+from ._calls import Call, ErrorResult, Framework, Outcome, position_of, short_hash
+from ._job import BaseAgentJob, L
+from ._rule import Rule
+from ._turns import to_completion
+
+__all__ = ["AgentJob"]
+
+_RECEIPTS = "ringfence_receipts"
+
+
+def _encode(value: Any) -> Any:
+    if isinstance(value, ToolMessage):
+        return {"message": {name: getattr(value, name) for name in ("content", "artifact", "tool_call_id")}}
+    if isinstance(value, Command):
+        return {"command": {name: _encode(getattr(value, name)) for name in ("graph", "update", "goto")}}
+    if isinstance(value, dict):
+        return {"items": [[name, _encode(each)] for name, each in value.items()]}
+    return [_encode(each) for each in value] if isinstance(value, list) else value
+
+
+def _decode(stored: Any) -> Any:
+    match stored:
+        case {"message": fields}:
+            return ToolMessage(**fields)
+        case {"command": fields}:
+            return Command(**{name: _decode(each) for name, each in fields.items()})
+        case {"items": items}:
+            return {name: _decode(each) for name, each in items}
+        case list():
+            return [_decode(each) for each in stored]
+    return stored
+
+
+def _describe(value: Any) -> str:
+    return str(value.text if isinstance(value, ToolMessage) else value)
+
+
+class AgentJob(BaseAgentJob[L]):
+    """A strict job whose writes are the tool calls of a LangGraph agent."""
+
+    _framework = Framework(_encode, _decode, _describe, (GraphInterrupt,))
+
+    def tool_node(self, tools: Sequence[BaseTool | Callable[..., Any]], **options: Any) -> ToolNode:
+        """Return a `ToolNode` whose calls belong to this job. It takes the options of `ToolNode`."""
+        return _Node(self._rule, tools, **options)
+
+    def _has_ended(self, result: Any) -> bool:
+        if isinstance(result, StateSnapshot):
+            return not (result.next or result.interrupts)
+        if isinstance(result, GraphOutput):
+            return not result.interrupts and not _has_pending_calls(result.value)
+        if isinstance(result, Mapping):
+            return not result.get("__interrupt__") and not _has_pending_calls(result)
+        raise InvalidRequest("finish() needs the result of `graph.invoke()` or of `graph.get_state()`")
+
+
+def _messages(state: Any, key: str) -> list[Any]:
+    if isinstance(state, list):
+        return state
+    return list(state.get(key, ()) if isinstance(state, Mapping) else getattr(state, key, ()))
+
+
+def _last_calls(state: Any, key: str) -> list[Any]:
+    return [call for last in _messages(state, key)[-1:] for call in getattr(last, "tool_calls", ())]
+
+
+def _has_pending_calls(state: Any) -> bool:
+    """`interrupt_before` leaves no other trace in a result."""
+    return bool(_last_calls(state, "messages"))
+
+
+class _Node(ToolNode):
+    def __init__(self, rule: Rule, tools: Any, **options: Any) -> None:
+        self._rule = rule
+        outer, async_outer = options.get("wrap_tool_call"), options.get("awrap_tool_call")
+        options["wrap_tool_call"] = self._inside(outer)
+        # Without an asynchronous wrapper, ToolNode falls back to the program's synchronous one.
+        if async_outer or not outer:
+            options["awrap_tool_call"] = self._inside(async_outer)
+        super().__init__(tools, **options)
+
+    def _inside(self, outer: Callable[..., Any] | None) -> Callable[..., Any]:
+        """Apply the rule inside the program's own wrapper, which may edit or retry a call."""
+
+        def wrap(original: ToolCallRequest, execute: Callable[[ToolCallRequest], Any]) -> Any:
+            def run(request: ToolCallRequest) -> Any:
+                if not request.tool:
+                    return execute(request)
+                tool = _Tool(self._rule, request.tool, lambda: self._locate(original, request))
+                return execute(request.override(tool=cast(BaseTool, tool)))
+
+            return outer(original, run) if outer else run(original)
+
+        return wrap
+
+    def _locate(self, original: ToolCallRequest, edited: ToolCallRequest) -> Call:
+        messages = _messages(original.state, self._messages_key)[:]
+        while messages and not isinstance(messages[-1], AIMessage):
+            messages.pop()
+        reply = messages.pop() if messages else AIMessage("")
+
+        results = [each for each in messages if isinstance(each, ToolMessage) and each.status == "success"]
+        return Call(
+            edited.tool_call["name"],
+            edited.tool_call["args"],
+            short_hash(reply.id, reply.tool_calls),
+            position_of(original.tool_call, reply.tool_calls, lambda call: call["id"]),
+            [receipt for each in results for receipt in each.response_metadata.get(_RECEIPTS, ())],
+        )
+
+    def invoke(self, input: Any, config: RunnableConfig | None = None, **kwargs: Any) -> Any:
+        # Threads would reach the queue in any order.
+        if sum(self._rule.roles.writes(call["name"]) for call in _last_calls(input, self._messages_key)) > 1:
+            config = patch_config(config, max_concurrency=1)
+        output = super().invoke(input, config, **kwargs)
+        self._rule.check()
+        return output
+
+    async def ainvoke(self, input: Any, config: RunnableConfig | None = None, **kwargs: Any) -> Any:
+        output = await super().ainvoke(input, config, **kwargs)
+        self._rule.check()
+        return output
+
+
+class _Tool:
+    """Stands in for a tool during one call, so that the rule sees an exception before ToolNode handles it."""
+
+    def __init__(self, rule: Rule, tool: BaseTool, locate: Callable[[], Call]) -> None:
+        self._rule, self._tool, self._locate = rule, tool, locate
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._tool, name)
+
+    def invoke(self, call: Any, config: RunnableConfig) -> Any:
+        return block(self._call(call, lambda: _successful(self._tool.invoke(call, config), call), True))
+
+    async def ainvoke(self, call: Any, config: RunnableConfig) -> Any:
+        async def run() -> Any:
+            work = self._tool.ainvoke(call, config)
+            is_async = getattr(self._tool, "coroutine", type(self._tool)._arun is not BaseTool._arun)
+            return _successful(await (work if is_async else to_completion(work)), call)
+
+        return await self._call(call, run, False)
+
+    async def _call(self, call: Any, function: Callable[[], Any], blocking: bool) -> Any:
+        # Invalid arguments must not start a step, whose outcome would be unknown.
+        try:
+            self._tool._to_args_and_kwargs(dict(call["args"]), call["id"])
+        except ValidationError as error:
+            if not (handler := self._tool.handle_validation_error):
+                raise
+            return _deliver(Outcome(_handle_validation_error(error, flag=handler), is_error=True), call)
+
+        try:
+            return _deliver(await self._rule.call(self._locate, function, blocking), call)
+        except ErrorResult as result:
+            return result.args[0]
+
+
+def _own_message(value: Any, call: Any) -> ToolMessage | None:
+    """Find the response to a call. A `Command` can hold the whole conversation before it."""
+    if isinstance(value, ToolMessage):
+        return value if value.tool_call_id == call["id"] else None
+    if isinstance(value, Command):
+        value = list(value.update.values()) if isinstance(value.update, dict) else value.update
+    if not isinstance(value, list):
+        return None
+    return next(filter(None, (_own_message(each, call) for each in reversed(value))), None)
+
+
+def _successful(value: Any, call: Any) -> Any:
+    if (message := _own_message(value, call)) and message.status == "error":
+        raise ErrorResult(value)
+    return value
+
+
+def _deliver(outcome: Outcome, call: Any) -> Any:
+    value = outcome.value
+    if isinstance(value, str):
+        value = ToolMessage(value, tool_call_id=call["id"], status="error" if outcome.is_error else "success")
+    if message := _own_message(value, call):
+        message.name = message.name or call["name"]
+        message.response_metadata = {**message.response_metadata, _RECEIPTS: list(outcome.receipts)}
+    return value

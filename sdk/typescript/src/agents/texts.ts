@@ -1,0 +1,50 @@
+/** The texts that a model reads. The Python SDK has the same ones. */
+import { shorten, type ToolCall } from "./calls.js";
+import type { CallRecord } from "./ledger.js";
+
+const MAX_WRITES = 200;
+/** The size that the arguments of all listed writes share. */
+const MAX_ARGUMENTS_BYTES = 24_000;
+
+export const NO_RESULT = "This call has already succeeded, but its result was not stored. Do not repeat it.";
+export const REJECTED = "The write of this call was rejected. The tool returned: ";
+export const UNCONFIRMED =
+  "The write of this call may have taken effect. To find out, call the tool again with the same arguments. " +
+  "The tool returned: ";
+const WRITES =
+  "This job has already made the writes below, which this conversation has not seen. Do not repeat them; " +
+  "continue with what is still needed, including this call if it is.";
+const FAILURES =
+  "The calls below have failed or were interrupted. Repeat each one that is still needed with exactly the " +
+  "same arguments; then continue, including this call if it is a different action.";
+
+export function describe(call: ToolCall): string {
+  return `${call.conversation}${call.tool} ${call.arguments}`;
+}
+
+export function hold(writes: CallRecord[], results: Map<string, string>, failures: CallRecord[]): string {
+  const lines = writes.length > 0 ? [WRITES] : [];
+  const omitted = writes.length - MAX_WRITES;
+  if (omitted > 0)
+    lines.push(`${omitted} earlier writes are not listed. Read the current state before you write.`);
+
+  const listed = writes.slice(-MAX_WRITES);
+  for (const write of listed) {
+    const line = `- ${shorten(describe(write), Math.floor(MAX_ARGUMENTS_BYTES / listed.length))}`;
+    const result = results.get(write.step);
+    if (!write.hasSucceeded) lines.push(`${line} failed, and may have done part of its work`);
+    else lines.push(result ? `${line} returned ${JSON.stringify(result)}` : line);
+  }
+
+  if (failures.length > 0) lines.push(FAILURES, ...failures.map((each) => `* ${describe(each)}`));
+  return `Not sent. ${lines.join("\n")}`;
+}
+
+export function blocked(unknown: ToolCall, conversation: string): string {
+  if (!unknown.conversation.startsWith(conversation))
+    return "Not sent. The outcome of another agent's write is unknown. Try again later, or report this.";
+  return (
+    "Not sent. The outcome of the call below is unknown, and this job cannot write until it is settled. " +
+    `Repeat it with exactly the same arguments, which is safe.\n* ${describe(unknown)}`
+  );
+}

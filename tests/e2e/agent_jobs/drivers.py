@@ -1,0 +1,146 @@
+"""Runs the rule of either SDK without a framework. sdk/typescript/test/agents/driver.js mirrors `Python`.
+
+A tool's body is a list of operations, and its result is that of the last one.
+"""
+
+import itertools
+import json
+from collections.abc import Callable
+from dataclasses import asdict, dataclass, field
+from typing import Any
+from uuid import uuid4
+
+import ringfence
+from ringfence._dual import block
+from ringfence.agents._calls import Call, Framework
+from ringfence.agents._rule import Roles, Rule
+
+from harness.api import HTTP
+
+from .shop import Order, Shop
+
+Json = dict[str, Any]
+Driver = Callable[[Json], Json]
+
+
+class Python:
+    def __init__(self, shop: Shop) -> None:
+        self._shop = shop
+        self._workers: dict[str, tuple[ringfence.TakenLease, Rule]] = {}
+
+    def __call__(self, command: Json) -> Json:
+        try:
+            return self._take(command) if command["op"] == "take" else self._run(command)
+        except Exception as error:
+            calls = [asdict(call) for call in getattr(error, "calls", ())]
+            return {"error": type(error).__name__, "text": str(error), "calls": calls}
+
+    def _take(self, command: Json) -> Json:
+        lease = self._shop.client.take(command["assignment"], attempt=command["attempt"], ttl=120).acquire()
+        self._workers[command["worker"]] = (
+            lease,
+            Rule(lease._state.strict_job, Roles(**command["roles"]), Framework()),
+        )
+        return {}
+
+    def _run(self, command: Json) -> Json:
+        lease, rule = self._workers[command["worker"]]
+        match command["op"]:
+            case "call":
+                call, body = Call(**command["call"]), command["body"]
+                outcome = block(
+                    rule.call(lambda: call, lambda: [self._do(lease, op) for op in body][-1], True)
+                )
+                error = "Error" if outcome.is_error else None
+                return {"text": str(outcome.value), "receipts": list(outcome.receipts), "error": error}
+            case "finish":
+                held = block(rule.finish(True, lambda call: call.tool in command["dismiss"]))
+                return {"calls": [asdict(call) for call in held]}
+            case "check":
+                rule.check()
+            case "pause":
+                lease.pause()
+            case "leave":
+                lease.__exit__(None)
+        return {}
+
+    def _do(self, lease: ringfence.TakenLease, op: Json) -> Any:
+        if "url" in op:
+            gateway = self._shop.front.url
+            auth = ringfence.GatewayAuth(lease, url=gateway) if op["url"].startswith(gateway) else None
+            response = HTTP.request(op["method"], op["url"], json=op.get("json"), auth=auth)
+            return (response if op.get("unchecked") else response.raise_for_status()).text
+        if "raise" in op:
+            raise ringfence.NoEffect if op["raise"] == "NoEffect" else RuntimeError(op["raise"])
+        if "return" in op:
+            return {"large": "x" * 40_000, "opaque": object(), "secret": lease._state.run.session.token}[
+                op["return"]
+            ]
+        return json.dumps(self(op))
+
+
+@dataclass
+class Result:
+    text: str = ""
+    error: str | None = None
+    receipts: list[str] = field(default_factory=list)
+    calls: list[Json] = field(default_factory=list)
+
+    @property
+    def is_held(self) -> bool:
+        return self.text.startswith("Not sent.")
+
+
+class Worker:
+    """One attempt, which replaces the previous one at once."""
+
+    _attempts = itertools.count(1)
+
+    def __init__(self, driver: Driver, order: Order) -> None:
+        self._driver, self._order, self._id = driver, order, uuid4().hex
+        roles = {"reads": ["read"], "delegates": ["billing", "packing"], "guarded": ["add", "save"]}
+        taken = self.send("take", assignment=order.assignment, attempt=next(self._attempts), roles=roles)
+        assert not taken.error, taken.text
+
+    def send(self, op: str, **fields: Any) -> Result:
+        return self.run({"op": op, "worker": self._id, **fields})
+
+    def run(self, command: Json) -> Result:
+        return Result(**self._driver(command))
+
+    def command(
+        self, tool: str, arguments: Json, body: list[Json], *seen: Result, reply: str = "", position: int = 0
+    ) -> Json:
+        """Describe a call, by default in a new reply, whose conversation has the results `seen`."""
+        receipts = [receipt for result in seen for receipt in result.receipts]
+        call = Call(tool, arguments, reply or uuid4().hex, position, receipts)
+        return {"op": "call", "worker": self._id, "call": asdict(call), "body": body}
+
+    def call(self, tool: str, body: list[Json], *seen: Result, **place: Any) -> Result:
+        return self.run(self.command(tool, {}, body, *seen, **place))
+
+    def post(self, action: str, path: str = "rows") -> Json:
+        return {"method": "POST", "url": f"{self._order.url}/{path}", "json": {"action": action}}
+
+    def sql(self) -> Json:
+        """Write past the gateway."""
+        return self.post("sql") | {"url": f"{self._order.shop.upstream.url}/{self._order.name}/rows"}
+
+    def get(self) -> Json:
+        return {"method": "GET", "url": f"{self._order.url}/note"}
+
+    def adding(self, action: str, *seen: Result, **place: Any) -> Json:
+        return self.command("add", {"action": action}, [self.post(action)], *seen, **place)
+
+    def add(self, action: str, *seen: Result, **place: Any) -> Result:
+        return self.run(self.adding(action, *seen, **place))
+
+    def read(self, **place: Any) -> Result:
+        return self.call("read", [self.get()], **place)
+
+    def save(self, text: str, *seen: Result) -> Result:
+        put = self.get() | {"method": "PUT", "json": {"text": text}}
+        return self.run(self.command("save", {"text": text}, [put], *seen))
+
+    def finish(self, *dismiss: str) -> Result:
+        return self.send("finish", dismiss=dismiss)

@@ -1,0 +1,180 @@
+"""Features of single frameworks. Each test imports its own, so that collecting them takes no time."""
+
+import asyncio
+import sys
+import threading
+from contextlib import suppress
+
+import pytest
+import ringfence
+from ringfence.agents import Unfinished
+
+from .shop import OFFLINE
+
+pytestmark = pytest.mark.matrix
+
+MCP_SERVER = """
+from mcp.server.mcpserver import MCPServer
+
+server = MCPServer("shop")
+
+@server.tool()
+def pay(fails: bool) -> str:
+    assert not fails
+    return "paid"
+
+server.run()
+"""
+
+
+@pytest.fixture(autouse=True)
+def offline(monkeypatch):
+    for name, value in OFFLINE.items():
+        monkeypatch.setenv(name, value)
+
+
+@pytest.fixture
+def lease(shop, order, cleanup):
+    lease = shop.client.take(order.assignment, ttl=60).acquire()
+    cleanup.callback(lease.release)
+    return lease
+
+
+def graph_of(node, **options):
+    from langgraph.graph import START, MessagesState, StateGraph
+
+    return StateGraph(MessagesState).add_node("tools", node).add_edge(START, "tools").compile(**options)
+
+
+def reply_with(*tools):
+    from langchain_core.messages import AIMessage
+
+    calls = [{"name": name, "args": {}, "id": name} for name in tools]
+    return {"messages": [AIMessage("", id="reply", tool_calls=calls)]}
+
+
+def test_langgraph_replays_a_command_inside_the_programs_wrapper(lease, order):
+    from langchain_core.messages import ToolMessage
+    from langgraph.checkpoint.memory import InMemorySaver
+    from langgraph.prebuilt import ToolRuntime
+    from langgraph.types import Command
+    from ringfence.agents.langgraph import AgentJob
+
+    def pay(runtime: ToolRuntime):
+        """Pay."""
+        order.rows.append("pay")
+        return Command(
+            update={"messages": [ToolMessage("paid", artifact=7, tool_call_id=runtime.tool_call_id)]}
+        )
+
+    job, config = AgentJob(lease), {"configurable": {"thread_id": "1"}}
+    node = job.tool_node([pay], wrap_tool_call=lambda request, execute: execute(request) and execute(request))
+    graph = graph_of(node, checkpointer=InMemorySaver(), interrupt_before=["tools"])
+    for stopped in (graph.invoke(reply_with("pay"), config), graph.get_state(config)):
+        with pytest.raises(Unfinished):
+            job.finish(stopped)
+
+    message = graph.invoke(None, config)["messages"][-1]
+    assert (message.content, message.artifact) == ("paid", 7) and message.response_metadata
+    job.finish(graph.get_state(config))
+    assert order.rows == ["pay"] and order.is_finished
+
+
+def test_langgraph_counts_a_handled_error_as_a_failure(lease):
+    from langchain_core.tools import StructuredTool, ToolException
+    from ringfence.agents.langgraph import AgentJob
+
+    def pay():
+        """Pay."""
+        raise ToolException("declined")
+
+    job = AgentJob(lease, guarded=True)
+    result = graph_of(job.tool_node([StructuredTool.from_function(pay, handle_tool_error=True)])).invoke(
+        reply_with("pay")
+    )
+    assert result["messages"][-1].content == "declined"
+    with pytest.raises(Unfinished, match="failed calls of pay"):
+        job.finish(result)
+
+
+def test_a_cancellation_under_an_async_lease_loses_no_call(shop, order):
+    from ringfence.agents.langgraph import AgentJob
+
+    started = asyncio.Event()
+
+    async def pay():
+        """Pay."""
+        started.set()
+        await asyncio.Future()
+
+    async def ship():
+        """Ship."""
+
+    async def work():
+        client = ringfence.AsyncClient(shop.env["RINGFENCE_URL"], shop.env["RINGFENCE_TOKEN"])
+        async with client, client.take(order.assignment, ttl=60) as lease:
+            job = AgentJob(lease, guarded=True)
+            run = asyncio.create_task(graph_of(job.tool_node([pay, ship])).ainvoke(reply_with("pay", "ship")))
+            await started.wait()
+            run.cancel()
+            with suppress(asyncio.CancelledError):
+                await run
+            await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()}, return_exceptions=True)
+
+            with pytest.raises(Unfinished, match="failed calls of pay, ship"):
+                await job.finish({})
+            await job.finish({}, dismiss=lambda _: True)
+
+    asyncio.run(work())
+    assert order.is_finished
+
+
+def test_pydantic_ai_waits_for_a_tool_that_has_timed_out(lease, shop, order):
+    from pydantic_ai import Agent, Tool
+    from pydantic_ai.capabilities import AbstractCapability
+    from pydantic_ai.models.test import TestModel
+    from ringfence.agents.pydantic_ai import AgentJob
+
+    from harness.api import HTTP
+
+    timed_out = threading.Event()
+
+    class Observer(AbstractCapability):
+        async def wrap_tool_execute(self, ctx, *, args, handler, **_):
+            try:
+                return await handler(args)
+            finally:
+                timed_out.set()
+
+    def pay():
+        assert timed_out.wait(60)
+        auth = ringfence.GatewayAuth(lease, url=shop.front.url)
+        HTTP.post(f"{order.url}/rows", json={"action": "pay"}, auth=auth)
+
+    job = AgentJob(lease)
+    agent = Agent(TestModel(), tools=[Tool(pay, timeout=0.5)], capabilities=[job.capability, Observer()])
+    assert [call.tool for call in job.finish(agent.run_sync("Pay."))] == ["pay"]
+    assert order.rows == ["pay"]
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_openai_wraps_the_mcp_tools_behind_a_handoff(lease, shop, order, fails):
+    from agents import Agent, RunConfig, Runner, handoff
+    from agents.mcp import MCPServerStdio
+    from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
+    from ringfence.agents.openai import AgentJob
+
+    calls = [("transfer_to_billing", {}), ("pay", {"fails": False}), ("pay", {"fails": fails})]
+    steps = [ModelStep([function_call(*call, call_id=f"call-{n}")]) for n, call in enumerate(calls)]
+    config = RunConfig(ScriptedModel([*steps, ModelStep([assistant_message("done")])]), tracing_disabled=True)
+    job = AgentJob(lease)
+
+    async def run():
+        command = {"command": sys.executable, "args": ["-c", MCP_SERVER], "env": {"HOME": shop.env["HOME"]}}
+        async with MCPServerStdio(command, client_session_timeout_seconds=120) as server:
+            agent = Agent("triage", handoffs=[handoff(Agent("billing", mcp_servers=[server]))])
+            return await Runner.run(job.wrap(agent), "Pay.", run_config=config)
+
+    asyncio.run(run())
+    outcomes = [entry["outcome"] for entry in shop.client.get_job(order.assignment)["history"]]
+    assert outcomes == ["done", "unknown" if fails else "done"]

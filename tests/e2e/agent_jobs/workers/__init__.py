@@ -1,0 +1,1 @@
+"""A worker on each Python framework. sdk/typescript/test/agents/worker.js is that of the AI SDK."""
