@@ -3,7 +3,7 @@
 //! Metric labels have bounded cardinality: routes, statuses and reasons. Scopes, runs, keys and fences appear
 //! only as log fields.
 use metrics::Counter;
-use ringfence_core::Event;
+use ringfence_core::{Event, JobChange};
 use ringfence_protocol::{
     OperationState,
     api::{AuditRecord, Stage},
@@ -66,7 +66,16 @@ fn count(event: &Event, times: u64) {
         Event::Operation { to, .. } => {
             metrics::counter!("ringfence_operation_states_total", "state" => to.as_str()).increment(times);
         }
-        Event::Withdrawn { .. } => {}
+        Event::Job { change: JobChange::Attempted, .. } => {
+            metrics::counter!("ringfence_job_attempts_total").increment(times)
+        }
+        Event::Job { change: JobChange::Paused, .. } => {
+            metrics::counter!("ringfence_jobs_ended_total", "state" => "paused").increment(times)
+        }
+        Event::Job { change: JobChange::Ended(state), .. } => {
+            metrics::counter!("ringfence_jobs_ended_total", "state" => state.as_str()).increment(times)
+        }
+        Event::Job { change: JobChange::Stuck(_), .. } | Event::Withdrawn { .. } => {}
         Event::Approval { state, .. } => {
             metrics::counter!("ringfence_approval_states_total", "state" => state.as_str()).increment(times);
         }
@@ -119,6 +128,12 @@ fn log(term: u64, event: &Event) {
             } else {
                 tracing::debug!(%tenant, %operation, run, %action, state = %to, term, "operation");
             }
+        }
+        Event::Job { tenant, assignment, change: JobChange::Stuck(attention) } => {
+            tracing::warn!(%tenant, %assignment, cause = attention.cause.as_str(), term, "a job needs a person; see `ringfence job show`");
+        }
+        Event::Job { tenant, assignment, change } => {
+            tracing::debug!(%tenant, %assignment, ?change, term, "job")
         }
         Event::Withdrawn { .. } => {}
         Event::Approval { tenant, approval, operation, state, .. } => {

@@ -6,7 +6,7 @@ use crate::{
     verdict::{self, RunResult},
 };
 use anyhow::{Context, Result, bail, ensure};
-use ringfence_protocol::planted::{Bug, VARIABLE};
+use ringfence_protocol::planted::{Bug, JOB_BUG, VARIABLE};
 use std::{fs, time::Instant};
 
 /// The message logged by a node that has an injected bug.
@@ -20,7 +20,7 @@ const MAX_ATTEMPTS: u64 = 4;
 /// An injected bug and the test run that detects it.
 #[derive(Debug, Clone, Copy)]
 struct BugCase {
-    bug: Bug,
+    bug: &'static str,
     faults: &'static [Fault],
     /// Duration of the run, in seconds.
     seconds: u64,
@@ -31,33 +31,39 @@ struct BugCase {
     settings: &'static [(&'static str, &'static str)],
 }
 
-const fn bug_case(bug: Bug, faults: &'static [Fault], seconds: u64, checker: &'static str) -> BugCase {
+const fn bug_case(
+    bug: &'static str,
+    faults: &'static [Fault],
+    seconds: u64,
+    checker: &'static str,
+) -> BugCase {
     BugCase { bug, faults, seconds, checker, more: &[], settings: &[] }
 }
 
 /// All test cases. The fastest come first and are part of the smoke suite.
-const BUG_CASES: [BugCase; 10] = [
-    bug_case(Bug::QueueOvertaking, &[Fault::LostResponses], 8, "no-overtaking"),
-    bug_case(Bug::FenceFromRows, &[Fault::LostResponses], 8, "fences-grow"),
-    bug_case(Bug::UnconfirmedReads, &[Fault::CutLeader], 12, "fresh-reads"),
-    bug_case(Bug::MarksOutsideTransaction, &[Fault::LostResponses], 12, "target-order"),
-    bug_case(Bug::SecondExecutor, &[Fault::LostResponses], 15, "one-execution"),
-    bug_case(Bug::GuardChecksWrittenScopeOnly, &[Fault::LostResponses], 20, "target-order"),
-    bug_case(Bug::ForgottenRequestRecords, &[Fault::HandOver], 15, "one-effect"),
-    bug_case(Bug::ExpiryByWallClock, &[Fault::ClockJump], 20, "no-early-expiry"),
-    bug_case(Bug::AckBeforeFsync, &[Fault::KillAll], 25, "nothing-lost"),
+const BUG_CASES: [BugCase; 11] = [
+    bug_case(Bug::QueueOvertaking.name(), &[Fault::LostResponses], 8, "no-overtaking"),
+    bug_case(Bug::FenceFromRows.name(), &[Fault::LostResponses], 8, "fences-grow"),
+    bug_case(Bug::UnconfirmedReads.name(), &[Fault::CutLeader], 12, "fresh-reads"),
+    bug_case(Bug::MarksOutsideTransaction.name(), &[Fault::LostResponses], 12, "target-order"),
+    bug_case(JOB_BUG, &[Fault::LostResponses], 12, "whole-jobs"),
+    bug_case(Bug::SecondExecutor.name(), &[Fault::LostResponses], 15, "one-execution"),
+    bug_case(Bug::GuardChecksWrittenScopeOnly.name(), &[Fault::LostResponses], 20, "target-order"),
+    bug_case(Bug::ForgottenRequestRecords.name(), &[Fault::HandOver], 15, "one-effect"),
+    bug_case(Bug::ExpiryByWallClock.name(), &[Fault::ClockJump], 20, "no-early-expiry"),
+    bug_case(Bug::AckBeforeFsync.name(), &[Fault::KillAll], 25, "nothing-lost"),
     // This bug is visible only if the latest fence belongs to a lease end and the nodes' own state comparison
     // is disabled.
     BugCase {
         more: &["--dying", "1000"],
         settings: &[("RINGFENCE_RAFT_SNAPSHOT_EVERY", "100"), ("RINGFENCE_RAFT_COMPARE_EVERY_MS", "0")],
-        ..bug_case(Bug::SnapshotForgetsCounter, &[Fault::KillAll], 40, "fences-grow")
+        ..bug_case(Bug::SnapshotForgetsCounter.name(), &[Fault::KillAll], 40, "fences-grow")
     },
 ];
 
 /// Returns `true` if the bug is in the nodes, or `false` if it is in the target.
-const fn is_in_node(bug: Bug) -> bool {
-    !matches!(bug, Bug::GuardChecksWrittenScopeOnly | Bug::MarksOutsideTransaction)
+fn is_in_node(bug: &str) -> bool {
+    ![Bug::GuardChecksWrittenScopeOnly, Bug::MarksOutsideTransaction].map(Bug::name).contains(&bug)
 }
 
 /// Number of test cases included in the smoke suite.
@@ -67,12 +73,12 @@ impl Runner {
     /// Tests the named bugs, or all if `names` is empty. Returns whether the expected checker detected each
     /// one.
     pub(crate) async fn injected_bugs(&self, names: &[String]) -> Result<bool> {
-        let named = |hunt: &BugCase| names.is_empty() || names.iter().any(|name| name == hunt.bug.name());
+        let named = |hunt: &BugCase| names.is_empty() || names.iter().any(|name| name == hunt.bug);
         let hunts: Vec<_> = BUG_CASES.into_iter().filter(named).collect();
         ensure!(
             hunts.len() >= names.len(),
             "unknown or duplicate bug name; valid names: {}",
-            BUG_CASES.map(|hunt| hunt.bug.name()).join(", ")
+            BUG_CASES.map(|hunt| hunt.bug).join(", ")
         );
         self.run_bug_cases(&hunts).await
     }
@@ -99,7 +105,7 @@ impl Runner {
                 }
             };
             let seconds = started.elapsed().as_secs();
-            let (bug, checker) = (hunt.bug.name(), hunt.checker);
+            let (bug, checker) = (hunt.bug, hunt.checker);
             match judged.violation_count(checker) {
                 0 => {
                     all_found = false;
@@ -117,9 +123,9 @@ impl Runner {
     /// Runs one case in a child process, because the bug is selected at process startup and the target runs
     /// inside the harness.
     async fn run_with_bug(&self, hunt: &BugCase, seed: u64) -> Result<(RunResult, String)> {
-        let out = self.out.join("planted").join(hunt.bug.name());
+        let out = self.out.join("planted").join(hunt.bug);
         let mut command = tokio::process::Command::new(std::env::current_exe()?);
-        command.env(VARIABLE, hunt.bug.name()).env_remove("CARGO").kill_on_drop(true);
+        command.env(VARIABLE, hunt.bug).env_remove("CARGO").kill_on_drop(true);
         command.arg("--program").arg(&self.program).arg("--out").arg(&out);
         command.arg("run").args(hunt.faults.iter().map(|fault| fault.name()));
         command.args(["--seconds", &hunt.seconds.to_string(), "--seed", &seed.to_string()]);
@@ -130,7 +136,7 @@ impl Runner {
         ensure!(
             matches!(played.status.code(), Some(0 | 1)),
             "the run with injected bug {} failed: {said}",
-            hunt.bug.name()
+            hunt.bug
         );
         let run = out.join("play");
         if is_in_node(hunt.bug) {
@@ -152,7 +158,7 @@ mod tests {
     #[test]
     fn every_bug_has_exactly_one_test_case() {
         for bug in Bug::ALL {
-            assert_eq!(BUG_CASES.iter().filter(|hunt| hunt.bug == bug).count(), 1, "{}", bug.name());
+            assert_eq!(BUG_CASES.iter().filter(|hunt| hunt.bug == bug.name()).count(), 1, "{}", bug.name());
         }
     }
 }

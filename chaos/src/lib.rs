@@ -13,6 +13,7 @@ mod digests;
 mod faults;
 pub mod history;
 mod injected_bugs;
+mod job_target;
 pub mod linear;
 mod pressure;
 mod program;

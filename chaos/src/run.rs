@@ -5,6 +5,7 @@ use crate::{
     digests,
     faults::{Fault, Scenario},
     history::{Entry, Event, Header, Recorder, position},
+    job_target::JobTarget,
     pressure::PressureWindow,
     target::Target,
     testbed::{Testbed, TestbedConfig},
@@ -133,12 +134,14 @@ async fn perform(
     access.issue_credential().await?;
     let status = access.wait_for_leader(&members).await?;
     let keys = access.operator()?.jwks().await?.body;
+    let job_target = JobTarget::open(status.cluster, keys.clone())?;
     let target = Target::open(&directory.join("target.sqlite"), status.cluster, keys)?;
     let over = CancellationToken::new();
     let stage = Arc::new(RunContext {
         recorder: Arc::clone(recorder),
         access,
         target,
+        job_target,
         seed: config.seed,
         over: over.clone(),
         is_suspended: tokio::sync::watch::Sender::new(false),
@@ -244,5 +247,6 @@ async fn record_final_state(scenario: &Scenario, progress: &WatchProgress) -> Re
     }
     stage.record_leases().await?;
     stage.record_intents().await?;
+    stage.job_target.record_rows(&stage.recorder)?;
     stage.target.record_ledger(&stage.recorder).await
 }

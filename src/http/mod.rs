@@ -65,6 +65,8 @@ const PATHS: &[fn() -> UtoipaMethodRouter<Arc<App>>] = &[
     || routes!(assignments::update_history),
     || routes!(assignments::take),
     || routes!(assignments::finish),
+    || routes!(assignments::pause),
+    || routes!(assignments::resolve),
     || routes!(renewals::renew),
     || routes!(renewals::renew_many),
     || routes!(renewals::heartbeat),

@@ -105,6 +105,14 @@ impl Route {
 /// Error codes of routes that finish an operation or deny an approval.
 const TRANSITION_ERRORS: &[ErrorCode] =
     &[OutsideAllowance, FingerprintConflict, IndexRebuilding, InvalidTransition, NotFound];
+const JOB_RELEASE_ERRORS: &[ErrorCode] = &[
+    ErrorCode::OutcomeUnknown,
+    ErrorCode::ForeignAssignment,
+    IndexRebuilding,
+    InvalidTransition,
+    NotFound,
+    RunEnded,
+];
 const STALE: &[&str] = &["consistency"];
 const PAGE: &[&str] = &["state", "limit", "cursor", "consistency"];
 
@@ -125,13 +133,18 @@ pub(crate) static ROUTES: &[Route] = &[
         "cursor",
         "consistency",
     ]),
-    read("/v1/runs/{run}", Permission::ReadTenant).for_sessions().query(STALE).errors(&[NotFound]),
+    read("/v1/runs/{run}", Permission::ReadTenant)
+        .for_sessions()
+        .query(STALE)
+        .errors(&[IndexRebuilding, NotFound]),
     write("POST", "/v1/runs/{run}/end", Permission::EndRun).keyed().errors(&[
+        IndexRebuilding,
         FingerprintConflict,
         InvalidTransition,
         NotFound,
     ]),
     write("POST", "/v1/runs/{run}/revoke", Permission::RevokeRun).for_sessions().keyed().errors(&[
+        IndexRebuilding,
         FingerprintConflict,
         InvalidTransition,
         NotFound,
@@ -149,6 +162,8 @@ pub(crate) static ROUTES: &[Route] = &[
         ScopeTooBroad,
     ]),
     write("POST", "/v1/assignments", Permission::CreateRun).errors(&[
+        IndexRebuilding,
+        ErrorCode::KeyRetired,
         ErrorCode::ApprovalPending,
         ErrorCode::AssignmentExpired,
         ErrorCode::AssignmentFinished,
@@ -166,6 +181,7 @@ pub(crate) static ROUTES: &[Route] = &[
         WriteSetConflict,
     ]),
     write("POST", "/v1/assignments/{assignment}/take", Permission::CreateRun).keyed().errors(&[
+        IndexRebuilding,
         ErrorCode::AssignmentExpired,
         ErrorCode::AssignmentFinished,
         FingerprintConflict,
@@ -181,8 +197,11 @@ pub(crate) static ROUTES: &[Route] = &[
     ]),
     read("/v1/assignments", Permission::ReadTenant)
         .for_sessions()
-        .query(&["state", "job", "order", "limit", "cursor"]),
-    read("/v1/assignments/{assignment}", Permission::ReadTenant).for_sessions().errors(&[NotFound]),
+        .query(&["state", "job", "order", "limit", "cursor"])
+        .errors(&[IndexRebuilding]),
+    read("/v1/assignments/{assignment}", Permission::ReadTenant)
+        .for_sessions()
+        .errors(&[IndexRebuilding, NotFound]),
     write("POST", "/v1/assignments/{assignment}/history", Permission::Operate).errors(&[
         FingerprintConflict,
         ErrorCode::ForeignAssignment,
@@ -192,13 +211,17 @@ pub(crate) static ROUTES: &[Route] = &[
         ErrorCode::OutcomeUnknown,
         RunEnded,
     ]),
-    write("POST", "/v1/assignments/{assignment}/finish", Permission::HoldLease).errors(&[
-        ErrorCode::OutcomeUnknown,
-        ErrorCode::ForeignAssignment,
-        InvalidTransition,
-        NotFound,
-        RunEnded,
-    ]),
+    write("POST", "/v1/assignments/{assignment}/finish", Permission::HoldLease).errors(JOB_RELEASE_ERRORS),
+    write("POST", "/v1/assignments/{assignment}/pause", Permission::HoldLease).errors(JOB_RELEASE_ERRORS),
+    write("POST", "/v1/assignments/{assignment}/resolve", Permission::Resolve).for_sessions().keyed().errors(
+        &[
+            FingerprintConflict,
+            ErrorCode::IdempotencyKeyMissing,
+            IndexRebuilding,
+            InvalidTransition,
+            NotFound,
+        ],
+    ),
     write("POST", "/v1/runs/{run}/heartbeat", Permission::HoldLease).errors(&[NotFound]),
     write("POST", "/v1/leases", Permission::HoldLease).for_sessions().keyed().errors(&[
         ErrorCode::ApprovalPending,

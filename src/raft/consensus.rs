@@ -257,6 +257,9 @@ impl Consensus {
             ExitPolicy::StopsNode,
             self.archive().clone().maintain_index(index, first_retained),
         );
+        let replica = Arc::clone(&self.inner.shared.replica);
+        let has_jobs = move || replica.read(|state, _| state.has_archived_jobs());
+        tasks.spawn("job index", ExitPolicy::StopsNode, self.archive().clone().index_jobs(has_jobs));
         tasks.spawn("archive expiry", ExitPolicy::StopsNode, super::pipeline::archive::expire(self.clone()));
         let waits = Arc::clone(&self.inner.shared.replica.feed().waits);
         tasks.spawn("waits", ExitPolicy::StopsNode, waiters::report_waiters(self.clone(), waits));

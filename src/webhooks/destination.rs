@@ -63,7 +63,10 @@ impl Destination {
     pub(super) fn wants(&self, event: WebhookEvent, record: &AuditRecord) -> bool {
         let WebhookConfig { events, tenants, .. } = &self.config;
         let is_of = |tenants: &Vec<_>| record.tenant.as_ref().is_some_and(|tenant| tenants.contains(tenant));
-        events.as_ref().is_none_or(|events| events.contains(&event)) && tenants.as_ref().is_none_or(is_of)
+
+        // A receiver that lists no events may not know this one.
+        events.as_ref().map_or(event != WebhookEvent::JobStuck, |events| events.contains(&event))
+            && tenants.as_ref().is_none_or(is_of)
     }
 
     pub(super) async fn send(&self, message: &Message) -> Result<(), DeliveryError> {

@@ -15,6 +15,7 @@ pub(super) fn render(event: WebhookEvent, data: &EventData) -> Value {
         WebhookEvent::ApprovalPending => "An agent is waiting for approval",
         WebhookEvent::OperationUnknown => "An operation has an unknown outcome",
         WebhookEvent::BreakGlass => "An admin used break-glass",
+        WebhookEvent::JobStuck => "A job needs a person",
         WebhookEvent::Freeze => "Gateway calls are frozen",
         WebhookEvent::Unfreeze => "Gateway calls are no longer frozen",
     };

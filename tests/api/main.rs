@@ -16,7 +16,6 @@ mod ends;
 mod fleet;
 mod following;
 mod identity;
-mod jobs;
 mod keys;
 mod leases;
 mod listener;

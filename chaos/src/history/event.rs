@@ -64,6 +64,15 @@ pub enum Event {
     },
     /// A ringfence operation in the final state.
     Kept(Intent),
+    /// A row in the target of the strict jobs, recorded in the order of insertion.
+    JobRow {
+        /// The agent that assigned the job.
+        agent: u32,
+        /// The job's number among those of the agent.
+        job: u32,
+        /// The step that wrote the row.
+        action: String,
+    },
     /// Acknowledged data was lost.
     Lost {
         /// Description of the lost data.

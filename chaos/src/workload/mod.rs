@@ -10,10 +10,12 @@
 //! | `repeats` | Retries requests with the same idempotency key after any outcome. |
 //! | `register` | Runs read-modify-write cycles under optimistic grants. |
 //! | `intents` | Races to create and execute operations, leaving some outcomes unknown. |
+//! | `jobs` | Runs strict jobs, with crashes, pauses, undone steps and lost messages. |
 //! | `reads` | Reads holders and blockers from individual nodes. |
 mod agent;
 mod holders;
 mod intents;
+mod jobs;
 mod reads;
 mod register;
 mod retries;
@@ -21,6 +23,7 @@ mod retries;
 use crate::{
     access::Access,
     history::{Event, Recorder},
+    job_target::JobTarget,
     target::Target,
 };
 pub(crate) use agent::Agent;
@@ -41,6 +44,7 @@ pub(crate) struct RunContext {
     pub(crate) recorder: Arc<Recorder>,
     pub(crate) access: Access,
     pub(crate) target: Target,
+    pub(crate) job_target: JobTarget,
     pub(crate) seed: u64,
     /// Cancelled when the workloads must stop.
     pub(crate) over: CancellationToken,
@@ -149,6 +153,9 @@ pub(crate) fn spawn_agents(stage: &Arc<RunContext>, nodes: &[u64]) -> JoinSet<()
     }
     for _ in 0..3 {
         agents.spawn(intents::execute(next("intents")));
+    }
+    for _ in 0..3 {
+        agents.spawn(jobs::work(next("jobs")));
     }
     for node in nodes {
         agents.spawn(reads::read_loop(Arc::clone(stage), *node));

@@ -22,8 +22,8 @@ pub struct WebhookConfig {
     /// Body format: `json` or `slack`. Default: `json`.
     #[serde(default)]
     pub format: WebhookFormat,
-    /// Events to send: `approval.pending`, `operation.unknown`, `lease.break_glass`, `gateway.freeze` and
-    /// `gateway.unfreeze`. Default: all.
+    /// Events to send: `approval.pending`, `operation.unknown`, `lease.break_glass`, `gateway.freeze`,
+    /// `gateway.unfreeze` and `job.stuck`. Default: all except `job.stuck`.
     #[serde(default)]
     pub events: Option<Vec<WebhookEvent>>,
     /// Tenants whose events are sent. Default: all.
@@ -70,6 +70,9 @@ pub enum WebhookEvent {
     /// The freeze was lifted.
     #[serde(rename = "gateway.unfreeze")]
     Unfreeze,
+    /// A job has expired half done, or cannot continue without a person.
+    #[serde(rename = "job.stuck")]
+    JobStuck,
 }
 
 pub(super) fn validate(webhooks: &[WebhookConfig]) -> Result<(), ConfigError> {
@@ -84,7 +87,7 @@ pub(super) fn validate(webhooks: &[WebhookConfig]) -> Result<(), ConfigError> {
             "secret_file is missing; create one with `echo \"whsec_$(openssl rand -base64 32)\" >FILE`"
                 .to_owned()
         } else if webhook.events.as_ref().is_some_and(Vec::is_empty) {
-            "events is empty; list at least one, or remove the key to send all".to_owned()
+            "events is empty; list at least one, or remove the key for the default".to_owned()
         } else if webhook.tenants.as_ref().is_some_and(Vec::is_empty) {
             "tenants is empty; list at least one, or remove the key to include all".to_owned()
         } else {

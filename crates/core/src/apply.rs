@@ -132,6 +132,9 @@ impl State {
         if (self.level + 1..=level).contains(&crate::level::CAUSES) {
             self.schedule_earlier_retirements();
         }
+        if (self.level + 1..=level).contains(&crate::level::JOBS) {
+            self.index_open_jobs();
+        }
         self.level = self.level.max(level);
         empty_reply()
     }

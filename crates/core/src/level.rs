@@ -6,7 +6,7 @@
 use ringfence_protocol::planted;
 
 /// The highest level that this build implements.
-const MAX_SUPPORTED: u32 = HISTORY;
+const MAX_SUPPORTED: u32 = JOBS;
 
 /// Returns the highest level that this build advertises. Tests can raise it with [`planted::levels_ahead`].
 #[must_use]
@@ -48,5 +48,8 @@ pub const FIDELITY: u32 = 9;
 pub const CAUSES: u32 = 10;
 
 /// Strict assignments with their histories, the attempts of every job, the owners of commits, and the objects that a
-/// run has created or copied.
+/// run has created or copied. The level of release 0.1.4.
 pub const HISTORY: u32 = 11;
+
+/// Archived, paused and resolved jobs, the bases and pins of a job, tool calls, and writes that a running step adopts.
+pub const JOBS: u32 = 12;

@@ -51,7 +51,10 @@ mod timers;
 mod webhook;
 
 pub use approval::statements::Signable;
-pub use assignment::read::JobQuery;
+pub use assignment::{
+    archive::JobLocation,
+    read::{JobCounts, JobQuery},
+};
 pub use auth::Subject;
 pub use auth::identity::Identity;
 pub use auth::sessions::{ActiveSession, person_token_hash};
@@ -80,8 +83,8 @@ pub use outcome::operation::ApprovalRefusal;
 pub use outcome::operation::ReviewedVersion;
 pub use outcome::operation::{Archived, OperationRefusal, OperationReply};
 pub use outcome::{
-    ArchivedOperation, Event, GrantedLease, HeartbeatResult, Outcome, Refusal, Renewed, Reply, Success,
-    WaitEnd, WaitingLease,
+    ArchiveRecord, ArchivedJob, ArchivedOperation, Event, GrantedLease, HeartbeatResult, JobChange, Outcome,
+    Refusal, Renewed, Reply, Success, WaitEnd, WaitingLease,
 };
 pub use overview::{Backlog, ScopeQuery};
 pub use permission::{Caller, Permission};

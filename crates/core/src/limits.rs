@@ -193,13 +193,33 @@ pub const MAX_HISTORY_TARGET_BYTES: usize = 2048;
 pub const MAX_FINDINGS: usize = 500;
 /// Size that each key of a history counts for, in bytes.
 pub const HISTORY_ENTRY_BYTES: u64 = 1024;
-/// Approximate maximum memory for the histories of unfinished jobs, in bytes. At the limit, new steps are rejected.
+/// Approximate maximum memory for the histories of open jobs, in bytes. At the limit, new steps are rejected.
 pub const MAX_HISTORY_BYTES: u64 = 512 << 20;
-/// Memory for the histories of finished jobs, in bytes, above which the oldest jobs are evicted early.
+/// Below feature level 12, the memory for the histories of finished jobs, in bytes, above which the oldest jobs are evicted early.
 pub const MAX_FINISHED_HISTORY_BYTES: u64 = 512 << 20;
+/// Time after which a strict job that has ended moves to the archive, in milliseconds.
+pub const RECENT_JOB_MS: u64 = 3_600_000;
+/// Number of ended strict jobs in memory above which the oldest move to the archive sooner.
+pub const MAX_RECENT_JOBS: usize = 1000;
+/// Size of the histories of finished jobs, and also of the other jobs, above which ended ones move sooner, in bytes.
+pub const MAX_RECENT_JOB_BYTES: u64 = 16 << 20;
+/// Maximum number of retained ended runs of strict jobs.
+pub const MAX_ENDED_JOB_RUNS: usize = 50_000;
+/// Maximum size of the arguments that a history keeps of a tool call, in bytes.
+pub const MAX_TOOL_ARGUMENT_BYTES: usize = 4096;
+/// Maximum number of windows of reads against which a tool call is checked.
+pub const MAX_READ_WINDOWS: usize = 1000;
+/// Maximum size of the evidence with which a step is resolved, in bytes.
+pub const MAX_STEP_EVIDENCE_BYTES: usize = 1024;
 
 /// Returns [`MAX_CACHED_OPERATIONS`], unless a test has lowered it.
 #[must_use]
 pub fn cached_operations() -> usize {
     if ringfence_protocol::planted::has_small_archive_cache() { 400 } else { MAX_CACHED_OPERATIONS }
+}
+
+/// Returns [`MAX_RECENT_JOBS`], unless a test has lowered it.
+#[must_use]
+pub fn recent_jobs() -> usize {
+    if ringfence_protocol::planted::has_small_archive_cache() { 0 } else { MAX_RECENT_JOBS }
 }

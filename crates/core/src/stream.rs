@@ -24,6 +24,7 @@ impl Event {
             | Self::RunOver { tenant, .. }
             | Self::Operation { tenant, .. }
             | Self::Approval { tenant, .. }
+            | Self::Job { tenant, .. }
             | Self::Withdrawn { tenant, .. } => tenant,
         }
     }
@@ -38,6 +39,7 @@ impl Event {
             | Self::LeftQueue { write_set, .. }
             | Self::Ended { write_set, .. } => write_set,
             Self::RunOver { .. }
+            | Self::Job { .. }
             | Self::Withdrawn { .. }
             | Self::Operation { .. }
             | Self::Approval { .. } => &[],
@@ -54,6 +56,7 @@ impl Event {
             | Self::LeftQueue { .. }
             | Self::Ended { .. }
             | Self::RunOver { .. }
+            | Self::Job { .. }
             | Self::Withdrawn { .. } => &[],
         }
     }
@@ -76,6 +79,7 @@ impl Event {
             Self::Queued { .. }
             | Self::LeftQueue { .. }
             | Self::RunOver { .. }
+            | Self::Job { .. }
             | Self::Withdrawn { .. }
             | Self::Operation { .. }
             | Self::Approval { .. } => return None,
@@ -109,7 +113,7 @@ impl Event {
                 end_fence: *end_fence,
                 note: note.clone(),
             },
-            Self::Withdrawn { .. } => Happening::Other,
+            Self::Job { .. } | Self::Withdrawn { .. } => Happening::Other,
             Self::RunOver { run, state, .. } => Happening::RunOver { run: *run, state: *state },
             Self::Operation { operation, run, resources, action, from, to, .. } => Happening::Operation {
                 operation: *operation,

@@ -48,6 +48,7 @@ impl State {
             self.grant_waiters(apply);
         }
         self.evict_ended();
+        self.archive_jobs(apply);
         while let Some(expired) = self.finished_keys.pop_expired(self.log_ms) {
             expired.iter().for_each(|(tenant, keys)| self.tenant(tenant).uses.keys -= keys);
         }
@@ -99,6 +100,7 @@ impl State {
             self.evict_run(run);
         }
         while left > 0
+            && self.level < level::JOBS
             && let Some((_, run)) = self.jobs.next_eviction().filter(|(at, _)| *at <= self.log_ms)
         {
             left = left.saturating_sub(1 + self.jobs.history(run).map_or(0, |history| history.entries.len()));
@@ -197,7 +199,7 @@ impl State {
         }
     }
 
-    fn evict_run(&mut self, run: RunId) {
+    pub(crate) fn evict_run(&mut self, run: RunId) {
         self.assignments.evict(run);
         self.jobs.remove(run);
         if let Some(record) = self.runs.remove(&run)

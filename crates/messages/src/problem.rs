@@ -78,6 +78,9 @@ fn add_assignment_members(problem: &mut Problem, refusal: &AssignmentRefusal) {
     if *refusal == AssignmentRefusal::Canceled {
         problem.state = Some(OperationState::Canceled);
     }
+    if *refusal == AssignmentRefusal::Paused {
+        problem.field = Some("paused".into());
+    }
     let AssignmentRefusal::History(refusal) = refusal else { return };
 
     problem.field = Some("step".into());
@@ -96,6 +99,11 @@ fn add_assignment_members(problem: &mut Problem, refusal: &AssignmentRefusal) {
         | HistoryRefusal::Running(_)
         | HistoryRefusal::KeyUsed(_)
         | HistoryRefusal::Full(_)
+        | HistoryRefusal::RepeatedEarlier(_)
+        | HistoryRefusal::Ambiguous
+        | HistoryRefusal::NoStep(_)
+        | HistoryRefusal::InUse(_)
+        | HistoryRefusal::MayStillLand(..)
         | HistoryRefusal::NoMemory => {}
     }
 }

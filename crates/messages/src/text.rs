@@ -389,8 +389,8 @@ fn of_blocker(blocker: &BlockingWrite, resource: &ResourceId) -> String {
     let write = format!("{operation} ({action}{run} at {requested_at})");
     match (state, blocker.is_bounded) {
         (OperationState::Unknown | OperationState::Succeeded, false) => format!(
-            "{write} may still take effect on {resource}; check the upstream and run `ringfence op resolve`, \
-             and set `settle_ms` to end such blocks without a person"
+            "{write} may still take effect on {resource}; ask a person to check the upstream and run \
+             `ringfence op resolve`. The gateway's `settle_ms` ends such blocks without one"
         ),
         (OperationState::Unknown | OperationState::Succeeded, true) => {
             format!("{write} may still take effect on {resource}; retry once it has settled")
@@ -431,6 +431,11 @@ fn of_assignment(refusal: &AssignmentRefusal) -> String {
             "is from another cluster or tenant, or ended long ago; check the worker's URL and token"
         }
         AssignmentRefusal::Finished => "has finished, so there is nothing to do; give a new job a new name",
+        AssignmentRefusal::Paused => "is paused; assign the job again to continue it",
+        AssignmentRefusal::Retired => {
+            "has the name of a job whose history is no longer retained; give a new job a new name, or check that job's writes and assign it with `redo`"
+        }
+        AssignmentRefusal::Archived(..) => "is being loaded from the archive; retry the request",
         AssignmentRefusal::Expired => "has expired; assign the job again",
         AssignmentRefusal::Canceled => {
             "was canceled, so do not retry it; to reopen a strict job on purpose, assign it with `redo`"

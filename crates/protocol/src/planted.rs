@@ -155,6 +155,18 @@ pub fn has_small_archive_cache() -> bool {
     *IS_SMALL.get_or_init(|| std::env::var_os("RINGFENCE_SMALL_ARCHIVE_CACHE").is_some())
 }
 
+/// The value of [`VARIABLE`] with which each attempt at a strict job starts with an empty history.
+#[doc(hidden)]
+pub const JOB_BUG: &str = "takeover-forgets-history";
+const JOB_BUG_ID: u8 = 64;
+
+/// Returns whether [`JOB_BUG`] is injected in this process.
+#[doc(hidden)]
+#[must_use]
+pub fn has_job_bug() -> bool {
+    cfg!(feature = "planted") && INJECTED.load(Ordering::Relaxed) == JOB_BUG_ID
+}
+
 /// Error for an unknown bug name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownBug(pub String);
@@ -182,6 +194,11 @@ pub fn plant(bug: Bug) {
 pub fn plant_from_environment() -> Result<Option<Bug>, UnknownBug> {
     extern crate std;
     let Some(name) = std::env::var_os(VARIABLE) else { return Ok(None) };
+    if name == JOB_BUG {
+        INJECTED.store(JOB_BUG_ID, Ordering::Relaxed);
+        return Ok(None);
+    }
+
     let bug = Bug::ALL.into_iter().find(|bug| name == bug.name());
     let bug = bug.ok_or_else(|| UnknownBug(name.to_string_lossy().into_owned()))?;
     plant(bug);

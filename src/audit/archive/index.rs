@@ -1,4 +1,4 @@
-//! The secondary index of archived operations. It is rebuilt from the archive if lost.
+//! The secondary index of archived operations and jobs. It is rebuilt from the archive if lost.
 use super::{
     ArchiveQuery,
     postings::{Posting, PostingsFile, SegmentId},
@@ -87,11 +87,9 @@ impl Index {
         }
         while recent.through < view.chain.size() {
             let next = recent.through + 1;
-            let operation = stored::read(search, next)?.map(|record| record.operation);
-            recent.postings.extend(operation.iter().flat_map(|operation| {
-                let lists = stored::list_keys(&view.cipher, operation).into_iter();
-                lists.map(|list| Posting { list, id: operation.id, number: next })
-            }));
+            recent.postings.extend(
+                stored::read(search, next)?.iter().flat_map(|record| record.postings(&view.cipher, next)),
+            );
             recent.through = next;
         }
         let postings: Box<dyn Iterator<Item = &Posting>> = if wanted.filter.newest_first {
@@ -104,7 +102,7 @@ impl Index {
     }
 
     /// Returns the postings files of all full segments, building any that are missing.
-    fn ensure_saved(&self, search: &Search) -> Result<Vec<SegmentId>, FindError> {
+    pub(super) fn ensure_saved(&self, search: &Search) -> Result<Vec<SegmentId>, FindError> {
         let view = &search.view;
         let full = &view.segments[..view.segments.len().saturating_sub(1)];
         let owners: Vec<_> = full.iter().map(|segment| segment_id(view, segment)).collect();
@@ -129,13 +127,12 @@ fn segment_id(view: &View, segment: &SegmentStart) -> SegmentId {
 /// Builds and saves the postings of a segment.
 fn build_postings(view: &View, at: usize, owner: &SegmentId) -> Result<(), JournalError> {
     let records = view.read_segment(at)?.records;
-    let operations = records.iter().filter_map(|written| {
-        Some((written.seq, stored::decrypt(&written.payload, &view.cipher)?.operation))
-    });
-    let postings = operations.flat_map(|(number, operation)| {
-        let lists = stored::list_keys(&view.cipher, &operation).into_iter();
-        lists.map(move |list| Posting { list, id: operation.id, number })
-    });
+    let postings = records
+        .iter()
+        .filter_map(|written| {
+            Some(stored::decrypt(&written.payload, &view.cipher)?.postings(&view.cipher, written.seq))
+        })
+        .flatten();
     let path = owner.path(view.reader.directory());
     owner
         .save(view.reader.directory(), postings.collect())

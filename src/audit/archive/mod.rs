@@ -1,9 +1,10 @@
-//! The on-disk archive of finished operations that were evicted from memory.
+//! The on-disk archive of finished operations and ended jobs that were evicted from memory.
 //!
 //! The archive works like the audit journal: it is derived from the Raft log, encrypted with the same key,
 //! identical on all nodes, durable before the log is compacted, and fetched from a peer if records are
 //! missing. The replicated state tracks which sequence numbers are retained.
 mod index;
+mod jobs;
 mod key_tree;
 mod lookup;
 mod postings;
@@ -18,20 +19,20 @@ pub(crate) use transfer::{ArchiveReader, write_archive};
 
 use super::{FindError, Journal, View, search::Search};
 use index::Index;
-use ringfence_core::{Archived, ArchivedOperation, OperationFilter};
+use ringfence_core::{ArchiveRecord, Archived, ArchivedOperation, OperationFilter};
 use ringfence_protocol::{OperationId, Tenant, api::Operation};
 use std::{ops::Range, sync::Arc, time::Duration};
 
 /// Maximum time a read waits for applied operations to be written.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(2500);
 
-/// The operations that a log entry evicted from memory.
+/// The operations and jobs that a log entry evicted from memory.
 #[derive(Debug)]
 pub(crate) struct ArchiveBatch {
     /// The entry's index.
     pub(crate) log_index: u64,
-    /// The operations to archive. Usually empty.
-    pub(crate) operations: Vec<ArchivedOperation>,
+    /// The operations and jobs to archive. Usually empty.
+    pub(crate) operations: Vec<ArchiveRecord>,
     /// Length of the archive's prefix whose retention has expired.
     pub(crate) forgotten: u64,
 }
@@ -40,7 +41,11 @@ impl ArchiveBatch {
     /// Estimates the memory used while queued, in bytes.
     pub(super) fn estimated_bytes(&self) -> usize {
         const FIXED: usize = 64;
-        let operations = self.operations.iter().map(|ArchivedOperation { operation, .. }| {
+        let operations = self.operations.iter().map(|record| {
+            let operation = match record {
+                ArchiveRecord::Operation(ArchivedOperation { operation, .. }) => operation,
+                ArchiveRecord::Job(job) => return size_of_val(&**job) + job.bytes.len(),
+            };
             let result = operation.result.iter().flat_map(|result| &result.body);
             size_of::<Operation>()
                 + operation.recorded_bytes()
@@ -75,7 +80,7 @@ impl ArchiveQuery {
     /// Reads an operation if it matches.
     fn read(&self, search: &Search, number: u64) -> Result<Option<Operation>, FindError> {
         let record = stored::read(search, number)?.filter(|record| !self.has_expired(record));
-        Ok(record.map(|record| record.operation).filter(|operation| {
+        Ok(record.and_then(stored::Record::into_operation).filter(|operation| {
             operation.tenant == self.tenant
                 && self.filter.is_after(operation.id, self.after)
                 && self.filter.matches(operation)
@@ -132,7 +137,7 @@ impl Archive {
     pub(crate) async fn read(&self, place: Archived) -> Result<Option<Operation>, FindError> {
         let view = self.view(place.number).await?;
         let found = view.search(move |search| stored::read(search, place.number)).await?;
-        Ok(found.map(|record| record.operation).filter(|operation| operation.id == place.operation))
+        Ok(found.and_then(stored::Record::into_operation).filter(|operation| operation.id == place.operation))
     }
 
     /// Returns the matching operations, ordered by ID.

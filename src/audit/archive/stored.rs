@@ -1,33 +1,71 @@
-//! The encoding and index keys of an archived operation.
+//! The encoding and index keys of archived operations and jobs.
 //!
 //! ```text
 //! 1u8 · the operation (postcard)
 //! 2u8 · its archive entry (postcard) · the operation (postcard)
+//! 3u8 · its archive entry (postcard) · the job as a list shows it (postcard, optional) · a part of the encoded job
 //! ```
+use super::postings::Posting;
 use crate::{
     audit::{FindError, search::Search},
     storage::journal::JournalError,
 };
 use ringfence_audit::{Body, Link, RecordCipher};
-use ringfence_core::{ArchiveEntry, ArchivedOperation, OperationFilter};
-use ringfence_protocol::{OperationState, ResourceId, RunId, Tenant, api::Operation, name::BusinessKey};
+use ringfence_core::{ArchiveEntry, ArchiveRecord, ArchivedOperation, OperationFilter};
+use ringfence_protocol::{
+    OperationId, OperationState, Reason, ResourceId, RunId, Tenant,
+    api::{AssignedJob, JobFilter, Operation},
+    name::BusinessKey,
+};
 
-/// Format versions. Adding a field to [`Operation`] or [`ArchiveEntry`] requires a new one.
+/// Format versions.
 const WITHOUT_ENTRY: u8 = 1;
 const WITH_ENTRY: u8 = 2;
+const JOB: u8 = 3;
 
 pub(super) struct Record {
     pub(super) entry: Option<ArchiveEntry>,
-    pub(super) operation: Operation,
+    pub(super) content: Content,
 }
 
-/// Encodes an operation for encryption.
-pub(crate) fn encode(archived: &ArchivedOperation) -> Vec<u8> {
-    let encoded = match &archived.entry {
-        None => postcard::to_extend(&*archived.operation, vec![WITHOUT_ENTRY]),
-        Some(entry) => postcard::to_extend(&(&**entry, &*archived.operation), vec![WITH_ENTRY]),
+pub(super) enum Content {
+    Operation(Box<Operation>),
+    Job { view: Option<Box<AssignedJob>>, bytes: Vec<u8> },
+}
+
+impl Record {
+    pub(super) fn into_operation(self) -> Option<Operation> {
+        if let Content::Operation(operation) = self.content { Some(*operation) } else { None }
+    }
+
+    /// Returns the postings of the record with this sequence number.
+    pub(super) fn postings(&self, cipher: &RecordCipher, number: u64) -> Vec<Posting> {
+        let (id, lists) = match (&self.content, &self.entry) {
+            (Content::Operation(operation), _) => (operation.id, list_keys(cipher, operation)),
+            (Content::Job { view: Some(job), .. }, Some(entry)) => {
+                let lists = [(None, None), (Some(&job.job), None), (None, Some(job.status()))];
+                let lists = lists.map(|(name, state)| job_list_key(cipher, &entry.tenant, name, state));
+                (OperationId::from_bits(job.id.bits()), lists.into())
+            }
+            (Content::Job { .. }, _) => return Vec::new(),
+        };
+        lists.into_iter().map(|list| Posting { list, id, number }).collect()
+    }
+}
+
+/// Encodes a record for encryption.
+pub(crate) fn encode(record: &ArchiveRecord) -> Vec<u8> {
+    let encoded = match record {
+        ArchiveRecord::Operation(ArchivedOperation { operation, entry: None }) => {
+            postcard::to_extend(&**operation, vec![WITHOUT_ENTRY])
+        }
+        ArchiveRecord::Operation(ArchivedOperation { operation, entry: Some(entry) }) => {
+            postcard::to_extend(&(&**entry, &**operation), vec![WITH_ENTRY])
+        }
+        ArchiveRecord::Job(job) => postcard::to_extend(&(&*job.entry, &job.view), vec![JOB])
+            .map(|head| [&head[..], &job.bytes].concat()),
     };
-    encoded.expect("an operation is always serializable")
+    encoded.expect("a record is always serializable")
 }
 
 /// Decrypts a record. Returns `None` if the key or record kind is wrong.
@@ -36,19 +74,27 @@ pub(super) fn plaintext(stored: &[u8], cipher: &RecordCipher) -> Option<Vec<u8>>
     cipher.open(seq, &prev, &encrypted)
 }
 
-/// Splits a plaintext into the entry and the encoded operation. Returns `None` if the format is unknown.
+/// Splits a plaintext into the entry and the rest. Returns `None` if the format is unknown.
 pub(super) fn split(plain: &[u8]) -> Option<(Option<ArchiveEntry>, &[u8])> {
     match plain.split_first()? {
         (&WITHOUT_ENTRY, operation) => Some((None, operation)),
-        (&WITH_ENTRY, rest) => postcard::take_from_bytes(rest).ok().map(|(entry, rest)| (Some(entry), rest)),
+        (&(WITH_ENTRY | JOB), rest) => {
+            postcard::take_from_bytes(rest).ok().map(|(entry, rest)| (Some(entry), rest))
+        }
         _ => None,
     }
 }
 
 pub(super) fn decrypt(stored: &[u8], cipher: &RecordCipher) -> Option<Record> {
     let plain = plaintext(stored, cipher)?;
-    let (entry, operation) = split(&plain)?;
-    Some(Record { entry, operation: postcard::from_bytes(operation).ok()? })
+    let (entry, rest) = split(&plain)?;
+    let content = if plain[0] == JOB {
+        let (view, bytes) = postcard::take_from_bytes(rest).ok()?;
+        Content::Job { view, bytes: bytes.to_vec() }
+    } else {
+        Content::Operation(postcard::from_bytes(rest).ok()?)
+    };
+    Some(Record { entry, content })
 }
 
 pub(super) fn unreadable(number: u64) -> std::io::Error {
@@ -57,7 +103,7 @@ pub(super) fn unreadable(number: u64) -> std::io::Error {
     ))
 }
 
-/// Reads an operation by sequence number. Returns `None` if it was removed.
+/// Reads a record by sequence number. Returns `None` if it was removed.
 pub(super) fn read(search: &Search, number: u64) -> Result<Option<Record>, FindError> {
     if search.view.segments.first().is_none_or(|first| number <= first.before) {
         return Ok(None);
@@ -92,7 +138,7 @@ fn list_key(
 }
 
 /// Returns the keys of all posting lists that contain an operation.
-pub(super) fn list_keys(cipher: &RecordCipher, operation: &Operation) -> Vec<u64> {
+fn list_keys(cipher: &RecordCipher, operation: &Operation) -> Vec<u64> {
     let mut all = vec![IndexedField::Tenant];
     all.extend(operation.run.map(IndexedField::Run));
     all.extend(operation.business_key.as_ref().map(IndexedField::Business));
@@ -120,4 +166,17 @@ pub(super) fn best_list_key(cipher: &RecordCipher, tenant: &Tenant, filter: &Ope
         IndexedField::Tenant
     };
     list_key(cipher, tenant, &by, filter.state)
+}
+
+/// Returns the key of the shortest posting list that has a tenant's jobs with this name and state.
+pub(super) fn job_list_key(
+    cipher: &RecordCipher,
+    tenant: &Tenant,
+    name: Option<&Reason>,
+    state: Option<JobFilter>,
+) -> u64 {
+    match name {
+        Some(name) => cipher.lookup_key(8, tenant, name.as_str().as_bytes()),
+        None => cipher.lookup_key(9, tenant, state.map_or("", JobFilter::as_str).as_bytes()),
+    }
 }

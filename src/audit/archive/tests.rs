@@ -70,10 +70,11 @@ async fn add(archive: &Archive, numbers: Range<u64>, bytes: usize) {
     for first in numbers.clone().step_by(1000) {
         let last = numbers.end.min(first + 1000) - 1;
         for number in first..=last {
-            let operations = vec![ringfence_core::ArchivedOperation {
-                operation: Arc::new(operation(number, bytes)),
-                entry: None,
-            }];
+            let operations =
+                vec![ringfence_core::ArchiveRecord::Operation(ringfence_core::ArchivedOperation {
+                    operation: Arc::new(operation(number, bytes)),
+                    entry: None,
+                })];
             archive.journal().archive(ArchiveBatch { log_index: number, operations, forgotten: 0 });
         }
         let mut progress = archive.journal().progress();

@@ -1,9 +1,9 @@
 //! The records of requests about assignments. Each names the assignment in `run`.
-use super::{http_record, set_resources};
+use super::{blank, http_record, set_resources};
 use ringfence_core::AssignmentRequest;
 use ringfence_protocol::{
-    Timestamp,
-    api::{AuditRecord, HistoryEvent},
+    RunId, Timestamp,
+    api::{AuditRecord, HistoryEvent, JobAttention, Stage, StepResolution},
 };
 
 pub(super) fn record(at: Timestamp, request: &AssignmentRequest) -> AuditRecord {
@@ -27,12 +27,37 @@ pub(super) fn record(at: Timestamp, request: &AssignmentRequest) -> AuditRecord 
                 HistoryEvent::End(end) => ("assignment.end_step", Some(&end.step)),
                 HistoryEvent::Report(_) => ("assignment.report", None),
                 HistoryEvent::Resume(_) => ("assignment.resume", None),
+                HistoryEvent::Repeat(step) => ("assignment.repeat_step", Some(step)),
+                HistoryEvent::Adopt(_) => ("assignment.adopt", None),
+                HistoryEvent::Mark(_) => ("assignment.mark", None),
             };
             let record = post(event, "/v1/assignments/{assignment}/history", Some(*id));
             AuditRecord { reason: name.map(ToString::to_string), ..record }
         }
+        AssignmentRequest::Pause(id) => {
+            post("assignment.pause", "/v1/assignments/{assignment}/pause", Some(*id))
+        }
+        AssignmentRequest::Resolve(id, resolution) => {
+            let outcome = match resolution.outcome {
+                StepResolution::Done if resolution.result.is_some() => "done, with a result",
+                StepResolution::Done => "done",
+                StepResolution::Again => "again",
+            };
+            let record = post("assignment.resolve", "/v1/assignments/{assignment}/resolve", Some(*id));
+            AuditRecord {
+                reason: Some(format!("{} ({outcome}): {}", resolution.step, resolution.evidence)),
+                ..record
+            }
+        }
+        AssignmentRequest::Load { .. } => blank(at, Stage::Accepted, "assignment.load"),
         AssignmentRequest::Finish(id) => {
             post("assignment.finish", "/v1/assignments/{assignment}/finish", Some(*id))
         }
     }
+}
+
+pub(super) fn stuck(at: Timestamp, assignment: RunId, attention: &JobAttention) -> AuditRecord {
+    let cause = attention.cause.as_str();
+    let reason = attention.step.as_ref().map_or_else(|| cause.to_owned(), |step| format!("{cause}: {step}"));
+    AuditRecord { run: Some(assignment), reason: Some(reason), ..blank(at, Stage::Completed, "job.stuck") }
 }

@@ -43,6 +43,7 @@ pub(crate) fn webhook_event(record: &AuditRecord) -> Option<WebhookEvent> {
         (event, Some(from), Some("unknown")) if event.starts_with("operation.") && from != "unknown" => {
             Some(WebhookEvent::OperationUnknown)
         }
+        ("job.stuck", ..) => Some(WebhookEvent::JobStuck),
         ("lease.break_glass", ..) => Some(WebhookEvent::BreakGlass),
         ("gateway.freeze", ..) => Some(WebhookEvent::Freeze),
         ("gateway.unfreeze", ..) => Some(WebhookEvent::Unfreeze),

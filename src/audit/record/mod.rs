@@ -11,9 +11,9 @@ pub(crate) use command::QueuedCommand;
 
 use ringfence_audit::{RecordCipher, prefixed_hex};
 use ringfence_core::{
-    Actor, ClientRequest, Command, Denial, Event, GrantedLease, Identity, OperationReply, OperationRequest,
-    Recovery, Refusal, Reply, Request, RequestKey, RequestKind, RetentionClasses, SessionRequest, Success,
-    WaitEnd, level,
+    Actor, ClientRequest, Command, Denial, Event, GrantedLease, Identity, JobChange, OperationReply,
+    OperationRequest, Recovery, Refusal, Reply, Request, RequestKey, RequestKind, RetentionClasses,
+    SessionRequest, Success, WaitEnd, level,
 };
 use ringfence_protocol::{
     Action, ApprovalId, ErrorCode, Fence, LeaseId, OperationId, Principal, Reason, ResourceId, RunId, Scope,
@@ -230,8 +230,7 @@ pub(super) fn records<'a>(
         | Request::Compare
         | Request::JournalHead(_) => {}
     }
-    // A withdrawal accompanies a change of its approval or operation, which has its own record.
-    for event in events.iter().filter(|event| !matches!(event, Event::Withdrawn { .. })) {
+    for event in events.iter().filter(|event| is_recorded(event)) {
         let own = match (&mut creation, event) {
             (Some(creation), Event::Operation { operation, from: None, .. })
                 if creation.operation == Some(*operation) =>
@@ -251,6 +250,15 @@ pub(super) fn records<'a>(
     let mut cause = step.and_then(|step| store_rejection(&mut records[0], step.rejection?, level));
     let records = records.drain(..).map(move |record| (record, cause.take()));
     creation.map(|record| (record, None)).into_iter().chain(records)
+}
+
+/// These events accompany a change of an approval, an operation or a run, which has its own record.
+const fn is_recorded(event: &Event) -> bool {
+    !matches!(
+        event,
+        Event::Withdrawn { .. }
+            | Event::Job { change: JobChange::Attempted | JobChange::Paused | JobChange::Ended(_), .. }
+    )
 }
 
 /// Returns the cause to store with the record of a rejected write. Below level 10, the record gets a sentence instead.
@@ -328,7 +336,7 @@ fn covers_event(own: &AuditRecord, event: &Event) -> bool {
         Event::Operation { operation, .. } => {
             own.event.starts_with("operation.") && own.operation == Some(*operation)
         }
-        Event::Withdrawn { .. } => false,
+        Event::Withdrawn { .. } | Event::Job { .. } => false,
         Event::Approval { approval, .. } => {
             own.event.starts_with("approval.") && own.approval == Some(*approval)
         }
@@ -721,7 +729,10 @@ fn event_record(at: Timestamp, event: &Event) -> AuditRecord {
             set_scopes(&mut record, resources.iter().map(ResourceId::scope).collect());
             record
         }
-        Event::Withdrawn { .. } => unreachable!("withdrawals are not recorded"),
+        Event::Job { assignment, change: JobChange::Stuck(attention), .. } => {
+            assignment::stuck(at, *assignment, attention)
+        }
+        Event::Withdrawn { .. } | Event::Job { .. } => unreachable!("these events are not recorded"),
         Event::Approval { approval, operation, run, resources, state, .. } => {
             let record =
                 with_transition(blank(at, Stage::Completed, "approval.changed"), ("", state.as_str()));

@@ -119,8 +119,9 @@ pub(crate) fn run(args: &ServeArgs) -> Result<ExitCode, Failure> {
 fn inject_bug() -> Result<(), Failure> {
     use ringfence_protocol::planted;
     let planted = planted::plant_from_environment().map_err(|error| Failure::Usage(error.to_string()))?;
-    if let Some(bug) = planted {
-        tracing::warn!(bug = bug.name(), "injected bug enabled; this node deliberately violates a guarantee");
+    if let Some(bug) = planted.map(planted::Bug::name).or(planted::has_job_bug().then_some(planted::JOB_BUG))
+    {
+        tracing::warn!(bug, "injected bug enabled; this node deliberately violates a guarantee");
     }
     Ok(())
 }

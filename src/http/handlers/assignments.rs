@@ -1,5 +1,6 @@
 //! Handlers for `/v1/assignments`: reserving a job's write set, taking it over and finishing the job.
 use super::{
+    archived_jobs,
     leases::{DEFAULT_TTL_MS, granted_of},
     runs::run_of,
     waiting,
@@ -23,7 +24,7 @@ use ringfence_core::{
 use ringfence_protocol::{
     ApprovalId, LeaseId, Problem, Reason, RunId,
     api::{
-        AssignedJob, Assignment, CreateAssignment, HistoryUpdate, JobState, Nothing, Page, Run,
+        AssignedJob, Assignment, CreateAssignment, HistoryUpdate, Nothing, Page, ResolveStep, Run,
         TakeAssignment, UpdateHistory,
     },
 };
@@ -145,6 +146,40 @@ pub(crate) async fn finish(
     Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index))
 }
 
+/// Pause a strict job, and release its write set.
+///
+/// Only the run of the current worker can call this, and it can repeat the call. The job keeps its history, and continues
+/// when it is assigned again.
+#[utoipa::path(post, path = "/v1/assignments/{assignment}/pause", operation_id = "pause_assignment", tag = "leases",
+    params(("assignment" = RunId, Path, description = "Assignment ID.")),
+    request_body = Option<Nothing>,
+    responses((status = 200, body = Assignment, description = "The job is paused.")))]
+pub(crate) async fn pause(
+    call: Call,
+    path::Id(assignment): path::Id<RunId>,
+    OptionalJson(Nothing {}): OptionalJson<Nothing>,
+) -> Result<ApiResponse<Assignment>, ApiError> {
+    let (run, index, _) = run_of(write(&call, AssignmentRequest::Pause(assignment)).await?)?;
+    Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index))
+}
+
+/// Mark a step as done, or as to be run again.
+///
+/// The request needs an idempotency key, and is rejected while a worker holds the job. A step can run again only once no
+/// copy of its write can take effect.
+#[utoipa::path(post, path = "/v1/assignments/{assignment}/resolve", operation_id = "resolve_step", tag = "leases",
+    params(("assignment" = RunId, Path, description = "Assignment ID.")),
+    request_body = ResolveStep,
+    responses((status = 200, body = Assignment, description = "The decision applies from the next attempt.")))]
+pub(crate) async fn resolve(
+    call: Call,
+    path::Id(assignment): path::Id<RunId>,
+    Json(body): Json<ResolveStep>,
+) -> Result<ApiResponse<Assignment>, ApiError> {
+    let (run, index, replayed) = run_of(write(&call, AssignmentRequest::Resolve(assignment, body)).await?)?;
+    Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index).replayed(replayed))
+}
+
 /// Record a step or a write in the history of a strict job.
 ///
 /// Only the run of the current worker can call this. The SDKs do so for each step, and before each write.
@@ -172,14 +207,17 @@ pub(crate) async fn show(
     call: Call,
     path::Id(assignment): path::Id<RunId>,
 ) -> Result<EncodedResponse, ApiError> {
-    let read = call.read(Consistency::Linearizable, |state, subject, _| state.read_job(subject, assignment));
+    let read =
+        archived_jobs::read_state(&call, Consistency::Linearizable, assignment, |state, subject, _| {
+            state.read_job(subject, assignment)
+        });
     let (job, index) = read.await?;
     EncodedResponse::encode_offloaded(job, index).await
 }
 
 /// List the latest assignment of each job, oldest first.
 #[utoipa::path(get, path = "/v1/assignments", operation_id = "list_assignments", tag = "leases", params(
-    ("state" = Option<JobState>, Query, description = "Filter by state."),
+    ("state" = Option<String>, Query, description = "Filter by state: `waiting`, `reserved`, `taken`, `paused`, `finished`, `canceled` or `expired`. `stuck` selects the jobs that need a person."),
     ("job" = Option<Reason>, Query, description = "Filter by the job's exact name."),
     ("order" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Set to `desc` to list the newest first. Default: `asc`."),
     ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),
@@ -194,10 +232,7 @@ pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
     };
     let page = parameters.page::<RunId>()?;
 
-    let read = call.read(Consistency::Linearizable, |state, subject, _| {
-        state.read_jobs(subject, &query, page.after, page.fetch_limit())
-    });
-    let (found, index) = read.await?;
+    let (found, index) = archived_jobs::list(&call, &query, &page).await?;
     EncodedResponse::page(page, found, |job| job.id, index).await
 }
 

@@ -109,6 +109,17 @@ fn refresh(app: &App) {
 
 /// Updates the gauges of what needs a person.
 fn refresh_upkeep(app: &App) {
+    let jobs = app.consensus.read(|state, _| state.job_counts());
+    for (state, count) in [
+        ("waiting", jobs.waiting),
+        ("reserved", jobs.reserved),
+        ("taken", jobs.taken),
+        ("paused", jobs.paused),
+    ] {
+        gauge!("ringfence_jobs", "state" => state).set(u32::try_from(count).unwrap_or(u32::MAX));
+    }
+    set("ringfence_jobs_stuck", jobs.stuck);
+
     let backlogs: Vec<_> =
         app.consensus.read(|state, _| state.backlogs().map(|(_, backlog)| backlog).collect());
     set("ringfence_operations_unknown", backlogs.iter().map(|it| it.unknown_operations).sum());
@@ -138,10 +149,26 @@ pub fn describe() {
     describe_node();
     describe_journal();
     describe_upkeep();
+    describe_jobs();
     // Prometheus misses the first event of a counter that does not start at zero.
     counter!("ringfence_failovers_total").increment(0);
     counter!("ringfence_leases_ended_total", "reason" => "expired").increment(0);
     counter!("ringfence_operation_states_total", "state" => "unknown").increment(0);
+}
+
+fn describe_jobs() {
+    describe_gauge!("ringfence_jobs", "Jobs that are waiting, reserved, taken or paused, by state.");
+    describe_gauge!("ringfence_jobs_stuck", "Jobs that have expired half done or need a person.");
+    describe_counter!(
+        "ringfence_jobs_ended_total",
+        "Assignments that were finished, paused, canceled or expired, by state, as applied on this node."
+    );
+    describe_counter!("ringfence_job_attempts_total", "Attempts at jobs, as applied on this node.");
+
+    counter!("ringfence_job_attempts_total").increment(0);
+    for state in ["finished", "paused", "canceled", "expired"] {
+        counter!("ringfence_jobs_ended_total", "state" => state).increment(0);
+    }
 }
 
 fn describe_upkeep() {

@@ -1,6 +1,7 @@
 //! Request handlers, one module per resource.
 pub(crate) mod approvals;
 pub(crate) mod archive;
+mod archived_jobs;
 pub(crate) mod assignments;
 pub(crate) mod audit;
 pub(crate) mod cluster;

@@ -79,8 +79,10 @@ pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
     responses((status = 200, body = Run, description = "The run.")))]
 pub(crate) async fn show(call: Call, path::Id(run): path::Id<RunId>) -> Result<EncodedResponse, ApiError> {
     let consistency = call.parameters()?.consistency()?;
-    let (run, index) =
-        call.read(consistency, |state, subject, now| state.read_run(subject, run, now)).await?;
+    let (run, index) = super::archived_jobs::read_state(&call, consistency, run, |state, subject, now| {
+        state.read_run(subject, run, now)
+    })
+    .await?;
     EncodedResponse::encode_offloaded(run, index).await
 }
 

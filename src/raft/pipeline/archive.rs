@@ -1,10 +1,17 @@
-//! Proposals that carry data from this node's archive: client requests with their lookups, and expiry.
+//! Proposals that carry data from this node's archive: client requests with their lookups, jobs, and expiry.
 use crate::{
     audit::FindError,
     raft::{Unavailable, consensus::Consensus},
 };
-use ringfence_core::{ClientRequest, ExpiredEntries, OperationRefusal, Refusal, Request, Success};
-use std::time::Duration;
+use ringfence_core::{
+    Actor, AssignmentRequest, ClientRequest, ExpiredEntries, LookupKey, OperationRefusal, Refusal, Request,
+    RequestKind, Success,
+};
+use ringfence_protocol::refusal::AssignmentRefusal;
+use std::{ops::Range, time::Duration};
+
+/// The result of a request, and its log index.
+type Proposed = (Result<Success, Refusal>, u64);
 
 /// A lookup is outdated only if this node's state or index lags, which one retry normally resolves.
 const MAX_LOOKUP_RETRIES: usize = 2;
@@ -18,22 +25,58 @@ impl Consensus {
     ///
     /// # Errors
     /// Returns [`Unavailable`], whose variant indicates whether the request may have been applied.
-    pub async fn propose(
-        &self,
-        client: ClientRequest,
-    ) -> Result<(Result<Success, Refusal>, u64), Unavailable> {
+    pub async fn propose(&self, client: ClientRequest) -> Result<Proposed, Unavailable> {
         if let Some(proposed) = self.propose_renewal(&client).await {
             return proposed;
         }
-        let (mut request, mut retries) = (Request::Client(client), 0);
-        loop {
-            if let Err(error) = self.attach_lookup(&mut request).await {
-                if matches!(error, FindError::Files(_)) {
-                    tracing::error!(%error, "failed to read an archived operation");
-                }
-                return Ok((Err(OperationRefusal::LookupOutdated.into()), self.read(|_, index| index)));
+        let (actor, mut request) = (client.actor, Request::Client(client));
+        let proposed = self.propose_with_lookup(&mut request).await?;
+        let (Err(Refusal::Assignment(_, AssignmentRefusal::Archived(job, numbers))), _) = proposed else {
+            return Ok(proposed);
+        };
+
+        match Box::pin(self.load_job(actor, LookupKey(job), numbers)).await? {
+            Some(rejection) => Ok(rejection),
+            None => self.propose_with_lookup(&mut request).await,
+        }
+    }
+
+    /// Brings a job back from the archive. Returns the rejection if that fails.
+    async fn load_job(
+        &self,
+        actor: Actor,
+        job: LookupKey,
+        numbers: Range<u64>,
+    ) -> Result<Option<Proposed>, Unavailable> {
+        for number in numbers {
+            let bytes = match self.archive().read_job(number).await {
+                Ok((_, bytes)) => bytes,
+                Err(error) => return Ok(Some(self.reject_unreadable(&error))),
+            };
+
+            let operation = RequestKind::Assignment(Box::new(AssignmentRequest::Load { job, number, bytes }));
+            let load = ClientRequest { actor, key: None, operation, request_id: None, lookup: None };
+            if let rejection @ (Err(_), _) = self.propose_with_lookup(&mut Request::Client(load)).await? {
+                return Ok(Some(rejection));
             }
-            let (reply, index) = self.propose_with_retry(&request).await?;
+        }
+        Ok(None)
+    }
+
+    fn reject_unreadable(&self, error: &FindError) -> Proposed {
+        if matches!(error, FindError::Files(_)) {
+            tracing::error!(%error, "failed to read the archive");
+        }
+        (Err(OperationRefusal::LookupOutdated.into()), self.read(|_, index| index))
+    }
+
+    async fn propose_with_lookup(&self, request: &mut Request) -> Result<Proposed, Unavailable> {
+        let mut retries = 0;
+        loop {
+            if let Err(error) = self.attach_lookup(request).await {
+                return Ok(self.reject_unreadable(&error));
+            }
+            let (reply, index) = self.propose_with_retry(request).await?;
             let is_outdated = matches!(&reply, Err(Refusal::Intent(refusal)) if **refusal == OperationRefusal::LookupOutdated);
             if !is_outdated || retries == MAX_LOOKUP_RETRIES {
                 return Ok((reply, index));

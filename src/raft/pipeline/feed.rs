@@ -42,7 +42,7 @@ pub(crate) struct EntryEffects {
     /// The retention classes that policy assigns to the entry's records.
     pub(crate) classes: RetentionClasses,
     /// Operations moved from memory to the archive.
-    pub(crate) archived: Vec<ringfence_core::ArchivedOperation>,
+    pub(crate) archived: Vec<ringfence_core::ArchiveRecord>,
     /// The number of archived operations evicted so far.
     pub(crate) forgotten: u64,
     /// The cluster's origin, if this is the genesis entry.

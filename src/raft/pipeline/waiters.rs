@@ -96,6 +96,7 @@ impl WaiterRegistry {
                 | Event::RunOver { .. }
                 | Event::Operation { .. }
                 | Event::Approval { .. }
+                | Event::Job { .. }
                 | Event::Withdrawn { .. } => {}
             }
         }

@@ -1,4 +1,4 @@
-//! `ringfence job`: assigns, inspects and cancels jobs.
+//! `ringfence job`: assigns, inspects, resolves and cancels jobs.
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
@@ -7,11 +7,14 @@ use crate::shared::{
     options::Paging,
     show::{Output, Rows, columns, optional, print_result, show, write_set},
 };
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use ringfence_client::Client;
 use ringfence_protocol::{
     ErrorCode, Problem, Reason, Role, RunId, Scope,
-    api::{AssignedJob, CreateAssignment, JobAttempt, JobState, WriteSetEntry},
+    api::{
+        AssignedJob, AttentionCause, CreateAssignment, HistoryEntry, JobAttempt, JobFilter, JobState,
+        ResolveStep, StepResolution, WriteSetEntry,
+    },
 };
 use std::process::ExitCode;
 
@@ -49,9 +52,10 @@ pub(crate) enum JobCommand {
     },
     /// List jobs. A table has the open ones first, and then the newest.
     List {
-        /// Filter by state: waiting, reserved, taken, finished, canceled or expired.
+        /// Filter by state: waiting, reserved, taken, paused, finished, canceled or expired. `stuck` selects the jobs
+        /// that need a person.
         #[arg(long)]
-        state: Option<JobState>,
+        state: Option<JobFilter>,
         #[command(flatten)]
         paging: Paging,
     },
@@ -60,6 +64,7 @@ pub(crate) enum JobCommand {
         /// Name of the job, or the ID of its assignment.
         job: Reason,
     },
+    Resolve(ResolveArgs),
     /// Stop a job's worker, and free its write set. Its writes are not undone.
     Cancel {
         /// Name of the job, or the ID of its assignment.
@@ -67,12 +72,39 @@ pub(crate) enum JobCommand {
     },
 }
 
+/// Mark a step of a stuck job as done, or as to be run again. Check the target first.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  ringfence job resolve ship-order-7 pay --done --evidence 'the provider shows charge ch_81'")]
+pub(crate) struct ResolveArgs {
+    /// Name of the job, or the ID of its assignment.
+    job: Reason,
+    /// Name of the step, or its number in `job show`.
+    step: Reason,
+    /// Let later attempts replay the step, whatever its arguments.
+    #[arg(long, required_unless_present = "again", conflicts_with = "again")]
+    done: bool,
+    /// Let the next attempt run the step again. If its write has taken effect, this makes a second one.
+    #[arg(long)]
+    again: bool,
+    /// The result to replay with --done. Default: the result that the step has, or else null.
+    #[arg(long, value_name = "JSON", allow_negative_numbers = true, conflicts_with = "again")]
+    result: Option<String>,
+    /// Description of what you have checked, for the audit journal.
+    #[arg(long, value_name = "TEXT")]
+    evidence: String,
+}
+
 pub(crate) async fn run(
     command: JobCommand,
     target: &ConnectionArgs,
     how: Output,
 ) -> Result<ExitCode, Failure> {
-    let client = target.client(Role::Orchestrator)?;
+    let client = if matches!(command, JobCommand::Resolve(_)) {
+        target.client(Role::Approver).or_else(|_| target.client(Role::Orchestrator))?
+    } else {
+        target.client(Role::Orchestrator)?
+    };
     match command {
         JobCommand::Assign { job, scopes, workers, allow, wait_ms, expires_in_ms, lifetime_ms, redo } => {
             scope::note_parents(scopes.iter().map(|entry| &entry.scope));
@@ -87,18 +119,23 @@ pub(crate) async fn run(
         }
         JobCommand::List { state, paging } => {
             Listing::new(&client)
-                .with("state", state.map(JobState::as_str))
+                .with("state", state.map(JobFilter::as_str))
                 .show::<AssignedJob>(paging, how)
                 .await
         }
         JobCommand::Show { job } => show(how, &client.job(find(&client, &job).await?).await?),
+        JobCommand::Resolve(args) => {
+            let outcome = if args.again { StepResolution::Again } else { StepResolution::Done };
+            let mut resolution = ResolveStep::new(args.step, outcome, args.evidence);
+            resolution.result = args.result;
+
+            let id = latest(&client, &args.job).await?.id;
+            client.resolve_step(id, &resolution).await?;
+            show(how, &client.job(id).await?)
+        }
         JobCommand::Cancel { job } => {
             // Reading it first keeps the ID of an ordinary run from ending that run.
-            let mut found = client.job(find(&client, &job).await?).await?.body;
-            if let Some(later) = found.continued_by {
-                found = client.job(later).await?.body;
-            }
-
+            let found = latest(&client, &job).await?;
             let (id, reason) = (found.id, Reason::shortened("canceled"));
             if found.state == JobState::Expired {
                 client.api().revoke_run(id, reason, None).await?;
@@ -121,6 +158,12 @@ pub(crate) async fn run(
 fn rejection(code: ErrorCode, detail: String) -> Failure {
     ringfence_client::Error::Refused { problem: Box::new(Problem::new(code, detail)), unanswered: None }
         .into()
+}
+
+async fn latest(client: &Client, job: &Reason) -> Result<AssignedJob, Failure> {
+    let found = client.job(find(client, job).await?).await?.body;
+    let Some(later) = found.continued_by else { return Ok(found) };
+    Ok(client.job(later).await?.body)
 }
 
 async fn find(client: &Client, job: &Reason) -> Result<RunId, Failure> {
@@ -163,7 +206,7 @@ impl Rows for AssignedJob {
         vec![vec![
             self.id.to_string(),
             self.job.to_string(),
-            self.state.as_str().to_owned(),
+            format!("{}{}", self.status().as_str(), if self.attention.is_some() { " (stuck)" } else { "" }),
             if self.strict { "yes" } else { "no" }.to_owned(),
             self.attempts.last().map_or(0, |attempt| attempt.number).to_string(),
             self.created_by.to_string(),
@@ -182,8 +225,40 @@ impl Rows for AssignedJob {
         } else {
             "The job is not strict, so it has no history.".to_owned()
         };
-        (!self.attempts.is_empty()).then(|| format!("\n{attempts}\n\n{history}"))
+        let sections = [Some(attempts), Some(history), steps_without_writes(&self.history), advice(self)];
+        let text = sections.into_iter().flatten().collect::<Vec<_>>().join("\n\n");
+        (!self.attempts.is_empty()).then(|| format!("\n{text}"))
     }
+}
+
+fn steps_without_writes(history: &[HistoryEntry]) -> Option<String> {
+    let line = |entry: &HistoryEntry| {
+        let state = if entry.is_finished { "finished" } else { "not finished" };
+        format!("{}. {}: {state}", entry.number, serde_json::json!(entry.name))
+    };
+    let steps = history
+        .iter()
+        .filter(|entry| entry.target.is_none() && entry.tool.is_none() && entry.called_in.is_some());
+    let lines: Vec<_> = steps.map(line).collect();
+    (!lines.is_empty()).then(|| format!("Steps without a write:\n{}", lines.join("\n")))
+}
+
+fn advice(job: &AssignedJob) -> Option<String> {
+    let attention = job.attention.as_ref()?;
+    let problem = match attention.cause {
+        AttentionCause::Expired => {
+            return Some(
+                "The job has expired half done. Assign it again to continue it, or cancel it.".to_owned(),
+            );
+        }
+        AttentionCause::OtherArguments => "has run with other arguments",
+        AttentionCause::RepeatedName => "was called twice in one attempt",
+        AttentionCause::StaleStep => "has a stale result, and is not declared safe to run again",
+        AttentionCause::LostWrite => "has lost its write in a restore of the service's database",
+        AttentionCause::UnknownWrite | _ => "has a write whose outcome is unknown",
+    };
+    let step = serde_json::json!(attention.step);
+    Some(format!("The step {step} {problem}. Check the target, and then run `ringfence job resolve`."))
 }
 
 fn attempt_row(attempt: &JobAttempt) -> Vec<String> {

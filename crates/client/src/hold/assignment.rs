@@ -168,8 +168,12 @@ impl TakenAssignment {
     /// # Errors
     /// Returns `run_ended` if this worker has lost the assignment. See also [`Client::send`].
     pub async fn finish(self) -> Result<(), Error> {
+        self.end_with("finish").await
+    }
+
+    pub(crate) async fn end_with(self, action: &str) -> Result<(), Error> {
         self.lease.end(Lost::Released);
-        let call = Call::renewal(format!("/v1/assignments/{}/finish", self.id), &serde_json::json!({}));
+        let call = Call::renewal(format!("/v1/assignments/{}/{action}", self.id), &serde_json::json!({}));
         let finished = self.client.send(call).await;
         drop(self.lease.release().await);
         finished.map(drop)

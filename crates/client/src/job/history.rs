@@ -3,7 +3,7 @@ use super::{JobError, JobWrite, StrictJob, invalid};
 use crate::{Client, Error};
 use ringfence_protocol::{
     RunId,
-    api::{AssignedJob, HistoryEntry, HistoryEvent, HistoryOutcome, ResumeJob},
+    api::{AssignedJob, HistoryEntry, HistoryEvent, HistoryOutcome, ResumeJob, StepResolution},
 };
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -82,12 +82,17 @@ fn describe_entry(entry: &HistoryEntry) -> Option<String> {
         (_, HistoryOutcome::Failed) => "failed, and may have done part of its work",
         (_, HistoryOutcome::Lost) => "lost in a database restore",
     };
+    let resolution = match entry.resolution {
+        Some(StepResolution::Done) => ", as a person has confirmed",
+        Some(StepResolution::Again) => "; a person has asked for it to be made again",
+        None => "",
+    };
     let name = entry.name.as_ref().map(|name| format!("{} ", serde_json::json!(name))).unwrap_or_default();
     let resource = entry.resource.as_ref().map(|resource| format!(" on {resource}")).unwrap_or_default();
     Some(format!(
-        "{}. {name}{}{resource} (attempt {}): {outcome}",
+        "{}. {name}{}{resource} (attempt {}): {outcome}{resolution}",
         entry.number,
-        entry.target.as_ref()?,
+        entry.target.as_ref().or(entry.tool.as_ref().map(|tool| &tool.name))?,
         entry.attempt
     ))
 }

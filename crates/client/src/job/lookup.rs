@@ -1,5 +1,5 @@
 //! Asks guarded services which of a job's writes they have.
-use super::{JobError, StrictJob, invalid, write::header};
+use super::{JobError, StrictJob, advice::warn_of_origin, invalid, route::Part, write::header};
 use crate::SendError;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -11,13 +11,21 @@ use ringfence_protocol::{
         WriteFinding,
     },
 };
-use std::{collections::BTreeMap, sync::Once};
+use std::collections::BTreeMap;
 
 /// The writes that one lookup can cover.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Group<'a> {
     Guard(&'a Name),
     Target(&'a str),
+    /// A write with a route of its own.
+    Entry(u64),
+}
+
+/// The response of a guard to a lookup.
+pub(super) struct Found {
+    pub(super) result: LookupResult,
+    pub(super) guard: Option<Name>,
 }
 
 fn finding_kind(entry: &HistoryEntry, found: &LookupResult) -> Option<FindingKind> {
@@ -39,11 +47,12 @@ impl StrictJob {
         for entry in
             job.history.iter().filter(|it| it.operation.is_none() && it.outcome != HistoryOutcome::Lost)
         {
-            let Some(target) = &entry.target else { continue };
-            groups
-                .entry(entry.guard.as_ref().map_or(Group::Target(target), Group::Guard))
-                .or_default()
-                .push(entry);
+            // The service of a resolved step may have moved.
+            let (Some(target), None) = (&entry.target, entry.resolution) else { continue };
+            let is_routed =
+                entry.route.is_some() || self.routes().sent.get(&entry.key).is_some_and(|it| !it.is_empty());
+            let ungrouped = if is_routed { Group::Entry(entry.number) } else { Group::Target(target) };
+            groups.entry(entry.guard.as_ref().map_or(ungrouped, Group::Guard)).or_default().push(entry);
         }
 
         let mut has_changed = false;
@@ -58,27 +67,45 @@ impl StrictJob {
     }
 
     async fn findings(&self, entries: &[&HistoryEntry]) -> Result<Vec<WriteFinding>, JobError> {
-        let (found, guard) = match self.look_up(entries, false).await {
-            Ok(Some(answer)) => answer,
+        let done = entries.iter().find(|it| it.outcome == HistoryOutcome::Done && it.guard.is_some());
+        let (Found { result: found, guard }, is_same_database) = match (
+            self.look_up(entries, false).await,
+            done,
+        ) {
+            (Ok(Some(found)), _) => found,
             // A service that is down may be in the middle of a restore.
-            Err(error)
-                if entries.iter().any(|it| it.outcome == HistoryOutcome::Done && it.guard.is_some()) =>
-            {
-                return Err(error);
+            (Err(JobError::Send(mut error)), Some(done)) => {
+                let step = done.name.as_ref().map_or_else(|| done.number.to_string(), ToString::to_string);
+                let (SendError::NotSent(text) | SendError::NoAnswer(text)) = &mut error;
+                *text = format!(
+                    "{text}. If the service has moved, check its data and run {}",
+                    self.resolve_command(&step, "--done")
+                );
+                return Err(error.into());
             }
-            Err(_) => return Ok(Vec::new()),
-            Ok(None) => {
-                static WARNING: Once = Once::new();
-                WARNING.call_once(|| {
-                    tracing::warn!(url = entries[0].target, "the service does not answer lookups, so unknown or lost writes cannot be found; upgrade its guard, and add its credentials in `http`");
-                });
+            (Err(error), Some(_)) => return Err(error),
+            (Err(_), None) => return Ok(Vec::new()),
+            (Ok(None), _) => {
+                warn_of_origin(
+                    entries[0],
+                    "the service does not answer lookups, so unknown or lost writes cannot be found; upgrade its guard, and add its credentials in `http`",
+                );
                 return Ok(Vec::new());
             }
         };
 
         let finding = |entry: &&HistoryEntry| {
+            if !(is_same_database || found.records.contains_key(&entry.key)) {
+                tracing::debug!(
+                    entry.number,
+                    "absence proves nothing: the lookup may have reached another database"
+                );
+                return None;
+            }
+
             let (kind, status) =
                 (finding_kind(entry, &found)?, found.records.get(&entry.key).and_then(|it| it.status));
+            tracing::debug!(entry.number, ?kind, "a lookup has settled a write");
             Some(WriteFinding {
                 number: entry.number,
                 sends: entry.sends,
@@ -90,13 +117,15 @@ impl StrictJob {
         Ok(entries.iter().filter_map(finding).collect())
     }
 
-    /// Returns the result with the guard's ID, or `None` if the response is not a guard's.
-    async fn look_up(
+    /// Returns `None` if the response is not a guard's.
+    pub(super) async fn send_lookup(
         &self,
+        target: &str,
+        parts: &[Part],
         entries: &[&HistoryEntry],
         responses: bool,
-    ) -> Result<Option<(LookupResult, Option<Name>)>, JobError> {
-        let Some((method, url)) = entries[0].target.as_ref().and_then(|it| it.split_once(' ')) else {
+    ) -> Result<Option<Found>, JobError> {
+        let Some((method, url)) = target.split_once(' ') else {
             return Ok(None);
         };
         let lookup = Lookup {
@@ -104,13 +133,18 @@ impl StrictJob {
             keys: entries.iter().map(|it| it.key.clone()).collect(),
             responses,
         };
-        let request = Request::get(url)
+        let query = parts.iter().filter_map(Part::pair).collect::<Vec<_>>().join("&");
+        let request = Request::get(if query.is_empty() { url.to_owned() } else { format!("{url}?{query}") });
+        let request = parts
+            .iter()
+            .filter(|part| part.pair().is_none())
+            .fold(request, |request, part| request.header(&part.name, &part.value))
             .header(Lookup::HEADER, serde_json::to_string(&lookup).map_err(invalid)?)
             .header(GRANT_HEADER, &*self.taken.check()?.grant)
             .header("cache-control", "no-cache, no-store");
 
         let response = (self.http)(request.body(Bytes::new()).map_err(invalid)?).await?;
-        if response.status().is_server_error() || response.status() == 429 {
+        if matches!(response.status().as_u16(), 408 | 429 | 500 | 502..) {
             return Err(SendError::NoAnswer(format!(
                 "the lookup at {url} got the status {}",
                 response.status()
@@ -121,7 +155,7 @@ impl StrictJob {
             return Ok(None);
         }
         let guard = header(&response, Lookup::GUARD_HEADER).and_then(|id| id.parse().ok());
-        Ok(serde_json::from_slice(response.body()).ok().map(|found| (found, guard)))
+        Ok(serde_json::from_slice(response.body()).ok().map(|result| Found { result, guard }))
     }
 
     /// Returns the stored response of a write that is done, if its guard or its operation still has it.
@@ -143,7 +177,7 @@ impl StrictJob {
             let record = self
                 .look_up(&[entry], true)
                 .await?
-                .and_then(|(mut found, _)| found.records.remove(&entry.key));
+                .and_then(|(mut found, _)| found.result.records.remove(&entry.key));
             return Ok(record.and_then(|it| build(it.status, it.headers?, decode(&it.body?))));
         };
 

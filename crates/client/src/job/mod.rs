@@ -15,8 +15,11 @@
 //!     Ok(job.finish().await?)
 //! }
 //! ```
+mod advice;
 mod history;
 mod lookup;
+mod route;
+mod routing;
 mod write;
 
 pub use history::{Resumed, describe};
@@ -28,15 +31,19 @@ use http::{Request, Response};
 use ringfence_protocol::{
     ErrorCode, Reason, RunId,
     api::{
-        AssignedJob, BeginStep, EndStep, HistoryEntry, HistoryEvent, HistoryOutcome, HistoryUpdate, Json,
+        AssignedJob, BeginStep, EndStep, HistoryEvent, HistoryOutcome, HistoryUpdate, Json, ResolveStep,
         TakeAssignment, UpdateHistory,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
 use std::{
+    collections::BTreeSet,
     fmt,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -64,7 +71,7 @@ pub enum JobError {
     AlreadyWritten(Option<Box<Response<Bytes>>>),
     /// The function of this step returned although its write was not confirmed. The step can run again.
     #[error(
-        "the step `{0}` returned, but its write was not confirmed; return the write's error from the step"
+        "the step `{0}` returned, but its write was not confirmed; return the write's error from the step, and put any fallback inside the same step"
     )]
     Unconfirmed(String),
 }
@@ -81,6 +88,9 @@ pub struct StrictJob {
     taken: TakenAssignment,
     http: Box<dyn Fn(Request<Bytes>) -> Exchange + Send + Sync>,
     sequence: AtomicU64,
+    routes: Mutex<routing::Routes>,
+    /// The steps that this attempt is running, or that have returned.
+    called: Mutex<BTreeSet<Reason>>,
 }
 
 impl Client {
@@ -113,6 +123,8 @@ impl Client {
             taken,
             http: Box::new(move |request| Box::pin(http(request))),
             sequence: AtomicU64::new(1),
+            routes: Mutex::default(),
+            called: Mutex::default(),
         };
         if attempt > 1 {
             job.settle().await?;
@@ -126,6 +138,15 @@ impl Client {
     /// See [`Client::send`].
     pub async fn job(&self, id: RunId) -> Result<crate::ApiResponse<AssignedJob>, Error> {
         self.ask(Call::get(format!("/v1/assignments/{id}"))).await
+    }
+
+    /// Marks a step as done, or as to be run again.
+    ///
+    /// # Errors
+    /// Returns `invalid_transition` while a worker holds the job, or a copy of the step's write can still take effect.
+    /// See also [`Client::send`].
+    pub async fn resolve_step(&self, id: RunId, resolution: &ResolveStep) -> Result<(), Error> {
+        self.send(Call::post(format!("/v1/assignments/{id}/resolve"), resolution)).await.map(drop)
     }
 
     #[doc(hidden)]
@@ -171,6 +192,24 @@ impl StrictJob {
         result.ok_or_else(|| invalid("the cluster returned no entry for the step").into())
     }
 
+    /// Like [`Self::step`], for a function that is safe to run again, such as one that reads an object and drafts a change.
+    ///
+    /// If a later write is rejected as stale, the step loses its result, unless it has written.
+    ///
+    /// # Errors
+    /// See [`Self::step`].
+    pub async fn rerunnable_step<T: Serialize + DeserializeOwned, E: From<JobError>>(
+        &self,
+        name: &str,
+        arguments: &impl Serialize,
+        function: impl AsyncFnOnce(&mut JobWrite<'_>) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let begin = BeginStep { rerunnable: self.has_level_12(), ..call_of(name, None, arguments)? };
+        self.run_step(begin, function)
+            .await?
+            .ok_or_else(|| invalid("the cluster returned no entry for the step").into())
+    }
+
     /// Runs a step that undoes the step `original`, after which both can run again under new keys. Returns `None`
     /// without running if the original has had no effect.
     ///
@@ -192,12 +231,17 @@ impl StrictJob {
         function: impl AsyncFnOnce(&mut JobWrite<'_>) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
         let step = begin.step.clone();
-        let HistoryUpdate { entry, result } = self.record_settled(HistoryEvent::Begin(begin)).await?;
-        let Some(entry) = entry else { return Ok(None) };
+        let HistoryUpdate { entry, result, .. } = self.begin_step(begin).await?;
+        let Some(entry) = entry else {
+            tracing::debug!(%step, "the step has nothing to undo");
+            return Ok(None);
+        };
         if let Some(result) = result {
+            tracing::debug!(%step, "the step is replayed");
             return Ok(Some(serde_json::from_str(&result).map_err(invalid)?));
         }
 
+        tracing::debug!(%step, outcome = ?entry.outcome, "the step runs");
         let mut write = JobWrite::of_step(self, step.clone(), entry);
         let result = function(&mut write).await.and_then(|value| {
             // The first attempt gets the result as later ones will, so a value that cannot be replayed fails now.
@@ -213,6 +257,24 @@ impl StrictJob {
                 Err(error)
             }
         }
+    }
+
+    async fn begin_step(&self, begin: BeginStep) -> Result<HistoryUpdate, JobError> {
+        let step = begin.step.clone();
+        let is_first_call = self.called().insert(step.clone());
+        let result = self.record_settled(HistoryEvent::Begin(begin)).await;
+
+        let problem = if let Err(JobError::Cluster(error)) = &result { error.problem() } else { None };
+        let is_rejected = problem.is_some_and(|it| {
+            it.error == ErrorCode::InvalidTransition && it.field.as_deref() == Some("step")
+        });
+        if is_first_call && result.is_err() {
+            self.called().remove(&step);
+        } else if is_rejected && self.has_level_12() {
+            // A retry from a checkpoint would otherwise take the second use of the name for a replay.
+            self.record(HistoryEvent::Repeat(step)).await?;
+        }
+        result
     }
 
     async fn end_step(
@@ -231,9 +293,19 @@ impl StrictJob {
             result = result.filter(|_| is_done);
         }
 
-        let end = EndStep { step: step.clone(), result, finding: write.finding };
-        let is_finished = self.record(HistoryEvent::End(end)).await?.entry.is_some_and(|it| it.is_finished);
-        if is_finished { Ok(()) } else { Err(JobError::Unconfirmed(step.to_string())) }
+        let stale = write.stale.filter(|_| result.is_none() && self.has_level_12());
+        let update = self
+            .record(HistoryEvent::End(EndStep { stale, ..EndStep::new(step.clone(), result, write.finding) }))
+            .await?;
+        self.warn_of_stale_steps(&update);
+
+        let is_finished = update.entry.is_some_and(|it| it.is_finished);
+        tracing::debug!(%step, is_finished, "the step has ended");
+        if is_finished {
+            return Ok(());
+        }
+        self.called().remove(&step);
+        Err(JobError::Unconfirmed(step.to_string()))
     }
 
     /// Checks that the guarded services still have the job's writes, and finishes it.
@@ -243,24 +315,34 @@ impl StrictJob {
     /// restore has lost a write. See also [`TakenAssignment::finish`].
     pub async fn finish(self) -> Result<(), JobError> {
         let job = self.settle().await?;
-        let is_resumed = job.attempts.last().is_some_and(|attempt| attempt.is_resumed);
-
-        for entry in job.history.iter().filter(|it| it.outcome == HistoryOutcome::Done && !is_resumed) {
-            if entry.called_in != Some(self.attempt) && entry.undoes.or(entry.undone_by).is_none() {
-                tracing::warn!(step = ?entry.name, "a step that this attempt did not call is still in effect; if it reverses another, run it with `undo`, and if it is a fallback for another, make both requests in one step");
-            }
-        }
-        for entry in job.history.iter().filter(|it| it.outcome == HistoryOutcome::Lost && !is_resumed) {
-            if !is_made_good(entry, &job.history) {
-                tracing::warn!(step = ?entry.name, "a restore has lost this step, and this attempt has not made it again");
-            }
-        }
-        if job.may_be_incomplete && !is_resumed {
-            tracing::warn!(
-                "the job's history is incomplete, so a replayed step may have been undone; check its services"
-            );
+        if !job.attempts.last().is_some_and(|attempt| attempt.is_resumed) {
+            self.warn_of_leftovers(&job);
         }
         Ok(self.taken.finish().await?)
+    }
+
+    /// Frees the job's write set, and keeps its history. The job continues when it is assigned again.
+    ///
+    /// # Errors
+    /// See [`Self::finish`]. The attempt ends even then.
+    pub async fn pause(self) -> Result<(), JobError> {
+        if !self.has_level_12() {
+            return Err(invalid("pausing a job needs feature level 12; upgrade the cluster"));
+        }
+        self.settle().await?;
+        Ok(self.taken.end_with("pause").await?)
+    }
+
+    fn name(&self) -> &str {
+        self.taken.run().name.as_str()
+    }
+
+    fn has_level_12(&self) -> bool {
+        self.taken.run().labels.keys().any(|label| label.as_str() == "history_version")
+    }
+
+    fn called(&self) -> MutexGuard<'_, BTreeSet<Reason>> {
+        self.called.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn record(&self, event: HistoryEvent) -> Result<HistoryUpdate, Error> {
@@ -280,27 +362,14 @@ impl StrictJob {
     }
 }
 
-/// Whether a lost step has run again since, or undid a step that is lost too.
-fn is_made_good(lost: &HistoryEntry, history: &[HistoryEntry]) -> bool {
-    history.iter().any(|entry| {
-        // A redo writes in a step's first lost entry, so the numbers alone do not give the order of the writes.
-        let is_later = (entry.attempt, entry.number) > (lost.attempt, lost.number);
-        let is_rewritten = is_later && entry.name == lost.name && entry.outcome == HistoryOutcome::Done;
-
-        // An original that was sent after its undoing has been lost and redone.
-        let was_lost = entry.outcome == HistoryOutcome::Lost || entry.attempt > lost.attempt;
-        is_rewritten || (lost.undoes == Some(entry.number) && was_lost)
-    })
-}
-
 fn call_of(name: &str, undoes: Option<&str>, arguments: &impl Serialize) -> Result<BeginStep, JobError> {
     let text = Json::from(&serde_json::to_value(arguments).map_err(invalid)?);
     let digest = Sha256::digest(text.as_str()).iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>();
-    Ok(BeginStep {
-        step: name.parse().map_err(invalid)?,
-        arguments: format!("sha256:{}", digest.concat()).parse().map_err(invalid)?,
-        undoes: undoes.map(str::parse).transpose().map_err(invalid)?,
-    })
+    Ok(BeginStep::new(
+        name.parse().map_err(invalid)?,
+        format!("sha256:{}", digest.concat()).parse().map_err(invalid)?,
+        undoes.map(str::parse).transpose().map_err(invalid)?,
+    ))
 }
 
 impl fmt::Debug for StrictJob {

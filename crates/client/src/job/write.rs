@@ -1,10 +1,15 @@
 //! The one write of a step, or a write of a resumed attempt.
-use super::{JobError, StrictJob, invalid};
-use crate::{OperationFilter, SendError, fresh_key};
+use super::{
+    JobError, StrictJob,
+    advice::warn_of_origin,
+    invalid,
+    route::{Part, parts_of},
+};
+use crate::{Error, OperationFilter, SendError, fresh_key};
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use ringfence_protocol::{
-    ErrorCode, GRANT_HEADER, OperationState, Reason,
+    ErrorCode, GRANT_HEADER, OperationState, Problem, Reason,
     api::{FindingKind, HistoryEntry, HistoryEvent, HistoryOutcome, Lookup, SendWrite, WriteFinding},
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
 };
@@ -21,6 +26,8 @@ pub struct JobWrite<'a> {
     /// Whether a request was made, and no response has shown its effect.
     pub(super) is_unconfirmed: bool,
     has_written: bool,
+    /// The version with which the last request was rejected as stale.
+    pub(super) stale: Option<String>,
 }
 
 /// The members of an error that describe the record of a key.
@@ -67,6 +74,16 @@ fn is_success(response: &Response<Bytes>) -> bool {
     }
 }
 
+/// Returns the version that a request required, if it was rejected as stale.
+fn stale_condition(request: &Request<Bytes>, response: &Response<Bytes>) -> Option<String> {
+    let is_stale = response.status() == 412
+        || header(response, "ringfence-error") == Some(ErrorCode::StaleVersion.as_str());
+    let version = ["if-match", "ringfence-if-version"]
+        .iter()
+        .find_map(|name| request.headers().get(*name)?.to_str().ok());
+    is_stale.then(|| version.unwrap_or_default().to_owned())
+}
+
 impl<'a> JobWrite<'a> {
     pub(super) fn of_step(job: &'a StrictJob, step: Reason, entry: HistoryEntry) -> Self {
         Self::new(job, SendWrite { step: Some(step), ..SendWrite::default() }, entry)
@@ -79,7 +96,7 @@ impl<'a> JobWrite<'a> {
 
     fn new(job: &'a StrictJob, announcement: SendWrite, entry: HistoryEntry) -> Self {
         let is_unconfirmed = entry.outcome == HistoryOutcome::Unknown;
-        Self { job, announcement, entry, finding: None, is_unconfirmed, has_written: false }
+        Self { job, announcement, entry, finding: None, is_unconfirmed, has_written: false, stale: None }
     }
 
     /// Records the write in the history, and sends it to a guarded service with its key and the lease's grant.
@@ -140,6 +157,9 @@ impl<'a> JobWrite<'a> {
     async fn exchange(&mut self, request: &Request<Bytes>) -> Result<Response<Bytes>, JobError> {
         self.is_unconfirmed = true;
         self.report().await?;
+        let parts = parts_of(request);
+        self.choose_route(&parts).await?;
+
         self.entry = match self.job.record_settled(HistoryEvent::Send(self.announcement.clone())).await {
             Err(JobError::Cluster(error)) if error.code() == Some(ErrorCode::FingerprintConflict) => {
                 return Err(self.already_written().await?.unwrap_or(error.into()));
@@ -147,13 +167,17 @@ impl<'a> JobWrite<'a> {
             update => update?.entry.ok_or_else(|| invalid("the cluster returned no entry for the write"))?,
         };
 
+        self.job.routes().sent.insert(self.entry.key.clone(), parts);
+
         let sent = (self.job.http)(self.authorized(request)?).await;
         let kind = match &sent {
             Ok(response) => evidence(response),
             Err(SendError::NotSent(_)) => Some(FindingKind::Rejected),
             Err(SendError::NoAnswer(_)) => None,
         };
+        tracing::debug!(self.entry.number, ?kind, "a write was sent");
         let response = sent.as_ref().ok();
+        self.stale = response.and_then(|response| stale_condition(request, response));
         self.finding = kind.map(|kind| WriteFinding {
             number: self.entry.number,
             sends: self.entry.sends,
@@ -166,6 +190,12 @@ impl<'a> JobWrite<'a> {
 
         let response = sent?;
         if is_success(&response) {
+            if self.announcement.target.is_some() && header(&response, "ringfence-outcome").is_none() {
+                warn_of_origin(
+                    &self.entry,
+                    "a write was not guarded, so a retry can repeat it; guard its route, or use the gateway",
+                );
+            }
             return Ok(response);
         }
         if header(&response, "ringfence-error") == Some(ErrorCode::FingerprintConflict.as_str()) {
@@ -178,6 +208,32 @@ impl<'a> JobWrite<'a> {
         let may_be_done = kind == Some(FindingKind::Done) || self.entry.outcome == HistoryOutcome::Done;
         let earlier = if may_be_done { self.already_written().await? } else { None };
         Err(earlier.unwrap_or_else(|| JobError::Status(Box::new(response))))
+    }
+
+    /// Sets the route of the next request. Fails if an earlier one may have taken effect in another database.
+    async fn choose_route(&mut self, parts: &[Part]) -> Result<(), JobError> {
+        self.announcement.route = None;
+        let Some(target) = &self.announcement.target else { return Ok(()) };
+        self.announcement.route = self.job.route_for(target, parts).await;
+
+        let may_have_effect =
+            |entry: &HistoryEntry| matches!(entry.outcome, HistoryOutcome::Done | HistoryOutcome::Unknown);
+        let is_resend = self.entry.target == self.announcement.target && may_have_effect(&self.entry);
+        if !is_resend || self.job.may_resend(&self.entry, parts, self.announcement.route.as_deref()).await? {
+            return Ok(());
+        }
+
+        let history = self.job.settle().await?.history;
+        if !history.iter().any(|entry| entry.number == self.entry.number && may_have_effect(entry)) {
+            return Ok(());
+        }
+        let detail = "an earlier request with other headers or parameters may have taken effect in another database; \
+                      send that request again, or check the service and run `ringfence job resolve`";
+        let unknown = Error::Refused {
+            problem: Box::new(Problem::new(ErrorCode::OutcomeUnknown, detail)),
+            unanswered: None,
+        };
+        Err(self.already_written().await?.unwrap_or(unknown.into()))
     }
 
     /// Finds out from the cluster what has used the key, because a preset's error format leaves that out.

@@ -1,13 +1,19 @@
 //! The record of a job, which passes from each of its assignments to the next.
 use crate::{
-    collections::OrdMap,
+    collections::{OrdMap, OrdSet},
     level, limits,
-    state::{State, assignments::Phase, jobs::JobRecord},
+    outcome::JobChange,
+    state::{
+        ApplyContext, State,
+        assignments::Phase,
+        jobs::{History, JobRecord},
+    },
+    stored::text,
 };
 use alloc::{sync::Arc, vec::Vec};
 use ringfence_protocol::{
-    Principal, RunId, Tenant, Timestamp,
-    api::{HistoryOutcome, JobAttempt},
+    Principal, RunId, Tenant,
+    api::{AttentionCause, HistoryOutcome, JobAttempt, RunState},
 };
 
 impl State {
@@ -20,20 +26,40 @@ impl State {
             is_finished: false,
         };
 
-        if let Some((earlier, previous)) = earlier.and_then(|it| Some((it, self.jobs.remove(it)?))) {
-            // Without the history, the earlier assignment is an ordinary ended run.
-            if previous.retained_until_ms.is_some() {
-                self.ended_runs.insert((self.log_ms.saturating_add(limits::RECORD_RETENTION_MS), earlier));
-            }
+        let previous = earlier.and_then(|it| self.jobs.remove(it));
+        let was_retained = previous.as_ref().is_some_and(|it| it.history.is_some());
+        if let Some(previous) = previous {
             (record.attempts, record.history) = (previous.attempts, previous.history);
         }
         if self.level >= level::HISTORY {
             self.jobs.insert(id, record);
         }
+        if self.level >= level::JOBS {
+            self.job_index.open.insert(id);
+        }
+
+        // Without the history, the earlier assignment is an ordinary ended run.
+        if let Some(earlier) = earlier.filter(|_| was_retained) {
+            self.schedule_run_eviction(earlier);
+            self.clear_attention(id, |attention| attention.cause == AttentionCause::Expired);
+            self.index_job(earlier, None);
+            self.index_job(id, None);
+        }
+    }
+
+    /// Whether a run was created for a strict job, even one that is archived. Always false below feature level 12.
+    pub(crate) fn is_strict_job_run(&self, run: RunId) -> bool {
+        if self.level < level::JOBS || !self.assignments.jobs.contains_key(&run) {
+            return false;
+        }
+        let mut labels = self.runs.get(&run).into_iter().flat_map(|record| record.labels.keys());
+        labels.any(|label| label.as_str() == text::STRICT_ATTEMPT_LABEL)
+            || self.assignments.of_run(run).is_some_and(|id| self.jobs.history(id).is_some())
     }
 
     /// Lets the next attempt make those writes again that it finds lost, or that failed midway.
     pub(super) fn allow_redo(&mut self, id: RunId, was_retained: bool) {
+        self.clear_attention(id, |attention| attention.cause == AttentionCause::LostWrite);
         self.jobs.update_history(id, |history| {
             if !was_retained {
                 history.incomplete_since = Some(0);
@@ -60,14 +86,16 @@ impl State {
         id: RunId,
         worker: &Principal,
         queue_attempt: Option<u64>,
-        wall: Timestamp,
+        apply: &mut ApplyContext,
     ) {
         let Some(Phase::Taken { run, lease, .. }) = self.assignments.records.get(&id).map(|it| it.phase)
         else {
             return;
         };
         let Some(lease) = self.leases.get(&lease) else { return };
-        let mut attempt = JobAttempt::new(self.next_attempt(id), run, worker.clone(), lease.fence, wall);
+        let mut attempt =
+            JobAttempt::new(self.next_attempt(id), run, worker.clone(), lease.fence, apply.wall);
+        let tenant = lease.tenant.clone();
         attempt.queue_attempt = queue_attempt;
 
         self.jobs.update(id, |record| {
@@ -76,18 +104,53 @@ impl State {
             }
             record.attempts.push(attempt);
         });
-        self.jobs.update_history(id, |history| {
+        let bases = self.jobs.update_history(id, |history| {
+            if ringfence_protocol::planted::has_job_bug() {
+                *history = History::default();
+            }
             history.calls = OrdMap::default();
             history.loss = history.loss.filter(|number| !history.entry(*number).may_redo);
+            history.reads.inherited = history.reads.parked.last_serial();
+            core::mem::take(&mut history.reads.parked)
         });
+        if let Some(bases) = bases.filter(|bases| bases.last_serial() > 0) {
+            self.bases.insert_run(&tenant, run, bases);
+        }
+        self.emit_job_change(id, JobChange::Attempted, apply);
     }
 
-    /// Retains the ended run of a strict assignment for as long as its operations. Returns `false` for any other run.
+    /// Keeps what the next attempt needs of a run, if that holds a strict job.
+    pub(crate) fn end_attempt(&mut self, run: RunId, apply: &mut ApplyContext) {
+        let Some((worker, _)) = self.job_of(run) else { return };
+        let (id, attempt) = (worker.assignment, worker.attempt);
+        let Some(lease) = self.leases.get(&worker.lease) else { return };
+        let quiet_at_ms = self.log_ms + u64::from(lease.ttl_ms) + limits::GRANT_SLACK_MS;
+        let bases = self.bases.remove_run(&lease.tenant, run).unwrap_or_default();
+
+        let unsettled = self.jobs.update_history(id, |history| {
+            let reads = &mut history.reads;
+            (reads.parked, reads.pins, reads.stale_pins, reads.tool) =
+                (bases, OrdMap::default(), OrdSet::default(), None);
+            history.adopts = false;
+            history.note_unknown_writes(attempt, quiet_at_ms)
+        });
+
+        let is_open = self.runs.get(&id).is_some_and(|own| own.state == RunState::Active);
+        if let Some(step) = unsettled.flatten().filter(|_| is_open) {
+            self.raise_attention(id, AttentionCause::UnknownWrite, Some(step), apply);
+        }
+    }
+
+    /// Keeps the ended run of a strict assignment until it is archived. Returns `false` for any other run.
     pub(crate) fn retain_job(&mut self, tenant: &Tenant, run: RunId) -> bool {
         if self.jobs.history(run).is_none() {
             return false;
         }
-        let until_ms = self.retention_of(tenant).until_ms(self.log_ms);
+        let until_ms = if self.level >= level::JOBS {
+            self.log_ms.saturating_add(limits::RECENT_JOB_MS)
+        } else {
+            self.retention_of(tenant).until_ms(self.log_ms)
+        };
         let phase = self.assignments.records.get(&run).map(|record| record.phase);
 
         self.jobs.update_history(run, |history| history.calls = OrdMap::default());

@@ -3,13 +3,15 @@
 //! The job has a run of its own, whose lease is the reservation. Each worker gets a new run and a new lease, so the
 //! credential and the fence of its predecessor both stop working. Those runs act for the principal that assigned the job,
 //! because targets keep idempotency keys per principal.
+pub(crate) mod archive;
+mod attention;
 mod history;
 mod job;
 pub(crate) mod read;
 mod takeover;
 
 use crate::{
-    auth::{RequestContext, done, runs::RunRequest},
+    auth::{RequestContext, Subject, done, runs::RunRequest},
     command::{
         LeaseAttributes, LeaseRequest, Terms,
         assignment::{AssignmentRequest, NewAssignment},
@@ -38,6 +40,11 @@ enum Strictness {
     Lenient,
     Strict,
     Redo,
+}
+
+/// Identifies a job among those of all principals.
+fn job_digest(subject: &Subject, name: &Reason) -> Result<Digest, Refusal> {
+    Ok(Digest::of(&(subject.tenant()?, &subject.principal, name)))
 }
 
 fn reservation(id: LeaseId, write_set: Arc<[WriteSetEntry]>, terms: Terms) -> LeaseRequest {
@@ -89,8 +96,17 @@ impl State {
             AssignmentRequest::TakeStrict(takeover, queue_attempt) => {
                 self.take_assignment(context, takeover, true, queue_attempt, apply)
             }
-            AssignmentRequest::Update(id, update) => self.update_history(context, id, update, apply),
-            AssignmentRequest::Finish(id) => self.finish_assignment(context, id, apply),
+            AssignmentRequest::Update(id, update) => self.update_history(context, id, &update, apply),
+            AssignmentRequest::Finish(id) => {
+                self.release_assignment(context, id, |by| Phase::Finished { by }, apply)
+            }
+            AssignmentRequest::Pause(id) => {
+                self.release_assignment(context, id, |by| Phase::Paused { by }, apply)
+            }
+            AssignmentRequest::Resolve(id, resolution) => self.resolve_step(context, id, resolution, apply),
+            AssignmentRequest::Load { job, number, bytes } => {
+                self.load_job_part(context.subject.tenant()?, job, number, bytes)
+            }
         }
     }
 
@@ -103,8 +119,11 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let (tenant, is_strict) = (context.subject.tenant()?, strictness != Strictness::Lenient);
-        let job = Digest::of(&(tenant, &context.subject.principal, &new.job));
+        let job = job_digest(&context.subject, &new.job)?;
         let earlier = self.assignments.by_job.get(&job).copied();
+        if earlier.is_none() && self.has_archived_jobs() {
+            self.check_name_is_new(tenant, job, new.id, strictness)?;
+        }
 
         let (id, mut phase) = match earlier.map(|id| (id, self.open_assignment(tenant, id))) {
             Some((id, Err(refusal @ AssignmentRefusal::Finished))) if strictness != Strictness::Redo => {
@@ -197,40 +216,63 @@ impl State {
 
     fn open_assignment(&self, tenant: &Tenant, id: RunId) -> Result<&AssignmentRecord, AssignmentRefusal> {
         let run = self.runs.get(&id).filter(|run| run.tenant == *tenant);
-        let (run, record) = run.zip(self.assignments.records.get(&id)).ok_or(AssignmentRefusal::Unknown)?;
+        let (run, record) =
+            run.zip(self.assignments.records.get(&id)).ok_or_else(|| self.archived_refusal(tenant, id))?;
         match run.state {
             RunState::Active => Ok(record),
             RunState::Ended if matches!(record.phase, Phase::Finished { .. }) => {
                 Err(AssignmentRefusal::Finished)
             }
             RunState::Ended | RunState::Revoked => Err(AssignmentRefusal::Canceled),
+            RunState::Expired if self.is_paused(id) => Err(AssignmentRefusal::Paused),
             RunState::Expired => Err(AssignmentRefusal::Expired),
         }
     }
 
-    /// Leaves the worker's run active, so that it can repeat this request after a lost response.
-    fn finish_assignment(
+    /// Finishes or pauses a job. The worker's run stays active, so that it can repeat this request after a lost response.
+    fn release_assignment(
         &mut self,
         context: &RequestContext,
         id: RunId,
+        ending: fn(RunId) -> Phase,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
-        if let Some(Phase::Taken { run, .. }) = self.assignments.records.get(&id).map(|record| record.phase)
-            && context.subject.run == Some(run)
-        {
-            self.check_history_complete(run)?;
-        }
+        let not_taken = || Refusal::Assignment(id, AssignmentRefusal::NotTaken);
+        let worker = context
+            .subject
+            .run
+            .filter(|run| self.assignments.jobs.contains_key(run))
+            .ok_or_else(not_taken)?;
+        self.check_job_loaded(context.subject.tenant()?, id)?;
 
-        let replayed = match self.assignments.records.get_mut(&id).map(|record| (record.phase, record)) {
-            Some((Phase::Finished { by }, _)) if context.subject.run == Some(by) => true,
-            Some((Phase::Taken { run, lease, .. }, record)) if context.subject.run == Some(run) => {
-                (record.phase, record.writes) = (Phase::Finished { by: run }, Vec::new());
-                self.end_lease(lease, EndReason::Released, None, apply);
-                self.end_if_active(id, RunState::Ended, text::JOB_FINISHED, apply);
-                false
+        let (phase, ending) =
+            (self.assignments.records.get(&id).ok_or_else(not_taken)?.phase, ending(worker));
+        let replayed = phase == ending;
+        if !replayed {
+            let Phase::Taken { run, lease, .. } = phase else { return Err(not_taken()) };
+            if run != worker {
+                return Err(not_taken());
             }
-            Some(_) | None => return Err(Refusal::Assignment(id, AssignmentRefusal::NotTaken)),
-        };
+            let pauses = matches!(ending, Phase::Paused { .. });
+            if pauses && self.jobs.history(id).is_none() {
+                return Err(Refusal::InvalidTransition(
+                    "only a strict job can pause; assign it with `strict`".into(),
+                ));
+            }
+            self.check_history_complete(run)?;
+
+            self.end_attempt(run, apply);
+            if let Some(record) = self.assignments.records.get_mut(&id) {
+                (record.phase, record.writes) = (ending, Vec::new());
+            }
+            self.end_lease(lease, EndReason::Released, None, apply);
+            let (state, reason) = if pauses {
+                (RunState::Expired, text::JOB_PAUSED)
+            } else {
+                (RunState::Ended, text::JOB_FINISHED)
+            };
+            self.end_if_active(id, state, reason, apply);
+        }
         Ok(Success { replayed, ..done(self.run_reply(id).expect("an assignment is evicted with its run")) })
     }
 

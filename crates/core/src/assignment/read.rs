@@ -8,7 +8,7 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{
     RunId, Tenant,
-    api::{AssignedJob, JobState},
+    api::{AssignedJob, JobFilter, JobState},
     refusal::{AssignmentRefusal, ObjectKind},
 };
 
@@ -16,14 +16,59 @@ use ringfence_protocol::{
 #[derive(Debug, Clone, Default)]
 pub struct JobQuery {
     /// The state.
-    pub state: Option<JobState>,
+    pub state: Option<JobFilter>,
     /// The exact name.
     pub job: Option<ringfence_protocol::Reason>,
     /// Whether the list starts with the newest.
     pub newest_first: bool,
 }
 
+/// The numbers of jobs that have work left.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[expect(missing_docs, reason = "each field is named after a filter of the list of jobs")]
+pub struct JobCounts {
+    pub waiting: u64,
+    pub reserved: u64,
+    pub taken: u64,
+    pub paused: u64,
+    pub stuck: u64,
+}
+
 impl State {
+    /// Counts the jobs of all tenants.
+    #[must_use]
+    pub fn job_counts(&self) -> JobCounts {
+        let index = &self.job_index;
+        let mut counts = JobCounts {
+            paused: index.paused.len() as u64,
+            stuck: index.stuck.len() as u64,
+            ..JobCounts::default()
+        };
+        for record in index.open.iter().filter_map(|id| self.assignments.records.get(id)) {
+            match record.phase {
+                Phase::Taken { .. } => counts.taken += 1,
+                Phase::Reserved(lease) if !self.waiters.contains_key(&lease) => counts.reserved += 1,
+                Phase::Reserved(_) | Phase::Created => counts.waiting += 1,
+                Phase::Finished { .. } | Phase::Paused { .. } => {}
+            }
+        }
+        counts
+    }
+
+    /// Returns the IDs of a tenant's archived jobs that pass a filter, in ascending order, if the state has them all.
+    #[must_use]
+    pub fn indexed_jobs(&self, tenant: &Tenant, filter: JobFilter) -> Option<Vec<RunId>> {
+        let set = match filter {
+            JobFilter::Paused => &self.job_index.paused,
+            JobFilter::Stuck => &self.job_index.stuck,
+            JobFilter::State(JobState::Waiting | JobState::Reserved | JobState::Taken) => {
+                return Some(Vec::new());
+            }
+            JobFilter::State(_) | _ => return None,
+        };
+        Some(set.of(tenant).filter(|id| !self.runs.contains_key(id)).collect())
+    }
+
     /// Returns an assignment with its history.
     ///
     /// # Errors
@@ -39,16 +84,20 @@ impl State {
             job.history = history.entries.values().map(|entry| history.view(entry, self.log_ms)).collect();
         }
 
-        // The path of a gateway request has the same readers as in its operation.
+        // The details of a request have the same readers as in a gateway operation.
         if !subject.may_inspect(Some(&job.created_by)) && self.assigned_run(subject, id).is_none() {
             for entry in job.history.iter_mut().filter(|entry| entry.operation.is_some()) {
                 entry.target = entry.target.as_ref().and_then(|it| it.split(' ').next()).map(Into::into);
+            }
+            for entry in &mut job.history {
+                entry.route = None;
+                entry.tool.iter_mut().for_each(|tool| tool.arguments.clear());
             }
         }
         Ok(job)
     }
 
-    /// Lists the latest assignment of each job, without its history.
+    /// Lists the latest assignment of each job in memory, without its history.
     ///
     /// # Errors
     /// [`Refusal::Forbidden`].
@@ -69,28 +118,40 @@ impl State {
 
         let is_wanted = |&id: &RunId| {
             query.job.as_ref().is_none_or(|name| self.runs.get(&id).is_some_and(|run| run.name == *name))
-                && query.state.is_none_or(|state| self.job_state(tenant, id) == Some(state))
+                && query.state.is_none_or(|filter| self.passes_filter(tenant, id, filter))
                 && self.assignments.of_run(id) == Some(id)
         };
         Ok(ids.filter(is_wanted).filter_map(|id| self.job_view(tenant, id)).take(limit).collect())
     }
 
-    fn job_state(&self, tenant: &Tenant, id: RunId) -> Option<JobState> {
+    fn passes_filter(&self, tenant: &Tenant, id: RunId, filter: JobFilter) -> bool {
+        if filter == JobFilter::Stuck {
+            self.jobs.history(id).is_some_and(|history| history.attention.is_some())
+        } else if self.is_paused(id) {
+            filter == JobFilter::Paused
+        } else {
+            self.job_state(tenant, id).map(JobFilter::State) == Some(filter)
+        }
+    }
+
+    pub(super) fn job_state(&self, tenant: &Tenant, id: RunId) -> Option<JobState> {
         Some(match self.open_assignment(tenant, id).map(|record| record.phase) {
             Ok(Phase::Taken { .. }) => JobState::Taken,
             Ok(Phase::Reserved(lease)) if self.leases.contains_key(&lease) => JobState::Reserved,
             Ok(_) => JobState::Waiting,
             Err(AssignmentRefusal::Finished) => JobState::Finished,
             Err(AssignmentRefusal::Canceled) => JobState::Canceled,
-            Err(AssignmentRefusal::Expired) => JobState::Expired,
+            Err(AssignmentRefusal::Expired | AssignmentRefusal::Paused) => JobState::Expired,
             Err(_) => return None,
         })
     }
 
-    fn job_view(&self, tenant: &Tenant, id: RunId) -> Option<AssignedJob> {
+    pub(super) fn job_view(&self, tenant: &Tenant, id: RunId) -> Option<AssignedJob> {
         let state = self.job_state(tenant, id)?;
         let mut job = AssignedJob::new(self.run_view(id, self.log_ms)?, state);
         job.continued_by = self.assignments.of_run(id).filter(|latest| *latest != id);
+        job.is_paused = self.is_paused(id);
+        job.attention = self.jobs.history(id).and_then(|history| history.attention.clone());
         job.strict = self.jobs.history(job.continued_by.unwrap_or(id)).is_some();
         job.may_be_incomplete = self.jobs.history(id).is_some_and(|it| it.incomplete_since.is_some());
 
@@ -102,7 +163,8 @@ impl State {
 
         job.attempts = self.jobs.get(id).map(|record| record.attempts.clone()).unwrap_or_default();
         for attempt in &mut job.attempts {
-            attempt.reason = self.runs.get(&attempt.run).and_then(|run| run.reason.clone());
+            attempt.reason =
+                self.runs.get(&attempt.run).and_then(|run| run.reason.clone()).or(attempt.reason.take());
         }
         Some(job)
     }

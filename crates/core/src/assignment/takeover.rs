@@ -11,9 +11,17 @@ use crate::{
     },
     stored::text,
 };
-use alloc::string::{String, ToString};
+use alloc::{
+    collections::BTreeMap,
+    string::{String, ToString},
+    vec::Vec,
+};
 use ringfence_protocol::{
-    Principal, RunId, api::RunState, name::Reason, problem::EndReason, refusal::AssignmentRefusal,
+    Principal, RunId,
+    api::RunState,
+    name::{LabelKey, Reason},
+    problem::EndReason,
+    refusal::AssignmentRefusal,
 };
 
 fn is_listed(workers: &[String], principal: &Principal) -> bool {
@@ -77,15 +85,10 @@ impl State {
         } else {
             self.end_if_active(held.run, RunState::Ended, text::TAKEN_OVER, apply);
         }
-        let labels = text::WORKER_LABELS.into_iter().zip([id.to_string(), worker.to_string()]);
-        let labels =
-            labels.chain(is_strict.then(|| (text::STRICT_ATTEMPT_LABEL, self.next_attempt(id).to_string())));
-        let labels =
-            labels.filter_map(|(key, value)| Some((key.parse().ok()?, Reason::shortened(&value)))).collect();
         let new_run = RunRequest {
             id: run,
             name: own.name,
-            labels,
+            labels: self.worker_labels(id, worker),
             allow: own.allow,
             authority: own.authority,
             lifetime_ms: own.expires_in_ms,
@@ -96,7 +99,7 @@ impl State {
         self.expect_job_writes(run);
         let key = self.record_key(context, &owner, RecordedResult::Lease(lease));
         self.grant(run, request, key, apply);
-        self.record_attempt(id, worker, queue_attempt, apply.wall);
+        self.record_attempt(id, worker, queue_attempt, apply);
         // The clean end of the reservation must not hide the unclean end before it.
         if let Some(extras) = held.rare.filter(|extras| held.run == id && !extras.previous.is_empty())
             && let Some(granted) = self.leases.get_mut(&lease)
@@ -104,6 +107,29 @@ impl State {
             granted.rare.get_or_insert_default().previous = extras.previous;
         }
         Ok(done(self.lease_reply(lease, apply.wall).expect("the lease was just granted")))
+    }
+
+    /// Returns the labels of a worker's run, from which an SDK learns about the job without a further request.
+    fn worker_labels(&self, id: RunId, worker: &Principal) -> BTreeMap<LabelKey, Reason> {
+        let mut labels: Vec<_> =
+            text::WORKER_LABELS.into_iter().zip([id.to_string(), worker.to_string()]).collect();
+        if let Some(history) = self.jobs.history(id) {
+            labels.push((text::STRICT_ATTEMPT_LABEL, self.next_attempt(id).to_string()));
+
+            if self.level >= crate::level::JOBS {
+                let incomplete = history.incomplete_since.map(|_| text::HISTORY_INCOMPLETE_LABEL);
+                labels.extend(
+                    incomplete
+                        .into_iter()
+                        .chain([text::HISTORY_VERSION_LABEL])
+                        .map(|(key, value)| (key, value.into())),
+                );
+            }
+        }
+        labels
+            .into_iter()
+            .filter_map(|(key, value)| Some((key.parse().ok()?, Reason::shortened(&value))))
+            .collect()
     }
 
     fn check_strict_takeover(

@@ -114,6 +114,9 @@ impl State {
         reason: &Reason,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
+        if context.subject.run.is_none() {
+            self.check_job_loaded(context.subject.tenant()?, run)?;
+        }
         let assigned = self.assigned_run(&context.subject, run);
         let before = assigned.map_or_else(|| self.accessible_run(&context.subject, run), Ok)?.state;
         if let Some(done) = self.replay(context, &Owner::Run(run))? {
@@ -122,19 +125,24 @@ impl State {
         let wanted = if revoke { RunState::Revoked } else { RunState::Ended };
         if before == RunState::Active {
             self.terminate_run(run, wanted, Some(reason), apply);
-        } else if revoke
+        } else if (revoke || self.is_paused(run))
             && before == RunState::Expired
             && self.jobs.history(run).is_some()
             && let Some(record) = self.runs.get_mut(&run)
         {
             // Its orchestrator would otherwise assign the expired job again.
             (record.state, record.reason) = (wanted, Some(reason.clone()));
+            self.note_job_end(run, apply);
         } else if before != wanted {
             return Err(Refusal::InvalidTransition(
                 format!("{run} is already {before} and cannot be changed").into(),
             ));
         }
-        self.record_key(context, &Owner::Run(run), RecordedResult::Run(run));
+
+        // A retry succeeds without its key, which would otherwise take memory for a day after every attempt.
+        if !self.is_strict_job_run(run) {
+            self.record_key(context, &Owner::Run(run), RecordedResult::Run(run));
+        }
         Ok(self.run_reply(run).map(done).expect("the run was just looked up"))
     }
 
@@ -146,7 +154,6 @@ impl State {
         reason: Option<&Reason>,
         apply: &mut ApplyContext,
     ) {
-        let forget_ms = self.log_ms.saturating_add(limits::RECORD_RETENTION_MS);
         let Some(record) = self.runs.get_mut(&run) else {
             return;
         };
@@ -157,8 +164,10 @@ impl State {
         let (waiting, leases) = (record.waiting.clone(), record.leases.clone());
         self.tenant(&tenant).active_runs -= 1;
         if !self.retain_job(&tenant, run) {
-            self.ended_runs.insert((forget_ms, run));
+            self.schedule_run_eviction(run);
         }
+        self.end_attempt(run, apply);
+        self.note_job_end(run, apply);
         for &lease in &waiting {
             self.leave_queue(lease, WaitEnd::RunEnded, apply);
         }
@@ -172,6 +181,12 @@ impl State {
         apply.interrupted.extend(self.assignments.of_run(run));
         self.remove_upstream_state(&tenant, run);
         apply.events.push(Event::RunOver { tenant, run, state });
+    }
+
+    pub(crate) fn schedule_run_eviction(&mut self, run: RunId) {
+        let queue =
+            if self.is_strict_job_run(run) { &mut self.job_index.ended_runs } else { &mut self.ended_runs };
+        queue.insert((self.log_ms.saturating_add(limits::RECORD_RETENTION_MS), run));
     }
 
     pub(crate) fn run_view(&self, run: RunId, log_ms: u64) -> Option<Run> {

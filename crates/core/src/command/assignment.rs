@@ -3,11 +3,12 @@ use super::{
     Terms,
     validation::{check_allow, check_count, check_range, check_terms, check_write_set, invalid},
 };
-use crate::{level, limits, outcome::Refusal, permission::Permission};
+use crate::{level, limits, outcome::Refusal, permission::Permission, stored::archive_entry::LookupKey};
 use alloc::{format, string::String, vec::Vec};
 use ringfence_protocol::{
     LeaseId, RunId, Scope,
-    api::{HistoryEvent, SendWrite, UpdateHistory, WriteSetEntry},
+    api::{BeginStep, HistoryEvent, ResolveStep, SendWrite, StepResolution, UpdateHistory, WriteSetEntry},
+    format::record::Record,
     idempotency::IdempotencyKey,
     name::{Name, Reason},
 };
@@ -33,6 +34,19 @@ pub enum AssignmentRequest {
     TakeStrict(Takeover, Option<u64>),
     /// Records an event of a strict job's worker.
     Update(RunId, UpdateHistory),
+    /// Releases the write set until the job is assigned again.
+    Pause(RunId),
+    /// Records the decision of a person about a step.
+    Resolve(RunId, ResolveStep),
+    /// Brings a part of an archived job back. A node proposes this for a request that needs the job's history.
+    Load {
+        /// The key of the job's name.
+        job: LookupKey,
+        /// The sequence number of the part in the archive.
+        number: u64,
+        /// Its content.
+        bytes: Vec<u8>,
+    },
 }
 
 /// A [`CreateAssignment`](ringfence_protocol::api::CreateAssignment) with its defaults and generated IDs.
@@ -71,15 +85,28 @@ impl AssignmentRequest {
             Self::Create(_) | Self::Take(_) | Self::CreateStrict { .. } | Self::TakeStrict(..) => {
                 Permission::CreateRun
             }
-            Self::Finish(_) => Permission::HoldLease,
+            Self::Finish(_) | Self::Pause(_) => Permission::HoldLease,
+            Self::Resolve(..) => Permission::Resolve,
+            Self::Load { .. } => Permission::ReadTenant,
             Self::Update(..) => Permission::Operate,
         }
     }
 
-    pub(super) const fn level(&self) -> u32 {
+    pub(super) fn level(&self) -> u32 {
         match self {
             Self::Create(_) | Self::Take(_) | Self::Finish(_) => level::CAUSES,
-            Self::CreateStrict { .. } | Self::TakeStrict(..) | Self::Update(..) => level::HISTORY,
+            Self::CreateStrict { .. } | Self::TakeStrict(..) => level::HISTORY,
+            Self::Pause(_) | Self::Resolve(..) | Self::Load { .. } => level::JOBS,
+            Self::Update(_, update) => {
+                let of_event = match &update.event {
+                    HistoryEvent::Begin(begin) => begin.level(),
+                    HistoryEvent::Send(send) => send.level(),
+                    HistoryEvent::End(end) => end.level(),
+                    HistoryEvent::Report(_) | HistoryEvent::Resume(_) => 0,
+                    HistoryEvent::Repeat(_) | HistoryEvent::Adopt(_) | HistoryEvent::Mark(_) => level::JOBS,
+                };
+                level::HISTORY.max(of_event).max(update.begin.as_ref().map_or(0, Record::level))
+            }
         }
     }
 
@@ -87,6 +114,7 @@ impl AssignmentRequest {
         !matches!(
             self,
             Self::Finish(_)
+                | Self::Pause(_)
                 | Self::Update(
                     _,
                     UpdateHistory { event: HistoryEvent::End(_) | HistoryEvent::Report(_), begin: None, .. }
@@ -94,7 +122,7 @@ impl AssignmentRequest {
         )
     }
 
-    /// Only a takeover has an idempotency key.
+    /// Only a takeover has both generated IDs and an idempotency key.
     pub(super) fn clear_generated_ids(&mut self) {
         // A node chooses between the two forms by the feature level, which can rise before a retry.
         if let Self::TakeStrict(takeover, _) = *self {
@@ -110,38 +138,79 @@ impl AssignmentRequest {
         match self {
             Self::Create(new) | Self::CreateStrict { new, .. } => new.check(),
             Self::Update(_, update) => {
-                update.begin.iter().try_for_each(|begin| check_event(&HistoryEvent::Begin(begin.clone())))?;
+                update.begin.iter().try_for_each(check_begin)?;
                 check_event(&update.event)
             }
             Self::Take(takeover) | Self::TakeStrict(takeover, _) => check_terms(&takeover.terms),
-            Self::Finish(_) => Ok(()),
+            Self::Resolve(_, resolution) => check_resolution(resolution),
+            Self::Finish(_) | Self::Pause(_) | Self::Load { .. } => Ok(()),
         }
     }
 }
 
 fn check_event(event: &HistoryEvent) -> Result<(), Refusal> {
     match event {
-        HistoryEvent::Begin(begin) if begin.step.as_str().trim().is_empty() => Err(invalid(
-            "step",
-            "the step has no name; use one that identifies its action, such as `notify-ann`",
-        )),
-        HistoryEvent::End(end)
-            if end.result.as_ref().is_some_and(|it| it.len() > limits::MAX_STEP_RESULT_BYTES) =>
-        {
-            Err(invalid(
-                "result",
-                "the result of a step exceeds 32 KiB; return only what the job needs, such as an ID",
-            ))
-        }
+        HistoryEvent::Begin(begin) => check_begin(begin),
+        HistoryEvent::End(end) => check_result(end.result.as_deref()),
         HistoryEvent::Send(send) => check_send(send),
         HistoryEvent::Report(findings) => check_count("report", findings.len(), 0..=limits::MAX_FINDINGS),
-        HistoryEvent::Begin(_) | HistoryEvent::End(_) | HistoryEvent::Resume(_) => Ok(()),
+        HistoryEvent::Resume(_)
+        | HistoryEvent::Repeat(_)
+        | HistoryEvent::Adopt(_)
+        | HistoryEvent::Mark(_) => Ok(()),
     }
+}
+
+fn check_begin(begin: &BeginStep) -> Result<(), Refusal> {
+    if begin.step.as_str().trim().is_empty() {
+        return Err(invalid(
+            "step",
+            "the step has no name; use one that identifies its action, such as `notify-ann`",
+        ));
+    }
+    if let Some(tool) = &begin.tool
+        && (tool.arguments.len() > limits::MAX_TOOL_ARGUMENT_BYTES
+            || [&tool.name, &tool.conversation, &tool.reply].iter().any(|name| name.len() > 256))
+    {
+        return Err(invalid("tool", "expected names of at most 256 bytes, and arguments of at most 4,096"));
+    }
+    check_count("reads", begin.reads.len(), 0..=limits::MAX_READ_WINDOWS)
+}
+
+fn check_result(result: Option<&str>) -> Result<(), Refusal> {
+    if result.is_some_and(|text| text.len() > limits::MAX_STEP_RESULT_BYTES) {
+        return Err(invalid(
+            "result",
+            "the result of a step exceeds 32 KiB; return only what the job needs, such as an ID",
+        ));
+    }
+    Ok(())
+}
+
+fn check_resolution(resolution: &ResolveStep) -> Result<(), Refusal> {
+    if resolution.evidence.trim().is_empty() || resolution.evidence.len() > limits::MAX_STEP_EVIDENCE_BYTES {
+        return Err(invalid("evidence", "describe what you have checked, in 1 to 1,024 bytes"));
+    }
+    let Some(result) = &resolution.result else { return Ok(()) };
+
+    if resolution.outcome == StepResolution::Again {
+        return Err(invalid("result", "a step that runs again returns its own result; remove this one"));
+    }
+    if serde_json::from_str::<serde::de::IgnoredAny>(result).is_err() {
+        return Err(invalid("result", "expected JSON text; put a string in double quotes"));
+    }
+    check_result(Some(result))
 }
 
 fn check_send(send: &SendWrite) -> Result<(), Refusal> {
     if send.key.as_deref().is_some_and(|key| IdempotencyKey::from_text(key).is_err()) {
         return Err(invalid("key", "expected 1 to 255 printable ASCII characters"));
+    }
+    if send.route.as_ref().is_some_and(|route| route.bytes() > limits::MAX_HISTORY_TARGET_BYTES) {
+        return Err(invalid(
+            "route",
+            "the names and values exceed 2,048 bytes; send fewer headers and parameters",
+        ));
     }
     let Some(target) = &send.target else { return Ok(()) };
     if send.step.is_some() && send.key.is_some() {

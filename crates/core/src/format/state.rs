@@ -3,7 +3,12 @@ use super::{DecodeError, v0_1_1};
 use crate::{
     State,
     command::LeaseAttributes,
-    state::{gateway_calls::CallRecord, records::LeaseRecord},
+    state::{
+        gateway_calls::CallRecord,
+        jobs::{Entry, History},
+        records::LeaseRecord,
+    },
+    stored::archive_entry::ArchiveEntry,
 };
 use ringfence_protocol::{format::record::TaggedFields, record_layout};
 
@@ -23,6 +28,36 @@ record_layout!(binary LeaseRecord {
 record_layout!(binary CallRecord {
     released { needs_approval, needs_subtree, starts, attempts, resend_until_ms, checked, [deadline_ms] }
     tagged { 1 => write since 9, 2 => check since 10, 3 => reach since 10, 4 => charges since 10, 5 => undo_plan since 11 }
+});
+
+record_layout!(binary ArchiveEntry {
+    released { id, tenant, ended_ms, summary, requests, [approval] }
+    tagged { 1 => job since 12 }
+});
+
+record_layout!(binary Entry {
+    released { view, [arguments], result, has_earlier_copy, is_spent, may_redo, report_by_ms }
+    tagged {
+        1 => is_rerunnable since 12,
+        2 => pin since 12,
+        3 => stale_condition since 12,
+        4 => quiet_at_ms since 12,
+        5 => unguarded since 12,
+        6 => adopted since 12,
+        7 => client_key since 12,
+        8 => windows since 12,
+    }
+});
+
+record_layout!(binary History {
+    released { entries, steps, keys, operations, calls, [loss], is_resumed, incomplete_since, result_bytes }
+    tagged {
+        1 => reads since 12,
+        2 => attention since 12,
+        3 => repeated since 12,
+        4 => adopts since 12,
+        5 => tool_calls since 12,
+    }
 });
 
 macro_rules! tagged_tables {
@@ -70,4 +105,5 @@ tagged_tables! {
     27 => commit_owners,
     28 => origins,
     29 => approved_undos,
+    30 => job_index,
 }

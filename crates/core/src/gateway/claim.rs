@@ -70,6 +70,10 @@ impl State {
         needs_lease: bool,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
+        // A transparent write has been attributed before its checks.
+        if let Some(run) = context.subject.run.filter(|_| needs_lease) {
+            self.attribute_job_write(run, &mut claim, apply)?;
+        }
         let (key, needs_approval, needs_subtree) =
             (claim.key.clone(), claim.needs_approval, claim.needs_subtree);
         let undo_plan = claim.undo.map(|undo| undo.plan);

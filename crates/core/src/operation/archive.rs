@@ -26,8 +26,9 @@ use ringfence_protocol::{
 
 impl State {
     pub(crate) fn summary(&self, id: OperationId) -> Option<&OperationSummary> {
-        let entry =
-            self.archive_entry(id).filter(|entry| entry.id == id && self.expiry_ms(entry) > self.log_ms);
+        let entry = self
+            .archive_entry(id)
+            .filter(|entry| entry.id == id && entry.job.is_none() && self.expiry_ms(entry) > self.log_ms);
         entry.map(|entry| &entry.summary).or_else(|| self.tables.archive.remains.get(&id))
     }
 

@@ -39,7 +39,8 @@ fn references<'a>(
         let of_claim = |run, claim: &'a GatewayClaim, key| {
             let business =
                 claim.business_key.as_ref().map(|key| BusinessKey(key, &claim.resource, &claim.action));
-            Some((Actor::Run(run), [Some(Key(key)), business, claim.undo.map(|undo| Id(undo.undoes))]))
+            let further = claim.undo.map(|undo| Id(undo.undoes)).or_else(|| state.adopted_key(run).map(Key));
+            Some((Actor::Run(run), [Some(Key(key)), business, further]))
         };
         return match &**call {
             GatewayRequest::Claim(run, claim, ..) => of_claim(*run, claim, &claim.key),
@@ -100,7 +101,13 @@ impl State {
                 .filter_map(|reference| self.lookup_for(&subject, reference?))
                 .collect();
         }
-        Vec::new()
+        self.job_reference(request).filter(|key| self.needs_lookup(*key)).into_iter().collect()
+    }
+
+    /// Whether the newest entry for a key can be only on disk.
+    #[must_use]
+    pub fn needs_lookup(&self, key: LookupKey) -> bool {
+        !self.archive_cache.uncached.is_empty() && self.archive_cache.get(key).is_none()
     }
 
     /// Returns the key to search for on disk, or `None` if the state alone resolves the reference.
@@ -121,8 +128,7 @@ impl State {
                 KeyId::of_digest(business_digest(subject.tenant.as_ref()?, key, resource, action)).into()
             }
         };
-        let cache = &self.archive_cache;
-        (!cache.uncached.is_empty() && cache.get(key).is_none()).then_some(key)
+        self.needs_lookup(key).then_some(key)
     }
 
     /// Runs `work` with the entries of `lookup` visible.
@@ -160,7 +166,7 @@ impl State {
     }
 
     /// Returns the newest entry for a key. Its retention may have expired.
-    pub(super) fn archive_entry(&self, key: impl Into<LookupKey>) -> Option<&ArchiveEntry> {
+    pub(crate) fn archive_entry(&self, key: impl Into<LookupKey>) -> Option<&ArchiveEntry> {
         let key = key.into();
         let found = self.looked_up.iter().filter(|entry| entry.lookup_keys().any(|own| own == key));
         self.archive_cache.get(key).or_else(|| found.max_by_key(|entry| entry.summary.number))

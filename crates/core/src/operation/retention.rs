@@ -2,7 +2,7 @@
 use crate::{
     command::retention::{DAY_MS, Retention},
     level, limits,
-    outcome::{ArchivedOperation, Success},
+    outcome::{ArchiveRecord, ArchivedOperation, Success},
     state::{
         ApplyContext, State,
         digest::KeyId,
@@ -65,7 +65,7 @@ impl State {
         self.archive_cache = self.archive_cache.rescheduled(|entry| self.expiry_ms(entry));
     }
 
-    pub(super) fn expiry_ms(&self, entry: &ArchiveEntry) -> u64 {
+    pub(crate) fn expiry_ms(&self, entry: &ArchiveEntry) -> u64 {
         self.retention_of(&entry.tenant).until_ms(entry.ended_ms)
     }
 
@@ -97,7 +97,7 @@ impl State {
         self.tables.evict_archived(longest, self.log_ms);
     }
 
-    pub(crate) fn archive_or_evict(&mut self, id: OperationId, ended_ms: u64) -> Option<ArchivedOperation> {
+    pub(crate) fn archive_or_evict(&mut self, id: OperationId, ended_ms: u64) -> Option<ArchiveRecord> {
         self.jobs.followers.remove(&id);
         let requests = self.operation_requests.remove(&id).unwrap_or_default();
         let until_ms = self.retention_of(&self.tables.operation(id)?.tenant).until_ms(ended_ms);
@@ -108,11 +108,11 @@ impl State {
         let (operation, key) = self.tables.take(id)?;
         if self.level < level::ARCHIVE {
             self.tables.archive.add(&operation, key, ended_ms);
-            return Some(ArchivedOperation { operation, entry: None });
+            return Some(ArchiveRecord::Operation(ArchivedOperation { operation, entry: None }));
         }
         let entry = Arc::new(self.new_entry(&operation, key, ended_ms, requests));
         self.archive_cache.insert(Arc::clone(&entry), until_ms);
-        Some(ArchivedOperation { operation, entry: Some(entry) })
+        Some(ArchiveRecord::Operation(ArchivedOperation { operation, entry: Some(entry) }))
     }
 
     /// Builds an operation's entry, and moves the records of its keyed requests there.
@@ -136,6 +136,7 @@ impl State {
             id: operation.id,
             tenant: operation.tenant.clone(),
             ended_ms,
+            job: None,
             requests: requests.collect(),
             summary: self.tables.archive.next_summary(operation, key),
             approval: operation

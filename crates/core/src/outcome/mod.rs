@@ -8,7 +8,10 @@ use operation::OperationReply;
 use ringfence_protocol::{
     Action, ApprovalId, Fence, LeaseId, OperationId, OperationState, Principal, Reason, ResourceId, RunId,
     Tenant,
-    api::{ApprovalState, Authority, Cancellation, Lease, Operation, Run, RunState, Token, WriteSetEntry},
+    api::{
+        ApprovalState, AssignedJob, Authority, Cancellation, JobAttention, JobState, Lease, Operation, Run,
+        RunState, Token, WriteSetEntry,
+    },
     problem::EndReason,
 };
 use serde::{Deserialize, Serialize};
@@ -20,11 +23,31 @@ pub struct Outcome {
     pub reply: Result<Success, Refusal>,
     /// The emitted events in order, starting with expirations.
     pub events: Vec<Event>,
-    /// Operations removed from memory, in archive order. The caller must persist them.
-    pub archived: Vec<ArchivedOperation>,
+    /// Operations and jobs removed from memory, in archive order. The caller must persist them.
+    pub archived: Vec<ArchiveRecord>,
 }
 
-/// A finished operation that each node appends to its archive.
+/// A record that each node appends to its archive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ArchiveRecord {
+    /// An operation.
+    Operation(ArchivedOperation),
+    /// A part of a job.
+    Job(Box<ArchivedJob>),
+}
+
+/// One of the consecutive records of a strict job that has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivedJob {
+    /// Its entry.
+    pub entry: Arc<crate::ArchiveEntry>,
+    /// In the last record, the job as a list shows it.
+    pub view: Option<AssignedJob>,
+    /// The next bytes of the encoded job.
+    pub bytes: Vec<u8>,
+}
+
+/// A finished operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchivedOperation {
     /// The operation.
@@ -233,6 +256,28 @@ pub enum Event {
         /// The event for targets.
         withdrawal: ringfence_protocol::api::Withdrawal,
     },
+    /// A job changed. No stream has this event.
+    Job {
+        /// The tenant.
+        tenant: Tenant,
+        /// The job's assignment.
+        assignment: RunId,
+        /// The change.
+        change: JobChange,
+    },
+}
+
+/// A change of a job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobChange {
+    /// A worker has taken the job.
+    Attempted,
+    /// A worker has paused the job.
+    Paused,
+    /// The assignment has ended in this state.
+    Ended(JobState),
+    /// The job needs a person.
+    Stuck(JobAttention),
 }
 
 /// Maximum number of conflicts listed in an error.

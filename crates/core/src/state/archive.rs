@@ -100,6 +100,20 @@ impl Archive {
         self.on_disk(first).max(1)..self.on_disk(self.last + 1)
     }
 
+    /// Assigns the next sequence number to a part of a job. It has no fingerprint or outcome.
+    pub(crate) fn next_job_summary(&mut self, tenant: &Tenant, key: KeyId) -> OperationSummary {
+        self.last += 1;
+        OperationSummary {
+            number: self.last,
+            tenant: Digest::of(tenant),
+            key,
+            meaning: Digest::NONE,
+            end: Digest::NONE,
+            business: None,
+            state: OperationState::Canceled,
+        }
+    }
+
     /// Assigns the next sequence number to an operation.
     pub(crate) fn next_summary(&mut self, operation: &Operation, key: KeyId) -> OperationSummary {
         self.last += 1;

@@ -19,6 +19,10 @@ pub(crate) enum Phase {
     Finished {
         by: RunId,
     },
+    /// The assignment's run counts as expired, unless the job was canceled since.
+    Paused {
+        by: RunId,
+    },
 }
 
 /// A gateway write without a key that may have taken effect, and that the next worker must not repeat.

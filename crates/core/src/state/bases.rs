@@ -68,7 +68,7 @@ impl BasisKey {
     }
 }
 
-fn bytes_of(key: &BasisKey, basis: &Basis) -> usize {
+pub(super) fn bytes_of(key: &BasisKey, basis: &Basis) -> usize {
     RECORD_BYTES + key.path().len() + basis.tool.as_ref().map_or(0, |tool| tool.len()) + basis.state.bytes()
 }
 
@@ -89,6 +89,22 @@ pub(crate) struct RunBases {
 }
 
 impl RunBases {
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) const fn last_serial(&self) -> u64 {
+        self.last_serial
+    }
+
+    /// Returns the reads with a higher serial, oldest first. Fetched commits accumulate, so they are not among them.
+    pub(crate) fn reads_after(&self, serial: u64) -> impl Iterator<Item = (&BasisKey, &Basis)> {
+        let later = self.by_age.range((1, serial + 1, BasisKey::Object("".into(), None))..);
+        later
+            .filter_map(|(.., key)| self.records.get_key_value(key))
+            .filter(|(_, basis)| basis.read_version.is_some() && basis.state.commits().is_empty())
+    }
+
     pub(crate) fn get(&self, key: &BasisKey) -> Option<&Basis> {
         self.records.get(key)
     }
@@ -141,7 +157,7 @@ impl RunBases {
             .max_by_key(|basis| basis.serial)
     }
 
-    fn remove(&mut self, key: &BasisKey) -> Option<Basis> {
+    pub(crate) fn remove(&mut self, key: &BasisKey) -> Option<Basis> {
         let basis = self.records.remove(key)?;
         self.by_age.remove(&age_of(key, &basis));
         self.bytes -= bytes_of(key, &basis);
@@ -218,9 +234,15 @@ impl Bases {
         }
     }
 
-    pub(crate) fn remove_run(&mut self, tenant: &Tenant, run: RunId) {
-        if let Some(bases) = self.runs.remove(&run) {
-            self.account(tenant, bases.bytes, 0);
-        }
+    pub(crate) fn remove_run(&mut self, tenant: &Tenant, run: RunId) -> Option<RunBases> {
+        let bases = self.runs.remove(&run)?;
+        self.account(tenant, bases.bytes, 0);
+        Some(bases)
+    }
+
+    /// Gives a new run the bases of an earlier one.
+    pub(crate) fn insert_run(&mut self, tenant: &Tenant, run: RunId, bases: RunBases) {
+        self.account(tenant, 0, bases.bytes);
+        self.runs.insert(run, bases);
     }
 }

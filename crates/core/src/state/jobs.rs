@@ -1,18 +1,19 @@
 //! The attempts and histories of assigned jobs, from feature level 11.
-use super::digest::Digest;
+use super::{digest::Digest, job_reads::JobReads};
 use crate::{
     collections::{OrdMap, OrdSet, tally::Tally},
     limits,
 };
-use alloc::{string::String, sync::Arc, vec::Vec};
+use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use ringfence_protocol::{
     Fingerprint, OperationId, Reason, RunId, Tenant,
-    api::{HistoryEntry, HistoryOutcome, JobAttempt},
+    api::{HistoryEntry, HistoryOutcome, JobAttempt, JobAttention, StepResolution},
 };
 use serde::{Deserialize, Serialize};
 
 /// An entry of a history, with the parts that only the cluster needs.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct Entry {
     /// Here, `undone_by` is the latest entry that has tried to undo the step, whatever its outcome.
     pub(crate) view: HistoryEntry,
@@ -26,6 +27,28 @@ pub(crate) struct Entry {
     pub(crate) may_redo: bool,
     /// The log time until which a gateway may report the outcome.
     pub(crate) report_by_ms: u64,
+    pub(crate) is_rerunnable: bool,
+    /// The mark up to which the step's result can depend on the job's reads.
+    pub(crate) pin: Option<u64>,
+    /// The version with which the write was last rejected as stale.
+    pub(crate) stale_condition: Option<Digest>,
+    /// If the write was unknown when an attempt ended, the log time from which that attempt's grants are rejected.
+    pub(crate) quiet_at_ms: Option<u64>,
+    /// Set while the outcome is unknown only because the function may write past both the guard and the gateway.
+    pub(crate) unguarded: Option<CallState>,
+    pub(crate) adopted: Option<Box<AdoptedWrite>>,
+    /// The key with which a client has sent the adopted write in the step's latest call.
+    pub(crate) client_key: Option<Digest>,
+    /// The windows of reads from which a model chose the arguments of a tool call that has neither finished nor been stale.
+    pub(crate) windows: Vec<(u64, u64)>,
+}
+
+/// A gateway write whose client knows nothing of steps.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AdoptedWrite {
+    /// The key of its operation.
+    pub(crate) key: String,
+    pub(crate) request: Digest,
 }
 
 impl Entry {
@@ -36,7 +59,14 @@ impl Entry {
 
     /// A step that finished without a recorded write counts too, because it may have found its work done.
     pub(crate) fn has_taken_effect(&self) -> bool {
-        self.view.is_finished || self.view.outcome == HistoryOutcome::Done
+        let is_replaced = self.view.resolution == Some(StepResolution::Again);
+        self.view.is_finished || (self.view.outcome == HistoryOutcome::Done && !is_replaced)
+    }
+
+    /// Returns the size of the texts that are not part of the fixed size of an entry.
+    pub(crate) fn detail_bytes(&self) -> u64 {
+        let tool = self.view.tool.as_ref().map_or(0, |tool| tool.arguments.len());
+        (tool + self.view.route.as_ref().map_or(0, |route| route.bytes())) as u64
     }
 }
 
@@ -56,7 +86,7 @@ pub(crate) struct Call {
     pub(crate) state: CallState,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct History {
     pub(crate) entries: OrdMap<u64, Arc<Entry>>,
     /// The entries of each step. It gets a further one after it was undone, or its key was spent.
@@ -71,7 +101,16 @@ pub(crate) struct History {
     pub(crate) is_resumed: bool,
     /// The first attempt that may have made unrecorded writes.
     pub(crate) incomplete_since: Option<u64>,
+    /// The size of the entries' results and details.
     pub(crate) result_bytes: u64,
+    pub(crate) reads: JobReads,
+    pub(crate) attention: Option<JobAttention>,
+    /// The names that were used twice, each with the first attempt that did so.
+    pub(crate) repeated: OrdMap<Reason, u64>,
+    /// Whether the current attempt's running step adopts gateway writes that lack its key.
+    pub(crate) adopts: bool,
+    /// The number of times that a tool call has started to run.
+    pub(crate) tool_calls: u64,
 }
 
 impl History {
@@ -129,9 +168,15 @@ impl History {
         (entry.view.is_finished, entry.result) = (result.is_some(), result);
     }
 
+    pub(crate) fn set_details(&mut self, number: u64, change: impl FnOnce(&mut HistoryEntry)) {
+        let before = self.entry(number).detail_bytes();
+        change(&mut self.entry_mut(number).view);
+        self.result_bytes = self.result_bytes + self.entry(number).detail_bytes() - before;
+    }
+
     /// Counts the job's own records as two entries.
     pub(crate) const fn bytes(&self) -> u64 {
-        (self.keys.len() as u64 + 2) * limits::HISTORY_ENTRY_BYTES + self.result_bytes
+        (self.keys.len() as u64 + 2) * limits::HISTORY_ENTRY_BYTES + self.result_bytes + self.reads.bytes()
     }
 }
 
@@ -142,7 +187,7 @@ pub(crate) struct JobRecord {
     pub(crate) attempts: Vec<JobAttempt>,
     /// Set if the job is strict.
     pub(crate) history: Option<Arc<History>>,
-    /// The log time until which a strict job that has ended is retained.
+    /// The log time until which a strict job that has ended stays in memory.
     pub(crate) retained_until_ms: Option<u64>,
     pub(crate) is_finished: bool,
 }
@@ -155,7 +200,7 @@ pub(crate) struct Jobs {
     pub(crate) followers: OrdMap<OperationId, Vec<(Digest, u64)>>,
     /// Finished strict jobs, by the end of their retention.
     finished: OrdSet<(u64, RunId)>,
-    /// Canceled and expired ones. They can be assigned again, so they are never evicted early.
+    /// Canceled and expired ones. They can be assigned again, so they are never dropped early.
     abandoned: OrdSet<(u64, RunId)>,
     finished_bytes: u64,
     pub(crate) unfinished_bytes: u64,
@@ -205,7 +250,26 @@ impl Jobs {
         self.update(id, |record| record.history.as_mut().map(Arc::make_mut).map(change))?
     }
 
-    /// Returns the next strict job to evict, and the log time at which that is due.
+    /// Returns the next strict job to archive, and the log time at which that is due.
+    pub(crate) fn next_to_archive(&self, log_ms: u64) -> Option<(u64, RunId)> {
+        let are_many = self.finished.len() + self.abandoned.len() > limits::recent_jobs();
+        let next_of = |queue: &OrdSet<(u64, RunId)>, bytes| {
+            // A job that ended below feature level 12 has its whole retention ahead.
+            let &(latest_ms, latest) = queue.iter_backwards().next()?;
+            if latest_ms > log_ms.saturating_add(limits::RECENT_JOB_MS) {
+                return Some((0, latest));
+            }
+
+            let &(until_ms, id) = queue.first()?;
+            Some((if are_many || bytes > limits::MAX_RECENT_JOB_BYTES { 0 } else { until_ms }, id))
+        };
+        next_of(&self.finished, self.finished_bytes)
+            .into_iter()
+            .chain(next_of(&self.abandoned, self.unfinished_bytes))
+            .min()
+    }
+
+    /// Below feature level 12, returns the next strict job to evict, and the log time at which that is due.
     pub(crate) fn next_eviction(&self) -> Option<(u64, RunId)> {
         let is_full = self.finished_bytes > limits::MAX_FINISHED_HISTORY_BYTES;
         let finished = self.finished.first().map(|&(until_ms, id)| (if is_full { 0 } else { until_ms }, id));

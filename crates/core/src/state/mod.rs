@@ -10,6 +10,8 @@ pub(crate) mod ended_leases;
 pub(crate) mod finished_keys;
 pub(crate) mod gateway_calls;
 pub(crate) mod holders;
+pub(crate) mod job_index;
+pub(crate) mod job_reads;
 pub(crate) mod jobs;
 pub(crate) mod object_state;
 pub(crate) mod operation_tables;
@@ -25,7 +27,7 @@ pub(crate) use crate::stored::digest;
 use crate::{
     collections::{OrdMap, OrdSet},
     command::{Genesis, retention::Retention},
-    outcome::{ArchivedOperation, Event, Reply, Success},
+    outcome::{ArchiveRecord, Event, Reply, Success},
 };
 use alloc::{sync::Arc, vec::Vec};
 use archive_cache::ArchiveCache;
@@ -157,6 +159,9 @@ pub struct State {
     /// The attempts and histories of their jobs.
     #[serde(skip)]
     pub(crate) jobs: jobs::Jobs,
+    /// The jobs that are open, paused or stuck, and those on their way back from the archive.
+    #[serde(skip)]
+    pub(crate) job_index: job_index::JobIndex,
     /// The agents that have pushed the latest commits of each tenant.
     #[serde(skip)]
     pub(crate) commit_owners: OrdMap<Tenant, commit_owners::CommitOwners>,
@@ -208,8 +213,8 @@ pub(crate) struct ApplyContext {
     pub(crate) freed: SmallVec<[FreedScopes; 1]>,
     /// Assignments that may have lost their lease or their run.
     pub(crate) interrupted: Vec<RunId>,
-    /// Operations to archive.
-    pub(crate) archived: Vec<ArchivedOperation>,
+    /// Operations and jobs to archive.
+    pub(crate) archived: Vec<ArchiveRecord>,
 }
 
 type FreedScopes = (Tenant, Arc<[WriteSetEntry]>);
@@ -279,7 +284,7 @@ impl State {
             .chain(leases)
             .chain(runs)
             .chain(waits)
-            .chain(self.jobs.next_eviction().map(|(at, _)| at))
+            .chain(self.next_job_deadline_ms())
             .chain(self.finished_keys.next_ms())
             .chain(self.calls.next_deadline().map(|(at, _)| at))
             .chain(self.tables.due.first().map(|(at, _)| *at))

@@ -5,7 +5,7 @@ use super::{
 };
 use alloc::{sync::Arc, vec::Vec};
 use core::ops::Range;
-use ringfence_protocol::{ApprovalId, OperationId, OperationState, Tenant};
+use ringfence_protocol::{ApprovalId, OperationId, OperationState, RunId, Tenant, api::JobState};
 use serde::{Deserialize, Serialize};
 
 /// The fixed-size summary of an archived operation.
@@ -31,6 +31,12 @@ impl From<OperationId> for LookupKey {
     }
 }
 
+impl From<RunId> for LookupKey {
+    fn from(id: RunId) -> Self {
+        Self(id.bits().to_be_bytes())
+    }
+}
+
 impl From<ApprovalId> for LookupKey {
     fn from(id: ApprovalId) -> Self {
         Self((!id.bits()).to_be_bytes())
@@ -43,29 +49,57 @@ impl From<KeyId> for LookupKey {
     }
 }
 
-/// Everything that a decision about an archived operation depends on. Immutable, and stored with the operation.
+/// The place of a record among the consecutive records of an archived job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum JobPart {
+    /// No key leads to such a record.
+    Leading,
+    Last(JobSummary),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobSummary {
+    /// The digest of the tenant, principal and name.
+    pub(crate) job: Digest,
+    pub(crate) state: JobState,
+    pub(crate) is_paused: bool,
+    pub(crate) leading_parts: u64,
+}
+
+/// Everything that a decision about an archived operation or job depends on. Immutable, and stored with it.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArchiveEntry {
+    /// For a job, the bits of its assignment's ID.
     pub(crate) id: OperationId,
-    pub(crate) tenant: Tenant,
-    /// Log time at which the operation ended. Never decreases from one entry to the next.
+    /// The tenant.
+    pub tenant: Tenant,
+    /// Log time at which the operation ended, or the job was archived. No earlier operation has a later one.
     pub ended_ms: u64,
     pub(crate) summary: OperationSummary,
     /// Key, fingerprint and expiry in log time of each keyed request that changed the operation.
     pub(crate) requests: Vec<(KeyId, Digest, u64)>,
     pub(crate) approval: Option<(ApprovalId, Arc<ApprovalRecord>)>,
+    pub(crate) job: Option<JobPart>,
 }
 
 impl ArchiveEntry {
     /// Returns every key under which the entry must be found.
     pub fn lookup_keys(&self) -> impl Iterator<Item = LookupKey> {
         let keys = self.own_keys().chain(self.requests.iter().map(|(key, ..)| *key)).map(LookupKey::from);
-        keys.chain([self.id.into()]).chain(self.approval.as_ref().map(|(id, _)| (*id).into()))
+        keys.chain(self.has_keys().then(|| self.id.into()))
+            .chain(self.approval.as_ref().map(|(id, _)| (*id).into()))
     }
 
-    /// Returns the idempotency key and the business key.
+    fn has_keys(&self) -> bool {
+        self.job != Some(JobPart::Leading)
+    }
+
+    /// Returns the idempotency key and the business key, or the key of a job's name.
     pub(crate) fn own_keys(&self) -> impl Iterator<Item = KeyId> {
-        [self.summary.key].into_iter().chain(self.summary.business.map(KeyId::of_digest))
+        self.has_keys()
+            .then_some(self.summary.key)
+            .into_iter()
+            .chain(self.summary.business.map(KeyId::of_digest))
     }
 }
 

@@ -10,11 +10,14 @@ use ringfence_protocol::{
 pub(crate) const RESTORED: &str = "restored from a backup";
 pub(crate) const TAKEN_OVER: &str = "another worker took the assignment";
 pub(crate) const JOB_FINISHED: &str = "the job finished";
+pub(crate) const JOB_PAUSED: &str = "the job was paused";
 pub(crate) const ASSIGNMENT_ENDED: &str = "the assignment ended";
 pub(crate) const ASSIGNED_LEASE_ENDED: &str = "the lease of the assignment ended";
 pub(crate) const RESERVED: &str = "reserved for a worker";
 pub(crate) const WORKER_LABELS: [&str; 2] = ["assignment", "worker"];
 pub(crate) const STRICT_ATTEMPT_LABEL: &str = "strict_attempt";
+pub(crate) const HISTORY_VERSION_LABEL: (&str, &str) = ("history_version", "2");
+pub(crate) const HISTORY_INCOMPLETE_LABEL: (&str, &str) = ("history_incomplete", "true");
 
 pub(crate) fn rule_name(index: usize, scope: &Scope) -> String {
     format!("rules[{index}] ({scope})")

@@ -9,7 +9,7 @@ mod crowds;
 mod finished_keys;
 mod gateway;
 mod histories;
-mod job_history;
+mod jobs;
 mod memory;
 mod merged_renewals;
 mod model;
@@ -24,3 +24,8 @@ mod streams;
 mod transparent;
 
 use ringfence_testkit::world;
+
+fn archived_operation(record: &ringfence_core::ArchiveRecord) -> &ringfence_core::ArchivedOperation {
+    let ringfence_core::ArchiveRecord::Operation(archived) = record else { panic!("{record:?}") };
+    archived
+}

@@ -251,6 +251,17 @@ impl Shared {
         }
     }
 
+    /// The client shows the upstream's own error, such as a 504, which reads as if nothing had happened.
+    fn report_unknown_outcome(&self, request: &str, headers: &HeaderMap) {
+        let text = |name: &str| headers.get(name)?.to_str().ok();
+        if let (Some("unknown"), Some(operation)) = (text("ringfence-state"), text("ringfence-operation")) {
+            (self.options.notify)(&format!(
+                "ringfence: the outcome of {request} is unknown: {operation} may have taken effect despite the \
+                 upstream's error; read the object before you write it again"
+            ));
+        }
+    }
+
     fn report_warning(&self, request: &str, headers: &HeaderMap) {
         if let Some(warning) = headers.get(WARNING) {
             let text = percent_decode(warning.as_bytes()).decode_utf8_lossy().replace('\n', " ");
@@ -301,7 +312,7 @@ impl Shared {
                     continue;
                 }
                 Some(Rejection { code, detail, .. }) => self.report(&held.name, &code, &detail),
-                None => {}
+                None => self.report_unknown_outcome(&held.name, headers),
             }
             self.report_warning(&held.name, headers);
             self.report_replay(held, headers);

@@ -171,7 +171,7 @@ pub(crate) async fn landing(reader: Reader<'_>, first: &FirstCopy) -> Result<Lan
 
 pub(crate) fn read_command(call: &Call<'_>, resource: &ResourceId) -> Option<Vec<String>> {
     let is_own = call.method != "COPY" && call.resource().is_ok_and(|own| own == *resource);
-    let url = call.upstream.client_url().filter(|_| is_own && has_read_route(call))?;
+    let url = call.base_url.as_ref().filter(|_| is_own && has_read_route(call))?;
     let target = read_target(call);
     Some(words(["curl", &format!("{url}{target}")]))
 }

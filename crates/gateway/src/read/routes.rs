@@ -2,6 +2,7 @@
 use crate::{
     cluster::{Cluster, rejection},
     config::{Auth, Config, Route, Upstream},
+    request::{Address, Via},
     syntax::exec::{Entrance, Entrances},
 };
 use axum::{
@@ -33,14 +34,27 @@ pub(crate) fn may_reach(allow: Option<&[Scope]>, route: &Route) -> bool {
     allow.is_none_or(|allow| allow.iter().any(|scope| may_cover(scope, &route.resource, has_wildcard)))
 }
 
-/// Lists the HTTP and SSH routes that the run's `allow` list can reach.
-pub(crate) async fn list_routes(cluster: &Cluster<'_>, config: &Config) -> Result<Response, Problem> {
+/// Lists the HTTP and SSH routes that the run's `allow` list can reach, with the paths that work at this address.
+pub(crate) async fn list_routes(
+    cluster: &Cluster<'_>,
+    config: &Config,
+    address: Option<Address<'_>>,
+) -> Result<Response, Problem> {
     let (allow, mut routes) = (allow_list(cluster).await?, Vec::new());
     for (name, upstream) in &config.upstreams {
+        let shares_host = |own: &Upstream| own.hosts.iter().any(|host| upstream.hosts.contains(host));
+        let prefix = match address {
+            None => format!("/{name}"),
+            Some(own) if own.name == name || (own.via == Via::Host && shares_host(own.upstream)) => {
+                Address { name, upstream, ..own }.prefix()
+            }
+            Some(_) => continue,
+        };
+
         for route in upstream.routes.iter().filter(|route| !route.is_disabled && route.tool.is_none()) {
             if may_reach(allow.as_deref(), route) {
                 let mut listed = json!({
-                    "method": route.method, "path": format!("/{name}{}", route.path), "description": route.description,
+                    "method": route.method, "path": format!("{prefix}{}", route.path), "description": route.description,
                     "protocol": if route.exec.is_some() { "ssh" } else { "http" }, "resource": route.resource,
                     "action": route.action, "params": route.params, "query": route.query, "approval": upstream.approval,
                 });

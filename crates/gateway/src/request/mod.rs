@@ -50,6 +50,8 @@ pub(crate) struct Call<'a> {
     pub(crate) upstream: &'a Upstream,
     pub(crate) route: &'a Route,
     pub(crate) address: Address<'a>,
+    /// The URL that stands for the upstream's `url` in the client's request.
+    pub(crate) base_url: Option<String>,
     pub(crate) method: Method,
     /// Path and query to send.
     pub(crate) target: String,
@@ -159,6 +161,7 @@ impl<'a> Call<'a> {
             headers,
             dropped_headers: dropped,
             body: Body::parse(content_type, bytes)?,
+            base_url: None,
             upstream_key: None,
             has_invocation_key: false,
             version: None,

@@ -197,7 +197,7 @@ impl Exchange<'_> {
             })?;
         let cluster = Cluster { client: &shared.client, credential: &credential };
         match self.head.uri.path() {
-            "/_ringfence/routes" => return read::list_routes(&cluster, &active.config).await,
+            "/_ringfence/routes" => return read::list_routes(&cluster, &active.config, address).await,
             UPSTREAMS_PATH if address.is_none() => {
                 shared.credentials.check(&cluster).await?;
                 return Ok(read::list_upstreams(&active.config, self.head.uri.query()));
@@ -238,13 +238,14 @@ impl Exchange<'_> {
         {
             call.upstream_key = Some(key);
         }
+        call.base_url = Some(self.base_url(address)?);
         self.is_read = !call.is_operation();
         self.respond(&call, &cluster).await
     }
 
     async fn respond(&self, call: &Call<'_>, cluster: &Cluster<'_>) -> Result<Response, Problem> {
-        let base = self.base_url(call.address)?;
-        let mut response = match self.forward(call, cluster, &base).instrument(call.log_span()).await {
+        let base = call.base_url.as_deref().unwrap_or_default();
+        let mut response = match self.forward(call, cluster, base).instrument(call.log_span()).await {
             Ok(response) => response,
             // A caller without a credential must not fill the log.
             Err(problem) if problem.status == 401 => return Err(problem),
@@ -260,7 +261,7 @@ impl Exchange<'_> {
                 .adapt_redirect(Reader { context: self.context(call, cluster), http }, response.headers_mut())
                 .await;
         }
-        response::rewrite_links(response.headers_mut(), &call.upstream.url, &base);
+        response::rewrite_links(response.headers_mut(), &call.upstream.url, base);
         if let Some(preset) = call.upstream.preset {
             preset.protocol().adapt_links(call, response.headers_mut());
         }

@@ -27,9 +27,10 @@ fn unknown_outcome(operation: &Operation) -> Problem {
     let mut problem = operation_problem(
         operation,
         ErrorCode::OutcomeUnknown,
-        "may have taken effect; retry with the same key, or check the upstream and run `ringfence op resolve`",
+        "may have taken effect; retry with the same key, or check the upstream and ask a person to record the outcome with `ringfence op resolve`",
     );
     problem.state = Some(OperationState::Unknown);
+    problem.title = "The outcome of this write is unknown".into();
     problem
 }
 
@@ -66,7 +67,7 @@ pub(super) fn unknown_without_response(
     let advice = if retry_helps {
         "retry the request, which is safe"
     } else {
-        "check the upstream, and run `ringfence op resolve` before sending this request again"
+        "do not send it again; read the object to see whether it did, and ask a person to record that with `ringfence op resolve`"
     };
     let refusal =
         refusal.map(|refusal| format!(" (it was not resent: {})", refusal.detail)).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! The attempts and the history of an assigned job.
-use super::WriteSetEntry;
+use super::{ToolCall, WriteRoute, WriteSetEntry};
 use crate::{Fence, Fingerprint, Name, OperationId, Principal, Reason, ResourceId, RunId, Timestamp};
-use alloc::{string::String, vec::Vec};
+use alloc::{boxed::Box, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// State of an assigned job.
@@ -53,6 +53,7 @@ impl core::str::FromStr for JobState {
 /// An assignment with its attempts and its history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(remote = "Self")]
 #[non_exhaustive]
 pub struct AssignedJob {
     /// ID of the assignment.
@@ -77,6 +78,12 @@ pub struct AssignedJob {
     pub history: Vec<HistoryEntry>,
     /// The later assignment of the same job, which has its attempts and its history.
     pub continued_by: Option<RunId>,
+    /// Whether a worker has paused the job. Its `state` is then `expired`, and assigning it again continues it.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_paused: bool,
+    /// The reason that the job needs a person, if it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attention: Option<JobAttention>,
 }
 
 impl AssignedJob {
@@ -95,7 +102,15 @@ impl AssignedJob {
             may_be_incomplete: false,
             history: Vec::new(),
             continued_by: None,
+            is_paused: false,
+            attention: None,
         }
+    }
+
+    /// Returns the state as a list of jobs shows it, which tells a paused job from an expired one.
+    #[must_use]
+    pub const fn status(&self) -> JobFilter {
+        if self.is_paused { JobFilter::Paused } else { JobFilter::State(self.state) }
     }
 }
 
@@ -157,6 +172,7 @@ pub enum HistoryOutcome {
 /// A step, or a write of a resumed attempt.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(remote = "Self")]
 #[non_exhaustive]
 pub struct HistoryEntry {
     /// Position in the history, starting at 1.
@@ -191,145 +207,159 @@ pub struct HistoryEntry {
     pub undoes: Option<u64>,
     /// The entry that has undone this step.
     pub undone_by: Option<u64>,
+    /// The parts of the request that can decide which database gets the write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub route: Option<Box<WriteRoute>>,
+    /// The decision of a person about the step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resolution: Option<StepResolution>,
+    /// Whether the step's last write was rejected as stale.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_stale: bool,
+    /// Whether the step's last call made a write without the SDK that was rejected, or a second write.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_rejected: bool,
+    /// The tool call that the step stands for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tool: Option<Box<ToolCall>>,
+    /// The digest of that call's arguments.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arguments: Option<Fingerprint>,
+    /// A number that rises each time that a tool call of the job starts to run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<u64>,
 }
 
-/// Request body of `POST /v1/assignments/{assignment}/history`.
-#[doc(hidden)]
+/// The `state` parameter of `GET /v1/assignments`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobFilter {
+    /// The jobs in this state that are not paused.
+    State(JobState),
+    /// The paused jobs.
+    Paused,
+    /// The jobs that need a person.
+    Stuck,
+}
+
+impl JobFilter {
+    /// Returns the wire representation.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::State(state) => state.as_str(),
+            Self::Paused => "paused",
+            Self::Stuck => "stuck",
+        }
+    }
+
+    /// Whether a job passes the filter.
+    #[must_use]
+    pub fn matches(self, job: &AssignedJob) -> bool {
+        self == job.status() || (self == Self::Stuck && job.attention.is_some())
+    }
+}
+
+impl core::str::FromStr for JobFilter {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "paused" => Ok(Self::Paused),
+            "stuck" => Ok(Self::Stuck),
+            state => state.parse().map(Self::State).map_err(
+                |_| "expected waiting, reserved, taken, paused, stuck, finished, canceled or expired",
+            ),
+        }
+    }
+}
+
+/// The reason that a job needs a person.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct UpdateHistory {
-    /// A number that rises with each request of an attempt, and stays the same in a retry of that request.
-    pub sequence: u64,
-    /// The event to record.
-    pub event: HistoryEvent,
-    /// A step that is not in the history, and whose function the worker has therefore run without asking. It begins before
-    /// the event, unless this attempt has begun it already.
-    #[serde(default)]
-    pub begin: Option<BeginStep>,
-}
-
-/// An event in a worker. A variant can only be appended.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum HistoryEvent {
-    /// The job calls a step.
-    Begin(BeginStep),
-    /// A write is about to be sent.
-    Send(SendWrite),
-    /// The function of a step has returned or failed.
-    End(EndStep),
-    /// Responses or lookups have shown the outcomes of writes.
-    Report(Vec<WriteFinding>),
-    /// The attempt has the history, and its later writes are new.
-    Resume(ResumeJob),
-}
-
-/// The call of a step.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct BeginStep {
-    /// Name of the step.
-    pub step: Reason,
-    /// A digest of the arguments that identify its effect.
-    pub arguments: Fingerprint,
-    /// Name of the step that this one undoes.
-    #[serde(default)]
-    pub undoes: Option<Reason>,
-}
-
-/// A write that has not been sent yet.
-#[doc(hidden)]
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(default, deny_unknown_fields)]
-pub struct SendWrite {
-    /// The running step that makes the write. Omitted in a resumed attempt.
+#[non_exhaustive]
+pub struct JobAttention {
+    /// The kind of problem.
+    pub cause: AttentionCause,
+    /// The step that has it.
     pub step: Option<Reason>,
-    /// In a resumed attempt, the write's key. In a step, the key of an operation that it is about to claim.
-    pub key: Option<String>,
-    /// In a resumed attempt, a name for the write.
-    pub name: Option<Reason>,
-    /// For a guarded service, the method, a space, and the URL without its user, password and query.
-    pub target: Option<String>,
 }
 
-/// The end of a step's function.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct EndStep {
-    /// Name of the step.
-    pub step: Reason,
-    /// The function's result as JSON text. Without it, or while its write is unknown, the step stays unfinished.
-    #[serde(default)]
-    pub result: Option<String>,
-    /// The outcome of its write, if that has not been reported.
-    #[serde(default)]
-    pub finding: Option<WriteFinding>,
+impl JobAttention {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn new(cause: AttentionCause, step: Option<Reason>) -> Self {
+        Self { cause, step }
+    }
 }
 
-/// The start of a resumed attempt.
-#[doc(hidden)]
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(default, deny_unknown_fields)]
-pub struct ResumeJob {
-    /// `true` before a command starts, which can write where the history does not see it. `false` if it then fails to start.
-    pub command: Option<bool>,
-}
-
-/// Evidence about one write.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct WriteFinding {
-    /// The entry's `number`.
-    pub number: u64,
-    /// The entry's `sends` from before the request or lookup. Evidence about an earlier send is outdated.
-    pub sends: u64,
-    /// The kind of evidence.
-    pub kind: FindingKind,
-    /// HTTP status of the write's response.
-    #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(maximum = 65535))]
-    pub status: Option<u16>,
-    /// The `Ringfence-Guard` header of the response.
-    #[serde(default)]
-    pub guard: Option<Name>,
-}
-
-/// A kind of evidence about a write.
-#[doc(hidden)]
+/// A kind of problem that retrying a job does not solve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum FindingKind {
-    /// The service has a success for the key.
-    Done,
-    /// The latest request had no effect. An earlier one may still arrive.
-    Rejected,
-    /// The key belongs to a request that has failed for good or has not started, so another request needs a new key.
-    Spent,
-    /// The service has no record of the key, and now rejects the grants of earlier attempts.
-    Absent,
-    /// The service has no record of a write that was done.
-    Lost,
+#[non_exhaustive]
+pub enum AttentionCause {
+    /// The job expired after some of its writes.
+    Expired,
+    /// The step has run with other arguments.
+    OtherArguments,
+    /// An attempt has used the step's name twice.
+    RepeatedName,
+    /// The step's result is stale, and the step cannot run again by itself.
+    StaleStep,
+    /// The outcome of the step's write cannot be determined.
+    UnknownWrite,
+    /// A restore of the service's database has lost the step's write.
+    LostWrite,
 }
 
-/// Response body of `POST /v1/assignments/{assignment}/history`.
-#[doc(hidden)]
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+impl AttentionCause {
+    /// Returns the wire representation.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Expired => "expired",
+            Self::OtherArguments => "other_arguments",
+            Self::RepeatedName => "repeated_name",
+            Self::StaleStep => "stale_step",
+            Self::UnknownWrite => "unknown_write",
+            Self::LostWrite => "lost_write",
+        }
+    }
+}
+
+/// The decision of a person about a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct HistoryUpdate {
-    /// The entry of the step or write. After `begin`, `null` means that there is nothing to undo, so the step must not run.
-    pub entry: Option<HistoryEntry>,
-    /// After `begin`, the result of a finished step, which must not run again.
+#[serde(rename_all = "snake_case")]
+pub enum StepResolution {
+    /// The step is replayed, whatever its arguments.
+    Done,
+    /// The step runs again.
+    Again,
+}
+
+/// Request body of `POST /v1/assignments/{assignment}/resolve`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ResolveStep {
+    /// Name of the step, or the number of an entry in the history.
+    pub step: Reason,
+    /// The decision.
+    pub outcome: StepResolution,
+    /// The evidence for the decision, in up to 1,024 bytes. The audit journal records it.
+    pub evidence: String,
+    /// With `done`, the step's result as JSON text. Default: the result that it has, or else `null`.
+    #[serde(default)]
     pub result: Option<String>,
+}
+
+impl ResolveStep {
+    /// Creates a request without a result.
+    #[must_use]
+    pub const fn new(step: Reason, outcome: StepResolution, evidence: String) -> Self {
+        Self { step, outcome, evidence, result: None }
+    }
 }

@@ -12,6 +12,7 @@ mod audit;
 mod cluster;
 mod health;
 mod job;
+mod job_events;
 #[cfg(feature = "json")]
 mod json;
 mod lease;
@@ -46,8 +47,12 @@ pub use health::{
     ClusterDiagnosis, ClusterHealth, DifferingSettings, DiskStatus, NodeHealth, TableUsage, WebhookHealth,
 };
 pub use job::{
-    AssignedJob, BeginStep, EndStep, FindingKind, HistoryEntry, HistoryEvent, HistoryOutcome, HistoryUpdate,
-    JobAttempt, JobState, ResumeJob, SendWrite, UpdateHistory, WriteFinding,
+    AssignedJob, AttentionCause, HistoryEntry, HistoryOutcome, JobAttempt, JobAttention, JobFilter, JobState,
+    ResolveStep, StepResolution,
+};
+pub use job_events::{
+    BeginStep, EndStep, FindingKind, HistoryEvent, HistoryUpdate, ResumeJob, SendWrite, ToolCall,
+    UpdateHistory, WriteFinding, WriteRoute,
 };
 #[cfg(feature = "json")]
 pub use json::Json;

@@ -29,6 +29,12 @@ pub enum AssignmentRefusal {
     OtherStrictness,
     /// The history of a strict job does not permit the request.
     History(HistoryRefusal),
+    /// A worker has paused the job.
+    Paused,
+    /// The job's retention has ended, so its writes are no longer known.
+    Retired,
+    /// The node must first load the job with this lookup key from these records of its archive.
+    Archived([u8; 16], core::ops::Range<u64>),
 }
 
 /// The reason that a strict job cannot call a step, write or finish, from feature level 11.
@@ -60,16 +66,34 @@ pub enum HistoryRefusal {
     Full(u64),
     /// The tenant's histories use its share of the memory.
     NoMemory,
+    /// An earlier attempt has used the name of this step twice.
+    RepeatedEarlier(Reason),
+    /// Several steps are running, and the write does not show which of them makes it.
+    Ambiguous,
+    /// The job has no such step to resolve.
+    NoStep(Reason),
+    /// A step cannot be resolved while the worker of this attempt holds the job.
+    InUse(u64),
+    /// A copy of this step's write can take effect for this number of seconds.
+    MayStillLand(Reason, u64),
 }
 
 impl HistoryRefusal {
     /// Gateways of every release pass these on, so each is a code of 0.1.0.
     const fn code(&self) -> ErrorCode {
         match self {
-            Self::Unnamed | Self::OutsideWriteSet(_) | Self::KeyUsed(_) => ErrorCode::Forbidden,
-            Self::Mixed | Self::Repeated(_) | Self::NoOriginal(_) | Self::Running(_) | Self::Lost(_) => {
-                ErrorCode::InvalidTransition
+            Self::Unnamed | Self::OutsideWriteSet(_) | Self::KeyUsed(_) | Self::Ambiguous => {
+                ErrorCode::Forbidden
             }
+            Self::Mixed
+            | Self::Repeated(_)
+            | Self::NoOriginal(_)
+            | Self::Running(_)
+            | Self::Lost(_)
+            | Self::RepeatedEarlier(_)
+            | Self::NoStep(_)
+            | Self::InUse(_)
+            | Self::MayStillLand(..) => ErrorCode::InvalidTransition,
             Self::OtherArguments(_) | Self::Written(_) => ErrorCode::FingerprintConflict,
             Self::Unsettled(..) => ErrorCode::OutcomeUnknown,
             Self::Full(_) | Self::NoMemory => ErrorCode::LimitExceeded,
@@ -82,7 +106,9 @@ impl AssignmentRefusal {
         match self {
             Self::Unknown | Self::NotWorker(_) | Self::NotTaken => ErrorCode::ForeignAssignment,
             Self::Finished => ErrorCode::AssignmentFinished,
-            Self::Expired | Self::Canceled => ErrorCode::AssignmentExpired,
+            Self::Expired | Self::Canceled | Self::Paused => ErrorCode::AssignmentExpired,
+            Self::Retired => ErrorCode::KeyRetired,
+            Self::Archived(..) => ErrorCode::IndexRebuilding,
             Self::Differs | Self::OtherStrictness => ErrorCode::FingerprintConflict,
             Self::NotReserved | Self::NeedsStrict => ErrorCode::InvalidTransition,
             Self::Held(_) => ErrorCode::WriteSetConflict,

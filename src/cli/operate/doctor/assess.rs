@@ -226,7 +226,7 @@ fn disk(node: &NodeHealth) -> Option<Finding> {
 
 fn capacity(tables: &[TableUsage]) -> Vec<Finding> {
     const CHECK: &str = "capacity";
-    const NEXT: &str = "release unused leases, resolve old operations or shorten their retention; or move a tenant to another cluster";
+    const NEXT: &str = "release unused leases, finish or cancel open jobs, resolve old operations or shorten their retention; or move a tenant to another cluster";
     let percent = |table: &TableUsage| table.used.saturating_mul(100) / table.limit.max(1);
     let Some(fullest) = tables.iter().max_by_key(|table| percent(table)) else {
         return vec![Finding::warn(

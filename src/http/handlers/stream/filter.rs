@@ -36,6 +36,7 @@ impl EventFilter {
         }
         match self {
             Self::Fences { .. } => event.for_targets().map(|rendered| json(&rendered)),
+            Self::Watch { .. } if matches!(event, Event::Job { .. }) => None,
             Self::Watch { scope } => {
                 scope.as_ref().is_none_or(|scope| event.overlaps(scope)).then_some(())?;
                 let mut rendered = event.for_watchers(at);

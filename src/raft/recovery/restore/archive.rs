@@ -4,7 +4,7 @@ use crate::{
     storage::backup,
 };
 use ringfence_audit::AuditKey;
-use ringfence_core::ArchivedOperation;
+use ringfence_core::ArchiveRecord;
 use std::{io, ops::Range, path::PathBuf};
 
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub(super) enum ArchiveSource {
     Node {
         directory: PathBuf,
         numbers: Range<u64>,
-        replayed: Vec<ArchivedOperation>,
+        replayed: Vec<ArchiveRecord>,
     },
 }
 

@@ -3,34 +3,37 @@
 //!
 //! A write to a guarded service is recorded by the worker, before it is sent and again with its outcome. A write that
 //! is an operation, through the gateway or in a run-once function, is recorded by the cluster itself.
+mod adoption;
+mod events;
 mod operations;
+mod resolve;
+mod stale;
 mod steps;
 mod writes;
 
 use crate::{
-    auth::{RequestContext, done},
-    limits,
-    outcome::{Refusal, Reply, Success},
+    level, limits,
+    outcome::Refusal,
     quota::SharedCapacity,
     state::{
-        ApplyContext, State,
+        State,
         assignments::Phase,
         jobs::{CallState, History},
     },
 };
-use alloc::boxed::Box;
 use ringfence_protocol::{
     LeaseId, Reason, RunId, Tenant,
-    api::{HistoryEvent, HistoryOutcome, HistoryUpdate, ResumeJob, UpdateHistory},
+    api::{HistoryOutcome, ResumeJob},
     refusal::{AssignmentRefusal, HistoryRefusal},
 };
 
 /// The attempt that holds a strict job.
-struct Worker {
-    assignment: RunId,
+pub(crate) struct Worker {
+    pub(crate) assignment: RunId,
+    run: RunId,
     job: Reason,
-    lease: LeaseId,
-    attempt: u64,
+    pub(super) lease: LeaseId,
+    pub(crate) attempt: u64,
     is_resumed: bool,
     /// Whether the tenant's histories may grow.
     has_memory: bool,
@@ -46,7 +49,14 @@ impl State {
     /// Returns the attempt of a run that was created for the worker of a strict job, and `None` for any other run.
     fn strict_worker(&self, run: RunId) -> Result<Option<(Worker, &History)>, Refusal> {
         let is_worker = |_: &RunId| !self.assignments.records.contains_key(&run);
-        let Some(id) = self.assignments.of_run(run).filter(is_worker) else { return Ok(None) };
+        let Some(id) = self.assignments.of_run(run).filter(is_worker) else {
+            // The job has ended and was archived.
+            return if is_worker(&run) && self.is_strict_job_run(run) {
+                Err(Refusal::RunEnded(run))
+            } else {
+                Ok(None)
+            };
+        };
         let Some((record, history)) = self.jobs.get(id).zip(self.jobs.history(id)) else { return Ok(None) };
 
         // A worker's run stays active for a moment after it has finished the job.
@@ -60,6 +70,7 @@ impl State {
 
         let worker = Worker {
             assignment: id,
+            run,
             job: own.name.clone(),
             lease,
             attempt: attempt.number,
@@ -74,69 +85,18 @@ impl State {
         memory.allows(self.jobs.unfinished_bytes_of.of(tenant), limits::HISTORY_ENTRY_BYTES)
     }
 
-    pub(super) fn update_history(
-        &mut self,
-        context: &RequestContext,
-        id: RunId,
-        UpdateHistory { sequence, event, begin }: UpdateHistory,
-        apply: &mut ApplyContext,
-    ) -> Result<Success, Refusal> {
-        let found = context.subject.run.map(|run| self.strict_worker(run)).transpose()?.flatten();
-        let Some((worker, _)) = found.filter(|(worker, _)| worker.assignment == id) else {
-            return Err(Refusal::Assignment(id, AssignmentRefusal::NotTaken));
-        };
-
-        // A step that has begun can still end after its tenant has used its share, so that jobs finish and free it.
-        if matches!(&event, HistoryEvent::End(end) if end.result.is_some())
-            && self.jobs.unfinished_bytes >= limits::MAX_HISTORY_BYTES
-        {
-            return Err(worker.reject(HistoryRefusal::NoMemory));
+    /// Returns the attempt of a run that holds a strict job, from feature level 12.
+    pub(crate) fn job_of(&self, run: RunId) -> Option<(Worker, &History)> {
+        if self.level < level::JOBS {
+            return None;
         }
-
-        if let Some(begin) = &begin {
-            let begun =
-                self.jobs.update_history(id, |history| history.begin_new_step(&worker, sequence, begin));
-            begun.expect("the job is strict").map_err(|refusal| worker.reject(refusal))?;
-        }
-
-        let number = self.jobs.update_history(id, |history| match &event {
-            HistoryEvent::Begin(begin) => history.begin_step(&worker, sequence, begin),
-            HistoryEvent::Send(send) => history.record_send(&worker, sequence, send).map(Some),
-            HistoryEvent::End(end) => history.end_step(&worker, sequence, end),
-            HistoryEvent::Resume(resume) => history.resume(&worker, resume).map(|()| None),
-            HistoryEvent::Report(findings) => {
-                findings.iter().for_each(|finding| history.apply_finding(&worker, finding));
-                Ok(None)
-            }
-        });
-        let number = number.expect("the job is strict").map_err(|refusal| worker.reject(refusal))?;
-
-        match &event {
-            HistoryEvent::Resume(_) => {
-                self.jobs.update(id, |record| record.attempts.last_mut().map(|it| it.is_resumed = true));
-            }
-            HistoryEvent::Report(findings) => {
-                findings.iter().for_each(|finding| self.cancel_spent_operation(id, finding.number, apply));
-            }
-            HistoryEvent::End(_) => {
-                number.into_iter().for_each(|number| self.cancel_spent_operation(id, number, apply));
-            }
-            HistoryEvent::Begin(_) | HistoryEvent::Send(_) => {}
-        }
-
-        let history = self.jobs.history(id).expect("the job is strict");
-        let entry = number.map(|number| history.entry(number));
-        let replayed = entry.filter(|_| matches!(event, HistoryEvent::Begin(_)));
-        Ok(done(Reply::History(Box::new(HistoryUpdate {
-            entry: entry.map(|entry| history.view(entry, self.log_ms)),
-            result: replayed.and_then(|entry| entry.result.clone()),
-        }))))
+        self.strict_worker(run).ok()?
     }
 
     /// Keeps a strict job from finishing while one of its writes is lost, or may be missing without its worker's knowledge.
     pub(super) fn check_history_complete(&self, run: RunId) -> Result<(), Refusal> {
         let Some((worker, history)) = self.strict_worker(run)? else { return Ok(()) };
-        history.check_no_loss().map_err(|refusal| worker.reject(refusal))?;
+        history.check_may_continue(&worker).map_err(|refusal| worker.reject(refusal))?;
 
         // A resumed attempt was shown the unknown writes of earlier ones, and has seen the errors of its own.
         for entry in history.entries.values().filter(|_| !worker.is_resumed) {
@@ -159,8 +119,13 @@ impl History {
         if worker.has_memory { Ok(()) } else { Err(HistoryRefusal::NoMemory) }
     }
 
-    /// A later write may have survived the restore, so only the assigner can decide to make the lost one again.
-    fn check_no_loss(&self) -> Result<(), HistoryRefusal> {
+    fn check_may_continue(&self, worker: &Worker) -> Result<(), HistoryRefusal> {
+        // The attempt that used a name twice has seen the error. A later one can start at the second use, and replay it.
+        if let Some((step, _)) = self.repeated.iter().find(|(_, attempt)| **attempt < worker.attempt) {
+            return Err(HistoryRefusal::RepeatedEarlier(step.clone()));
+        }
+
+        // A later write may have survived the restore, so only the assigner can decide to make the lost one again.
         self.loss.map_or(Ok(()), |number| Err(HistoryRefusal::Lost(self.entry(number).label())))
     }
 

@@ -6,10 +6,14 @@ use crate::{
     state::{
         ApplyContext, State,
         digest::Digest,
+        job_index::FollowedOutcome,
         jobs::{Entry, History},
     },
 };
-use alloc::string::{String, ToString};
+use alloc::{
+    string::{String, ToString},
+    vec::Vec,
+};
 use ringfence_protocol::{
     OperationId, OperationState, Reason, RunId,
     api::{CancelReason, CreateOperation, HistoryOutcome, Json, Operation, WriteSetEntry},
@@ -18,7 +22,7 @@ use ringfence_protocol::{
 };
 
 /// The action of a gateway read. Such a read is an operation if its upstream requires approval of every call.
-const READ: &str = "read";
+pub(super) const READ: &str = "read";
 
 /// A claim that the history permits.
 pub(crate) struct JobClaim {
@@ -46,21 +50,18 @@ const fn outcome_of(state: OperationState) -> HistoryOutcome {
 }
 
 impl Entry {
-    fn follow(&mut self, operation: &Operation, has_run: bool) {
-        let (view, state) = (&mut self.view, operation.state);
-        view.outcome = if has_run { HistoryOutcome::Failed } else { outcome_of(state) };
-        view.status = operation.result.as_ref().and_then(|result| result.status);
-
-        // A new key after a denial would ask the approver again on every attempt.
-        let is_denied = operation.cancel_reason == Some(CancelReason::ApprovalDenied);
-        self.is_spent =
-            view.outcome == HistoryOutcome::NotDone && (self.is_spent || (state.is_terminal() && !is_denied));
+    fn follow(&mut self, followed: FollowedOutcome) {
+        if self.view.resolution.is_none() {
+            (self.view.outcome, self.view.status) = (followed.outcome, followed.status);
+            self.is_spent =
+                followed.outcome == HistoryOutcome::NotDone && (self.is_spent || followed.is_replaceable);
+        }
     }
 }
 
 impl History {
     /// After an operation without effect, such as a redirect, the gateway passes its key on to one named `after.ID`.
-    fn entry_of_predecessor(&self, key: &str) -> Option<&Entry> {
+    pub(super) fn entry_of_predecessor(&self, key: &str) -> Option<&Entry> {
         let id: OperationId = key.strip_prefix("after.")?.split('.').next()?.parse().ok()?;
         Some(self.entry(*self.operations.get(&id)?))
             .filter(|entry| entry.is_unwritten() && (self.is_resumed || self.is_running(entry)))
@@ -156,7 +157,7 @@ impl State {
         {
             return Err(worker.reject(HistoryRefusal::KeyUsed(owner.label())));
         }
-        let has_run = operation.is_some_and(|operation| self.has_failed_midway(operation));
+        let followed = operation.map(|operation| self.followed_outcome(operation));
 
         let linked = self.jobs.update_history(worker.assignment, |history| {
             let number = entry.unwrap_or_else(|| history.push(None, &key, worker.attempt));
@@ -174,8 +175,8 @@ impl State {
             view.target = request_line(request.command.as_ref()).or_else(|| Some(request.action.to_string()));
             (view.operation, view.resource) = (Some(id), Some(request.resource.clone()));
             (view.outcome, view.attempt, view.guard) = (outcome_of(state), worker.attempt, None);
-            if let Some(operation) = operation {
-                entry.follow(operation, has_run);
+            if let Some(followed) = followed {
+                entry.follow(followed);
             }
             history.operations.insert(id, number);
             Some(number)
@@ -205,7 +206,7 @@ impl State {
     /// Copies the state of an operation that is about to be stored to the entries that follow it.
     pub(crate) fn update_job_entries(&mut self, operation: &Operation) {
         let Some(followers) = self.jobs.followers.get(&operation.id).cloned() else { return };
-        let has_run = self.has_failed_midway(operation);
+        let followed = self.followed_outcome(operation);
         let awaits_report = matches!(operation.cause.as_deref(), Some(Cause::LeaseEnded(_)));
         let report_by_ms = match self.calls.get(operation.id) {
             Some(_) if operation.state == OperationState::Running => u64::MAX,
@@ -215,8 +216,19 @@ impl State {
             Some(_) | None => 0,
         };
 
+        if let Some(late) = self.job_index.late_outcomes.get_mut(&operation.id) {
+            *late = followed;
+        }
         for (job, number) in followers {
-            let Some(&id) = self.assignments.by_job.get(&job) else { continue };
+            let Some(&id) = self.assignments.by_job.get(&job) else {
+                // The job is archived. Its entry gets the outcome when it is loaded.
+                if self.has_archived_jobs()
+                    && self.job_index.late_outcomes.insert(operation.id, followed).is_none()
+                {
+                    self.job_index.late_by_age.insert((self.log_ms, operation.id));
+                }
+                continue;
+            };
             let latest = self.jobs.get(id).and_then(|record| record.attempts.last());
             let sender = latest.filter(|attempt| operation.executor.is_some_and(|it| it.run == attempt.run));
             let sender = sender.map(|attempt| attempt.number);
@@ -228,7 +240,7 @@ impl State {
                     .is_some_and(|entry| entry.view.operation == Some(operation.id))
                 {
                     let entry = history.entry_mut(number);
-                    entry.follow(operation, has_run);
+                    entry.follow(followed);
                     entry.report_by_ms = report_by_ms;
                     entry.view.attempt = sender.unwrap_or(entry.view.attempt);
                 }
@@ -236,6 +248,37 @@ impl State {
         }
         if operation.state.is_terminal() {
             self.jobs.followers.remove(&operation.id);
+        }
+    }
+
+    /// Updates the entries of a job that has returned from the archive with the changes of their operations since.
+    pub(in crate::assignment) fn refresh_job_entries(&mut self, id: RunId) {
+        let entries = self.jobs.history(id).into_iter().flat_map(|history| history.entries.values());
+        let change_of = |entry: &Entry| {
+            Some((entry.view.number, *self.job_index.late_outcomes.get(&entry.view.operation?)?))
+        };
+        let changes: Vec<_> = entries.filter_map(|entry| change_of(entry)).collect();
+
+        self.jobs.update_history(id, |history| {
+            for (number, followed) in changes {
+                let entry = history.entry_mut(number);
+                entry.follow(followed);
+                entry.report_by_ms = 0;
+            }
+        });
+    }
+
+    fn followed_outcome(&self, operation: &Operation) -> FollowedOutcome {
+        // A new key after a denial would ask the approver again on every attempt.
+        let is_denied = operation.cancel_reason == Some(CancelReason::ApprovalDenied);
+        FollowedOutcome {
+            outcome: if self.has_failed_midway(operation) {
+                HistoryOutcome::Failed
+            } else {
+                outcome_of(operation.state)
+            },
+            status: operation.result.as_ref().and_then(|result| result.status),
+            is_replaceable: operation.state.is_terminal() && !is_denied,
         }
     }
 
@@ -254,8 +297,15 @@ impl State {
     /// Withdraws the operation that a reworded request replaces, so that no approver is left with both.
     pub(super) fn cancel_spent_operation(&mut self, id: RunId, number: u64, apply: &mut ApplyContext) {
         let entry = self.jobs.history(id).and_then(|history| history.entries.get(&number));
+        if entry.is_some_and(|entry| entry.is_spent) {
+            self.cancel_operation_of(id, number, apply);
+        }
+    }
+
+    /// Cancels the operation of an entry, if it has not begun.
+    pub(super) fn cancel_operation_of(&mut self, id: RunId, number: u64, apply: &mut ApplyContext) {
         let operation =
-            entry.filter(|entry| entry.is_spent).and_then(|it| self.tables.operation(it.view.operation?));
+            self.jobs.history(id).and_then(|it| self.tables.operation(it.entry(number).view.operation?));
 
         // A business key may have led to the operation of another job.
         let is_own =

@@ -1,10 +1,13 @@
 //! Named steps: whether a call replays a result, continues under an earlier key, or starts under a new one.
 use super::Worker;
-use crate::state::jobs::{CallState, Entry, History};
-use alloc::string::ToString;
+use crate::state::{
+    job_reads::ToolView,
+    jobs::{CallState, Entry, History},
+};
+use alloc::{string::ToString, vec::Vec};
 use ringfence_protocol::{
     Reason,
-    api::{BeginStep, EndStep, HistoryOutcome},
+    api::{BeginStep, EndStep, HistoryOutcome, StepResolution},
     idempotency::IdempotencyKey,
     refusal::HistoryRefusal,
 };
@@ -21,6 +24,27 @@ impl Entry {
     pub(super) fn label(&self) -> Reason {
         let unnamed = || Reason::shortened(self.view.target.as_ref().unwrap_or(&self.view.key));
         self.view.name.clone().unwrap_or_else(unnamed)
+    }
+
+    fn end_function(&mut self, end: &EndStep) {
+        // The worker does not see the response to an adopted write.
+        self.view.is_rejected |= self.client_key.is_some() && self.is_unwritten();
+
+        if self.unguarded.is_some() {
+            (self.view.outcome, self.unguarded) = match (&end.result, end.no_effect) {
+                (Some(_), _) => (HistoryOutcome::Done, None),
+                (None, true) => (HistoryOutcome::NotDone, None),
+                (None, false) => (HistoryOutcome::Unknown, Some(CallState::Interrupted)),
+            };
+        }
+    }
+
+    /// Notes that the step is making its one write through the guard, the gateway or a run-once function.
+    pub(super) fn begin_recorded_write(&mut self) {
+        self.view.is_stale = false;
+        if self.unguarded.take().is_some() {
+            self.view.outcome = HistoryOutcome::NotDone;
+        }
     }
 
     pub(super) fn unsettled(&self) -> HistoryRefusal {
@@ -46,11 +70,18 @@ impl History {
             Some(call) if call.sequence > sequence || call.state == CallState::Running => {
                 return Err(HistoryRefusal::Repeated(name.clone()));
             }
-            Some(_) | None => self.check_no_loss()?,
+            Some(_) | None => self.check_may_continue(worker)?,
+        }
+        // Gateway writes are checked against the reads of the one running tool call's conversation.
+        if let (Some(running), Some(_)) = (&self.reads.tool, &begin.tool) {
+            return Err(HistoryRefusal::Running(running.step.clone()));
         }
 
         let undone_step = |entry: &Entry| self.entry(entry.view.undoes?).view.name.clone();
-        if self.entries_of(name).next().is_some_and(|first| undone_step(first) != begin.undoes) {
+        let is_resolved = self.entries_of(name).any(|entry| entry.view.resolution.is_some());
+        if !is_resolved
+            && self.entries_of(name).next().is_some_and(|first| undone_step(first) != begin.undoes)
+        {
             return Err(HistoryRefusal::OtherArguments(name.clone()));
         }
         let choice = match &begin.undoes {
@@ -72,7 +103,11 @@ impl History {
                     return Err(HistoryRefusal::Repeated(name.clone()));
                 }
                 let entry = self.entry(number);
-                let may_be_corrected = entry.is_unwritten() && !entry.view.is_finished;
+                if entry.unguarded.is_some() {
+                    return Err(entry.unsettled());
+                }
+                let may_be_corrected = (entry.is_unwritten() && !entry.view.is_finished)
+                    || entry.view.resolution == Some(StepResolution::Done);
                 if entry.arguments != Some(begin.arguments) && !may_be_corrected {
                     return Err(HistoryRefusal::OtherArguments(name.clone()));
                 }
@@ -82,9 +117,56 @@ impl History {
 
         let entry = self.entry_mut(number);
         (entry.arguments, entry.view.called_in) = (Some(begin.arguments), Some(worker.attempt));
+        entry.is_rerunnable = begin.rerunnable;
         let state = if entry.view.is_finished { CallState::Returned } else { CallState::Running };
+        if state == CallState::Running {
+            self.start_function(worker, number, begin);
+        } else if let Some(pin) = entry.pin {
+            self.reads.pins.insert(number, pin);
+        }
         self.set_call(name.as_str(), sequence, Some(number), state);
         Ok(Some(number))
+    }
+
+    /// Prepares the entry of a step whose function is about to run.
+    fn start_function(&mut self, worker: &Worker, number: u64, begin: &BeginStep) {
+        self.reads.pins.remove(&number);
+        self.reads.stale_pins.remove(&number);
+
+        let entry = self.entry_mut(number);
+        (entry.view.is_stale, entry.view.is_rejected, entry.client_key) = (false, false, None);
+        // The old URL may be the reason for the decision, so no lookup must go there.
+        if entry.view.resolution.take().is_some() && entry.view.operation.is_none() {
+            entry.view.target = None;
+        }
+
+        // A function that has used the guard or the gateway before is known to write through them.
+        if begin.unguarded && entry.view.target.is_none() {
+            entry.unguarded = Some(CallState::Running);
+            (entry.view.outcome, entry.view.attempt) = (HistoryOutcome::Unknown, worker.attempt);
+        }
+
+        if let Some(tool) = &begin.tool {
+            // A conversation that repeats another's call can have copied arguments that build on an older read.
+            let numbers = self.steps.get(&begin.step).cloned().unwrap_or_default();
+            let mut first: Vec<_> =
+                numbers.into_iter().flat_map(|it| core::mem::take(&mut self.entry_mut(it).windows)).collect();
+            if first.is_empty() {
+                first.clone_from(&begin.reads);
+            }
+            self.entry_mut(number).windows.clone_from(&first);
+
+            self.tool_calls += 1;
+            let order = Some(self.tool_calls);
+            self.set_details(number, |view| {
+                (view.tool, view.arguments, view.order) = (Some(tool.clone()), Some(begin.arguments), order);
+            });
+            self.reads.tool = Some(ToolView {
+                step: begin.step.clone(),
+                conversation: tool.conversation.clone(),
+                windows: [begin.reads.clone(), first],
+            });
+        }
     }
 
     /// Begins a step just before the event with this sequence number. Its function already runs, so it cannot be replayed.
@@ -103,12 +185,12 @@ impl History {
         self.begin_step(worker, sequence.saturating_sub(1), begin).map(drop)
     }
 
-    fn entries_of(&self, step: &Reason) -> impl DoubleEndedIterator<Item = &Entry> {
+    pub(super) fn entries_of(&self, step: &Reason) -> impl DoubleEndedIterator<Item = &Entry> {
         self.steps.get(step).into_iter().flatten().map(|number| self.entry(*number))
     }
 
     /// Returns the entry that stands for a step now. That is its last, unless a restore has lost the undoing of an earlier one.
-    fn current_entry(&self, step: &Reason) -> Option<&Entry> {
+    pub(super) fn current_entry(&self, step: &Reason) -> Option<&Entry> {
         self.entries_of(step)
             .find(|entry| (!entry.is_spent || entry.view.is_finished) && !self.is_undone(entry))
     }
@@ -193,12 +275,17 @@ impl History {
             self.apply_finding(worker, finding);
         }
 
+        self.reads.tool.take_if(|tool| tool.step == end.step);
+        let entry = self.entry_mut(number);
+        entry.end_function(end);
+
         // A finished step never runs again, so a write that did not arrive would be skipped.
-        let outcome = self.entry(number).view.outcome;
-        let result = end
-            .result
-            .clone()
-            .filter(|_| !matches!(outcome, HistoryOutcome::Unknown | HistoryOutcome::Failed));
+        let is_confirmed = !(entry.view.is_rejected
+            || matches!(entry.view.outcome, HistoryOutcome::Unknown | HistoryOutcome::Failed));
+        let result = end.result.clone().filter(|_| is_confirmed);
+        if result.is_some() {
+            (entry.view.is_stale, entry.stale_condition, entry.windows) = (false, None, Vec::new());
+        }
         let state = if result.is_some() { CallState::Returned } else { CallState::Interrupted };
         self.set_result(number, result);
         self.set_call(end.step.as_str(), sequence, Some(number), state);

@@ -73,6 +73,7 @@ impl History {
             (view.outcome, view.attempt, view.sends) =
                 (HistoryOutcome::Unknown, worker.attempt, view.sends + 1);
             (view.operation, view.resource, view.status, view.guard) = (None, None, None, None);
+            self.set_details(number, |view| view.route.clone_from(&send.route));
         }
         Ok(number)
     }
@@ -84,6 +85,10 @@ impl History {
         mut number: u64,
         send: &SendWrite,
     ) -> Result<u64, HistoryRefusal> {
+        // Without either, the worker only asks for the key of a gateway request, which may be a read.
+        if send.target.is_some() || send.key.is_some() {
+            self.entry_mut(number).begin_recorded_write();
+        }
         let entry = self.entry(number);
         entry.check_target(send.target.as_deref())?;
 
@@ -101,9 +106,15 @@ impl History {
         }
 
         if entry.is_spent {
-            let (arguments, undoes) = (entry.arguments, entry.view.undoes);
-            number = self.push_step(worker, step, undoes)?;
-            self.entry_mut(number).arguments = arguments;
+            let Entry { arguments, is_rerunnable, view: spent, .. } = entry.clone();
+            let windows = core::mem::take(&mut self.entry_mut(number).windows);
+            number = self.push_step(worker, step, spent.undoes)?;
+
+            let entry = self.entry_mut(number);
+            (entry.arguments, entry.is_rerunnable, entry.windows) = (arguments, is_rerunnable, windows);
+            self.set_details(number, |view| {
+                (view.tool, view.arguments, view.order) = (spent.tool, spent.arguments, spent.order)
+            });
         }
         if let Some(key) = &send.key {
             self.keys.insert(Digest::of(key), number);
@@ -131,7 +142,7 @@ impl History {
         use HistoryOutcome::{Done, Lost, NotDone, Unknown};
 
         let number = finding.number;
-        if !self.entries.contains_key(&number) {
+        if self.entries.get(&number).is_none_or(|entry| entry.view.resolution.is_some()) {
             return;
         }
         let entry = self.entry_mut(number);

@@ -125,6 +125,17 @@ impl State {
             let step = Step { context: &context, run, write: &write, new_lease: ids.lease };
             self.claim_and_advance(&step, ids, &mut operation, apply)
         });
+        if result
+            .as_ref()
+            .is_err_and(|refusal| NotSent::Rejected(refusal).cancel_reason() == CancelReason::StaleRead)
+        {
+            let claimed = operation.and_then(|id| self.tables.operation(id)).cloned();
+            self.note_stale_write(
+                run,
+                claimed.as_ref().map_or(&write.claim.key, |it| &it.key),
+                &write.claim.resource,
+            );
+        }
         if let (Err(refusal), Some(id)) = (&result, operation)
             && self.tables.operation(id).is_some_and(|operation| operation.tenant == *tenant)
             && self.write_record(id).is_some_and(|record| {
@@ -151,6 +162,7 @@ impl State {
         }
         let mut claim = write.claim.clone();
         claim.key = self.key_of_write(run, write).into();
+        self.attribute_job_write(run, &mut claim, apply)?;
         let check = match self.review_write(step, &mut claim, ids.fingerprint)? {
             Some(depth) => Some(CheckStatus::Review(depth)),
             None => self.check_new_write(step, &claim)?.map(CheckStatus::Inspect),

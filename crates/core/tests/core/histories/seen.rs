@@ -160,6 +160,7 @@ pub(super) fn emitted(event: &Event) -> Emitted {
         }
         Event::RunOver { run, state, .. } => Emitted::RunOver(run.bits(), over(*state).unwrap()),
         Event::Operation { operation, to, .. } => Emitted::Work(operation.bits(), *to),
+        Event::Job { .. } => panic!("a history has no jobs"),
         Event::Approval { .. } | Event::Withdrawn { .. } => panic!("nothing in a history is approved"),
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn push_out(stage: &mut Stage) -> Vec<api::Operation> {
     }
     gone.extend(stage.world.tick(1).archived);
     stage.world.state.check_invariants().unwrap();
-    gone.iter().map(|archived| archived.operation.as_ref().clone()).collect()
+    gone.iter().map(|archived| crate::archived_operation(archived).operation.as_ref().clone()).collect()
 }
 
 fn ticket(title: &str) -> CreateOperation {

@@ -82,7 +82,12 @@ impl Node {
 
     fn apply(&mut self, request: Request) -> Result<Success, Refusal> {
         let outcome = self.stage.world.apply(request);
-        self.disk.extend(outcome.archived.iter().map(|archived| archived.entry.as_deref().unwrap().clone()));
+        self.disk.extend(
+            outcome
+                .archived
+                .iter()
+                .map(|archived| crate::archived_operation(archived).entry.as_deref().unwrap().clone()),
+        );
         outcome.reply
     }
 

@@ -91,6 +91,7 @@ impl<'a> Call<'a> {
             headers: headers::select(upstream, route, &head.headers)?,
             dropped_headers: Vec::new(),
             body,
+            base_url: None,
             upstream_key: None,
             has_invocation_key: head.headers.contains_key("amz-sdk-invocation-id"),
             version: None,

@@ -122,15 +122,16 @@ impl State {
                 if bases.is_empty() {
                     bases.push(Basis::at(version, StoredState::Unknown, self.bases.next_serial(run)));
                 }
-                for basis in bases {
+                let advanced = |basis: Basis| {
                     let replaces_all = has_passed && (!is_structured || basis.state == StoredState::Missing);
-                    let basis = if operation.is_settled && effect.is_none() {
+                    if operation.is_settled && effect.is_none() {
                         basis_after_unknown_outcome(basis, version)
                     } else {
                         basis_after_write(basis, &record, replaces_all)
-                    };
-                    self.bases.put_object(owner, resource, basis);
-                }
+                    }
+                };
+                bases.into_iter().for_each(|basis| self.bases.put_object(owner, resource, advanced(basis)));
+                self.advance_pins(run, resource, advanced);
                 if rules.extent == Extent::Container {
                     self.clear_states_below(owner, resource);
                 }

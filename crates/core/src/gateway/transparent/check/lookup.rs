@@ -129,6 +129,9 @@ impl State {
         extent: Extent,
         version: u64,
     ) -> Vec<ChangeRecord> {
-        self.change_logs.get(owner.0).map_or_else(Vec::new, |log| log.since(resource, extent, version))
+        let mut changes =
+            self.change_logs.get(owner.0).map_or_else(Vec::new, |log| log.since(resource, extent, version));
+        self.attribute_job_changes(owner.1, &mut changes);
+        changes
     }
 }

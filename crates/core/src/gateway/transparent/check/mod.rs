@@ -5,6 +5,7 @@
 //! keeps its lease and its queue position meanwhile, and the next step decides and starts it in one log entry.
 mod conflicts;
 mod effects;
+mod jobs;
 mod lookup;
 mod observations;
 mod origins;
@@ -208,8 +209,9 @@ impl State {
         step: &Step<'a>,
         rules: &'a CheckRules,
         objects: Vec<&'a ResourceId>,
-        bases: Vec<(u16, Basis)>,
+        mut bases: Vec<(u16, Basis)>,
     ) -> Result<Candidate<'a>, Refusal> {
+        bases.extend(self.job_bases(step.run, &objects, rules));
         let owner = (step.context.subject.tenant()?, step.run);
         let is_current = |version| {
             objects.iter().all(|it| self.changes_since(owner, it, rules.extent, version).is_empty())

@@ -87,9 +87,10 @@ impl State {
         let own = self.bases.of(run).and_then(|it| it.get(&BasisKey::Object(resource.as_str().into(), None)));
 
         // Another read adds nothing only if the run has read the object, and there is nothing for it to clear.
+        let has_windows = self.job_of(run).is_some_and(|(_, history)| history.reads.has_windows);
         let current = own.filter(|basis| {
             basis.read_version.is_some()
-                && !(ends_replay || basis.is_rejected || basis.is_guess)
+                && !(ends_replay || has_windows || basis.is_rejected || basis.is_guess)
                 && self.find_conflict((tenant, run), resource, basis, &CheckRules::default(), None).is_none()
         });
         let known = match current {
@@ -128,7 +129,8 @@ impl State {
         // A listing is a probe, so a second one advances nothing.
         if let ReadKind::Listing { prefix, is_shallow } = kind {
             let key = BasisKey::Listing(format!("{resource}/{prefix}").into(), *is_shallow);
-            if bases.get(&key).is_none() {
+            self.drop_inherited_probes(owner, &key);
+            if self.bases.of(run).is_some_and(|bases| bases.get(&key).is_none()) {
                 self.bases.put(owner, key, Basis { is_informed: true, ..new });
             }
             return;

@@ -111,6 +111,7 @@ impl State {
         if is_rejected && let Some(change) = check.unseen_change.take() {
             for finding in &findings {
                 self.mark_rejected(write, finding);
+                self.note_stale_pins(write, finding.position);
             }
             return Verdict::Reject(Box::new(change));
         }

@@ -497,10 +497,7 @@ impl Model for S3 {
     fn read_command(&self, call: &Call<'_>, resource: &ResourceId) -> Option<Vec<String>> {
         let (bucket, _) = bucket_and_key(call);
         if settings::resource(call).as_ref() == Some(resource) {
-            return Some(words([
-                "curl",
-                &format!("{}{}", call.upstream.client_url()?, settings::target(call)),
-            ]));
+            return Some(words(["curl", &format!("{}{}", call.base_url.as_ref()?, settings::target(call))]));
         }
 
         let object = written_objects(call).ok()?.into_iter().find(|object| object.resource == *resource)?;

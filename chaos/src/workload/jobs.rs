@@ -1,0 +1,108 @@
+//! Strict jobs whose workers crash, pause and undo a step, and whose requests are lost or arrive late.
+//!
+//! An agent starts its next job only once the cluster reports the last as finished, so the target's rows alone show
+//! which jobs must be complete.
+use super::{Agent, agent::entry};
+use crate::job_target::JobTarget;
+use anyhow::{Result, bail, ensure};
+use bytes::Bytes;
+use http::{Request, Response};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use ringfence_client::{SendError, job::JobWrite};
+use ringfence_protocol::{
+    ErrorCode, Mode,
+    api::{CreateAssignment, TakeAssignment},
+};
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+/// The connection between an agent's workers and the target.
+struct Link {
+    target: JobTarget,
+    /// Also holds a request that is still on its way.
+    faults: Mutex<(SmallRng, Option<Request<Bytes>>)>,
+}
+
+impl Link {
+    async fn send(self: Arc<Self>, request: Request<Bytes>) -> Result<Response<Bytes>, SendError> {
+        let lost = || SendError::NoAnswer("the link has lost a message".to_owned());
+        let (late, loses_response) = {
+            let (random, delayed) = &mut *self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+            if random.random_bool(0.08) {
+                *delayed = Some(request);
+                return Err(lost());
+            }
+            (delayed.take_if(|_| random.random_bool(0.4)), random.random_bool(0.08))
+        };
+
+        if let Some(late) = late {
+            self.target.send(late).await;
+        }
+        let response = self.target.send(request).await;
+        if loses_response { Err(lost()) } else { Ok(response) }
+    }
+}
+
+pub(super) async fn work(mut agent: Agent) {
+    let stage = Arc::clone(&agent.stage);
+    let faults = Mutex::new((SmallRng::from_rng(&mut agent.random), None));
+    let (link, mut job) = (Arc::new(Link { target: stage.job_target.clone(), faults }), 0);
+
+    while let Some(result) = stage.over.run_until_cancelled(Box::pin(attempt(&mut agent, job, &link))).await {
+        job += u32::from(result.is_ok());
+        stage.pause(Duration::from_millis(20)).await;
+    }
+}
+
+/// Succeeds if the job has finished, in this attempt or an earlier one.
+async fn attempt(agent: &mut Agent, number: u32, link: &Arc<Link>) -> Result<()> {
+    let (client, name) = (agent.stage.access.orchestrator()?, format!("{}/{number}", agent.number()));
+    let mut request = CreateAssignment::new(
+        name.parse()?,
+        vec![entry(&format!("jobs/{}", agent.number()), Mode::Exclusive)],
+    );
+    (request.strict, request.expires_in_ms) = (true, Some(2000));
+    let id = match client.assign(&request).await {
+        Err(error) if error.code() == Some(ErrorCode::AssignmentFinished) => return Ok(()),
+        assigned => assigned?.body.id,
+    };
+
+    let (mut terms, link) = (TakeAssignment::default(), Arc::clone(link));
+    terms.ttl_ms = Some(2000);
+    let job =
+        client.take_job(id, &terms, Duration::ZERO, move |request| Arc::clone(&link).send(request)).await?;
+    let has_payment = client
+        .job(id)
+        .await?
+        .body
+        .history
+        .iter()
+        .any(|it| it.name.as_ref().is_some_and(|it| it.as_str() == "pay"));
+
+    let append = |action: &'static str, crashes: bool| {
+        let request = Request::post(format!("http://shop.test/{name}/{action}")).body(Bytes::new());
+        async move |write: &mut JobWrite<'_>| {
+            write.to_guard(request?).await?;
+            ensure!(!crashes, "the worker has crashed");
+            Ok(())
+        }
+    };
+
+    let random = &mut agent.random;
+    job.step("reserve", &(), append("reserve", random.random_bool(0.1))).await?;
+    if !has_payment && random.random_bool(0.3) {
+        job.undo("release", "reserve", &(), append("release", random.random_bool(0.1))).await?;
+        bail!("the job has backed out");
+    }
+
+    job.step("pay", &(), append("pay", random.random_bool(0.1))).await?;
+    if random.random_bool(0.2) {
+        job.pause().await?;
+        bail!("the job is paused");
+    }
+
+    job.step("ship", &(), append("ship", random.random_bool(0.1))).await?;
+    Ok(job.finish().await?)
+}

@@ -1,0 +1,373 @@
+//! Strict jobs in the archive, from feature level 12.
+//!
+//! A job that has ended leaves memory as consecutive records, of which the last is found by the job's name and by its
+//! assignment's ID. That record's entry decides most requests. One that needs the history is rejected with the job's
+//! location, and its node then proposes the records and repeats the request, so `apply` reads no disk.
+use super::{Strictness, job_digest};
+use crate::{
+    command::{ClientRequest, RequestKind, assignment::AssignmentRequest},
+    level, limits,
+    outcome::{ArchiveRecord, ArchivedJob, ObjectKind, Refusal, Success},
+    state::{
+        ApplyContext, State,
+        assignments::AssignmentRecord,
+        digest::{Digest, KeyId},
+        empty_reply,
+        jobs::JobRecord,
+        records::RunRecord,
+    },
+    stored::archive_entry::{ArchiveEntry, JobPart, JobSummary, LookupKey},
+};
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
+use core::ops::Range;
+use ringfence_protocol::{
+    OperationId, RunId, Tenant, api::JobState, id::Incarnation, refusal::AssignmentRefusal,
+};
+use serde::{Deserialize, Serialize};
+
+/// Each part returns in one log entry.
+const PART_BYTES: usize = 512 << 10;
+/// A larger job keeps its content out of its last record, which every lookup and list reads.
+const MAX_INLINE_BYTES: usize = 8 << 10;
+/// One log entry archives no further job after this amount, so that a backlog does not delay heartbeats.
+const MAX_BYTES_PER_ENTRY: u64 = 4 << 20;
+/// The time for which a loaded job, or a part of one, waits for the next request.
+const LOAD_GRACE_MS: u64 = 60_000;
+
+/// The encoded content of an archived job. Its parts grow only by tagged fields.
+#[derive(Serialize, Deserialize)]
+struct StoredJob {
+    id: RunId,
+    incarnation: Option<Incarnation>,
+    run: RunRecord,
+    assignment: AssignmentRecord,
+    record: JobRecord,
+}
+
+/// The place of a job in the archive.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobLocation {
+    /// The key of its name, which leads to its latest assignment.
+    pub name: LookupKey,
+    /// The sequence numbers of its records.
+    pub numbers: Range<u64>,
+    /// Whether the job has since returned to memory.
+    pub is_in_memory: bool,
+}
+
+/// The prefix keeps a name from being equal to a key of an operation.
+fn key_of_job(job: Digest) -> KeyId {
+    KeyId::of_digest(Digest::of(&("", "job", job)))
+}
+
+impl JobSummary {
+    fn refusal(&self) -> AssignmentRefusal {
+        if self.is_paused {
+            AssignmentRefusal::Paused
+        } else if self.state == JobState::Finished {
+            AssignmentRefusal::Finished
+        } else if self.state == JobState::Canceled {
+            AssignmentRefusal::Canceled
+        } else {
+            AssignmentRefusal::Expired
+        }
+    }
+}
+
+impl State {
+    /// Whether the archive has ever received a job.
+    #[must_use]
+    pub const fn has_archived_jobs(&self) -> bool {
+        self.job_index.has_archived
+    }
+
+    fn next_job_to_archive(&self) -> Option<(u64, RunId)> {
+        self.jobs.next_to_archive(self.log_ms).into_iter().chain(self.job_index.loaded.first().copied()).min()
+    }
+
+    pub(crate) fn next_job_deadline_ms(&self) -> Option<u64> {
+        if self.level < level::JOBS {
+            return self.jobs.next_eviction().map(|(at, _)| at);
+        }
+
+        let index = &self.job_index;
+        let next = [
+            self.next_job_to_archive(),
+            index.ended_runs.first().copied(),
+            index.paused.next_expiry(),
+            index.stuck.next_expiry(),
+        ];
+        next.into_iter().flatten().map(|(at, _)| at).min()
+    }
+
+    pub(crate) fn archive_jobs(&mut self, apply: &mut ApplyContext) {
+        if self.level < level::JOBS {
+            return;
+        }
+
+        let mut bytes = 0;
+        while bytes < MAX_BYTES_PER_ENTRY
+            && let Some((at, id)) = self.next_job_to_archive().filter(|(at, _)| *at <= self.log_ms)
+        {
+            // A loaded job that was assigned again has left this ID.
+            self.job_index.loaded.remove(&(at, id));
+            if let Some(history) = self.jobs.history(id) {
+                bytes += history.bytes();
+                self.archive_job(id, apply).expect("a job has an assignment and a run");
+            }
+        }
+
+        for _ in 0..limits::MAX_EXPIRATIONS_PER_ENTRY {
+            if !self.evict_from_job_index() {
+                break;
+            }
+        }
+    }
+
+    /// Evicts one record that is due, and returns whether there was one.
+    fn evict_from_job_index(&mut self) -> bool {
+        let (log_ms, cutoff_ms) = (self.log_ms, self.archive_cutoff_ms());
+        let index = &mut self.job_index;
+        let is_due = |(at, _): &(u64, RunId)| *at <= log_ms;
+        let abandoned = index.loading.iter().find(|(_, it)| it.until_ms <= log_ms).map(|(job, _)| *job);
+
+        if let Some(job) = abandoned {
+            index.loading.remove(&job);
+        } else if let Some((_, id)) = index.paused.next_expiry().filter(is_due) {
+            index.paused.remove(id);
+        } else if let Some((_, id)) = index.stuck.next_expiry().filter(is_due) {
+            index.stuck.remove(id);
+        } else if index.late_by_age.first().is_some_and(|(at, _)| *at < cutoff_ms)
+            && let Some((_, operation)) = index.late_by_age.pop_first()
+        {
+            index.late_outcomes.remove(&operation);
+        } else if (index.ended_runs.len() > limits::MAX_ENDED_JOB_RUNS
+            || index.ended_runs.first().is_some_and(is_due))
+            && let Some((_, run)) = index.ended_runs.pop_first()
+        {
+            self.evict_run(run);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    fn archive_job(&mut self, id: RunId, apply: &mut ApplyContext) -> Option<()> {
+        let tenant = self.jobs.get(id)?.tenant.clone();
+        let view = self.job_view(&tenant, id)?;
+        let until_ms = self.retention_of(&tenant).until_ms(self.log_ms);
+        self.index_job(id, Some(until_ms));
+
+        // The view has the reasons from the workers' runs, which are evicted sooner.
+        let record =
+            JobRecord { attempts: view.attempts.clone(), retained_until_ms: None, ..self.jobs.remove(id)? };
+        let stored = StoredJob {
+            id,
+            incarnation: self.genesis.as_ref().map(|genesis| genesis.incarnation),
+            run: self.runs.get(&id)?.clone(),
+            assignment: self.assignments.records.get(&id)?.clone(),
+            record,
+        };
+        self.evict_run(id);
+
+        let (job, bytes) = (stored.assignment.job, postcard::to_allocvec(&stored).ok()?);
+        let (leading, last) = bytes.split_at(if bytes.len() > MAX_INLINE_BYTES { bytes.len() } else { 0 });
+        let leading = leading.chunks(PART_BYTES).map(|bytes| (JobPart::Leading, None, bytes));
+        let summary = JobSummary {
+            job,
+            state: view.state,
+            is_paused: view.is_paused,
+            leading_parts: leading.len() as u64,
+        };
+
+        for (part, view, bytes) in leading.chain([(JobPart::Last(summary), Some(view), last)]) {
+            let entry = Arc::new(ArchiveEntry {
+                id: OperationId::from_bits(id.bits()),
+                tenant: tenant.clone(),
+                ended_ms: self.log_ms,
+                summary: self.tables.archive.next_job_summary(&tenant, key_of_job(job)),
+                requests: Vec::new(),
+                approval: None,
+                job: Some(part),
+            });
+            self.archive_cache.insert(Arc::clone(&entry), until_ms);
+            apply.archived.push(ArchiveRecord::Job(Box::new(ArchivedJob {
+                entry,
+                view,
+                bytes: bytes.to_vec(),
+            })));
+        }
+        self.job_index.has_archived = true;
+        Some(())
+    }
+
+    /// Returns the key of the job that a request names, unless that job is in memory.
+    pub(crate) fn job_reference(&self, request: &ClientRequest) -> Option<LookupKey> {
+        if !self.has_archived_jobs() {
+            return None;
+        }
+        let of_id = |id: &RunId| (!self.runs.contains_key(id)).then(|| LookupKey::from(*id));
+        if let RequestKind::EndRun { run, .. } = &request.operation {
+            return of_id(run);
+        }
+
+        let RequestKind::Assignment(assignment) = &request.operation else { return None };
+        match &**assignment {
+            AssignmentRequest::Create(new) | AssignmentRequest::CreateStrict { new, .. } => {
+                let job = job_digest(&self.subject(&request.actor).ok()?, &new.job).ok()?;
+                (!self.assignments.by_job.contains_key(&job)).then(|| key_of_job(job).into())
+            }
+            AssignmentRequest::Take(takeover) | AssignmentRequest::TakeStrict(takeover, _) => {
+                of_id(&takeover.assignment)
+            }
+            AssignmentRequest::Finish(id)
+            | AssignmentRequest::Pause(id)
+            | AssignmentRequest::Resolve(id, _) => of_id(id),
+            AssignmentRequest::Load { job, .. } => Some(*job),
+            AssignmentRequest::Update(..) => None,
+        }
+    }
+
+    fn archived_job(&self, tenant: &Tenant, key: LookupKey) -> Option<(&ArchiveEntry, &JobSummary)> {
+        let entry = self.archive_entry(key)?;
+        let Some(JobPart::Last(summary)) = &entry.job else { return None };
+        (entry.tenant == *tenant && self.expiry_ms(entry) > self.log_ms).then_some((entry, summary))
+    }
+
+    /// Locates a tenant's job by its ID or name. Returns `None` also if a restore has left out the archive.
+    #[must_use]
+    pub fn locate_job(&self, tenant: &Tenant, key: LookupKey) -> Option<JobLocation> {
+        let (entry, summary) = self.archived_job(tenant, key)?;
+        let last = self.tables.archive.on_disk(entry.summary.number);
+        (last > summary.leading_parts).then(|| JobLocation {
+            name: entry.summary.key.into(),
+            numbers: last - summary.leading_parts..last + 1,
+            is_in_memory: self.assignments.by_job.contains_key(&summary.job),
+        })
+    }
+
+    /// Returns the reason that an assignment which is not in memory cannot be used.
+    pub(super) fn archived_refusal(&self, tenant: &Tenant, id: RunId) -> AssignmentRefusal {
+        self.archived_job(tenant, id.into()).map_or(AssignmentRefusal::Unknown, |(_, job)| job.refusal())
+    }
+
+    /// Makes the node load an assignment if that is in the archive.
+    pub(crate) fn check_job_loaded(&self, tenant: &Tenant, id: RunId) -> Result<(), Refusal> {
+        match self.locate_job(tenant, id.into()) {
+            Some(JobLocation { name, numbers, is_in_memory: false }) if !self.runs.contains_key(&id) => {
+                Err(Refusal::Assignment(id, AssignmentRefusal::Archived(name.0, numbers)))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Checks that a name which is not in memory can start a job without a history. `id` is that of the new assignment.
+    pub(super) fn check_name_is_new(
+        &self,
+        tenant: &Tenant,
+        job: Digest,
+        id: RunId,
+        strictness: Strictness,
+    ) -> Result<(), Refusal> {
+        let key = key_of_job(job);
+        if let Some((entry, summary)) = self.archived_job(tenant, key.into()) {
+            let reject = |refusal| Err(Refusal::Assignment(RunId::from_bits(entry.id.bits()), refusal));
+            match (summary.refusal(), strictness) {
+                (refusal @ AssignmentRefusal::Finished, Strictness::Lenient | Strictness::Strict)
+                | (refusal @ AssignmentRefusal::Canceled, Strictness::Strict) => return reject(refusal),
+                (_, Strictness::Lenient) => return reject(AssignmentRefusal::OtherStrictness),
+                (_, Strictness::Strict | Strictness::Redo) => {}
+            }
+            if let Some(JobLocation { name, numbers, .. }) = self.locate_job(tenant, key.into()) {
+                return reject(AssignmentRefusal::Archived(name.0, numbers));
+            }
+        }
+
+        let is_retired = self.archive_entry(key).is_some() || self.tables.archive.by_key(key).is_err();
+        if is_retired && strictness == Strictness::Strict {
+            return Err(Refusal::Assignment(id, AssignmentRefusal::Retired));
+        }
+        Ok(())
+    }
+
+    /// Several nodes can load a job at once, so a part that is not the next one changes nothing.
+    pub(super) fn load_job_part(
+        &mut self,
+        tenant: &Tenant,
+        name: LookupKey,
+        number: u64,
+        bytes: Vec<u8>,
+    ) -> Result<Success, Refusal> {
+        // The records of an earlier assignment must not replace the history of a later one.
+        let location =
+            self.locate_job(tenant, name).filter(|it| it.name == name && it.numbers.contains(&number));
+        let JobLocation { numbers, is_in_memory, .. } = location.ok_or(Refusal::NotFound(ObjectKind::Run))?;
+        if is_in_memory {
+            return Ok(empty_reply());
+        }
+
+        let (key, until_ms) = (Digest::of(&name), self.log_ms.saturating_add(LOAD_GRACE_MS));
+        let mut loading = self.job_index.loading.remove(&key).unwrap_or_default();
+        if number == numbers.start + loading.parts.len() as u64 {
+            loading.parts.push(bytes.into());
+            loading.until_ms = until_ms;
+        }
+
+        if numbers.start + (loading.parts.len() as u64) < numbers.end {
+            self.job_index.loading.insert(key, loading);
+        } else {
+            let id = self.insert_archived_job(name, &loading.parts.concat())?;
+            self.job_index.loaded.insert((until_ms, id));
+        }
+        Ok(empty_reply())
+    }
+
+    /// Returns the key of the next archived job that a read of an assignment needs: its own, and then its job's latest.
+    #[must_use]
+    pub fn missing_job_key(&self, id: RunId) -> Option<LookupKey> {
+        let key = match self.assignments.records.get(&id) {
+            Some(record) => {
+                (!self.assignments.by_job.contains_key(&record.job)).then(|| key_of_job(record.job).into())
+            }
+            None => (!self.runs.contains_key(&id)).then(|| id.into()),
+        };
+        key.filter(|_| self.has_archived_jobs())
+    }
+
+    /// Inserts an archived assignment. It gets its history only if `key` is that of its name, which shows that it is the
+    /// job's latest. Outside `apply`, call this only on a copy of the state.
+    ///
+    /// # Errors
+    /// [`Refusal::NotFound`] if the bytes are not a whole job.
+    pub fn insert_archived_job(&mut self, key: LookupKey, bytes: &[u8]) -> Result<RunId, Refusal> {
+        let StoredJob { id, incarnation, mut run, assignment, record } =
+            postcard::from_bytes(bytes).map_err(|_| Refusal::NotFound(ObjectKind::Run))?;
+        let job = assignment.job;
+
+        let evicted: Vec<_> =
+            run.ended.iter().filter(|lease| !self.leases.contains_key(lease)).copied().collect();
+        for lease in evicted {
+            run.ended.remove(&lease);
+        }
+        self.tenant(&run.tenant).runs.insert(id);
+        self.runs.insert(id, run);
+        self.assignments.records.insert(id, assignment);
+        self.assignments.jobs.insert(id, job);
+        if key != key_of_job(job).into() {
+            return Ok(id);
+        }
+
+        // The job may have continued after the backup from which this cluster was restored.
+        let is_restored = incarnation != self.genesis.as_ref().map(|genesis| genesis.incarnation);
+        let may_have_continued = is_restored && !record.is_finished;
+        self.assignments.by_job.insert(job, id);
+        self.jobs.insert(id, record);
+        if may_have_continued {
+            self.jobs.update_history(id, |history| history.incomplete_since = Some(0));
+        }
+
+        self.refresh_job_entries(id);
+        self.index_job(id, None);
+        Ok(id)
+    }
+}

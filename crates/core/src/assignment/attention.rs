@@ -1,0 +1,101 @@
+//! The jobs that need a person, and the events and indexes with which operators find them, from feature level 12.
+use crate::{
+    level,
+    outcome::{Event, JobChange},
+    state::{ApplyContext, State, assignments::Phase, jobs::History},
+};
+use alloc::vec::Vec;
+use ringfence_protocol::{
+    Reason, RunId,
+    api::{AttentionCause, JobAttention, JobState, RunState},
+};
+
+impl History {
+    /// Whether a write may be in effect that the job has not undone.
+    pub(super) fn is_half_done(&self) -> bool {
+        self.incomplete_since.is_some()
+            || self
+                .entries
+                .values()
+                .any(|entry| !entry.is_unwritten() && entry.view.undoes.is_none() && !self.is_undone(entry))
+    }
+}
+
+impl State {
+    pub(crate) fn is_paused(&self, id: RunId) -> bool {
+        self.assignments.records.get(&id).is_some_and(|record| matches!(record.phase, Phase::Paused { .. }))
+            && self.runs.get(&id).is_some_and(|run| run.state == RunState::Expired)
+    }
+
+    pub(crate) fn index_open_jobs(&mut self) {
+        let ids = self.assignments.records.iter().map(|(id, _)| *id);
+        let open: Vec<_> =
+            ids.filter(|id| self.runs.get(id).is_some_and(|run| run.state == RunState::Active)).collect();
+        self.job_index.open.extend(open);
+    }
+
+    /// Updates the sets of paused and stuck jobs. `until_ms` is the end of the retention of a job that is being archived.
+    pub(super) fn index_job(&mut self, id: RunId, until_ms: Option<u64>) {
+        self.job_index.paused.remove(id);
+        self.job_index.stuck.remove(id);
+        let Some((record, history)) = self.jobs.get(id).zip(self.jobs.history(id)) else { return };
+
+        if self.is_paused(id) {
+            self.job_index.paused.insert(id, record.tenant.clone(), until_ms);
+        }
+        if history.attention.is_some() {
+            self.job_index.stuck.insert(id, record.tenant.clone(), until_ms);
+        }
+    }
+
+    pub(super) fn emit_job_change(&self, assignment: RunId, change: JobChange, apply: &mut ApplyContext) {
+        if let Some(run) = self.runs.get(&assignment).filter(|_| self.level >= level::JOBS) {
+            apply.events.push(Event::Job { tenant: run.tenant.clone(), assignment, change });
+        }
+    }
+
+    /// Only the first problem is reported, so that a job which keeps failing causes one message.
+    pub(super) fn raise_attention(
+        &mut self,
+        id: RunId,
+        cause: AttentionCause,
+        step: Option<Reason>,
+        apply: &mut ApplyContext,
+    ) {
+        if self.level < level::JOBS || self.jobs.history(id).is_none_or(|history| history.attention.is_some())
+        {
+            return;
+        }
+
+        let attention = JobAttention::new(cause, step);
+        self.jobs.update_history(id, |history| history.attention = Some(attention.clone()));
+        self.index_job(id, None);
+        self.emit_job_change(id, JobChange::Stuck(attention), apply);
+    }
+
+    pub(super) fn clear_attention(&mut self, id: RunId, is_solved: impl FnOnce(&JobAttention) -> bool) {
+        if self.jobs.history(id).and_then(|history| history.attention.as_ref()).is_some_and(is_solved) {
+            self.jobs.update_history(id, |history| history.attention = None);
+            self.index_job(id, None);
+        }
+    }
+
+    /// Handles the end of a run, if it is that of an assignment.
+    pub(crate) fn note_job_end(&mut self, id: RunId, apply: &mut ApplyContext) {
+        if self.level < level::JOBS || !self.assignments.records.contains_key(&id) {
+            return;
+        }
+        let Some(state) = self.runs.get(&id).and_then(|run| self.job_state(&run.tenant, id)) else { return };
+
+        let change = if self.is_paused(id) { JobChange::Paused } else { JobChange::Ended(state) };
+        if state != JobState::Expired {
+            self.clear_attention(id, |_| true);
+        } else if change != JobChange::Paused && self.jobs.history(id).is_some_and(History::is_half_done) {
+            self.raise_attention(id, AttentionCause::Expired, None, apply);
+        }
+
+        self.job_index.open.remove(&id);
+        self.index_job(id, None);
+        self.emit_job_change(id, change, apply);
+    }
+}

@@ -1,0 +1,193 @@
+//! The dispatch of a worker's events, and their effects outside the history.
+use super::Worker;
+use crate::{
+    auth::{RequestContext, done},
+    level, limits,
+    outcome::{Refusal, Reply, Success},
+    state::{
+        ApplyContext, State,
+        jobs::{CallState, History},
+    },
+};
+use alloc::boxed::Box;
+use ringfence_protocol::{
+    Reason, RunId,
+    api::{AttentionCause, EndStep, HistoryEvent, HistoryOutcome, HistoryUpdate, UpdateHistory},
+    refusal::{AssignmentRefusal, HistoryRefusal},
+};
+
+impl History {
+    /// Returns the entry that the event is about.
+    fn record_event(
+        &mut self,
+        worker: &Worker,
+        update: &UpdateHistory,
+    ) -> Result<Option<u64>, HistoryRefusal> {
+        let sequence = update.sequence;
+        if let Some(begin) = &update.begin {
+            self.begin_new_step(worker, sequence, begin)?;
+        }
+
+        match &update.event {
+            HistoryEvent::Begin(begin) => return self.begin_step(worker, sequence, begin),
+            HistoryEvent::Send(send) => return self.record_send(worker, sequence, send).map(Some),
+            HistoryEvent::End(end) => return self.end_step(worker, sequence, end),
+            HistoryEvent::Resume(resume) => self.resume(worker, resume)?,
+            HistoryEvent::Report(findings) => {
+                findings.iter().for_each(|finding| self.apply_finding(worker, finding))
+            }
+            HistoryEvent::Repeat(step) => self.record_repeat(worker, step),
+            HistoryEvent::Adopt(_) => self.adopts = true,
+            HistoryEvent::Mark(_) => {
+                self.check_capacity(worker)?;
+                self.reads.has_windows = true;
+            }
+        }
+        Ok(None)
+    }
+
+    fn record_repeat(&mut self, worker: &Worker, step: &Reason) {
+        if self.steps.contains_key(step) && !self.repeated.contains_key(step) {
+            self.repeated.insert(step.clone(), worker.attempt);
+        }
+    }
+
+    /// Whether the job's own progress has solved the problem that it needed a person for.
+    fn has_recovered(&self, worker: &Worker) -> bool {
+        let Some(attention) = &self.attention else { return false };
+        let Some(step) = &attention.step else { return false };
+        let call = self.call(step.as_str()).map(|call| call.state);
+
+        match attention.cause {
+            AttentionCause::OtherArguments => call == Some(CallState::Returned),
+            AttentionCause::UnknownWrite => {
+                self.entries_of(step).all(|it| it.view.outcome != HistoryOutcome::Unknown)
+            }
+            AttentionCause::LostWrite => worker.is_resumed,
+            AttentionCause::StaleStep => {
+                let mut rejected = self.entries.values().filter(|it| it.stale_condition.is_some());
+                rejected.all(|entry| self.entries_of(&entry.label()).any(|it| it.view.is_finished))
+            }
+            AttentionCause::Expired | AttentionCause::RepeatedName | _ => false,
+        }
+    }
+}
+
+impl State {
+    pub(in crate::assignment) fn update_history(
+        &mut self,
+        context: &RequestContext,
+        id: RunId,
+        request: &UpdateHistory,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let found = context.subject.run.map(|run| self.strict_worker(run)).transpose()?.flatten();
+        let Some((worker, history)) = found.filter(|(worker, _)| worker.assignment == id) else {
+            return Err(Refusal::Assignment(id, AssignmentRefusal::NotTaken));
+        };
+        let (event, earlier_loss) = (&request.event, history.loss);
+
+        // A step that has begun can still end after its tenant has used its share, so that jobs finish and free it.
+        if matches!(event, HistoryEvent::End(end) if end.result.is_some())
+            && self.jobs.unfinished_bytes >= limits::MAX_HISTORY_BYTES
+        {
+            return Err(worker.reject(HistoryRefusal::NoMemory));
+        }
+        let is_retry = matches!(event, HistoryEvent::End(end) if history.call(end.step.as_str()).is_some_and(|call| call.sequence == request.sequence));
+
+        let number = self.change_history(&worker, |history| history.record_event(&worker, request));
+        self.update_attention(&worker, number.as_ref().err(), earlier_loss, apply);
+        let number = number.map_err(|refusal| worker.reject(refusal))?;
+
+        let mut update = HistoryUpdate::default();
+        match event {
+            HistoryEvent::Resume(_) => {
+                self.jobs.update(id, |record| record.attempts.last_mut().map(|it| it.is_resumed = true));
+            }
+            HistoryEvent::Report(findings) => {
+                findings.iter().for_each(|finding| self.cancel_spent_operation(id, finding.number, apply));
+            }
+            HistoryEvent::End(end) => {
+                number.into_iter().for_each(|number| self.cancel_spent_operation(id, number, apply));
+                if let Some(number) = number.filter(|_| self.level >= level::JOBS && !is_retry) {
+                    update = self.pin_or_reset(&worker, number, end, apply);
+                }
+            }
+            HistoryEvent::Mark(_) => update.mark = Some(self.mark_reads(&worker)),
+            HistoryEvent::Repeat(step) => {
+                self.raise_attention(id, AttentionCause::RepeatedName, Some(step.clone()), apply)
+            }
+            HistoryEvent::Begin(_) | HistoryEvent::Send(_) | HistoryEvent::Adopt(_) => {}
+        }
+
+        let history = self.history_of(&worker);
+        if let Some(entry) = number.map(|number| history.entry(number)) {
+            update.entry = Some(history.view(entry, self.log_ms));
+            if matches!(event, HistoryEvent::Begin(_)) {
+                update.result.clone_from(&entry.result);
+            }
+        }
+        Ok(done(Reply::History(Box::new(update))))
+    }
+
+    pub(super) fn history_of(&self, worker: &Worker) -> &History {
+        self.jobs.history(worker.assignment).expect("the job is strict")
+    }
+
+    pub(crate) fn change_history<T>(&mut self, worker: &Worker, change: impl FnOnce(&mut History) -> T) -> T {
+        self.jobs.update_history(worker.assignment, change).expect("the job is strict")
+    }
+
+    fn mark_reads(&mut self, worker: &Worker) -> u64 {
+        let bases = self.bases.of(worker.run).cloned();
+        self.change_history(worker, |history| history.reads.mark(bases.as_ref()))
+    }
+
+    fn update_attention(
+        &mut self,
+        worker: &Worker,
+        refusal: Option<&HistoryRefusal>,
+        earlier_loss: Option<u64>,
+        apply: &mut ApplyContext,
+    ) {
+        let (id, history) = (worker.assignment, self.history_of(worker));
+        let (cause, step) = if let Some(HistoryRefusal::OtherArguments(step)) = refusal {
+            (AttentionCause::OtherArguments, step.clone())
+        } else if let Some(HistoryRefusal::RepeatedEarlier(step)) = refusal {
+            (AttentionCause::RepeatedName, step.clone())
+        } else if let Some(lost) = history.loss.filter(|_| earlier_loss.is_none()) {
+            (AttentionCause::LostWrite, history.entry(lost).label())
+        } else {
+            let has_recovered = history.has_recovered(worker);
+            return self.clear_attention(id, |_| has_recovered);
+        };
+        self.raise_attention(id, cause, Some(step), apply);
+    }
+
+    /// Pins the reads behind the result of a step that has just ended, or resets the steps behind its stale write.
+    fn pin_or_reset(
+        &mut self,
+        worker: &Worker,
+        number: u64,
+        end: &EndStep,
+        apply: &mut ApplyContext,
+    ) -> HistoryUpdate {
+        let entry = self.history_of(worker).entry(number);
+        if entry.is_draft() {
+            let mark = self.mark_reads(worker);
+            self.change_history(worker, |history| history.entry_mut(number).pin = (mark > 0).then_some(mark));
+            return HistoryUpdate::default();
+        }
+        if entry.view.is_finished || !entry.is_unwritten() {
+            return HistoryUpdate::default();
+        }
+
+        let recovery = self.change_history(worker, |history| {
+            history.recover_from_rejection(worker, number, end.stale.as_deref())
+        });
+        if let Some(step) = recovery.stuck_at {
+            self.raise_attention(worker.assignment, AttentionCause::StaleStep, Some(step), apply);
+        }
+        HistoryUpdate { reset: recovery.reset, blocked_by: recovery.blocked_by, ..HistoryUpdate::default() }
+    }
+}

@@ -1,0 +1,72 @@
+//! The parts of jobs that stay in memory while their histories are archived, from feature level 12.
+use super::digest::Digest;
+use crate::collections::{OrdMap, OrdSet};
+use alloc::{sync::Arc, vec::Vec};
+use ringfence_protocol::{OperationId, RunId, Tenant, api::HistoryOutcome};
+use serde::{Deserialize, Serialize};
+
+/// The state of an operation, as an entry of a history records it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FollowedOutcome {
+    pub(crate) outcome: HistoryOutcome,
+    pub(crate) status: Option<u16>,
+    /// Whether the operation has ended, and another may take its place if it had no effect.
+    pub(crate) is_replaceable: bool,
+}
+
+/// The parts of an archived job that have arrived so far.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Loading {
+    pub(crate) parts: Vec<Arc<[u8]>>,
+    /// The log time at which the parts are dropped, because their node has stopped sending.
+    pub(crate) until_ms: u64,
+}
+
+/// A set of jobs that keeps an archived one until its retention ends.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobSet {
+    members: OrdMap<RunId, (Tenant, Option<u64>)>,
+    deadlines: OrdSet<(u64, RunId)>,
+}
+
+impl JobSet {
+    pub(crate) const fn len(&self) -> usize {
+        self.members.len()
+    }
+
+    pub(crate) fn of(&self, tenant: &Tenant) -> impl Iterator<Item = RunId> {
+        self.members.iter().filter(move |(_, (own, _))| own == tenant).map(|(id, _)| *id)
+    }
+
+    pub(crate) fn insert(&mut self, id: RunId, tenant: Tenant, until_ms: Option<u64>) {
+        self.deadlines.extend(until_ms.map(|until_ms| (until_ms, id)));
+        self.members.insert(id, (tenant, until_ms));
+    }
+
+    pub(crate) fn remove(&mut self, id: RunId) {
+        if let Some((_, Some(until_ms))) = self.members.remove(&id) {
+            self.deadlines.remove(&(until_ms, id));
+        }
+    }
+
+    pub(crate) fn next_expiry(&self) -> Option<(u64, RunId)> {
+        self.deadlines.first().copied()
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobIndex {
+    pub(crate) open: OrdSet<RunId>,
+    pub(crate) paused: JobSet,
+    pub(crate) stuck: JobSet,
+    /// The ended runs of strict jobs, by eviction time. Their volume must not displace other runs.
+    pub(crate) ended_runs: OrdSet<(u64, RunId)>,
+    /// By the key of the job.
+    pub(crate) loading: OrdMap<Digest, Loading>,
+    /// The jobs that were loaded for a request, by the log time at which they return to the archive.
+    pub(crate) loaded: OrdSet<(u64, RunId)>,
+    /// The outcomes of operations that ended after their job was archived.
+    pub(crate) late_outcomes: OrdMap<OperationId, FollowedOutcome>,
+    pub(crate) late_by_age: OrdSet<(u64, OperationId)>,
+    pub(crate) has_archived: bool,
+}

@@ -1,0 +1,48 @@
+//! The layouts of jobs and of the events in their histories.
+use crate::{
+    api::{AssignedJob, BeginStep, EndStep, HistoryEntry, HistoryUpdate, SendWrite},
+    record_layout,
+};
+
+record_layout!(with_json AssignedJob {
+    released {
+        id, job, state, strict, created_by, created_at, write_set, attempts, may_be_incomplete, history, [continued_by]
+    }
+    tagged { 1 => is_paused since 12, 2 => attention since 12 }
+});
+
+record_layout!(with_json HistoryEntry {
+    released {
+        number, name, key, target, operation, resource, attempt, called_in, outcome, status, is_in_flight, sends, guard,
+        is_finished, undoes, [undone_by]
+    }
+    tagged {
+        1 => route since 12,
+        2 => resolution since 12,
+        3 => is_stale since 12,
+        4 => is_rejected since 12,
+        5 => tool since 12,
+        6 => arguments since 12,
+        7 => order since 12,
+    }
+});
+
+record_layout!(with_json BeginStep {
+    released { step, arguments, [undoes] }
+    tagged { 1 => rerunnable since 12, 2 => tool since 12, 3 => reads since 12, 4 => unguarded since 12 }
+});
+
+record_layout!(with_json SendWrite {
+    released { step, key, name, [target] }
+    tagged { 1 => route since 12 }
+});
+
+record_layout!(with_json EndStep {
+    released { step, result, [finding] }
+    tagged { 1 => stale since 12, 2 => no_effect since 12 }
+});
+
+record_layout!(with_json HistoryUpdate {
+    released { entry, [result] }
+    tagged { 1 => reset since 12, 2 => blocked_by since 12, 3 => mark since 12 }
+});
