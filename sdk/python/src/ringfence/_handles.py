@@ -178,7 +178,7 @@ class TakenLease(BaseTakenLease, Lease):
         exactly one step is running.
 
         Raises:
-            StepError: The job is not strict, or the cluster is below feature level 12.
+            StepError: The job is not strict, or the cluster needs an upgrade.
         """
         return block(self._state.env(blocking=True))
 
@@ -188,7 +188,7 @@ class TakenLease(BaseTakenLease, Lease):
         Leave the `with` block afterwards. Another `take` of this assignment raises `AssignmentPaused`.
 
         Raises:
-            StepError: A step is running, the job is not strict, or the cluster is below feature level 12.
+            StepError: A step is running, the job is not strict, or the cluster needs an upgrade.
             OutcomeUnknown: The write of a step is still unknown. The job is left to the next worker.
         """
         block(self._state.pause())

@@ -236,7 +236,7 @@ export class TakenLease extends Lease {
    *
    * It is that of this process, with the attempt's credential as `RINGFENCE_TOKEN`. From now on, any client's gateway
    * write with that credential is the write of the running step. It is rejected unless exactly one step is running.
-   * Throws `StepError` if the job is not strict, or the cluster is below feature level 12.
+   * Throws `StepError` if the job is not strict, or the cluster needs an upgrade.
    */
   async env(): Promise<Record<string, string> & { RINGFENCE_TOKEN: string }> {
     const worker = this.strictWorker("env");
@@ -258,7 +258,8 @@ export class TakenLease extends Lease {
    * Ends this attempt and frees the write set. The job continues from its history when it is assigned again.
    *
    * Return from the callback of `take` afterwards. Another `take` of this assignment throws `AssignmentPaused`. Throws
-   * `StepError` while a step is running or below feature level 12, and `OutcomeUnknown` while a step's write is unknown.
+   * `StepError` while a step is running or if the cluster needs an upgrade, and `OutcomeUnknown` while
+   * a step's write is unknown.
    */
   async pause(): Promise<void> {
     return this.strictWorker("pause").pause();

@@ -36,10 +36,7 @@ export async function prepare(input: FetchInput, init?: RequestInit): Promise<Pr
 
   let body: ArrayBuffer | Spool | null = null;
   if (isInMemory(init?.body)) {
-    body =
-      text === undefined
-        ? await request.arrayBuffer()
-        : (new TextEncoder().encode(text).buffer as ArrayBuffer);
+    body = text === undefined ? await request.arrayBuffer() : new TextEncoder().encode(text).buffer;
     digest.update(new Uint8Array(body));
   } else if (request.body) {
     body = await Spool.collect(digested(request.body, digest, signal));

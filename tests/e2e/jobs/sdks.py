@@ -1,0 +1,61 @@
+"""The SDKs that run the scenarios, and every difference between them that a scenario can see."""
+
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+
+from harness import Binaries
+
+DRIVERS = Path(__file__).parent / "drivers"
+
+
+@dataclass(frozen=True)
+class Sdk:
+    command: Callable[[Binaries], list[str | Path]]
+    codes: dict[str, str] = field(default_factory=dict)
+    """The released codes of `StepError`, for the mistakes on which they differ."""
+    lacks: tuple[str, ...] = ()
+    """The features that the SDK does not have, and the mistakes that its types rule out."""
+
+
+MISTAKES = ("nested step", "unnamed write", "second write", "own key", "result", "not strict")
+SDKS = {
+    "python": Sdk(
+        lambda _: [sys.executable, DRIVERS / "python.py"], codes=dict.fromkeys(MISTAKES, "invalid_step")
+    ),
+    "typescript": Sdk(
+        lambda _: ["node", DRIVERS / "typescript.mjs"],
+        codes={
+            "nested step": "invalid_transition",
+            "unnamed write": "forbidden",
+            "second write": "forbidden",
+            "own key": "forbidden",
+            "result": "invalid_field",
+            "not strict": "invalid_transition",
+        },
+        # A resumed write whose key has another request's success gets the 422 response instead.
+        lacks=("AlreadyWritten after resume",),
+    ),
+    "rust": Sdk(
+        lambda binaries: [binaries.example("job-driver")],
+        lacks=(
+            "assign",
+            "once",
+            "nested step",
+            "unnamed write",
+            "not strict",
+            "deferred begin",
+            "reads",
+            "resumed keys",
+        ),
+    ),
+}
+
+
+def needs(*features: str) -> pytest.MarkDecorator:
+    """Run a scenario only with the SDKs that have these features."""
+    names = [name for name, sdk in SDKS.items() if set(sdk.lacks).isdisjoint(features)]
+    return pytest.mark.parametrize("sdk", names)

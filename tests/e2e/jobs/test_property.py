@@ -1,0 +1,185 @@
+"""However a job's attempts differ and fail, the service has each of its effects once."""
+
+import itertools
+from collections import Counter
+from contextlib import suppress
+from functools import partial
+from random import Random
+
+import pytest
+import ringfence
+
+from .driver import Crash
+from .faults import FAULTS, Network
+from .sdks import SDKS, needs
+
+PEOPLE = ("ann", "bob", "cem", "dan")
+FAULTY_ATTEMPTS = 3
+# The errors that a worker which has not crashed can get. Any other fails the test.
+EXPECTED = (Crash, ringfence.OutcomeUnknown)
+
+
+class Worker:
+    """One attempt. It reserves, comments for some people in any order and wording, and then ships."""
+
+    def __init__(self, order, lease, random):
+        self.order, self.lease, self.random = order, lease, random
+        self.people = random.sample(PEOPLE, random.randint(1, len(PEOPLE)))
+        self.ids, self.may_resend = {}, True
+
+    def work(self, may_fail):
+        self.do("reserve")
+        if self.random.random() < 0.3:
+            self.do("release")
+            self.do("reserve")
+        try:
+            for person in self.people:
+                self.do(person)
+                if may_fail and self.random.random() < 0.15:
+                    raise Crash
+        except EXPECTED:
+            self.do("release")
+            raise
+        self.do("ship")
+
+    def do(self, effect):
+        self.ids[effect] = self.write(effect)
+
+    def worded(self, effect):
+        """Return the path and the text of a request."""
+        path = (
+            f"{'comment' if effect in PEOPLE else 'stock'}?reason={self.random.choice(['late', 'delayed'])}"
+        )
+        return path, f"{effect} {self.random.choice(['now', 'today'])}"
+
+    def perhaps_twice(self, call):
+        if self.random.random() < 0.5 and self.may_resend:
+            with suppress(ringfence.OutcomeUnknown):
+                return call()
+        return call()
+
+
+class Steps(Worker):
+    def write(self, effect):
+        def send(effect):
+            return self.perhaps_twice(lambda: self.order.write(self.lease, *self.worded(effect)))
+
+        undoes = "reserve" if effect == "release" else None
+        return self.perhaps_twice(lambda: self.lease.step(effect, send, effect, undoes=undoes))
+
+
+class Resuming(Worker):
+    def work(self, may_fail):
+        self.done = {}
+        for write in self.lease.resume().writes:
+            assert write.outcome in ("done", "not_done")
+            if write.outcome == "done":
+                self.note(write.name, write.response)
+        super().work(may_fail)
+
+    def note(self, effect, response):
+        response.raise_for_status()
+        self.done[effect] = response.json()["id"]
+        self.done.pop({"reserve": "release", "release": "reserve"}.get(effect), None)
+
+    def write(self, effect):
+        if effect not in self.done:
+            send = partial(self.order.send, self.lease, *self.worded(effect), name=effect)
+            self.note(effect, self.perhaps_twice(send))
+        return self.done[effect]
+
+
+class Counted(Worker):
+    """A job that is not strict, which has to take a conflict for a success."""
+
+    def write(self, effect):
+        response = self.perhaps_twice(partial(self.order.send, self.lease, *self.worded(effect)))
+        if response.status_code != 422:
+            response.raise_for_status()
+
+
+def violations(rows, people):
+    """Compare the service's rows with what the finishing attempt meant to do."""
+    effects = [text.split()[1] for text in rows.values()]
+    found = {"skipped" for each in (*people, "ship") if each not in effects}
+    found |= {"repeated" for each in (*PEOPLE, "ship") if effects.count(each) > 1}
+    reserved = 0
+    for effect in [*effects, "end"]:
+        reserved += {"reserve": 1, "release": -1}.get(effect, 0)
+        if reserved not in ((1,) if effect in ("ship", "end") else (0, 1)):
+            found.add("wrong reservation")
+    return found
+
+
+@pytest.fixture
+def run_job(sdk, new_order, relay, shop):
+    to_cluster = relay.default
+
+    def run(style, seed, faults=None):
+        """Return the violations and the faults of one job. `faults` has those of its first attempts."""
+        random, network = Random(seed), Network(Random(f"network {seed}"))
+        order = new_order(shop, strict=style is not Counted)
+        relay.default, shop.front.default = (partial(network.carry, to) for to in (to_cluster, shop.forward))
+        kinds = itertools.cycle(FAULTS[seed % len(FAULTS) :] + FAULTS)
+        faults = faults or [
+            {point: next(kinds) for point in range(60) if random.random() < 0.12}
+            for _ in range(FAULTY_ATTEMPTS)
+        ]
+
+        for attempt, planned in enumerate([*faults, {}], 1):
+            network.start_attempt(planned)
+            try:
+                with order.take(url=relay.url, attempt=attempt) as lease:
+                    worker = style(order, lease, random)
+                    worker.may_resend = style is Steps or "resumed keys" not in SDKS[sdk].lacks
+                    worker.work(may_fail=attempt <= len(faults))
+                break
+            except ringfence.AssignmentFinished:
+                break
+            except Exception as error:
+                if not (network.has_crashed or isinstance(error, EXPECTED) or style is Counted):
+                    error.add_note(f"seed {seed}, faults {faults}")
+                    raise
+
+        network.deliver_delayed(1)
+        if order.job["state"] != "finished":
+            return {"unfinished"}, network.injected
+        rows = order.rows
+        if style is not Counted:
+            assert all(rows[number].split()[1] == effect for effect, number in worker.ids.items()), seed
+        return violations(rows, worker.people), network.injected
+
+    return run
+
+
+@pytest.mark.parametrize("style", [Steps, Resuming])
+@pytest.mark.parametrize("seeds", [range(2, 4), pytest.param(range(4, 62), marks=pytest.mark.long)], ids=str)
+def test_strict_job_finishes_with_each_effect_once(run_job, style, seeds):
+    injected = Counter()
+    for seed in seeds:
+        found, faults = run_job(style, seed)
+        assert not found, f"seed {seed}"
+        injected += faults
+    assert len(injected) >= min(len(seeds), len(FAULTS))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("style", [Steps, Resuming])
+@pytest.mark.parametrize("fault", FAULTS)
+def test_fault_at_every_point(run_job, style, fault):
+    for point in itertools.count():
+        found, injected = run_job(style, 0, [{point: fault}])
+        assert not found, f"point {point}"
+        if not injected:
+            break
+    assert point > 10
+
+
+@pytest.mark.parametrize("kind", ["guard", pytest.param("explicit", marks=pytest.mark.long)])
+@needs("not strict")
+def test_job_without_strict_skips_and_repeats_effects(run_job):
+    missing = {"skipped", "repeated", "wrong reservation"}
+    for seed in range(40):
+        if not (missing := missing - run_job(Counted, seed)[0]):
+            break
+    assert not missing
