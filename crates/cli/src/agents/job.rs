@@ -225,7 +225,8 @@ impl Rows for AssignedJob {
         } else {
             "The job is not strict, so it has no history.".to_owned()
         };
-        let sections = [Some(attempts), Some(history), steps_without_writes(&self.history), advice(self)];
+        let (steps, calls) = (steps_without_writes(&self.history), tool_calls(&self.history));
+        let sections = [Some(attempts), Some(history), steps, calls, advice(self)];
         let text = sections.into_iter().flatten().collect::<Vec<_>>().join("\n\n");
         (!self.attempts.is_empty()).then(|| format!("\n{text}"))
     }
@@ -241,6 +242,16 @@ fn steps_without_writes(history: &[HistoryEntry]) -> Option<String> {
         .filter(|entry| entry.target.is_none() && entry.tool.is_none() && entry.called_in.is_some());
     let lines: Vec<_> = steps.map(line).collect();
     (!lines.is_empty()).then(|| format!("Steps without a write:\n{}", lines.join("\n")))
+}
+
+/// A person needs a call's arguments to check its effect at the target.
+fn tool_calls(history: &[HistoryEntry]) -> Option<String> {
+    let line = |entry: &HistoryEntry| {
+        let tool = entry.tool.as_ref()?;
+        Some(format!("{}. {}", entry.number, format!("{} {}", tool.name, tool.arguments).replace('\n', " ")))
+    };
+    let lines: Vec<_> = history.iter().filter_map(line).collect();
+    (!lines.is_empty()).then(|| format!("Tool calls:\n{}", lines.join("\n")))
 }
 
 fn advice(job: &AssignedJob) -> Option<String> {

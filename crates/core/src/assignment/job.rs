@@ -72,6 +72,12 @@ impl State {
         });
     }
 
+    /// A job that has ended is redone after its code was corrected. If it was not, the name is reported again.
+    pub(super) fn forget_repeated_names(&mut self, id: RunId) {
+        self.clear_attention(id, |attention| attention.cause == AttentionCause::RepeatedName);
+        self.jobs.update_history(id, |history| history.repeated = Default::default());
+    }
+
     pub(super) fn latest_attempt(&self, id: RunId) -> Option<&JobAttempt> {
         self.jobs.get(id)?.attempts.last()
     }

@@ -153,6 +153,9 @@ impl State {
         };
         if strictness == Strictness::Redo {
             self.allow_redo(id, earlier.is_some());
+            if phase == Phase::Created {
+                self.forget_repeated_names(id);
+            }
         }
 
         let replayed = phase != Phase::Created;

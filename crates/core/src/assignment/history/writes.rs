@@ -93,7 +93,14 @@ impl History {
         entry.check_target(send.target.as_deref())?;
 
         // A run-once function has keys of its own, which would replay its result for another step or after an undo.
-        match send.key.as_deref().map(|key| self.entry_of_key(key)) {
+        // Tool calls rely on that replay: a model that repeats a payment makes a new step with the same key.
+        let passes_key_on = |owner: &Entry| {
+            (entry.view.tool.is_some() && owner.view.tool.is_some())
+                && owner.view.name.as_ref() != Some(step)
+                && owner.view.outcome != HistoryOutcome::Unknown
+                && !self.is_undone(owner)
+        };
+        match send.key.as_deref().map(|key| self.entry_of_key(key).filter(|owner| !passes_key_on(owner))) {
             Some(Some(owner))
                 if owner.view.name.as_ref() != Some(step)
                     || (owner.view.number != number && !owner.is_unwritten()) =>
