@@ -73,6 +73,11 @@ def driver(drivers: Callable[[str], Driver], sdk: str) -> Iterator[Driver]:
 
 
 @pytest.fixture
+def has(sdk: str) -> Callable[[str], bool]:
+    return lambda feature: feature not in SDKS[sdk].lacks
+
+
+@pytest.fixture
 def mistake(sdk: str) -> Callable[..., object]:
     """Expect the `StepError` for a mistake, with the code that the SDK has released for it."""
 

@@ -50,6 +50,11 @@ SDKS = {
             "deferred begin",
             "reads",
             "resumed keys",
+            "resumed responses",
+            "env",
+            # `JobError::Unconfirmed` stands for `WriteRejected`, `OutcomeUnknown` and `Forbidden`. It has
+            # no response, advice is only logged, and a mistake that the SDK itself finds has no code.
+            "error details",
         ),
     ),
 }

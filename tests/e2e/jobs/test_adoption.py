@@ -9,9 +9,13 @@ from harness.api import HTTP
 from harness.gateway import DROP
 from harness.selection import in_ci
 
+from .sdks import needs
 from .shop import INVALID
 
-pytestmark = pytest.mark.parametrize("kind", in_ci(["explicit", "transparent"], "transparent"))
+pytestmark = [
+    needs("env"),
+    pytest.mark.parametrize("kind", in_ci(["explicit", "transparent"], "transparent")),
+]
 
 
 @pytest.fixture

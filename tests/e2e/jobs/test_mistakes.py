@@ -90,6 +90,7 @@ def test_redo_warns_only_of_writes_that_are_still_missing(shop, order, driver, k
 
 
 @gateway_only
+@needs("error details")
 def test_advice_for_an_unknown_write_starts_with_what_helps(shop, order):
     def pay():
         with suppress(OutcomeUnknown):
@@ -104,6 +105,7 @@ def test_advice_for_an_unknown_write_starts_with_what_helps(shop, order):
 
 
 @guard_only
+@needs("error details")
 def test_replaced_worker_is_told_to_stop(order):
     first = order.take(attempt=1)
     with order.take(attempt=2), pytest.raises(LeaseLost, match="stop this attempt"):

@@ -11,7 +11,7 @@ import ringfence
 
 from .driver import Crash
 from .faults import FAULTS, Network
-from .sdks import SDKS, needs
+from .sdks import needs
 
 PEOPLE = ("ann", "bob", "cem", "dan")
 FAULTY_ATTEMPTS = 3
@@ -78,8 +78,7 @@ class Resuming(Worker):
         super().work(may_fail)
 
     def note(self, effect, response):
-        response.raise_for_status()
-        self.done[effect] = response.json()["id"]
+        self.done[effect] = response and response.raise_for_status().json()["id"]
         self.done.pop({"reserve": "release", "release": "reserve"}.get(effect), None)
 
     def write(self, effect):
@@ -112,7 +111,7 @@ def violations(rows, people):
 
 
 @pytest.fixture
-def run_job(sdk, new_order, relay, shop):
+def run_job(has, new_order, relay, shop):
     to_cluster = relay.default
 
     def run(style, seed, faults=None):
@@ -131,7 +130,7 @@ def run_job(sdk, new_order, relay, shop):
             try:
                 with order.take(url=relay.url, attempt=attempt) as lease:
                     worker = style(order, lease, random)
-                    worker.may_resend = style is Steps or "resumed keys" not in SDKS[sdk].lacks
+                    worker.may_resend = style is Steps or has("resumed keys")
                     worker.work(may_fail=attempt <= len(faults))
                 break
             except ringfence.AssignmentFinished:
@@ -146,7 +145,10 @@ def run_job(sdk, new_order, relay, shop):
             return {"unfinished"}, network.injected
         rows = order.rows
         if style is not Counted:
-            assert all(rows[number].split()[1] == effect for effect, number in worker.ids.items()), seed
+            ids = {
+                effect: number for effect, number in worker.ids.items() if number or has("resumed responses")
+            }
+            assert all(rows[number].split()[1] == effect for effect, number in ids.items()), seed
         return violations(rows, worker.people), network.injected
 
     return run

@@ -16,7 +16,7 @@ from .sdks import needs
 from .shop import INVALID
 
 
-def test_history_settles_each_write(shop, order):
+def test_history_settles_each_write(has, shop, order):
     with suppress(Crash), order.take() as lease:
         assert lease.resume().text == "This job has no recorded writes."
         shop.script_writes(shop.forward, shop.lose_response, shop.forward, DROP)
@@ -29,11 +29,13 @@ def test_history_settles_each_write(shop, order):
         history = lease.resume()
         assert shop.forward(shop.front.writes[-1]).status >= 400
         ann, bob, *others = history.writes
-        assert {each.response.json()["id"]: f"comment {each.name}" for each in (ann, bob)} == order.rows
+        assert ann.outcome == bob.outcome == "done"
         assert {each.outcome for each in others} == {"not_done"} and not history.may_be_incomplete
         line = history.text.splitlines()[2]
         assert line.startswith('2. "bob" POST ') and "secret" not in history.text
-        assert line.endswith(f"(attempt 1): done; response: {json.dumps(bob.response.text)}")
+        if has("resumed responses"):
+            assert {each.response.json()["id"]: f"comment {each.name}" for each in (ann, bob)} == order.rows
+            assert line.endswith(f"(attempt 1): done; response: {json.dumps(bob.response.text)}")
         order.send(lease, "comment?token=secret", "ann", name="ann")
     assert order.effects == ["comment ann", "comment bob", "comment ann"]
 

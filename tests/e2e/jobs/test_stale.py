@@ -1,6 +1,7 @@
 """A retry never saves a draft over an edit that the draft has not seen."""
 
-from contextlib import suppress
+import re
+from contextlib import contextmanager, suppress
 
 import httpx
 import pytest
@@ -44,6 +45,17 @@ def note(order):
     return note
 
 
+@pytest.fixture
+def rejected(has, driver):
+    @contextmanager
+    def rejected(advice):
+        with pytest.raises(WriteRejected, match=advice if has("error details") else None):
+            yield
+        assert re.search(advice, driver.log)
+
+    return rejected
+
+
 def test_replayed_draft_is_saved_if_the_note_is_unchanged(order, note):
     with order.take() as lease:
         lease.step("draft", note.draft, lease)
@@ -54,14 +66,14 @@ def test_replayed_draft_is_saved_if_the_note_is_unchanged(order, note):
     assert note.text == "first+job"
 
 
-def test_stale_draft_stops_the_job_until_a_person_lets_it_run_again(order, note):
+def test_stale_draft_stops_the_job_until_a_person_lets_it_run_again(order, note, rejected):
     with order.take() as lease:
         lease.step("draft", note.draft, lease)
         note.edit_after(lease)
 
     for _ in range(2):
         with (
-            pytest.raises(WriteRejected, match=f"job resolve {order.name} draft --again"),
+            rejected(f"job resolve {order.name} draft --again"),
             order.take() as lease,
         ):
             # A new read does not make the replayed draft current.
@@ -76,7 +88,7 @@ def test_stale_draft_stops_the_job_until_a_person_lets_it_run_again(order, note)
 
 
 @pytest.mark.parametrize("retry", ["same attempt", "next attempt"])
-def test_stale_draft_runs_again_if_it_is_declared_safe_to(order, note, retry):
+def test_stale_draft_runs_again_if_it_is_declared_safe_to(order, note, rejected, retry):
     with order.take() as lease:
         lease.step("announce", lambda: None)
         lease.step("draft", note.draft, lease, rerunnable=True)
@@ -84,7 +96,7 @@ def test_stale_draft_runs_again_if_it_is_declared_safe_to(order, note, retry):
 
     lease = order.take()
     lease.step("announce", pytest.fail)
-    with pytest.raises(WriteRejected, match=r"retry the job.*draft"):
+    with rejected(r"retry the job.*draft"):
         note.work(lease, rerunnable=True)
     if retry == "next attempt":
         lease.release()

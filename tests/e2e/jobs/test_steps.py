@@ -130,11 +130,11 @@ def test_result_is_replayed_only_for_the_same_arguments(order, driver):
 
 
 @guard_only
-def test_invalid_name_is_rejected_before_the_function_runs(lease):
+def test_invalid_name_is_rejected_before_the_function_runs(has, lease):
     for name in ("", " ", "a\n", "é" * 129):
         with pytest.raises((StepError, ringfence.InvalidRequest)) as raised:
             lease.step(name, pytest.fail)
-        assert raised.value.code == "invalid_field"
+        assert raised.value.code == "invalid_field" or not has("error details")
     assert lease.step("é" * 128, lambda: 1) == 1
 
 
@@ -147,10 +147,13 @@ def test_step_cannot_be_nested(order, lease, mistake):
 
 
 @guard_only
-def test_large_or_secret_result_is_rejected_and_the_step_can_run_again(tenant, shop, order, lease, mistake):
+def test_large_or_secret_result_is_rejected_and_the_step_can_run_again(
+    has, tenant, shop, order, lease, mistake
+):
     order.step(lease, "ship")
     grant = shop.front.writes[0].headers["Ringfence-Grant"]
-    for result in ("x" * 32767, {"echo": grant}, [lease.env()["RINGFENCE_TOKEN"]], tenant.orchestrator.token):
+    credentials = [lease.env()["RINGFENCE_TOKEN"], tenant.orchestrator.token] if has("env") else []
+    for result in ("x" * 32767, {"echo": grant}, *credentials):
         with mistake("result", "result"):
             lease.step("result", lambda result=result: result)
     assert len(lease.step("result", lambda: "x" * 32766)) == 32766
@@ -193,7 +196,7 @@ def test_finish_warns_of_a_step_that_was_left_out(order, driver):
 @guard_only
 @pytest.mark.parametrize("event", ["begin", "send", "end"])
 @pytest.mark.parametrize("side", ["before", "after"])
-def test_failure_of_the_cluster_is_never_taken_for_a_mistake(order, relay, event, side):
+def test_failure_of_the_cluster_is_never_taken_for_a_mistake(has, order, relay, event, side):
     # Only a step that is in the history starts with a request of its own.
     if event == "begin":
         with suppress(ZeroDivisionError), order.take() as lease:
@@ -205,7 +208,8 @@ def test_failure_of_the_cluster_is_never_taken_for_a_mistake(order, relay, event
     with suppress(LeaseLost), order.take(url=relay.url) as lease:
         try:
             order.step(lease, "ship")
-        except OutcomeUnknown:
+        except ringfence.Error as error:
+            assert isinstance(error, OutcomeUnknown) or not has("error details")
             order.step(lease, "ship")
     with suppress(ringfence.AssignmentFinished), order.take() as lease:
         order.step(lease, "ship")

@@ -122,7 +122,7 @@ def test_job_without_strict_runs_on_an_old_node_and_has_no_steps(order, assign, 
                 call()
 
 
-def test_cluster_below_level_12_gets_no_new_field(shop, order, relay):
+def test_cluster_below_level_12_gets_no_new_field(has, shop, order, relay):
     def without_label(request):
         reply = forward(request)
         return replace(reply, body=reply.body.replace(b"history_version", b"other"))
@@ -135,8 +135,9 @@ def test_cluster_below_level_12_gets_no_new_field(shop, order, relay):
         shop.front.script(Reply(412))
         with pytest.raises(httpx.HTTPStatusError):
             order.step(lease, "ship?shard=1")
-        with pytest.raises(StepError, match="upgrade"):
-            lease.env()
+        if has("env"):
+            with pytest.raises(StepError, match="upgrade"):
+                lease.env()
         lease.pause()
     assert not re.findall(
         b"rerunnable|repeat|route|stale|adopt", b"".join(each.body for each in relay.requests)

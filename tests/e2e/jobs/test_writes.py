@@ -18,14 +18,14 @@ from .sdks import needs
 from .shop import INVALID
 
 
-def test_only_one_write_of_a_step_is_made(order, lease, mistake):
+def test_only_one_write_of_a_step_is_made(has, order, lease, mistake):
     def with_own_key():
         with suppress(StepError):
             order.send(lease, "keyed", headers={"Idempotency-Key": "a-key-of-the-callers-own"})
 
     with mistake("second write", "give each write"):
         lease.step("twice", lambda: [order.write(lease, "first") for _ in range(2)])
-    with mistake("own key", "its own key"):
+    with mistake("own key", "its own key") if has("error details") else pytest.raises(WriteRejected):
         lease.step("keyed", with_own_key)
     assert order.effects == ["first"]
 
@@ -39,7 +39,7 @@ def test_write_needs_a_step_of_its_own_job(shop, new_order, order, lease, mistak
     assert order.effects == other.effects == []
 
 
-def test_step_finishes_only_if_its_write_is_confirmed(shop, order, lease):
+def test_step_finishes_only_if_its_write_is_confirmed(has, shop, order, lease):
 
     def ignore_errors(text=""):
         with suppress(OutcomeUnknown):
@@ -47,13 +47,12 @@ def test_step_finishes_only_if_its_write_is_confirmed(shop, order, lease):
 
     with pytest.raises(WriteRejected) as raised:
         lease.step("ship", ignore_errors, INVALID)
-    assert (raised.value.response.status_code, raised.value.response.json()) == (
-        400,
-        {"error": "the text is invalid"},
-    )
+    if has("error details"):
+        response = raised.value.response
+        assert (response.status_code, response.json()) == (400, {"error": "the text is invalid"})
     for reply in (DROP, Reply(504)):
         shop.front.script(reply)
-        with pytest.raises(OutcomeUnknown):
+        with pytest.raises(OutcomeUnknown if has("error details") else ringfence.Error):
             lease.step("ship", ignore_errors)
     shop.front.script(shop.lose_response)
     lease.step("ship", ignore_errors)
@@ -68,8 +67,6 @@ def test_function_can_correct_and_retry_its_write(shop, order, lease):
         shop.front.script(shop.lose_response)
         with pytest.raises(OutcomeUnknown):
             order.send(lease, "ship", "first")
-        with pytest.raises(OutcomeUnknown):
-            order.send(lease, "log")
         with pytest.raises(AlreadyWritten) as raised:
             order.send(lease, "ship", "second")
         return raised.value.response.json()["id"]
@@ -78,6 +75,20 @@ def test_function_can_correct_and_retry_its_write(shop, order, lease):
     assert order.rows == {number: "ship first"}
 
 
+@pytest.mark.parametrize("has_arrived", [True, False])
+def test_other_write_cannot_stand_in_for_an_unknown_one(has, shop, order, lease, has_arrived):
+    def pay():
+        shop.front.script(shop.lose_response if has_arrived else DROP)
+        with suppress(OutcomeUnknown):
+            order.send(lease, "pay")
+        order.send(lease, "log")
+
+    with pytest.raises(OutcomeUnknown if has("error details") else ringfence.Error):
+        lease.step("pay", pay)
+    assert order.effects == ["pay"] * has_arrived
+
+
+@needs("error details")
 def test_retry_can_pass_the_key_of_its_step(shop, order, lease):
     def pay():
         shop.front.script(shop.lose_response)
@@ -122,9 +133,11 @@ def test_reads_and_previews_are_not_recorded(order, lease, upstream):
     assert len(upstream.requests) == 2 and order.outcomes == []
 
 
-def test_write_stays_in_the_write_set(shop, order, lease):
+def test_write_stays_in_the_write_set(has, shop, order, lease):
     order.url += "-other"
-    with pytest.raises(ringfence.Forbidden if shop.via == "gateway" else WriteRejected):
+    with pytest.raises(
+        ringfence.Forbidden if shop.via == "gateway" and has("error details") else WriteRejected
+    ):
         lease.step("ship", lambda: order.send(lease, "ship").status_code)
     assert shop.rows(f"{order.name}-other") == {}
 
@@ -166,10 +179,10 @@ def test_reworded_request_replaces_one_that_awaits_approval(tenant, approver, or
 
 
 @gateway_only
-def test_reworded_request_does_not_replace_one_of_unknown_outcome(shop, order, lease):
+def test_reworded_request_does_not_replace_one_of_unknown_outcome(has, shop, order, lease):
     shop.upstream.script(lambda request: shop.serve(request) and DROP)
     for text in ("first", "second"):
-        with pytest.raises(OutcomeUnknown, match="op resolve"):
+        with pytest.raises(OutcomeUnknown, match="op resolve" if has("error details") else None):
             lease.step("ship", lambda text=text: order.send(lease, "ship", text).status_code)
     assert order.effects == ["ship first"]
 
