@@ -14,4 +14,5 @@ mod run_changes;
 mod run_file;
 mod run_undo;
 pub(crate) mod terms;
+mod undo_report;
 pub(crate) mod watch;

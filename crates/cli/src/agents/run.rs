@@ -46,6 +46,9 @@ pub(crate) enum RunCommand {
         /// Filter by state.
         #[arg(long)]
         state: Option<RunState>,
+        /// List the newest runs first in JSON too, as a table does.
+        #[arg(long)]
+        newest_first: bool,
         #[command(flatten)]
         paging: Paging,
     },
@@ -143,8 +146,9 @@ pub(crate) async fn run(
             };
             show(how, &client()?.api().create_run(&body, key.get()?).await?)
         }
-        RunCommand::List { state, paging } => {
-            Listing::new(&client()?).with("state", state).show::<Run>(paging, how).await
+        RunCommand::List { state, newest_first, paging } => {
+            let order = (newest_first && how == Output::Json).then_some("desc");
+            Listing::new(&client()?).with("state", state).with("order", order).show::<Run>(paging, how).await
         }
         RunCommand::Show { run } => show(how, &client()?.api().run(run).await?),
         RunCommand::Heartbeat { run, progress } => {

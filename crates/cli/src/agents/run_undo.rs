@@ -1,5 +1,9 @@
 //! `ringfence run undo`: has a gateway plan or apply the undo of a run, and shows its progress.
-use super::{exec::args::gateway_url, own_run, run_changes};
+use super::{
+    exec::args::gateway_url,
+    own_run, run_changes,
+    undo_report::{self, MAX_LISTED, Open},
+};
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
@@ -20,7 +24,7 @@ use ringfence_protocol::{
 };
 use serde::Serialize;
 use serde_json::json;
-use std::{collections::BTreeSet, process::ExitCode};
+use std::{collections::BTreeSet, io::Write, mem, process::ExitCode};
 
 /// Put back what an ended run has changed, without erasing later work.
 ///
@@ -39,6 +43,12 @@ pub(crate) struct UndoArgs {
     /// Resource, or subtree that ends in `/**`, to which the undo is limited; may be repeated. Default: all.
     #[arg(long, value_parser = crate::shared::input::flags::explained::<Scope>)]
     scope: Vec<Scope>,
+    /// Also undo the objects that the plan holds back. This can split related objects, or delete a last copy.
+    #[arg(long)]
+    include_held: bool,
+    /// Print the content that this object had before the run, instead of a plan.
+    #[arg(long, value_name = "RESOURCE", conflicts_with_all = ["apply", "scope", "include_held"])]
+    print_copy: Option<ResourceId>,
     /// URL of the gateway. Default: the content of gateway.url in the cluster directory or profile.
     #[arg(long, value_name = "URL", env = "RINGFENCE_GATEWAY_URL")]
     gateway: Option<String>,
@@ -55,6 +65,10 @@ struct Undo<'a> {
     incomplete: BTreeSet<ResourceId>,
     /// The write that has asked for approval, until it has ended.
     held: Option<OperationId>,
+    /// The plan, until it is complete.
+    items: Vec<UndoItem>,
+    open: Vec<Open>,
+    applied: usize,
     objects: u64,
     writes: u64,
     back: u64,
@@ -90,6 +104,9 @@ pub(super) async fn run(
         unlisted,
         incomplete: BTreeSet::new(),
         held: None,
+        items: Vec::new(),
+        open: Vec::new(),
+        applied: 0,
         objects: 0,
         writes: 0,
         back: 0,
@@ -106,49 +123,60 @@ pub(super) async fn run(
     result
 }
 
-fn describe(item: &UndoItem) -> String {
-    let reason = item.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-    let mut lines = vec![format!("{} {}{reason}", item.verdict.label(), item.resource)];
-    lines.extend(item.lost.as_ref().map(|lost| format!("  not restored: {lost}")));
-    lines.extend(item.command.as_ref().map(|command| format!("  instead, run: {command}")));
-    lines.extend(item.diff.iter().map(|line| format!("  {line}")));
-    Vec::from_iter(lines.iter().map(|line| escape(line))).join("\n")
+/// A file or a pipe gets the exact bytes, and a terminal no control characters.
+fn print_copy(content: &[u8]) -> Result<ExitCode, Failure> {
+    let mut stdout = std::io::stdout();
+    let printed = if std::io::IsTerminal::is_terminal(&stdout) {
+        String::from_utf8_lossy(content).lines().try_for_each(|line| output::line(&escape(line)))
+    } else {
+        stdout.write_all(content).and_then(|()| stdout.flush())
+    };
+    printed.map(|()| ExitCode::SUCCESS).map_err(|error| Failure::local("failed to print the copy", error))
 }
 
 impl Undo<'_> {
     fn print(&self, event: &impl Serialize, text: &str) -> Result<(), Failure> {
         let line = if matches!(self.how, Output::Json) { &json!(event).to_string() } else { text };
+        if line.is_empty() {
+            return Ok(());
+        }
         progress::suspend(|| output::line(line))
             .map_err(|error| Failure::local("failed to print, so the undo has stopped", error))
+    }
+
+    /// Prints a text that has no event of its own.
+    fn print_text(&self, text: &str) -> Result<(), Failure> {
+        if self.how == Output::Json { Ok(()) } else { self.print(&(), text) }
     }
 
     async fn follow(&mut self, url: &str, own: &Run, client: &Client) -> Result<ExitCode, Failure> {
         let gateway =
             Gateway::new(url, own.token.as_deref().unwrap_or_default(), self.target.ca_path().as_deref())?;
-        let request =
-            UndoRequest { run: self.args.run, scopes: self.args.scope.clone(), apply: self.args.apply };
+        let request = UndoRequest {
+            run: self.args.run,
+            scopes: self.args.scope.clone(),
+            apply: self.args.apply,
+            include_held: self.args.include_held,
+            copy_of: self.args.print_copy.clone(),
+        };
         let mut events = gateway.undo(&request).await?;
         while let Some(event) = events.next().await {
             match event {
                 UndoEvent::Planned(item) => self.list(*item)?,
-                UndoEvent::PlanEnded => self.end_plan()?,
+                UndoEvent::PlanEnded { warning } => self.end_plan(warning.as_deref())?,
+                UndoEvent::Copy { content } => {
+                    self.bar.finish_and_clear();
+                    return print_copy(&content);
+                }
                 UndoEvent::Approval { approval, operation } => {
                     self.held = Some(operation);
                     self.ask_for_approval(&event, approval, client).await?;
                 }
-                UndoEvent::Applied { ref resource, outcome, ref reason } => {
-                    let (label, is_back) = match outcome {
-                        UndoOutcome::Restored => ("restored", true),
-                        UndoOutcome::Deleted => ("deleted", true),
-                        UndoOutcome::AsBefore => ("already as before", true),
-                        UndoOutcome::Skipped => ("skipped", false),
-                        UndoOutcome::Failed => ("failed", false),
-                    };
-                    self.back += u64::from(is_back && !self.incomplete.contains(resource));
-                    self.bar.inc(1);
-                    let reason =
-                        reason.as_ref().map(|reason| format!(": {}", escape(reason))).unwrap_or_default();
-                    self.print(&event, &format!("{label} {resource}{reason}"))?;
+                UndoEvent::Applied { ref resource, outcome, ref reason, ref command } => {
+                    let mut item = UndoItem::new(resource.clone(), UndoVerdict::Changed);
+                    (item.reason, item.command) = (reason.clone(), command.clone());
+                    let text = self.note_outcome(item, outcome);
+                    self.print(&event, &text)?;
                 }
                 UndoEvent::Waiting if self.bar.is_hidden() && self.held.is_none() => {
                     output::note("note: still waiting for an upstream, or for an earlier write to settle");
@@ -156,6 +184,7 @@ impl Undo<'_> {
                 UndoEvent::Waiting => {}
                 UndoEvent::Ended { problem } => {
                     self.held = None;
+                    self.print_text(&undo_report::ending(&self.open, self.args.run))?;
                     return problem.map_or_else(
                         || self.summarize(own.id),
                         |problem| Err(Error::Refused { problem, unanswered: None }.into()),
@@ -176,16 +205,47 @@ impl Undo<'_> {
         self.writes += u64::from(item.verdict.writes());
         self.back += u64::from(item.verdict == UndoVerdict::AsBefore && item.lost.is_none());
         self.bar.inc(1);
-        let text = describe(&item);
-        self.print(&UndoEvent::Planned(Box::new(item)), &text)
+        self.items.push(item.clone());
+        self.print(&UndoEvent::Planned(Box::new(item)), "")
     }
 
-    fn end_plan(&mut self) -> Result<(), Failure> {
+    /// Returns the line to print now. An object that is not back is listed at the end instead.
+    fn note_outcome(&mut self, item: UndoItem, outcome: UndoOutcome) -> String {
+        let (label, is_back) = match outcome {
+            UndoOutcome::Restored => ("restored", true),
+            UndoOutcome::Deleted => ("deleted", true),
+            UndoOutcome::AsBefore => ("already as before", true),
+            UndoOutcome::Skipped => ("skipped", false),
+            UndoOutcome::Failed => ("failed", false),
+        };
+        self.bar.inc(1);
+        if !is_back || item.reason.is_some() {
+            self.open.push(Open { label, item });
+            return String::new();
+        }
+
+        self.back += u64::from(!self.incomplete.contains(&item.resource));
+        self.applied += 1;
+        match self.applied.checked_sub(MAX_LISTED + 1) {
+            None => format!("{label} {}", item.resource),
+            Some(0) => "Further objects that go back are not listed.".to_owned(),
+            Some(_) => String::new(),
+        }
+    }
+
+    fn end_plan(&mut self, warning: Option<&str>) -> Result<(), Failure> {
         while let Some(resource) = self.unlisted.pop_first() {
             let mut item = UndoItem::new(resource, UndoVerdict::Irreversible);
             item.reason = Some("only the journal has a record of this write".into());
             self.list(item)?;
         }
+
+        self.print_text(&undo_report::plan(&self.items))?;
+        self.open = undo_report::open_items(mem::take(&mut self.items));
+        if let Some(warning) = warning {
+            output::note(&format!("warning: {}", escape(warning)));
+        }
+
         self.bar.set_message("undoing");
         self.bar.set_length(self.writes);
         self.bar.set_position(0);

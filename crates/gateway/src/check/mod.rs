@@ -9,6 +9,7 @@ pub(crate) mod preview;
 pub(crate) mod reach;
 pub(crate) mod reader;
 pub(crate) mod record;
+pub(crate) mod relations;
 pub(crate) mod routes;
 
 pub(crate) use preview::Review;

@@ -1,5 +1,9 @@
 //! The interface through which a protocol records the earlier states of objects, and writes them back.
-use super::{Reader, Review, preview::Content};
+use super::{
+    Reader, Review,
+    preview::Content,
+    relations::{DryRun, Relations},
+};
 use crate::{
     request::{Call, view::shortened},
     response::Buffered,
@@ -14,7 +18,7 @@ use ringfence_protocol::{
     gateway::{RecordedChange, Reversal, Validators},
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const MAX_COPY_BYTES: usize = 96 << 10;
 const MAX_DIFF_BYTES: usize = 8 << 10;
@@ -55,12 +59,29 @@ pub(crate) struct Snapshot {
     pub(crate) sets_other_parts: bool,
     /// A digest that distinguishes states with equal validators.
     pub(crate) revision: Option<u64>,
+    /// The object from which the write that made this state has copied it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) source: Option<Box<CopySource>>,
+    /// The writers to which the upstream attributes the fields.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) managers: Vec<serde_json::Value>,
+    /// A part that the write which replaces this state removes, and that no undo restores.
+    #[serde(skip)]
+    pub(crate) lost: Option<&'static str>,
     /// The reason that the content is not stored.
     #[serde(skip)]
     pub(crate) no_copy: Option<&'static str>,
     /// The whole document, if the content leaves out what the server maintains.
     #[serde(skip)]
     pub(crate) document: serde_json::Value,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct CopySource {
+    /// The path and query of a GET that shows it.
+    pub(crate) target: String,
+    /// Its state just after the copy. Missing if that could not be read.
+    pub(crate) validators: Validators,
 }
 
 fn encode_content<S: Serializer>(content: &Option<Bytes>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -174,6 +195,7 @@ impl States {
 }
 
 /// The write that an undo makes.
+#[derive(Clone)]
 pub(crate) struct Reverting {
     pub(crate) method: Method,
     pub(crate) target: String,
@@ -242,7 +264,45 @@ pub(crate) trait Undoable: Sync {
     }
 
     /// Returns a command with which a person can revert the change. Unlike the recorded one, it may rest on a read.
-    async fn command(&self, _reader: Reader<'_>, _before: &Snapshot, _after: &Snapshot) -> Option<String> {
+    async fn command(&self, _reader: Reader<'_>, _states: &States) -> Option<String> {
+        None
+    }
+
+    /// Whether the objects are files, any of which can hold the content of any other.
+    fn stores_files(&self) -> bool {
+        false
+    }
+
+    /// Takes note of a successful request that is not a write, but can contribute to one.
+    fn note_part(&self, _call: &Call<'_>) {}
+
+    /// Describes an object that can refer to others. `goal` is the state that the undo would give it.
+    fn relations(&self, _states: &States, _goal: Option<&Snapshot>) -> Option<Relations> {
+        None
+    }
+
+    /// Finds out what would keep the write from succeeding now.
+    async fn dry_run(
+        &self,
+        _reader: Reader<'_>,
+        _states: &States,
+        _write: &Reverting,
+    ) -> Result<DryRun, Problem> {
+        Ok(DryRun::default())
+    }
+
+    /// Returns, for each of `deleted`, an object that depends on it. Those with the UIDs in `own` do not count.
+    async fn dependents(
+        &self,
+        _reader: Reader<'_>,
+        _deleted: &[&Relations],
+        _own: &BTreeSet<&str>,
+    ) -> Result<Vec<Option<String>>, Problem> {
+        Ok(Vec::new())
+    }
+
+    /// Returns a second write that a restored object needs, if the protocol `merges`.
+    fn follow_up(&self, _states: &States) -> Option<Reverting> {
         None
     }
 

@@ -251,6 +251,12 @@ impl Exchange<'_> {
             Err(problem) if problem.status == 401 => return Err(problem),
             Err(problem) => response::problem(&problem),
         };
+        if let Some(protocol) = crate::check::model_of(call).undoable()
+            && call.upstream.record_earlier_states
+            && response.status().is_success()
+        {
+            protocol.note_part(call);
+        }
         self.shared.dropped_headers.report(call, response.headers_mut());
         if let Some(http) = self.active.backends[call.name].as_http()
             && let Some(preset) = call.upstream.preset

@@ -65,7 +65,12 @@ impl Recording {
         let mut reads = stream::iter(reads).buffered(MAX_CONCURRENT_READS);
         let (mut states, mut room) = (Vec::new(), MAX_COPIES_BYTES);
         while let Some(mut state) = reads.try_next().await? {
-            state.iter_mut().for_each(|state| limit_copy(reader, state, &mut room));
+            if let Some(state) = &mut state {
+                limit_copy(reader, state, &mut room);
+                if state.content.is_none() {
+                    state.managers.clear();
+                }
+            }
             states.push(state);
         }
 
@@ -145,7 +150,7 @@ impl Recording {
             if_present: no_copy.clone(),
             if_missing: no_copy.clone(),
             is_forced: false,
-            lost: None,
+            lost: before.lost.map(Into::into),
             command: None,
             diff: data.after.as_ref().map(|after| after.diff(reader, before)).unwrap_or_default(),
             data: String::new(),

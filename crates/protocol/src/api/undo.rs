@@ -39,6 +39,12 @@ pub struct UndoItem {
     /// The effect of the undo, in the lines of a unified diff.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diff: Vec<String>,
+    /// Whether the object could go back on its own, and is left because of another. `--include-held` undoes it.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_held: bool,
+    /// Whether `--print-copy` can print the earlier content of an object that is not restored.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub has_copy: bool,
 }
 
 impl UndoItem {
@@ -57,6 +63,8 @@ impl UndoItem {
             lost: None,
             command: None,
             diff: Vec::new(),
+            is_held: false,
+            has_copy: false,
         }
     }
 

@@ -117,6 +117,12 @@ pub struct ObjectHistory {
     pub item: UndoItem,
     /// The records to compare with the object. Without them, the plan is final.
     pub records: Option<Box<ObjectRecords>>,
+    /// The run's first write of the object.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_write: Option<OperationId>,
+    /// The request of a write that has no record. The gateway's configuration shows the reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unrecorded_request: Option<String>,
 }
 
 /// The records of one object.
@@ -148,6 +154,13 @@ impl ObjectRecords {
         self.undo.as_ref().unwrap_or_else(|| self.last())
     }
 
+    /// Returns a command with which a person can revert the run's writes.
+    #[must_use]
+    pub fn command(&self) -> Option<String> {
+        let ((start, _), (_, end)) = self.first.command.as_ref().zip(self.last().command.as_ref())?;
+        (!self.is_undone).then(|| format!("{start}{end}"))
+    }
+
     /// Returns the way back from the state in which the run left the object.
     #[must_use]
     pub fn reversal(&self) -> &Reversal {
@@ -160,15 +173,17 @@ impl ObjectRecords {
 }
 
 impl ObjectHistory {
+    /// Creates a history without the details of its operations.
+    #[must_use]
+    pub const fn new(item: UndoItem, records: Option<Box<ObjectRecords>>) -> Self {
+        Self { item, records, first_write: None, unrecorded_request: None }
+    }
+
     /// Returns the item, with a command if the undo leaves the object to a person.
     #[must_use]
     pub fn into_item(mut self) -> UndoItem {
-        if matches!(self.item.verdict, UndoVerdict::Changed | UndoVerdict::Irreversible)
-            && let Some(records) = self.records.filter(|records| !records.is_undone)
-            && let Some(((start, _), (_, end))) =
-                records.first.command.as_ref().zip(records.last().command.as_ref())
-        {
-            self.item.command = Some(format!("{start}{end}"));
+        if matches!(self.item.verdict, UndoVerdict::Changed | UndoVerdict::Irreversible) {
+            self.item.command = self.records.and_then(|records| records.command());
         }
         self.item
     }
@@ -182,6 +197,9 @@ pub struct RuleDecision {
     pub denial: Option<String>,
     /// Whether it needs approval, at least once the run's budgets are spent.
     pub may_need_approval: bool,
+    /// Whether it needs approval only then.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub has_budget: bool,
 }
 
 /// Asks a gateway to plan an undo.
@@ -194,6 +212,12 @@ pub struct UndoRequest {
     pub scopes: Vec<Scope>,
     /// Whether to execute the plan.
     pub apply: bool,
+    /// Whether to undo the objects that would be held back because of others.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub include_held: bool,
+    /// An object whose earlier content to send in place of a plan.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<ResourceId>,
 }
 
 /// The result of a planned write.
@@ -206,7 +230,7 @@ pub enum UndoOutcome {
     Deleted,
     /// It returned to its earlier state after the plan.
     AsBefore,
-    /// It changed after the plan.
+    /// It changed after the plan, or an earlier step has not succeeded.
     Skipped,
     /// The write was rejected, or its outcome is unknown.
     Failed,
@@ -219,7 +243,16 @@ pub enum UndoEvent {
     /// One object of the plan.
     Planned(Box<UndoItem>),
     /// The plan is complete.
-    PlanEnded,
+    PlanEnded {
+        /// A risk of the plan as a whole.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        warning: Option<String>,
+    },
+    /// The response to `copy_of`.
+    Copy {
+        /// The earlier content.
+        content: Vec<u8>,
+    },
     /// The undo waits for a decision on the plan.
     Approval {
         /// The approval.
@@ -233,9 +266,12 @@ pub enum UndoEvent {
         resource: ResourceId,
         /// The result.
         outcome: UndoOutcome,
-        /// Its cause, unless the object is back.
+        /// The reason that the object is not as before.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
+        /// A command that reverts the change in another way.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        command: Option<String>,
     },
     /// Nothing has happened for a while. This keeps the connection open.
     Waiting,

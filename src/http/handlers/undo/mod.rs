@@ -117,17 +117,19 @@ fn subject_of(state: &State, gateway: &Subject, run: RunId) -> Result<Subject, R
     responses((status = 200, body = RuleDecision, description = "The decision.")))]
 pub(crate) async fn rules(
     call: Call,
-    Json(mut claim): Json<GatewayClaim>,
+    Json(claim): Json<GatewayClaim>,
 ) -> Result<ApiResponse<RuleDecision>, ApiError> {
-    let (tenant, reach, is_held) =
-        (call.tenant().await?, std::mem::take(&mut claim.reach), claim.needs_approval);
+    let (tenant, reach, is_held) = (call.tenant().await?, claim.reach.clone(), claim.needs_approval);
     // The claim itself is decided in the log, so a stale policy can only make the plan inexact.
     let read = call.read(Consistency::Stale, |state, _, _| {
-        Ok(state.may_need_approval(&tenant, &operation_request(claim), &reach))
+        // No run has this ID, so it has spent nothing.
+        let is_immediate = state.needs_approval((&tenant, RunId::from_bits(0)), &claim);
+        Ok((state.may_need_approval(&tenant, &operation_request(claim), &reach), is_immediate))
     });
-    let (result, index) = read.await?;
+    let ((result, is_immediate), index) = read.await?;
     let decision = RuleDecision {
         may_need_approval: is_held || result == Ok(true),
+        has_budget: result == Ok(true) && !is_immediate,
         denial: result.err().as_ref().map(ringfence_messages::text::of_refusal),
     };
     Ok(ApiResponse::ok(decision, index))

@@ -89,6 +89,22 @@ fn stated_effect(operation: &Operation) -> Option<ObjectEffect> {
     deletes.then_some(ObjectEffect::Deleted)
 }
 
+fn explain_missing_record(history: &mut ObjectHistory, operation: &Operation) {
+    let records = operation.changes.iter().filter(|change| change.resource == history.item.resource).count();
+    let reason = match records {
+        0 if operation.kind() == OperationKind::Gateway => {
+            let command = operation.command.as_ref().map(|command| command.value()).unwrap_or_default();
+            history.unrecorded_request =
+                Some(command[MARKER]["request"].as_str().unwrap_or_default().to_owned());
+            return;
+        }
+        0 => "its earlier state was not recorded, because the write did not go through the gateway",
+        1 => "its record cannot be read, because the audit key has changed",
+        _ => "the run wrote it at several addresses",
+    };
+    history.item.reason = Some(reason.to_owned());
+}
+
 pub(super) struct Search<'a> {
     call: &'a Call,
     subject: &'a Subject,
@@ -174,6 +190,7 @@ impl<'a> Search<'a> {
         let mut items = Vec::new();
         for ((resource, operation), oldest) in objects.into_iter().zip(self.oldest_of_each(filters).await?) {
             if let Some(mut history) = self.history(resource, operation.id, oldest).await? {
+                history.first_write = Some(operation.id);
                 history.item.collection = operation.generated_resource().map(|_| operation.resource.clone());
                 if self.is_past_retention {
                     history.item.lost.get_or_insert_with(|| {
@@ -227,6 +244,7 @@ impl<'a> Search<'a> {
         mut operations: Vec<Operation>,
     ) -> Result<Option<ObjectHistory>, ApiError> {
         let (mut writes, mut limit, mut bytes) = (Vec::new(), PREFETCHED, 0);
+        let mut first_gap = None;
         for _ in 0..MAX_OPERATIONS / BATCH {
             for operation in operations.iter().filter(|operation| objects_of(operation).contains(&resource)) {
                 if operation.id < first
@@ -237,6 +255,12 @@ impl<'a> Search<'a> {
                 }
                 let write = self.write_of(operation, resource);
                 bytes += write.change.as_ref().map_or(0, |change| change.data.len());
+                let is_known =
+                    !write.may_land && write.change.as_ref().is_some_and(|change| change.before.is_some());
+                if write.writer.run == Some(self.run) && !is_known && first_gap.is_none() {
+                    first_gap =
+                        Some((write.change.is_none() && !write.is_unknown).then(|| operation.clone()));
+                }
                 writes.push(write);
             }
 
@@ -248,14 +272,18 @@ impl<'a> Search<'a> {
                 }
                 None => {
                     writes.sort_by_key(|write| write.writer.at);
-                    return Ok(object_history(self.run, resource.clone(), &writes));
+                    let mut history = object_history(self.run, resource.clone(), &writes);
+                    if let Some((history, operation)) = history.as_mut().zip(first_gap.flatten()) {
+                        explain_missing_record(history, &operation);
+                    }
+                    return Ok(history);
                 }
             }
         }
 
         let mut item = UndoItem::new(resource.clone(), UndoVerdict::Irreversible);
         item.reason = Some("it has been written too often since the run began".to_owned());
-        Ok(Some(ObjectHistory { item, records: None }))
+        Ok(Some(ObjectHistory::new(item, None)))
     }
 
     fn write_of(&self, operation: &Operation, resource: &ResourceId) -> ObjectWrite {

@@ -7,7 +7,7 @@ use ringfence_protocol::{
 };
 
 const MAX_DIFF_LINES: usize = 400;
-const UNRECORDED: &str = "its earlier state was not recorded: the upstream lacks `record_earlier_states`, this kind of write has none, or the audit key has changed";
+const UNRECORDED: &str = "its earlier state was not recorded";
 
 /// A write of an object that has taken effect, or may have.
 #[derive(Debug, Clone)]
@@ -197,7 +197,7 @@ pub fn object_history(run: RunId, resource: ResourceId, writes: &[ObjectWrite]) 
         Ok(chain) => chain,
         Err(reason) => {
             item.reason = Some(reason);
-            return Some(ObjectHistory { item, records: None });
+            return Some(ObjectHistory::new(item, None));
         }
     };
     if !chain[0].before()?.is_missing() {
@@ -228,7 +228,7 @@ pub fn object_history(run: RunId, resource: ResourceId, writes: &[ObjectWrite]) 
     } else {
         plan_write(&mut item, &records, &chain);
     }
-    Some(ObjectHistory { item, records: Some(records) })
+    Some(ObjectHistory::new(item, Some(records)))
 }
 
 #[cfg(test)]

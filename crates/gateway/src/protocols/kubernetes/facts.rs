@@ -52,7 +52,7 @@ pub(crate) struct Target {
 
 impl Target {
     /// Reads a path as the API server's `RequestInfoFactory` does.
-    fn of(path: &str) -> Option<Self> {
+    pub(super) fn of(path: &str) -> Option<Self> {
         let segments = segments(path);
         let parts: Vec<_> = segments.iter().map(String::as_str).collect();
         let (group, rest) = match &parts[..] {

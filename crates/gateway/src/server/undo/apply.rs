@@ -1,6 +1,7 @@
 //! The write of one object of an undo, as an ordinary write in transparent mode.
 use super::{
-    Planned, Undo,
+    Undo,
+    object::Planned,
     plan::{Step, impossible},
 };
 use crate::{
@@ -9,20 +10,32 @@ use crate::{
     write::{Session, Write},
 };
 use axum::response::Response;
-use futures_util::TryStreamExt;
 use http::StatusCode;
 use ringfence_protocol::{
     ErrorCode, OperationId, OperationState, Problem,
     api::{UndoItem, UndoVerdict},
-    gateway::{DETAILS, ObjectHistory, RequestView, ReviewDepth, UndoEvent, UndoOutcome},
+    gateway::{DETAILS, ObjectHistory, ObjectRecords, RequestView, ReviewDepth, UndoEvent, UndoOutcome},
 };
 use serde_json::json;
 use std::sync::Arc;
 
 /// A condition also fails after a change that does not matter, such as that of a status.
 const MAX_WRITES: u32 = 4;
+/// Controllers update the status of an object several times just after it was restored.
+const MAX_FOLLOW_UPS: u32 = 10;
 const CHANGED: &str = "it changed after the plan";
 const MAX_QUOTED_BYTES: usize = 64 << 10;
+
+/// An outcome, and the reason that the object is not as before.
+pub(super) type Applied = (UndoOutcome, Option<String>);
+
+/// Whether a write can be the one that gets the plan approved.
+#[derive(Clone, Copy)]
+enum Asking<'a> {
+    Never,
+    IfRulesRequire(&'a RequestView),
+    Always(&'a RequestView),
+}
 
 fn has_state(response: &Response, state: OperationState) -> bool {
     response.headers().get("ringfence-state").is_some_and(|value| value == state.as_str())
@@ -48,15 +61,19 @@ async fn failure_of(response: Response) -> String {
 }
 
 impl Undo<'_> {
-    /// Returns the outcome, and its reason unless the object is back.
+    /// With `asks`, the write waits for the approval of the plan even if no rule holds it.
     pub(super) async fn apply(
         &self,
         history: &ObjectHistory,
         planned: &Planned,
         plan: &RequestView,
-    ) -> Result<(UndoOutcome, Option<String>), Problem> {
+        asks: bool,
+    ) -> Result<Applied, Problem> {
+        let Some(records) = &history.records else {
+            return Ok((UndoOutcome::Skipped, history.item.reason.clone()));
+        };
         let mut gate = None;
-        if planned.may_need_approval {
+        if asks || planned.rules.may_need_approval {
             gate = Some(self.is_approved.lock().await).filter(|is_approved| !**is_approved);
         }
 
@@ -64,9 +81,9 @@ impl Undo<'_> {
         let (mut rejected, mut writes, mut was_stale) = (None::<Response>, 0, false);
         loop {
             self.check_running()?;
-            let mut item = history.item.clone();
-            let step = self.step(history.records.as_deref(), &mut item).await?;
-            let Some(step) = step.filter(|step| step.current.digest() == planned.state) else {
+            let (mut item, found) = (history.item.clone(), self.inspect(records).await?);
+            let step = self.step(&found, records, &mut item).await?;
+            let Some((step, _)) = step.filter(|(step, _)| step.state == planned.state) else {
                 return Ok(match item.verdict {
                     UndoVerdict::AsBefore => (UndoOutcome::AsBefore, None),
                     UndoVerdict::Irreversible => (UndoOutcome::Skipped, item.reason),
@@ -86,8 +103,12 @@ impl Undo<'_> {
                 return Ok((UndoOutcome::Failed, Some(failure_of(response).await)));
             }
 
-            let (response, is_approved) =
-                self.write(&step, &item, gate.is_some().then_some(plan), was_stale).await?;
+            let asking = match (gate.is_some(), asks) {
+                (false, _) => Asking::Never,
+                (true, false) => Asking::IfRulesRequire(plan),
+                (true, true) => Asking::Always(plan),
+            };
+            let (response, is_approved) = self.write(&step, &item, asking, was_stale).await?;
             if let Some(mut gate) = gate.take_if(|_| is_approved) {
                 *gate = true;
             }
@@ -100,30 +121,61 @@ impl Undo<'_> {
                 return Ok((UndoOutcome::Skipped, Some(CHANGED.into())));
             }
             if has_state(&response, OperationState::Succeeded) {
+                if item.verdict == UndoVerdict::Delete {
+                    return Ok((UndoOutcome::Deleted, None));
+                }
+                drop(gate);
+                let rest = if found.protocol.merges() {
+                    Box::pin(self.follow_up(records, &item)).await.err()
+                } else {
+                    None
+                };
                 return Ok((
-                    if item.verdict == UndoVerdict::Delete {
-                        UndoOutcome::Deleted
-                    } else {
-                        UndoOutcome::Restored
-                    },
-                    None,
+                    UndoOutcome::Restored,
+                    rest.map(|it| format!("its fields still belong to the undo: {}", it.detail)),
                 ));
             }
             (rejected, writes) = (Some(response), writes + 1);
         }
     }
 
-    /// Only a write that shows the `plan` waits for approval. Also returns whether it has been approved.
+    /// Makes the second write of a restored object. It alters no field, and is bound to the version that it has read.
+    async fn follow_up(&self, records: &ObjectRecords, item: &UndoItem) -> Result<(), Problem> {
+        let mut failure = String::new();
+        for _ in 0..MAX_FOLLOW_UPS {
+            let found = self.inspect(records).await?;
+            let Some(write) = found.protocol.follow_up(&found.states) else { return Ok(()) };
+            let step = self.step_of(&found, write, item)?;
+
+            // A held write would stop the whole undo.
+            let rules = self.rules_for(&self.claim(&step.call, item, ReviewDepth::Targets).await?.0).await?;
+            if rules.may_need_approval && !rules.has_budget && !*self.is_approved.lock().await {
+                return Err(impossible("a rule requires approval of an update"));
+            }
+            match self.write(&step, item, Asking::Never, true).await?.0 {
+                Some(response) if !has_state(&response, OperationState::Succeeded) => {
+                    failure = failure_of(response).await
+                }
+                Some(_) | None => return Ok(()),
+            }
+        }
+        Err(impossible(failure))
+    }
+
+    /// Also returns whether the write has waited for approval, and got it.
     /// There is no response if another run wrote the object during that wait.
     async fn write(
         &self,
         step: &Step<'_>,
         item: &UndoItem,
-        plan: Option<&RequestView>,
+        asking: Asking<'_>,
         was_stale: bool,
     ) -> Result<(Option<Response>, bool), Problem> {
         let call = &step.call;
         let (mut claim, _) = self.claim(call, item, ReviewDepth::Targets).await?;
+        claim.needs_approval |= matches!(asking, Asking::Always(_));
+        let plan =
+            if let Asking::IfRulesRequire(plan) | Asking::Always(plan) = asking { Some(plan) } else { None };
         let summary = format!("Undo {}: {} {}", self.request.run, item.verdict.label(), item.resource);
         let mut command = claim.command.value();
         command[DETAILS]["view"] = plan.map_or_else(|| json!({"summary": summary}), |plan| json!(plan));
@@ -139,7 +191,7 @@ impl Undo<'_> {
                 true,
             )
             .await?;
-            let session = session.for_undo(call, claim.clone(), step.current.digest(), step.pin.clone());
+            let session = session.for_undo(call, claim.clone(), step.state, step.write.pin.clone());
             let mut session = session
                 .ok_or_else(|| impossible("its routes have changed, so the write cannot be checked"))?;
             session.ignores_basis = was_stale;
@@ -183,7 +235,7 @@ impl Undo<'_> {
 
     /// A write of equal content shows only in the cluster's records.
     async fn is_still_planned(&self, item: &UndoItem) -> Result<bool, Problem> {
-        let history = std::pin::pin!(self.histories(vec![item.resource.scope()])).try_next().await?;
+        let history = self.history_of(&item.resource).await?;
         Ok(history.is_some_and(|history| history.item.reason.is_none()))
     }
 

@@ -1,9 +1,13 @@
 //! The endpoint behind `ringfence run undo`. One request plans the undo and applies it, and streams its progress.
 //!
-//! Of each planned write, only the state of its object stays in memory. The second pass plans the write again, and sends
-//! it only if the object still has that state.
+//! Each object is planned alone (`plan`), and the whole run is then judged (`groups`, `outside`), whatever the scope. No
+//! content stays in memory. The second pass plans each write again, and sends it only if its object is unchanged.
 mod apply;
+mod groups;
+mod object;
+mod outside;
 mod plan;
+mod sequence;
 
 use super::{Active, Shared};
 use crate::{
@@ -15,16 +19,18 @@ use axum::{
     body::Body,
     response::{IntoResponse, Response},
 };
-use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use groups::Groups;
+use object::Object;
+use outside::Original;
 use ringfence_client::Call;
 use ringfence_protocol::{
     Problem, ResourceId, Scope,
-    api::{ObjectEffect, Page, UndoItem, UndoVerdict},
-    gateway::{ForRun, GatewayUndo, ObjectHistory, RequestView, UndoEvent, UndoOutcome, UndoRequest},
+    api::Page,
+    gateway::{ForRun, GatewayUndo, ObjectHistory, RequestView, UndoEvent, UndoRequest},
 };
 use std::{
     collections::BTreeMap,
-    pin::pin,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -39,6 +45,8 @@ const CONCURRENCY: usize = 16;
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// Limit on the list of objects that an approver sees.
 const MAX_LISTED_BYTES: usize = 16 << 10;
+/// Limit on the diffs of a plan.
+const MAX_DIFFS_BYTES: usize = 64 << 20;
 
 struct Undo<'a> {
     shared: &'a Shared,
@@ -55,53 +63,66 @@ struct Undo<'a> {
     is_approved: Mutex<bool>,
 }
 
-/// A write of the plan.
-struct Planned {
-    /// The digest of its object.
-    state: u64,
-    may_need_approval: bool,
-    /// Whether it discards content that no later undo can restore.
-    is_final: bool,
-}
-
-#[derive(Default)]
 struct Plan {
-    writes: BTreeMap<ResourceId, Planned>,
-    /// The first object whose write may need approval. It goes first, so that a denial leaves everything unchanged.
-    first_held: Option<ResourceId>,
-    deletions: usize,
-    listed: Vec<String>,
-    listed_bytes: usize,
+    /// All objects of the run, in the order of their first writes.
+    objects: Vec<Object>,
+    groups: Groups,
+    originals: BTreeMap<usize, Original>,
 }
 
 impl Plan {
-    fn add(&mut self, item: &UndoItem, write: Planned) {
-        let deletes = item.verdict == UndoVerdict::Delete;
-        let line = format!("{}{} {}", if deletes { '-' } else { '+' }, item.verdict.label(), item.resource);
-        self.deletions += usize::from(deletes);
-        self.listed_bytes += line.len();
-        self.listed.extend((self.listed_bytes <= MAX_LISTED_BYTES).then_some(line));
-        if write.may_need_approval {
-            self.first_held.get_or_insert_with(|| item.resource.clone());
-        }
-        self.writes.insert(item.resource.clone(), write);
+    fn written(&self) -> impl Iterator<Item = &Object> {
+        self.objects.iter().filter(|object| object.write.is_some())
+    }
+
+    fn needs_approval(&self) -> bool {
+        let mut writes = self.objects.iter().filter_map(|object| object.write.as_ref());
+        writes.any(|write| write.rules.may_need_approval && !write.rules.has_budget)
+    }
+
+    /// The gateway cannot see which files belong together, such as a table's data and its manifest.
+    fn warning(&self) -> Option<String> {
+        let written = self.written().filter(|object| object.is_file()).count();
+        let left = self.objects.iter().filter(|object| object.is_file() && object.stays()).count();
+        (written > 0 && left > 0).then(|| format!(
+            "this undoes only {written} of the {} files that the run changed; if they belong together, the result is a state that never existed",
+            written + left
+        ))
     }
 
     /// The view has no content, because it enters the log unencrypted.
     fn view(&self, request: &UndoRequest) -> RequestView {
-        let (mut view, total) = (RequestView::default(), self.writes.len());
+        let (mut view, total) = (RequestView::default(), self.written().count());
+        let deletions = self.written().filter(|object| object.is_deleted()).count();
         view.summary = format!(
-            "Undo {}: restore {} and delete {} of its objects",
+            "Undo {}: restore {} and delete {deletions} of its objects",
             request.run,
-            total - self.deletions,
-            self.deletions
+            total - deletions
         );
+
+        let mut bytes = 0;
+        for object in self.written() {
+            let line = format!(
+                "{}{} {}",
+                if object.is_deleted() { '-' } else { '+' },
+                object.item.verdict.label(),
+                object.item.resource
+            );
+            bytes += line.len();
+            view.diff.extend((bytes <= MAX_LISTED_BYTES).then_some(line));
+        }
+
         view.warnings
             .push("This approval covers the whole plan. The diffs are on the page of that run.".into());
-        if total > self.listed.len() {
-            view.warnings.push(format!("{} more objects are listed only there.", total - self.listed.len()));
+        if total > view.diff.len() {
+            view.warnings.push(format!("{} more objects are listed only there.", total - view.diff.len()));
         }
-        view.diff.clone_from(&self.listed);
+        if request.include_held {
+            view.warnings.push(
+                "The plan holds nothing back, so it can split related objects or delete a last copy.".into(),
+            );
+        }
+        view.warnings.extend(self.warning());
         view
     }
 }
@@ -165,95 +186,88 @@ impl Undo<'_> {
             .unwrap_or_else(|| unavailable("the gateway is stopping; repeat the undo")))
     }
 
-    /// Lists the run's objects within `scopes`.
-    fn histories(&self, scopes: Vec<Scope>) -> impl Stream<Item = Result<ObjectHistory, Problem>> + Send {
-        let first = GatewayUndo { run: self.request.run, scopes, cursor: None };
-        let pages = stream::try_unfold(Some(first), move |request| async move {
-            let Some(request) = request else { return Ok(None) };
-            self.check_running()?;
-            let body = ForRun { credential: self.cluster.credential.to_owned(), request };
-            let response = self
-                .cluster
-                .client
-                .ask::<Page<ObjectHistory>>(Call::read_only_post("/v1/gateway/undo", &body))
-                .await;
-            let Page { items, next_cursor } = response.map_err(|error| rejection(&error))?.body;
-            let next = next_cursor.map(|cursor| GatewayUndo { cursor: Some(cursor), ..body.request });
-            Ok::<_, Problem>(Some((stream::iter(items).map(Ok), next)))
-        });
-        pages.try_flatten().boxed()
+    /// Returns the next of the run's objects within `scopes`.
+    async fn page(&self, scopes: Vec<Scope>, cursor: Option<String>) -> Result<Page<ObjectHistory>, Problem> {
+        self.check_running()?;
+        let request = GatewayUndo { run: self.request.run, scopes, cursor };
+        let body = ForRun { credential: self.cluster.credential.to_owned(), request };
+        let response = self.cluster.client.ask(Call::read_only_post("/v1/gateway/undo", &body)).await;
+        Ok(response.map_err(|error| rejection(&error))?.body)
+    }
+
+    async fn history_of(&self, resource: &ResourceId) -> Result<Option<ObjectHistory>, Problem> {
+        let mut cursor = None;
+        loop {
+            let Page { mut items, next_cursor } = self.page(vec![resource.scope()], cursor).await?;
+            if !items.is_empty() || next_cursor.is_none() {
+                return Ok(items.pop());
+            }
+            cursor = next_cursor;
+        }
+    }
+
+    async fn plan_each(&self) -> Result<Vec<Object>, Problem> {
+        let (mut objects, mut cursor, mut diff_bytes) = (Vec::new(), None, 0);
+        loop {
+            let page = self.page(Vec::new(), cursor.clone()).await?;
+            let plans: Vec<_> =
+                page.items.into_iter().map(|history| self.plan(history, cursor.clone())).collect();
+            let planned: Vec<_> = stream::iter(plans).buffered(CONCURRENCY).try_collect().await?;
+
+            for mut object in planned {
+                diff_bytes +=
+                    object.item.diff.iter().map(|line| line.len() + size_of::<String>()).sum::<usize>();
+                if diff_bytes > MAX_DIFFS_BYTES && object.write.is_some() {
+                    object.item.diff =
+                        vec!["@@ not shown: the plan is too large; narrow it with --scope".into()];
+                }
+                objects.push(object);
+            }
+
+            cursor = page.next_cursor;
+            if cursor.is_none() {
+                return Ok(objects);
+            }
+        }
     }
 
     async fn plan_all(&self) -> Result<Plan, Problem> {
-        let (mut plan, mut final_steps, mut lost) = (Plan::default(), Vec::new(), None);
-        let mut items = pin!(
-            self.histories(self.request.scopes.clone()).map_ok(|it| self.plan(it)).try_buffered(CONCURRENCY)
-        );
-        while let Some((item, write)) = items.try_next().await? {
-            match write {
-                Some(write) if write.is_final => {
-                    final_steps.push((item, write));
-                    continue;
-                }
-                Some(write) => plan.add(&item, write),
-                None if item.verdict != UndoVerdict::AsBefore
-                    && matches!(item.effect, Some(ObjectEffect::Deleted | ObjectEffect::Replaced)) =>
-                {
-                    lost = Some(item.resource.clone());
-                }
-                None => {}
-            }
-            self.emit(UndoEvent::Planned(Box::new(item))).await;
+        let (mut objects, mut originals, holds_back) =
+            (self.plan_each().await?, BTreeMap::new(), !self.request.include_held);
+        if holds_back {
+            originals = outside::originals(&objects);
+            self.hold_last_copies(&mut objects, &originals).await;
+            self.hold_objects_in_use(&mut objects).await;
         }
 
-        // The run may have renamed an object, or saved it before replacing it.
-        for (mut item, write) in final_steps {
-            match &lost {
-Some(lost) => item.leave(UndoVerdict::Irreversible, format!("it may hold the only copy of an object that is not restored, such as {lost}; if it does not, undo it on its own with --scope")),
-None => plan.add(&item, write),
-}
-            self.emit(UndoEvent::Planned(Box::new(item))).await;
-        }
-        self.emit(UndoEvent::PlanEnded).await;
-        Ok(plan)
+        // Every pair of objects is compared, which must not delay other requests.
+        let judged = tokio::task::spawn_blocking(move || {
+            let groups = Groups::of(&objects);
+            groups.drop_rejected(&mut objects);
+            if holds_back {
+                groups.hold_back(&mut objects);
+            }
+            Plan { objects, groups, originals }
+        });
+        judged.await.map_err(|error| unavailable(format!("failed to plan the undo: {error}")))
     }
 
     async fn run(&self) -> Result<(), Problem> {
-        let mut plan = self.plan_all().await?;
-        if !self.request.apply {
+        if let Some(resource) = &self.request.copy_of {
+            self.emit(UndoEvent::Copy { content: self.copy_of(resource).await?.into() }).await;
             return Ok(());
         }
 
-        let view = plan.view(&self.request);
-        if let Some(first) = plan.first_held.and_then(|resource| plan.writes.remove_entry(&resource)) {
-            self.apply_all(vec![first.0.scope()], [first].into(), &view).await?;
+        let mut plan = self.plan_all().await?;
+        for object in &mut plan.objects {
+            let (item, is_in_scope) = (object.take_item(), object.is_in_scope);
+            tracing::debug!(resource = %item.resource, verdict = item.verdict.label(), item.reason, item.is_held, is_in_scope, "an undo has a verdict");
+            if is_in_scope {
+                self.emit(UndoEvent::Planned(Box::new(item))).await;
+            }
         }
-        self.apply_all(self.request.scopes.clone(), plan.writes, &view).await
-    }
+        self.emit(UndoEvent::PlanEnded { warning: plan.warning() }).await;
 
-    async fn apply_all(
-        &self,
-        scopes: Vec<Scope>,
-        mut writes: BTreeMap<ResourceId, Planned>,
-        view: &RequestView,
-    ) -> Result<(), Problem> {
-        // An error must not drop the writes in progress, so it only stops further ones.
-        let count = writes.len();
-        let histories = self.histories(scopes).filter_map(|history| {
-            let history = history.map_err(|problem| self.fail(problem)).ok();
-            std::future::ready(
-                history.and_then(|history| Some((writes.remove(&history.item.resource)?, history))),
-            )
-        });
-        let apply = |(planned, history): (Planned, ObjectHistory)| async move {
-            let (outcome, reason) = match Box::pin(self.apply(&history, &planned, view)).await {
-                Ok(result) => result,
-                Err(_) if self.stop.is_cancelled() => return,
-                Err(problem) => (UndoOutcome::Failed, Some(problem.detail)),
-            };
-            self.emit(UndoEvent::Applied { resource: history.item.resource, outcome, reason }).await;
-        };
-        histories.take(count).for_each_concurrent(CONCURRENCY, apply).await;
-        self.check_running()
+        if self.request.apply { self.apply_all(&plan).await } else { Ok(()) }
     }
 }

@@ -1,5 +1,8 @@
 //! The plan for one object: the cluster's records, compared with the object as it is now.
-use super::{Planned, Undo};
+use super::{
+    Undo,
+    object::{Object, Planned, Recorded},
+};
 use crate::{
     check::{
         Reader, model_of,
@@ -13,7 +16,7 @@ use crate::{
 use bytes::Bytes;
 use http::Method;
 use ringfence_protocol::{
-    ErrorCode, Problem, Reason,
+    ErrorCode, Problem, Reason, ResourceId,
     api::{UndoItem, UndoVerdict},
     gateway::{
         DETAILS, GatewayClaim, GatewayRead, ObjectHistory, ObjectRecords, ReadAccess, RecordedChange,
@@ -24,9 +27,16 @@ use ringfence_protocol::{
 /// The write that undoes one object.
 pub(super) struct Step<'a> {
     pub(super) call: Call<'a>,
-    pub(super) pin: Option<String>,
-    pub(super) current: Snapshot,
-    goal: Snapshot,
+    pub(super) write: Reverting,
+    /// The digest of the object's present state.
+    pub(super) state: u64,
+}
+
+/// An object that has just been read.
+pub(super) struct Inspected<'a> {
+    read: Call<'a>,
+    pub(super) protocol: &'static dyn Undoable,
+    pub(super) states: States,
 }
 
 pub(super) fn impossible(reason: impl Into<String>) -> Problem {
@@ -81,7 +91,7 @@ fn decide(
 
 impl<'a> Undo<'a> {
     /// Matches a request of the gateway's own against the routes, as if the run had sent it.
-    fn call(
+    pub(super) fn call(
         &self,
         (name, url): (&str, &str),
         (method, target): (Method, &str),
@@ -127,14 +137,7 @@ impl<'a> Undo<'a> {
         })
     }
 
-    /// Reads the object, updates the verdict, and returns the write if there is to be one.
-    pub(super) async fn step(
-        &self,
-        records: Option<&ObjectRecords>,
-        item: &mut UndoItem,
-    ) -> Result<Option<Step<'a>>, Problem> {
-        item.diff.clear();
-        let Some(records) = records else { return Ok(None) };
+    pub(super) async fn inspect(&self, records: &ObjectRecords) -> Result<Inspected<'a>, Problem> {
         let ChangeData { upstream, url, object, before, .. } = data_of(&records.first)?;
         let read =
             self.call((&upstream, &url), (Method::GET, &object.target), &object.headers, Bytes::new())?;
@@ -147,16 +150,35 @@ impl<'a> Undo<'a> {
             .await?
             .ok_or_else(|| impossible("the gateway could not tell its current state"))?;
         let (after, expected) = (data_of(records.last())?.after, data_of(records.latest())?.after);
-        let states = States { object, before, after, expected, current };
-        let Some(mut goal) = decide(protocol, records, &states, item) else { return Ok(None) };
+        Ok(Inspected { read, protocol, states: States { object, before, after, expected, current } })
+    }
 
-        let Reverting { method, target, headers, body, pin } =
-            protocol.revert(reader, &states, &mut goal).await?.map_err(impossible)?;
-        let call = self.call((&upstream, &url), (method, &target), &headers, body)?;
+    /// Updates the verdict. Returns the write if there is to be one, and the state that it makes.
+    pub(super) async fn step(
+        &self,
+        found: &Inspected<'a>,
+        records: &ObjectRecords,
+        item: &mut UndoItem,
+    ) -> Result<Option<(Step<'a>, Snapshot)>, Problem> {
+        let Inspected { read, protocol, states } = found;
+        let Some(mut goal) = decide(*protocol, records, states, item) else { return Ok(None) };
+        let write = protocol.revert(self.reader(read)?, states, &mut goal).await?.map_err(impossible)?;
+        Ok(Some((self.step_of(found, write, item)?, goal)))
+    }
+
+    pub(super) fn step_of(
+        &self,
+        found: &Inspected<'a>,
+        write: Reverting,
+        item: &UndoItem,
+    ) -> Result<Step<'a>, Problem> {
+        let upstream = (found.read.name, found.read.upstream.url.as_str());
+        let call =
+            self.call(upstream, (write.method.clone(), &write.target), &write.headers, write.body.clone())?;
         if call.resource()? != item.resource {
             return Err(impossible("the routes now give it another resource"));
         }
-        Ok(Some(Step { call, pin, current: states.current, goal }))
+        Ok(Step { call, write, state: found.states.current.digest() })
     }
 
     /// Returns the claim of a write with everything that policy needs, and the protocol's own diff if it has one.
@@ -188,64 +210,170 @@ impl<'a> Undo<'a> {
         Ok((claim, review.diff.iter().map(|line| mask.text(line)).collect()))
     }
 
-    /// Fails only if the whole undo cannot continue.
+    /// Fails if a rule denies the write.
+    pub(super) async fn rules_for(&self, claim: &GatewayClaim) -> Result<RuleDecision, Problem> {
+        let request = ringfence_client::Call::read_only_post("/v1/gateway/rules", claim);
+        let rules: RuleDecision =
+            self.cluster.client.ask(request).await.map_err(|error| rejection(&error))?.body;
+        rules.denial.clone().map_or(Ok(rules), |denial| Err(impossible(denial)))
+    }
+
+    /// A diff or a copy shows the run the object, so it is authorized and audited as that run's read.
+    async fn authorize_read(&self, resource: &ResourceId) -> Result<(), Problem> {
+        let read = GatewayRead {
+            resource: Some(resource.clone()),
+            route: Reason::shortened(&format!("POST {UNDO_PATH}")),
+            despite_unknown: true,
+            is_tracked: false,
+            sources: Vec::new(),
+            access: ReadAccess::Whole,
+        };
+        self.cluster.call(&read).await.map(drop).map_err(|error| rejection(&error))
+    }
+
+    /// Returns the content that an object had before the run.
+    pub(super) async fn copy_of(&self, resource: &ResourceId) -> Result<Bytes, Problem> {
+        self.authorize_read(resource).await?;
+        let none = || {
+            Problem::new(
+                ErrorCode::NotFound,
+                format!(
+                    "the run's records have no copy of {resource}; the plan marks the objects that have one"
+                ),
+            )
+        };
+        let records =
+            self.history_of(resource).await?.and_then(|history| history.records).ok_or_else(none)?;
+
+        let ChangeData { upstream, url, object, before, .. } = data_of(&records.first)?;
+        if self
+            .call((&upstream, &url), (Method::GET, &object.target), &object.headers, Bytes::new())?
+            .is_operation()
+        {
+            return Err(impossible("the routes do not let a run read it"));
+        }
+        before.content.ok_or_else(none)
+    }
+
+    /// Explains why the write with this request line has no record.
+    fn cause_of_missing_record(&self, request: &str) -> Option<String> {
+        let (method, path) = request.split_once(" /")?;
+        let (name, target) = path.split_at(path.find('/')?);
+        let upstream = self.active.config.upstreams.get(name)?;
+        if upstream.mcp.is_none() && !upstream.is_transparent() {
+            return Some(format!("the upstream `{name}` is not in transparent mode"));
+        }
+
+        // The body is not known, and some requests name their objects there.
+        let method: Method = method.parse().ok().filter(|_| upstream.mcp.is_none())?;
+        if let Ok(call) = self.call((name, &upstream.url), (method, target), &Headers::new(), Bytes::new()) {
+            model_of(&call).undoable()?.objects(&call)?;
+        }
+        Some(format!(
+            "the upstream `{name}` {} `record_earlier_states`",
+            if upstream.record_earlier_states { "did not yet have" } else { "lacks" }
+        ))
+    }
+
+    fn recorded(&self, records: &ObjectRecords) -> Option<Recorded> {
+        let ChangeData { upstream, url, object, before, after } = data_of(&records.first).ok()?;
+        let protocol =
+            self.active.config.upstreams.get(&upstream).and_then(|it| it.preset?.model().undoable());
+
+        // The run may have copied an object, and then changed or deleted that copy.
+        let last = records.last.as_ref().and_then(|last| data_of(last).ok()?.after?.source);
+        Some(Recorded {
+            upstream,
+            url,
+            target: object.target,
+            has_copy: before.content.is_some(),
+            before: before.validators,
+            is_file: protocol.is_some_and(Undoable::stores_files),
+            source: last.or(after.and_then(|after| after.source)),
+        })
+    }
+
+    /// Plans one object as if it were alone. Fails only if the whole undo cannot continue.
     pub(super) async fn plan(
         &self,
-        mut history: ObjectHistory,
-    ) -> Result<(UndoItem, Option<Planned>), Problem> {
-        // The diff shows the run the object, so this is authorized and audited as its read.
-        if history.records.is_some() {
-            let read = GatewayRead {
-                resource: Some(history.item.resource.clone()),
-                route: Reason::shortened(&format!("POST {UNDO_PATH}")),
-                despite_unknown: true,
-                is_tracked: false,
-                sources: Vec::new(),
-                access: ReadAccess::Whole,
-            };
-            self.cluster.call(&read).await.map_err(|error| rejection(&error))?;
+        history: ObjectHistory,
+        cursor: Option<String>,
+    ) -> Result<Object, Problem> {
+        let (ObjectHistory { mut item, records, first_write, unrecorded_request }, scopes) =
+            (history, &self.request.scopes);
+        item.diff.clear();
+        if let Some(request) = unrecorded_request {
+            let cause = self
+                .cause_of_missing_record(&request)
+                .unwrap_or_else(|| "this kind of write cannot be undone".into());
+            item.reason = Some(format!("its earlier state was not recorded, because {cause}"));
         }
 
-        let write = Box::pin(self.plan_write(&mut history)).await.unwrap_or_else(|problem| {
-            history.item.leave(UndoVerdict::Irreversible, problem.detail);
-            None
-        });
-        let records = history.records.as_ref().filter(|records| records.first.command.is_some()).cloned();
-        let mut item = history.into_item();
-        if let Some(records) = records.filter(|_| item.command.is_some()) {
-            item.command = Box::pin(self.command(&records)).await.or(item.command);
+        let is_in_scope = scopes.is_empty() || scopes.iter().any(|scope| scope.covers(&item.resource));
+        let mut object = Object {
+            item,
+            cursor,
+            first_write,
+            is_in_scope,
+            recorded: None,
+            relations: None,
+            write: None,
+            command: None,
+        };
+        let Some(records) = records else { return Ok(object) };
+        if is_in_scope {
+            self.authorize_read(&object.item.resource).await?;
         }
-        Ok((item, write))
+
+        object.recorded = self.recorded(&records);
+        object.command = records.command();
+        if let Err(problem) = Box::pin(self.compare(&records, &mut object)).await {
+            object.item.leave(UndoVerdict::Irreversible, problem.detail);
+        }
+        Ok(object)
     }
 
-    async fn command(&self, records: &ObjectRecords) -> Option<String> {
-        let ChangeData { upstream, url, object, before, .. } = data_of(&records.first).ok()?;
-        let read = self
-            .call((&upstream, &url), (Method::GET, &object.target), &object.headers, Bytes::new())
-            .ok()?;
-        let after = data_of(records.last()).ok()?.after?;
-        model_of(&read).undoable()?.command(self.reader(&read).ok()?, &before, &after).await
+    async fn compare(&self, records: &ObjectRecords, object: &mut Object) -> Result<(), Problem> {
+        let found = self.inspect(records).await?;
+        let Inspected { read, protocol, states } = &found;
+        let step = self.step(&found, records, &mut object.item).await;
+
+        let goal = if let Ok(Some((_, goal))) = &step { Some(goal) } else { None };
+        object.relations = protocol.relations(states, goal).map(Box::new);
+        if !object.is_in_scope || object.is_as_before() {
+            return Ok(());
+        }
+
+        if !records.is_undone {
+            object.command = protocol.command(self.reader(read)?, states).await.or(object.command.take());
+        }
+        if let Some((step, goal)) = step? {
+            object.write = Some(self.plan_write(&found, &step, &goal, &mut object.item).await?);
+        }
+        Ok(())
     }
 
-    async fn plan_write(&self, history: &mut ObjectHistory) -> Result<Option<Planned>, Problem> {
-        let ObjectHistory { item, records } = history;
-        let Some(step) = self.step(records.as_deref(), item).await? else { return Ok(None) };
+    async fn plan_write(
+        &self,
+        found: &Inspected<'_>,
+        step: &Step<'_>,
+        goal: &Snapshot,
+        item: &mut UndoItem,
+    ) -> Result<Planned, Problem> {
         let (claim, own_diff) = self.claim(&step.call, item, ReviewDepth::Preview).await?;
-        let request = ringfence_client::Call::read_only_post("/v1/gateway/rules", &claim);
-        let RuleDecision { denial, may_need_approval } =
-            self.cluster.client.ask(request).await.map_err(|error| rejection(&error))?.body;
-        if let Some(denial) = denial {
-            return Err(impossible(denial));
-        }
+        let rules = self.rules_for(&claim).await?;
 
-        item.diff = step.current.diff(self.reader(&step.call)?, &step.goal);
-        if step.current.content.is_none() && step.goal.content.is_none() {
+        let (reader, current) = (self.reader(&step.call)?, &found.states.current);
+        item.diff = current.diff(reader, goal);
+        if current.content.is_none() && goal.content.is_none() {
             item.diff.extend(own_diff);
         }
-        let is_final = !step.current.is_recoverable();
+        let is_final = !current.is_recoverable();
         item.diff.extend(
             is_final.then(|| "@@ its current content gets no copy, so this step is final".to_owned()),
         );
-        Ok(Some(Planned { state: step.current.digest(), may_need_approval, is_final }))
+
+        let dry_run = found.protocol.dry_run(reader, &found.states, &step.write).await?;
+        Ok(Planned { state: step.state, rules, is_final, replaces_moved: false, dry_run })
     }
 }

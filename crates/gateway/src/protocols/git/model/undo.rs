@@ -8,6 +8,7 @@ use crate::{
     check::{
         Reader,
         record::{ChangeData, Headers, Locator, Reverting, Snapshot, States, Undoable},
+        relations::{References, Relations},
     },
     request::Call,
     response::Buffered,
@@ -25,7 +26,15 @@ use std::ops::ControlFlow;
 
 /// The longest packet of the protocol. A longer remainder is not a listing of refs.
 const MAX_PACKET_BYTES: usize = 65_520;
-const REVERT: &str = "git revert --no-edit --no-merges";
+
+/// Returns the halves of a command that reverts one commit with the whole difference. Reverting the pushed commits
+/// one by one would leave whatever a merge has overwritten.
+fn revert_command(old: ObjectId, new: ObjectId) -> (String, String) {
+    (
+        format!("git revert --no-edit $(git commit-tree -m 'Changes of a run' -p {old} "),
+        format!("'{new}^{{tree}}')"),
+    )
+}
 
 fn at_commit(hex: &str) -> Snapshot {
     let id = object_id(hex).map(|id| id.to_string());
@@ -129,19 +138,37 @@ impl Undoable for Git {
             .filter(|(old, new)| old != new);
         change.is_forced = moved.is_some();
         let of_branch = moved.filter(|_| data.object.name.starts_with("refs/heads/"));
-        change.command = of_branch
-            .map(|(old, new)| (format!("{REVERT} {old}.."), format!("{new} # only if no push was forced")));
+        change.command = of_branch.map(|(old, new)| revert_command(old, new));
     }
 
-    /// `git revert` would not bring back what a forced push has dropped.
-    async fn command(&self, reader: Reader<'_>, before: &Snapshot, after: &Snapshot) -> Option<String> {
-        let (old, new) = commit_of(before).zip(commit_of(after))?;
-        Some(if Server::new(reader).is_in_history(&[old], &[new]).await.ok()? {
-            format!("{REVERT} {old}..{new}")
-        } else {
-            format!(
-                "git fetch origin {old} && git diff-tree --binary {new} {old} | git apply --3way && git commit -m 'Undo a push'"
-            )
+    /// After a forced push, a clone may lack the old commit.
+    async fn command(&self, reader: Reader<'_>, states: &States) -> Option<String> {
+        let after = states.after.as_ref().filter(|_| states.object.name.starts_with("refs/heads/"))?;
+        let (old, new) = commit_of(&states.before).zip(commit_of(after))?;
+        let is_forced = !Server::new(reader).is_in_history(&[old], &[new]).await.ok()?;
+
+        let (start, end) = revert_command(old, new);
+        Some(if is_forced { format!("git fetch origin {old} && {start}{end}") } else { start + &end })
+    }
+
+    /// A new ref can be a deleted one under another name, and a ref excludes all below its name.
+    fn relations(&self, states: &States, _goal: Option<&Snapshot>) -> Option<Relations> {
+        let States { object, before, after, current, .. } = states;
+        let claims = |state: &Snapshot| {
+            let claim = (!state.is_missing()).then(|| format!("{} {}/", object.target, object.name));
+            References { claims: claim.into_iter().collect(), ..References::default() }
+        };
+
+        let mut earlier = claims(before);
+        if after.as_ref().is_some_and(Snapshot::is_missing) {
+            earlier.names.extend(before.version.clone());
+        }
+        Some(Relations {
+            name: current.version.clone().filter(|_| before.is_missing()).unwrap_or_default(),
+            namespace: Some(object.target.clone()),
+            earlier,
+            present: claims(current),
+            ..Relations::default()
         })
     }
 

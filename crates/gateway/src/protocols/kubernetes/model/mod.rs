@@ -1,10 +1,13 @@
 //! Kubernetes: an object's state is its fields, and a dry run shows which of them a write alters.
+mod dependencies;
 mod landing;
+mod managers;
 mod merge;
 mod object;
 mod preconditions;
 mod preview;
 mod reads;
+mod references;
 mod undo;
 
 use super::Kubernetes;

@@ -1,18 +1,25 @@
 //! The undo of Kubernetes writes. It restores only the fields that the run altered.
 use super::{
-    Kubernetes, merge,
+    Kubernetes, dependencies,
+    managers::{self, UNDO_MANAGER},
+    merge,
     object::{altered_fields, fields_of, manifest_of},
+    references::{items, references_of, text},
     subresource,
 };
 use crate::{
     check::{
         Reader,
         reader::{accept_json, is_missing, json_of},
-        record::{ChangeData, Headers, Locator, Reverting, Snapshot, States, Undoable, by_action},
+        record::{
+            ChangeData, Headers, Locator, Reverting, Snapshot, States, Undoable, by_action, header_map,
+        },
+        relations::{DryRun, Relations},
     },
     protocols::kubernetes::facts::Target,
     request::Call,
     response::Buffered,
+    spool::Payload,
     syntax::headers::is_listed,
 };
 use async_trait::async_trait;
@@ -22,6 +29,7 @@ use ringfence_protocol::{
     gateway::{RecordedChange, Reversal},
 };
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// The kinds whose deletion takes other objects or data along.
 const CONTAINERS: &str = "customresourcedefinitions.apiextensions.k8s.io namespaces nodes persistentvolumeclaims \
@@ -30,7 +38,15 @@ const CONTAINERS: &str = "customresourcedefinitions.apiextensions.k8s.io namespa
 const KNOWN_GROUPS: &str = "admissionregistration.k8s.io apps autoscaling batch certificates.k8s.io coordination.k8s.io \
     discovery.k8s.io events.k8s.io flowcontrol.apiserver.k8s.io gateway.networking.k8s.io networking.k8s.io node.k8s.io policy \
     rbac.authorization.k8s.io scheduling.k8s.io storage.k8s.io";
-const FIELD_MANAGER: &str = "fieldManager=ringfence-undo";
+/// The fields whose value `Delete` erases a volume's data once it is no longer in use.
+const RECLAIM_POLICIES: [&str; 3] = [
+    "/spec/persistentVolumeReclaimPolicy",
+    "/spec/persistentVolumeClaimRetentionPolicy/whenDeleted",
+    "/spec/persistentVolumeClaimRetentionPolicy/whenScaled",
+];
+/// `autoscaling/v1` shows these parts of an autoscaler only in annotations, which a copy leaves out.
+const AUTOSCALER_PARTS: [&str; 2] =
+    ["autoscaling.alpha.kubernetes.io/metrics", "autoscaling.alpha.kubernetes.io/behavior"];
 
 fn locate(call: &Call<'_>, target: &Target) -> Option<Locator> {
     let (resource, path) = (call.resource_with("object", &target.id()).ok()?, target.object_path());
@@ -82,6 +98,29 @@ fn has_second_writer(before: &Value, after: &Value) -> bool {
         || generations.is_some_and(|(old, new)| new > old + 1)
 }
 
+fn json_write(method: Method, target: String, body: &Value) -> Reverting {
+    let headers = ["accept", "content-type"].map(|name| (name.into(), "application/json".into())).into();
+    Reverting { method, target, headers, body: body.to_string().into(), pin: None }
+}
+
+/// Whether a Service has Endpoints that no controller makes again after its deletion.
+async fn has_own_endpoints(reader: Reader<'_>, object: &Locator, document: &Value) -> Result<bool, Problem> {
+    let Some((namespace, name)) = object.target.rsplit_once("/services/") else { return Ok(false) };
+    if document["kind"] != "Service" || !document["spec"]["selector"].is_null() {
+        return Ok(false);
+    }
+    Ok(reader
+        .read(Method::GET, &format!("{namespace}/endpoints/{name}"), accept_json())
+        .await?
+        .status
+        .is_success())
+}
+
+fn makes_policy_destructive(wanted: &Value, present: &Value) -> bool {
+    let retains = |object: &Value, policy| object.pointer(policy).is_none_or(|it| it == "Retain");
+    RECLAIM_POLICIES.into_iter().any(|policy| retains(present, policy) && !retains(wanted, policy))
+}
+
 #[async_trait]
 impl Undoable for Kubernetes {
     fn merges(&self) -> bool {
@@ -108,7 +147,18 @@ impl Undoable for Kubernetes {
         if reader.call().method == Method::POST {
             return Ok(Some(Snapshot::default()));
         }
-        Ok(self.read(reader, object).await?.filter(|state| !is_terminating(state)))
+        let Some(mut state) = self.read(reader, object).await?.filter(|state| !is_terminating(state)) else {
+            return Ok(None);
+        };
+
+        let entries = items(&state.document["metadata"]["managedFields"]);
+        state.managers = entries.filter(|entry| entry["subresource"] != "status").cloned().collect();
+        if reader.call().method == Method::DELETE
+            && has_own_endpoints(reader, object, &state.document).await?
+        {
+            state.lost = Some("its Endpoints, which no selector makes again");
+        }
+        Ok(Some(state))
     }
 
     async fn state_after(
@@ -169,6 +219,14 @@ impl Undoable for Kubernetes {
         if call.method == Method::DELETE && (is_container || is_custom) {
             change.lost = Some("any objects or data that it held".into());
         }
+        let annotation =
+            |state: &Snapshot, name: &str| state.document["metadata"]["annotations"].get(name).cloned();
+        let is_lost = |name: &&str| {
+            data.after.as_ref().is_some_and(|after| annotation(after, name) != annotation(&data.before, name))
+        };
+        if AUTOSCALER_PARTS.iter().any(is_lost) {
+            change.lost = Some("the metrics and behavior that `autoscaling/v1` has no fields for".into());
+        }
 
         let fields =
             fields_of(&data.before.document).zip(data.after.as_ref().and_then(|it| fields_of(&it.document)));
@@ -189,9 +247,96 @@ impl Undoable for Kubernetes {
         Some(Snapshot { content: Some(merged.to_string().into()), ..current.clone() })
     }
 
+    /// Helm keeps the values of each revision in a Secret, from which its next upgrade would bring the bad ones back.
+    async fn command(&self, _reader: Reader<'_>, states: &States) -> Option<String> {
+        let metadata = &states.current.document["metadata"];
+        let [owner, status, release, revision] =
+            ["owner", "status", "name", "version"].map(|it| text(&metadata["labels"][it]));
+        if owner != "helm" || status != "superseded" || states.before.is_missing() {
+            return None;
+        }
+        shlex::try_join(["helm", "rollback", release, revision, "-n", text(&metadata["namespace"])]).ok()
+    }
+
+    fn relations(&self, states: &States, goal: Option<&Snapshot>) -> Option<Relations> {
+        let (Target { name, namespace, kind, .. }, current) =
+            (Target::of(&states.object.target)?, &states.current);
+        let [before, present, goal] =
+            [&states.before, current, goal.unwrap_or(current)].map(|it| manifest(it).unwrap_or_default());
+
+        let (earlier, mut kept) = (references_of(&before), references_of(&goal));
+        kept.names.retain(|name| !earlier.names.contains(name));
+        kept.selectors.retain(|selector| !earlier.selectors.contains(selector));
+        let has_controller =
+            items(&before["metadata"]["ownerReferences"]).any(|owner| owner["controller"] == true);
+
+        Some(Relations {
+            name: name?,
+            namespace,
+            earlier,
+            present: references_of(&present),
+            kept,
+            uid: current.pin.clone(),
+            created_at: text(&current.document["metadata"]["creationTimestamp"]).to_owned(),
+            is_disposable: has_controller && is_listed("pods replicasets.apps", &kind),
+        })
+    }
+
+    async fn dry_run(
+        &self,
+        reader: Reader<'_>,
+        states: &States,
+        write: &Reverting,
+    ) -> Result<DryRun, Problem> {
+        let mut body: Value = serde_json::from_slice(&write.body).unwrap_or_default();
+        let missing = dependencies::missing(reader, &body, &states.current.document).await?;
+
+        // The server ignores the query of a deletion that has a body.
+        let target = if write.method == Method::DELETE {
+            body = json!({"dryRun": ["All"]});
+            format!("{}?dryRun=All", write.target)
+        } else {
+            format!("{}&dryRun=All", write.target)
+        };
+        let payload = Payload::Memory(body.to_string().into());
+        let response =
+            reader.send(write.method.clone(), &target, header_map(&write.headers), payload).await?;
+
+        // A controller that updates the status causes a conflict, which the real write retries.
+        let (status, message) = (response.status.as_u16(), text(&json_of(&response)["message"]).to_owned());
+        let is_rejected =
+            status >= 400 && !matches!(status, 409 | 429) && !message.contains("does not support dry run");
+        Ok(DryRun {
+            needs_room: message.contains("exceeded quota") || message.contains("failed calling webhook"),
+            rejection: is_rejected
+                .then(|| reader.context.secrets.mask().text(&format!("{status}: {message:.400}"))),
+            missing,
+        })
+    }
+
+    async fn dependents(
+        &self,
+        reader: Reader<'_>,
+        deleted: &[&Relations],
+        own: &BTreeSet<&str>,
+    ) -> Result<Vec<Option<String>>, Problem> {
+        dependencies::dependents(reader, deleted, own).await
+    }
+
+    fn follow_up(&self, states: &States) -> Option<Reverting> {
+        let mut document = states.current.document.clone();
+        let entries = document.pointer_mut("/metadata/managedFields")?;
+        *entries = managers::without_undo(&states.before.managers, entries.as_array()?)?.into();
+        Some(json_write(
+            Method::PUT,
+            format!("{}?fieldManager={UNDO_MANAGER}", states.object.target),
+            &document,
+        ))
+    }
+
     async fn revert(
         &self,
-        _reader: Reader<'_>,
+        reader: Reader<'_>,
         states: &States,
         goal: &mut Snapshot,
     ) -> Result<Result<Reverting, String>, Problem> {
@@ -210,21 +355,28 @@ impl Undoable for Kubernetes {
                     Some(json!({"preconditions": preconditions, "propagationPolicy": "Background"})),
                 )
             }
+            (Some(wanted), Some(present)) if makes_policy_destructive(&wanted, &present) => {
+                return Ok(Err(
+                    "its earlier reclaim policy can erase a volume's data, so an undo never restores that"
+                        .into(),
+                ));
+            }
             (wanted, None) => (
                 Method::POST,
-                format!("{}?{FIELD_MANAGER}", path.rsplit_once('/').unwrap_or_default().0),
+                format!("{}?fieldManager={UNDO_MANAGER}", path.rsplit_once('/').unwrap_or_default().0),
                 wanted,
             ),
             // The document keeps what the server maintains, including the UID and the version that pin the write.
             (wanted, Some(present)) => {
                 let body = wanted.and_then(|wanted| merge::revert(&wanted, &present, &current.document));
-                (Method::PUT, format!("{path}?{FIELD_MANAGER}"), body)
+                (Method::PUT, format!("{path}?fieldManager={UNDO_MANAGER}"), body)
             }
         };
 
-        let headers = ["accept", "content-type"].map(|name| (name.into(), "application/json".into())).into();
-        let write =
-            body.map(|body| Reverting { method, target, headers, body: body.to_string().into(), pin: None });
-        Ok(write.ok_or_else(|| "a controller has since changed the same fields".to_owned()))
+        let Some(mut body) = body else {
+            return Ok(Err("a controller has since changed the same fields".into()));
+        };
+        dependencies::relink_owners(reader, &mut body, &current.document).await?;
+        Ok(Ok(json_write(method, target, &body)))
     }
 }

@@ -1,4 +1,5 @@
 //! S3: an object's state is its `ETag`, and a listing stands for the state of its keys at the time of its `Date`.
+mod copies;
 mod landing;
 mod settings;
 mod undo;

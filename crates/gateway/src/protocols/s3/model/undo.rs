@@ -1,13 +1,15 @@
 //! The undo of S3 writes. The earlier state is a version that the store keeps, or else a copy.
-use super::{COPY_SOURCE, S3, deletes, etag_in_result, named_objects, names_version, settings::setting};
+use super::{
+    COPY_SOURCE, S3, copies, deletes, etag_in_result, named_objects, names_version, settings::setting,
+};
 use crate::{
     check::{
         Reader, digest, etag,
         preview::Content,
         reader::is_missing,
         record::{
-            ChangeData, Locator, MAX_COPY_BYTES, Reverting, Snapshot, States, Undoable, by_action,
-            header_map, listed_headers,
+            ChangeData, CopySource, Locator, MAX_COPY_BYTES, Reverting, Snapshot, States, Undoable,
+            by_action, header_map, listed_headers,
         },
     },
     protocols::s3::facts::{Fact, check_xml_depth},
@@ -28,6 +30,8 @@ const METADATA: &str = "cache-control content-disposition content-encoding conte
 const ACCESS: &str = "x-amz-expected-bucket-owner x-amz-request-payer";
 /// The version of an object that was stored without versioning.
 const UNVERSIONED: &str = "null";
+/// The largest object that one request can copy.
+const MAX_COPIED_BYTES: u64 = 5 << 30;
 
 fn version_of(response: &Buffered) -> Option<String> {
     Some(response.header("x-amz-version-id")).filter(|id| !["", UNVERSIONED].contains(id)).map(str::to_owned)
@@ -41,10 +45,75 @@ fn revision_of(version: Option<&str>, headers: Option<&HeaderMap>) -> Option<u64
     })
 }
 
-async fn download(reader: Reader<'_>, object: &Locator, target: &str) -> Result<Option<Snapshot>, Problem> {
+fn is_archived(response: &Buffered) -> bool {
+    let has_class = matches!(response.header("x-amz-storage-class"), "GLACIER" | "DEEP_ARCHIVE");
+    (has_class || response.headers.contains_key("x-amz-archive-status"))
+        && !response.header("x-amz-restore").contains("ongoing-request=\"false\"")
+}
+
+/// Reads an object. Of an archived one, a store shows only the headers.
+async fn fetch(
+    reader: Reader<'_>,
+    object: &Locator,
+    target: &str,
+) -> Result<(Buffered, Option<Bytes>), Problem> {
     let (response, content) = reader.download(target, header_map(&object.headers), MAX_COPY_BYTES).await?;
+    if response.status == StatusCode::FORBIDDEN {
+        let head = reader.read(Method::HEAD, target, header_map(&object.headers)).await?;
+        if is_archived(&head) {
+            return Ok((head, None));
+        }
+    }
+    Ok((response, content))
+}
+
+/// Whether an object grants access to others than its owner. A store without ACLs rejects the request.
+async fn has_acl(reader: Reader<'_>, object: &Locator) -> bool {
+    let response =
+        reader.read(Method::GET, &format!("{}?acl", object.target), header_map(&object.headers)).await;
+    let Some(body) = response.ok().and_then(|response| Some(response.decompressed()?.to_vec())) else {
+        return false;
+    };
+
+    let body = String::from_utf8_lossy(&body);
+    let mut accounts = body.split("<ID>").skip(1).map(|rest| rest.split('<').next());
+    let owner = accounts.next();
+    body.contains("<AccessControlPolicy") && (body.contains("<URI>") || accounts.any(|it| Some(it) != owner))
+}
+
+/// Returns the source of a copy as it is now. A copy onto the same key has none.
+async fn copy_source(reader: Reader<'_>, object: &Locator) -> Option<Box<CopySource>> {
+    let target = copies::source_of(reader.call())?;
+    if target.split('?').next() == Some(&object.target) {
+        return None;
+    }
+
+    let head = reader.read(Method::HEAD, &target, header_map(&object.headers)).await.ok();
+    let validators = head.and_then(|head| snapshot_of(&head, None)).unwrap_or_default().validators;
+    Some(Box::new(CopySource { target, validators }))
+}
+
+/// Explains how a person can restore a version that one request cannot copy.
+fn manual_steps(object: &Locator, version: &str, response: &Buffered) -> Option<String> {
+    let bucket = object.target.split('/').nth(1)?;
+    let options =
+        shlex::try_join(["--bucket", bucket, "--key", &object.name, "--version-id", version]).ok()?;
+    if is_archived(response) {
+        let request = if response.headers.contains_key("x-amz-archive-status") { "{}" } else { "Days=7" };
+        return Some(format!(
+            "its earlier version is archived; run `aws s3api restore-object {options} --restore-request {request}`, and repeat \
+             the undo once that has finished"
+        ));
+    }
+
+    let is_too_large =
+        response.header("content-length").parse().is_ok_and(|bytes: u64| bytes > MAX_COPIED_BYTES);
+    is_too_large.then(|| format!("its earlier version exceeds 5 GB; download it with `aws s3api get-object {options} FILE`, and upload that with `aws s3 cp`"))
+}
+
+fn snapshot_of(response: &Buffered, content: Option<Bytes>) -> Option<Snapshot> {
     if response.status != StatusCode::OK {
-        return Ok(is_missing(response.status).then(Snapshot::default));
+        return is_missing(response.status).then(Snapshot::default);
     }
 
     // Some stores keep the coding of the upload, which would make them misread the next one.
@@ -54,16 +123,17 @@ async fn download(reader: Reader<'_>, object: &Locator, target: &str) -> Result<
             Vec::from_iter(codings.split(',').map(str::trim).filter(|it| *it != "aws-chunked")).join(",");
         headers.extend((!kept.is_empty()).then_some((name, kept)));
     }
-    Ok(etag::tag_of(&response).map(|tag| Snapshot {
+    etag::tag_of(response).map(|tag| Snapshot {
+        no_copy: (content.is_none() && is_archived(response)).then_some("it was archived"),
         content,
         headers,
-        version: version_of(&response),
-        revision: revision_of(version_of(&response).as_deref(), Some(&response.headers)),
+        version: version_of(response),
+        revision: revision_of(version_of(response).as_deref(), Some(&response.headers)),
         pin: Some(tag.to_owned()),
         modified_s: etag::seconds(&response.headers, "last-modified"),
         has_other_parts: !matches!(response.header("x-amz-tagging-count"), "" | "0"),
         ..Snapshot::identified_by(tag.trim_matches('"'))
-    }))
+    })
 }
 
 /// Whether the result of a batch delete has an error for a key.
@@ -110,7 +180,30 @@ impl Undoable for S3 {
     }
 
     async fn read(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem> {
-        download(reader, object, &object.target).await
+        let (response, content) = fetch(reader, object, &object.target).await?;
+        Ok(snapshot_of(&response, content))
+    }
+
+    async fn read_before(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem> {
+        let mut state = self.read(reader, object).await?;
+        if let Some(state) = state.as_mut().filter(|state| !state.is_missing()) {
+            state.lost =
+                match (state.has_other_parts && state.version.is_none(), has_acl(reader, object).await) {
+                    (true, true) => Some("its tags and its ACL"),
+                    (true, false) => Some("its tags"),
+                    (false, true) => Some("its ACL"),
+                    (false, false) => None,
+                };
+        }
+        Ok(state)
+    }
+
+    fn stores_files(&self) -> bool {
+        true
+    }
+
+    fn note_part(&self, call: &Call<'_>) {
+        copies::note_part(call);
     }
 
     async fn state_after(
@@ -144,6 +237,7 @@ impl Undoable for S3 {
             revision: revision_of(version.as_deref(), is_upload.then_some(&call.headers)),
             version,
             modified_s: etag::seconds(&response.headers, "date"),
+            source: copy_source(reader, &data.object).await,
             sets_other_parts: !is_upload
                 || !listed_headers("x-amz-acl x-amz-grant-* x-amz-tagging", &call.headers).is_empty(),
             has_other_parts: !is_upload || call.headers.contains_key("x-amz-tagging"),
@@ -156,8 +250,6 @@ impl Undoable for S3 {
         change.if_present = by_action(if data.before.is_missing() { "delete" } else { "put" });
         // An `ETag` does not cover the metadata.
         change.is_inexact = true;
-        change.lost =
-            (data.before.has_other_parts && data.before.version.is_none()).then(|| "its tags".into());
     }
 
     /// A later write of equal content shows only in the version, the metadata or the time.
@@ -180,13 +272,15 @@ impl Undoable for S3 {
         let Some(version) = &goal.version else { return Ok(Ok(write)) };
 
         let source = format!("{}?versionId={}", states.object.target.replace('+', "%2B"), encode(version));
-        let Some(kept) =
-            download(reader, &states.object, &source).await?.filter(|it| it.validators == goal.validators)
-        else {
+        let (response, content) = fetch(reader, &states.object, &source).await?;
+        let Some(kept) = snapshot_of(&response, content).filter(|it| it.validators == goal.validators) else {
             return Ok(Err(format!(
                 "the store no longer has its version {version}, or the gateway may not read it"
             )));
         };
+        if let Some(steps) = manual_steps(&states.object, version, &response) {
+            return Ok(Err(steps));
+        }
         goal.content = kept.content;
 
         // Some stores copy an object onto its own key only if the request states the metadata. The tags come from the source.
