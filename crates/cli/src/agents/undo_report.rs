@@ -92,7 +92,7 @@ pub(super) fn ending(open: &[Open], run: RunId) -> String {
     if let Some(Open { item, .. }) = open.iter().find(|it| it.item.has_copy) {
         lines.push(format!(
             "To print an earlier state, run: ringfence run undo {run} --print-copy {}",
-            item.resource
+            shlex::try_quote(item.resource.as_str()).unwrap_or_default()
         ));
     }
     if open.iter().any(|it| it.item.is_held) {

@@ -95,6 +95,10 @@ pub(crate) struct DryRun {
     pub(crate) rejection: Option<String>,
     /// Whether it has rejected the write for lack of room, which any earlier step can make.
     pub(crate) needs_room: bool,
+    /// Whether the only obstacle is a value that another object has, such as a port.
+    pub(crate) needs_claim: bool,
+    /// Whether the rejection is about the object's own content, which it may quote.
+    pub(crate) is_invalid: bool,
     /// The objects that the restored one would refer to, and that do not exist now.
     pub(crate) missing: Vec<ringfence_protocol::ResourceId>,
 }

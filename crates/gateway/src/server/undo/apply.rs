@@ -23,7 +23,7 @@ use std::sync::Arc;
 const MAX_WRITES: u32 = 4;
 /// Controllers update the status of an object several times just after it was restored.
 const MAX_FOLLOW_UPS: u32 = 10;
-const CHANGED: &str = "it changed after the plan";
+pub(super) const CHANGED: &str = "it changed after the plan";
 const MAX_QUOTED_BYTES: usize = 64 << 10;
 
 /// An outcome, and the reason that the object is not as before.
@@ -81,6 +81,9 @@ impl Undo<'_> {
         let (mut rejected, mut writes, mut was_stale) = (None::<Response>, 0, false);
         loop {
             self.check_running()?;
+            if let Some(reason) = self.late_hold(&history.item.resource) {
+                return Ok((UndoOutcome::Skipped, Some(reason)));
+            }
             let (mut item, found) = (history.item.clone(), self.inspect(records).await?);
             let step = self.step(&found, records, &mut item).await?;
             let Some((step, _)) = step.filter(|(step, _)| step.state == planned.state) else {
@@ -112,7 +115,9 @@ impl Undo<'_> {
             if let Some(mut gate) = gate.take_if(|_| is_approved) {
                 *gate = true;
             }
-            let Some(response) = response else { return Ok((UndoOutcome::Skipped, Some(CHANGED.into()))) };
+            let Some(response) = response else {
+                return Ok((UndoOutcome::Skipped, self.late_hold(&item.resource).or(Some(CHANGED.into()))));
+            };
             was_stale |= is_stale(&response);
             if was_stale
                 && !has_state(&response, OperationState::Succeeded)
@@ -121,38 +126,48 @@ impl Undo<'_> {
                 return Ok((UndoOutcome::Skipped, Some(CHANGED.into())));
             }
             if has_state(&response, OperationState::Succeeded) {
-                if item.verdict == UndoVerdict::Delete {
-                    return Ok((UndoOutcome::Deleted, None));
-                }
                 drop(gate);
-                let rest = if found.protocol.merges() {
-                    Box::pin(self.follow_up(records, &item)).await.err()
-                } else {
-                    None
-                };
-                return Ok((
-                    UndoOutcome::Restored,
-                    rest.map(|it| format!("its fields still belong to the undo: {}", it.detail)),
-                ));
+                return Ok(Box::pin(self.complete(records, &item, plan, found.protocol.merges())).await);
             }
             (rejected, writes) = (Some(response), writes + 1);
         }
     }
 
+    async fn complete(
+        &self,
+        records: &ObjectRecords,
+        item: &UndoItem,
+        plan: &RequestView,
+        has_fields: bool,
+    ) -> Applied {
+        if item.verdict == UndoVerdict::Delete {
+            return (UndoOutcome::Deleted, None);
+        }
+        let rest = if has_fields { self.follow_up(records, item, plan).await.err() } else { None };
+        (UndoOutcome::Restored, rest.map(|it| format!("its fields still belong to the undo: {}", it.detail)))
+    }
+
     /// Makes the second write of a restored object. It alters no field, and is bound to the version that it has read.
-    async fn follow_up(&self, records: &ObjectRecords, item: &UndoItem) -> Result<(), Problem> {
+    async fn follow_up(
+        &self,
+        records: &ObjectRecords,
+        item: &UndoItem,
+        plan: &RequestView,
+    ) -> Result<(), Problem> {
         let mut failure = String::new();
         for _ in 0..MAX_FOLLOW_UPS {
             let found = self.inspect(records).await?;
             let Some(write) = found.protocol.follow_up(&found.states) else { return Ok(()) };
             let step = self.step_of(&found, write, item)?;
 
-            // A held write would stop the whole undo.
+            // It is not worth an approval of its own, but it can be the write that exhausts a budget.
             let rules = self.rules_for(&self.claim(&step.call, item, ReviewDepth::Targets).await?.0).await?;
             if rules.may_need_approval && !rules.has_budget && !*self.is_approved.lock().await {
                 return Err(impossible("a rule requires approval of an update"));
             }
-            match self.write(&step, item, Asking::Never, true).await?.0 {
+            let (response, is_approved) = self.write(&step, item, Asking::IfRulesRequire(plan), true).await?;
+            *self.is_approved.lock().await |= is_approved;
+            match response {
                 Some(response) if !has_state(&response, OperationState::Succeeded) => {
                     failure = failure_of(response).await
                 }
@@ -163,7 +178,7 @@ impl Undo<'_> {
     }
 
     /// Also returns whether the write has waited for approval, and got it.
-    /// There is no response if another run wrote the object during that wait.
+    /// There is no response if a change during that wait rules the write out.
     async fn write(
         &self,
         step: &Step<'_>,
@@ -217,7 +232,10 @@ impl Undo<'_> {
                     )),
                 };
                 is_approved = decision.map_err(|problem| self.fail(problem)).is_ok();
-                if is_approved && self.is_still_planned(item).await? {
+                if is_approved
+                    && self.late_hold(&item.resource).is_none()
+                    && self.is_still_planned(item).await?
+                {
                     continue;
                 }
                 is_overtaken = is_approved;
@@ -250,7 +268,7 @@ impl Undo<'_> {
             self.check_running()?;
             let found = client.api().operation(operation).await.map_err(|error| rejection(&error))?.body;
             if found.state == OperationState::Queued {
-                return Ok(());
+                return Box::pin(self.review_plan()).await;
             }
             let Some(approval) = found.approval.filter(|_| found.state == OperationState::AwaitingApproval)
             else {

@@ -47,11 +47,14 @@ fn clears_rejection(own: &Object, first: &Object) -> bool {
 
     // A rejection names the object that is missing or in conflict, besides the written one.
     let words = rejection.split(|it: char| !(it.is_alphanumeric() || "-.".contains(it)));
-    let is_named =
-        words.filter(|word| *word == other.name).count() > usize::from(other.name == relations.name);
+    let is_named = words.filter(|word| *word == other.name).count()
+        > usize::from(other.name == relations.name)
+        && !write.dry_run.is_invalid;
     let is_near = other.namespace.is_none() || other.namespace == relations.namespace;
     let is_later = position_in_run(first) > position_in_run(own);
-    relations.needs_claim_of(other) || is_named || (write.dry_run.needs_room && is_near && is_later)
+    (write.dry_run.needs_claim && relations.needs_claim_of(other))
+        || is_named
+        || (write.dry_run.needs_room && is_near && is_later)
 }
 
 fn must_follow(own: &Object, first: &Object) -> bool {
@@ -62,7 +65,13 @@ fn must_follow(own: &Object, first: &Object) -> bool {
     // The garbage collector would take the other object along.
     let is_owner =
         own.is_deleted() && other.present.owners.contains(&relations.name) && other.refers_to(relations);
+    // If the other write failed, its object would be left with a dangling reference.
+    let is_in_use = own.is_deleted()
+        && !first.is_deleted()
+        && other.refers_to(relations)
+        && !(other.needs_claim_of(relations) || clears_rejection(first, own));
     is_owner
+        || is_in_use
         || relations.needs_claim_of(other)
         || write.dry_run.missing.contains(&first.item.resource)
         || clears_rejection(own, first)

@@ -61,6 +61,10 @@ struct Undo<'a> {
     failure: OnceLock<Problem>,
     /// Until the plan is approved, a write that may ask for that holds this lock, so that only one does.
     is_approved: Mutex<bool>,
+    /// The digest of each object that the plan writes.
+    planned: OnceLock<BTreeMap<ResourceId, u64>>,
+    /// The objects that are held back because of a change during the wait for approval, with the reasons.
+    held_late: OnceLock<BTreeMap<ResourceId, String>>,
 }
 
 struct Plan {
@@ -156,6 +160,8 @@ pub(super) fn start(
             stop,
             failure: OnceLock::new(),
             is_approved: Mutex::new(false),
+            planned: OnceLock::new(),
+            held_late: OnceLock::new(),
         };
         let problem = undo.run().await.err().map(Box::new);
         undo.emit(UndoEvent::Ended { problem }).await;
@@ -234,6 +240,12 @@ impl Undo<'_> {
     async fn plan_all(&self) -> Result<Plan, Problem> {
         let (mut objects, mut originals, holds_back) =
             (self.plan_each().await?, BTreeMap::new(), !self.request.include_held);
+        if let Some(planned) = self.planned.get() {
+            let differs = |it: &&mut Object| {
+                it.write.as_ref().map(|write| &write.state) != planned.get(&it.item.resource)
+            };
+            objects.iter_mut().filter(differs).for_each(|object| object.leave(apply::CHANGED.into()));
+        }
         if holds_back {
             originals = outside::originals(&objects);
             self.hold_last_copies(&mut objects, &originals).await;
@@ -252,6 +264,26 @@ impl Undo<'_> {
         judged.await.map_err(|error| unavailable(format!("failed to plan the undo: {error}")))
     }
 
+    /// Judges the whole run again, because an approval can take hours.
+    async fn review_plan(&self) -> Result<(), Problem> {
+        if !self.request.include_held {
+            let held = self
+                .plan_all()
+                .await?
+                .objects
+                .into_iter()
+                .map(|object| object.item)
+                .filter(|item| item.is_held);
+            self.held_late
+                .get_or_init(|| held.filter_map(|item| Some((item.resource, item.reason?))).collect());
+        }
+        Ok(())
+    }
+
+    fn late_hold(&self, resource: &ResourceId) -> Option<String> {
+        self.held_late.get()?.get(resource).cloned()
+    }
+
     async fn run(&self) -> Result<(), Problem> {
         if let Some(resource) = &self.request.copy_of {
             self.emit(UndoEvent::Copy { content: self.copy_of(resource).await?.into() }).await;
@@ -268,6 +300,8 @@ impl Undo<'_> {
         }
         self.emit(UndoEvent::PlanEnded { warning: plan.warning() }).await;
 
+        let state = |object: &Object| Some((object.item.resource.clone(), object.write.as_ref()?.state));
+        self.planned.get_or_init(|| plan.objects.iter().filter_map(state).collect());
         if self.request.apply { self.apply_all(&plan).await } else { Ok(()) }
     }
 }

@@ -344,7 +344,8 @@ impl<'a> Undo<'a> {
             return Ok(());
         }
 
-        if !records.is_undone {
+        // The records have no command if it would also revert the pushes of another writer.
+        if !records.is_undone && (protocol.merges() || object.command.is_some()) {
             object.command = protocol.command(self.reader(read)?, states).await.or(object.command.take());
         }
         if let Some((step, goal)) = step? {

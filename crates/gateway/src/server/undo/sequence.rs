@@ -121,11 +121,11 @@ impl Sequence<'_> {
         };
         if let Some(cause) = cause {
             return Some(format!(
-                "it was not attempted, because {cause} did not go back; repeat the undo to continue"
+                "it was not attempted, because {cause} did not go back; repeat the undo to continue, or leave that object out with --scope"
             ));
         }
 
-        // A source can have gone while the plan waited for approval.
+        // A source can have gone during the earlier steps.
         let Original::Outside(source) = self.plan.originals.get(&position)? else { return None };
         self.undo.lost_source(&self.plan.objects[position], source).await
     }

@@ -20,7 +20,7 @@ const PAGE_SIZE: usize = 100;
 /// These only report on other objects.
 const REPORTS: &str = "componentstatuses endpoints events ipaddresses";
 /// If one of these has a controller, its references come from that controller's own manifest.
-const DERIVED: &str = "controllerrevisions endpointslices jobs pods replicasets";
+pub(super) const DERIVED: &str = "controllerrevisions endpointslices jobs pods replicasets";
 
 /// A kind, as discovery describes it.
 struct Kind {
@@ -90,7 +90,7 @@ pub(super) async fn relink_owners(
     Ok(())
 }
 
-/// Returns the owners, and the objects that its pods need, that a write adds and that do not exist.
+/// Returns the owners, and the objects that its pods or routes need, that a write adds and that do not exist.
 pub(super) async fn missing(
     reader: Reader<'_>,
     body: &Value,
@@ -103,11 +103,14 @@ pub(super) async fn missing(
         }
     }
 
-    let of_pods = |object: &Value| {
-        ["template", "jobTemplate"].map(|field| required_by("", &object["spec"][field])).concat()
+    let owners = paths.clone();
+    let required = |object: &Value| {
+        ["template", "jobTemplate", "rules", "defaultBackend"]
+            .map(|field| required_by("", &object["spec"][field]))
+            .concat()
     };
-    let kept = of_pods(present);
-    for (plural, name) in of_pods(body).into_iter().filter(|it| !kept.contains(it)) {
+    let kept = required(present);
+    for (plural, name) in required(body).into_iter().filter(|it| !kept.contains(it)) {
         paths.extend(
             namespace.map(|namespace| {
                 format!("/api/v1/namespaces/{}/{plural}/{}", encode(namespace), encode(&name))
@@ -118,7 +121,12 @@ pub(super) async fn missing(
     let mut missing = Vec::new();
     for path in paths {
         let response = reader.read(Method::GET, &path, accept_json()).await?;
-        if is_missing(response.status) || json_of(&response)["metadata"]["deletionTimestamp"].is_string() {
+        // An owner that cannot be read cannot be relinked either.
+        let is_unlinked = owners.contains(&path) && !response.status.is_success();
+        if is_unlinked
+            || is_missing(response.status)
+            || json_of(&response)["metadata"]["deletionTimestamp"].is_string()
+        {
             missing.extend(
                 Target::of(&path).and_then(|it| reader.call().resource_with("object", &it.id()).ok()),
             );

@@ -90,7 +90,7 @@ pub(super) fn references_of(manifest: &Value) -> References {
     found
 }
 
-/// Returns the plural and the name of each object without which a pod of this manifest cannot start.
+/// Returns the plural and the name of each object without which a pod or a route of this manifest cannot work.
 pub(super) fn required_by(field: &str, value: &Value) -> Vec<(&'static str, String)> {
     if value["optional"] == true {
         return Vec::new();
@@ -100,6 +100,8 @@ pub(super) fn required_by(field: &str, value: &Value) -> Vec<(&'static str, Stri
         "secretName" | "secretRef" | "secretKeyRef" | "secret" => Some("secrets"),
         "configMap" | "configMapRef" | "configMapKeyRef" => Some("configmaps"),
         "claimName" => Some("persistentvolumeclaims"),
+        "serviceAccountName" if value != "default" => Some("serviceaccounts"),
+        "service" if value.is_object() => Some("services"),
         _ => None,
     };
     if let Some((plural, name)) = plural.zip(value.as_str().or(value["name"].as_str())) {

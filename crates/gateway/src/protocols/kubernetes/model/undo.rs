@@ -47,6 +47,7 @@ const RECLAIM_POLICIES: [&str; 3] = [
 /// `autoscaling/v1` shows these parts of an autoscaler only in annotations, which a copy leaves out.
 const AUTOSCALER_PARTS: [&str; 2] =
     ["autoscaling.alpha.kubernetes.io/metrics", "autoscaling.alpha.kubernetes.io/behavior"];
+const ALLOCATED: &str = "already allocated";
 
 fn locate(call: &Call<'_>, target: &Target) -> Option<Locator> {
     let (resource, path) = (call.resource_with("object", &target.id()).ok()?, target.object_path());
@@ -121,6 +122,30 @@ fn makes_policy_destructive(wanted: &Value, present: &Value) -> bool {
     RECLAIM_POLICIES.into_iter().any(|policy| retains(present, policy) && !retains(wanted, policy))
 }
 
+async fn rejection_of(
+    reader: Reader<'_>,
+    write: &Reverting,
+    dry_run: &str,
+    body: &Value,
+) -> Result<Option<String>, Problem> {
+    let payload = Payload::Memory(body.to_string().into());
+    let response = reader.send(write.method.clone(), dry_run, header_map(&write.headers), payload).await?;
+
+    // A controller that updates the status causes a conflict, which the real write retries.
+    let (status, message) = (response.status.as_u16(), text(&json_of(&response)["message"]).to_owned());
+    let is_rejected =
+        status >= 400 && !matches!(status, 409 | 429) && !message.contains("does not support dry run");
+    Ok(is_rejected.then(|| format!("{status}: {message}")))
+}
+
+fn remove_allocations(spec: &mut Value) {
+    let Some(fields) = spec.as_object_mut() else { return };
+    fields.retain(|name, _| {
+        !matches!(name.as_str(), "clusterIP" | "clusterIPs" | "healthCheckNodePort" | "nodePort")
+    });
+    fields.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten().for_each(remove_allocations);
+}
+
 #[async_trait]
 impl Undoable for Kubernetes {
     fn merges(&self) -> bool {
@@ -190,7 +215,9 @@ impl Undoable for Kubernetes {
             None => self.read(reader, &data.object).await.ok()??,
         };
         let is_same_object = data.before.is_missing() || data.before.pin == after.pin;
-        (is_same_object && !has_second_writer(&data.before.document, &after.document)).then_some(after)
+        let is_unaltered = after.validators == data.before.validators;
+        (is_same_object && (is_unaltered || !has_second_writer(&data.before.document, &after.document)))
+            .then_some(after)
     }
 
     fn describe(&self, call: &Call<'_>, data: &ChangeData, change: &mut RecordedChange) {
@@ -266,6 +293,7 @@ impl Undoable for Kubernetes {
 
         let (earlier, mut kept) = (references_of(&before), references_of(&goal));
         kept.names.retain(|name| !earlier.names.contains(name));
+        kept.names.extend(kept.owners.difference(&earlier.owners).cloned());
         kept.selectors.retain(|selector| !earlier.selectors.contains(selector));
         let has_controller =
             items(&before["metadata"]["ownerReferences"]).any(|owner| owner["controller"] == true);
@@ -278,7 +306,7 @@ impl Undoable for Kubernetes {
             kept,
             uid: current.pin.clone(),
             created_at: text(&current.document["metadata"]["creationTimestamp"]).to_owned(),
-            is_disposable: has_controller && is_listed("pods replicasets.apps", &kind),
+            is_disposable: has_controller && is_listed(dependencies::DERIVED, kind.split('.').next()?),
         })
     }
 
@@ -298,18 +326,21 @@ impl Undoable for Kubernetes {
         } else {
             format!("{}&dryRun=All", write.target)
         };
-        let payload = Payload::Memory(body.to_string().into());
-        let response =
-            reader.send(write.method.clone(), &target, header_map(&write.headers), payload).await?;
+        let mut rejection = rejection_of(reader, write, &target, &body).await?;
 
-        // A controller that updates the status causes a conflict, which the real write retries.
-        let (status, message) = (response.status.as_u16(), text(&json_of(&response)["message"]).to_owned());
-        let is_rejected =
-            status >= 400 && !matches!(status, 409 | 429) && !message.contains("does not support dry run");
+        // The server allocates ports and addresses before admission, so a conflict hides any other rejection.
+        if rejection.as_ref().is_some_and(|message| message.contains(ALLOCATED)) {
+            remove_allocations(&mut body["spec"]);
+            rejection = rejection_of(reader, write, &target, &body).await?.or(rejection);
+        }
+
+        let says = |text| rejection.as_ref().is_some_and(|message| message.contains(text));
         Ok(DryRun {
-            needs_room: message.contains("exceeded quota") || message.contains("failed calling webhook"),
-            rejection: is_rejected
-                .then(|| reader.context.secrets.mask().text(&format!("{status}: {message:.400}"))),
+            needs_room: says("exceeded quota") || says("failed calling webhook"),
+            needs_claim: says(ALLOCATED),
+            is_invalid: says(" is invalid: "),
+            rejection: rejection
+                .map(|message| format!("{:.400}", reader.context.secrets.mask().text(&message))),
             missing,
         })
     }
