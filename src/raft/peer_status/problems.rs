@@ -160,12 +160,17 @@ impl<'a> Survey<'a> {
             let next = "see `ringfence gateway status`, then run `ringfence gateway unfreeze`";
             HealthProblem { tenant: Some(tenant.clone()), ..warning("gateways", message, next) }
         });
+        let stuck = Some(state.job_counts().stuck).filter(|count| *count > 0).map(|count| {
+            let next = "find them with `ringfence job list --state stuck` in each tenant";
+            warning("jobs", format!("jobs that need a person: {count}"), next)
+        });
         let of_nodes = self.reports.iter().flat_map(|(node, report)| self.of_node(*node, report));
         of_nodes
             .chain(self.slow_links())
             .chain(self.of_gateways())
             .chain(frozen)
             .chain(unknown)
+            .chain(stuck)
             .chain(self.backup(state))
             .collect()
     }

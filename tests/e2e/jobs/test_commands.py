@@ -31,7 +31,7 @@ def resolve(api, job, key=None, **fields):
     return api.send("POST", f"/v1/assignments/{job}/resolve", DONE | fields, key)
 
 
-def test_paused_and_stuck_jobs_are_listed_until_they_are_canceled(team):
+def test_paused_and_stuck_jobs_are_listed_until_they_are_canceled(cluster, team):
     Worker(team, assign(team, "waits")).release("pause")
     assign(team, "untouched", expires_in_ms=1000)
     expire_half_done(team, "abandoned")
@@ -40,6 +40,7 @@ def test_paused_and_stuck_jobs_are_listed_until_they_are_canceled(team):
     assert listed(team, "paused") == {"waits"}
     assert listed(team, "expired") == {"untouched", "abandoned"}
     assert listed(team, "stuck") == {"abandoned", "deployed"}
+    assert "jobs that need a person" in cluster.cli("doctor", check=False).stdout
     assert "paused" in run(team, "list", "--state=paused").stdout
     assert "expired half done" in run(team, "show", "abandoned").stdout
     assert "paused, stuck" in run(team, "list", "--state=stalled", check=False).stderr

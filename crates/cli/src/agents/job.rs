@@ -264,12 +264,15 @@ fn advice(job: &AssignedJob) -> Option<String> {
         }
         AttentionCause::OtherArguments => "has run with other arguments",
         AttentionCause::RepeatedName => "was called twice in one attempt",
-        AttentionCause::StaleStep => "has a stale result, and is not declared safe to run again",
+        AttentionCause::StaleStep => "builds on a stale read, and is not declared safe to run again",
         AttentionCause::LostWrite => "has lost its write in a restore of the service's database",
         AttentionCause::UnknownWrite | _ => "has a write whose outcome is unknown",
     };
     let step = serde_json::json!(attention.step);
-    Some(format!("The step {step} {problem}. Check the target, and then run `ringfence job resolve`."))
+    Some(format!(
+        "The step {step} {problem}. Check the target, and then run `ringfence job resolve`. The runbook lists this as `{}`.",
+        attention.cause.as_str()
+    ))
 }
 
 fn attempt_row(attempt: &JobAttempt) -> Vec<String> {

@@ -27,7 +27,7 @@ impl StrictJob {
     /// Fails if this attempt has called a step, or if a guarded service that has writes of the job is unreachable.
     pub async fn resume(&self) -> Result<Resumed<'_>, JobError> {
         self.record(HistoryEvent::Resume(ResumeJob::default())).await?;
-        Ok(Resumed { worker: self, job: self.taken.client().job(self.id).await?.body })
+        Ok(Resumed { worker: self, job: self.settle().await? })
     }
 }
 

@@ -11,7 +11,10 @@ use ringfence_protocol::{
         WriteFinding,
     },
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
+
+const RETRY_PAUSES: [Duration; 3] =
+    [Duration::from_millis(100), Duration::from_millis(400), Duration::from_secs(1)];
 
 /// The writes that one lookup can cover.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -125,6 +128,22 @@ impl StrictJob {
         entries: &[&HistoryEntry],
         responses: bool,
     ) -> Result<Option<Found>, JobError> {
+        let mut pauses = RETRY_PAUSES.into_iter();
+        loop {
+            match (self.try_lookup(target, parts, entries, responses).await, pauses.next()) {
+                (Err(JobError::Send(_)), Some(pause)) => tokio::time::sleep(pause).await,
+                (result, _) => return result,
+            }
+        }
+    }
+
+    async fn try_lookup(
+        &self,
+        target: &str,
+        parts: &[Part],
+        entries: &[&HistoryEntry],
+        responses: bool,
+    ) -> Result<Option<Found>, JobError> {
         let Some((method, url)) = target.split_once(' ') else {
             return Ok(None);
         };
@@ -144,7 +163,10 @@ impl StrictJob {
             .header("cache-control", "no-cache, no-store");
 
         let response = (self.http)(request.body(Bytes::new()).map_err(invalid)?).await?;
-        if matches!(response.status().as_u16(), 408 | 429 | 500 | 502..) {
+        let has_expired = response.status().is_client_error()
+            && serde_json::from_slice::<serde_json::Value>(response.body())
+                .is_ok_and(|it| it["error"] == "grant_expired");
+        if has_expired || matches!(response.status().as_u16(), 408 | 429 | 500 | 502..) {
             return Err(SendError::NoAnswer(format!(
                 "the lookup at {url} got the status {}",
                 response.status()

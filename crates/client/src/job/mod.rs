@@ -47,6 +47,8 @@ use std::{
     time::Duration,
 };
 
+const MAX_RESULT_BYTES: usize = 32 << 10;
+
 /// An error of a strict job.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -246,17 +248,44 @@ impl StrictJob {
         let result = function(&mut write).await.and_then(|value| {
             // The first attempt gets the result as later ones will, so a value that cannot be replayed fails now.
             let text = serde_json::to_string(&value).map_err(invalid)?;
+            self.check_result(&text)?;
             Ok((serde_json::from_str(&text).map_err(invalid)?, text))
         });
-        match result {
-            Ok((value, text)) => {
-                self.end_step(step, write, Some(text)).await.map(|()| Some(value)).map_err(E::from)
-            }
-            Err(error) => {
-                self.end_step(step, write, None).await.ok();
-                Err(error)
-            }
+
+        let (value, text) = match result {
+            Ok((value, text)) => (Ok(value), Some(text)),
+            Err(error) => (Err(error), None),
+        };
+        let ended = self.end_step(step.clone(), write, text).await;
+        if matches!(ended, Err(JobError::Cluster(_) | JobError::Send(_))) {
+            self.interrupt(&step).await;
         }
+        value.and_then(|value| ended.map(|()| Some(value)).map_err(E::from))
+    }
+
+    fn check_result(&self, text: &str) -> Result<(), JobError> {
+        if text.len() > MAX_RESULT_BYTES {
+            return Err(invalid(
+                "the step's result exceeds 32 KiB; store it elsewhere, and return a reference",
+            ));
+        }
+
+        // A renewal replaces the grant, but all grants have the same header.
+        let grant = self.taken.check()?.grant;
+        let secrets = [grant.split('.').next(), self.taken.run().token.as_deref()];
+        if secrets.into_iter().flatten().any(|secret| text.contains(secret)) {
+            return Err(invalid(
+                "the step's result contains a credential, which the cluster would store; leave it out",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Lets a step be called again after a request that the cluster may or may not have recorded.
+    async fn interrupt(&self, step: &Reason) {
+        self.called().remove(step);
+        // This fails if the step is not running.
+        self.record(HistoryEvent::End(EndStep::new(step.clone(), None, None))).await.ok();
     }
 
     async fn begin_step(&self, begin: BeginStep) -> Result<HistoryUpdate, JobError> {
@@ -268,7 +297,9 @@ impl StrictJob {
         let is_rejected = problem.is_some_and(|it| {
             it.error == ErrorCode::InvalidTransition && it.field.as_deref() == Some("step")
         });
-        if is_first_call && result.is_err() {
+        if is_first_call && result.is_err() && problem.is_none_or(|it| it.status >= 500) {
+            self.interrupt(&step).await;
+        } else if is_first_call && result.is_err() {
             self.called().remove(&step);
         } else if is_rejected && self.has_level_12() {
             // A retry from a checkpoint would otherwise take the second use of the name for a replay.
@@ -347,7 +378,13 @@ impl StrictJob {
 
     async fn record(&self, event: HistoryEvent) -> Result<HistoryUpdate, Error> {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
-        self.taken.client().update_history(self.id, sequence, event).await
+        let send = || self.taken.client().update_history(self.id, sequence, event.clone());
+
+        // The cluster recognizes the sequence number, so a second copy shows what became of the first.
+        match send().await {
+            Err(error) if error.problem().is_none_or(|problem| problem.status >= 500) => send().await,
+            result => result,
+        }
     }
 
     /// Records an event that the cluster may reject until the outcome of an unknown write has been determined.

@@ -26,6 +26,8 @@ pub struct JobWrite<'a> {
     /// Whether a request was made, and no response has shown its effect.
     pub(super) is_unconfirmed: bool,
     has_written: bool,
+    /// The method and path of a gateway request without a known outcome. The cluster may not have seen it.
+    unanswered: Option<String>,
     /// The version with which the last request was rejected as stale.
     pub(super) stale: Option<String>,
 }
@@ -74,6 +76,11 @@ fn is_success(response: &Response<Bytes>) -> bool {
     }
 }
 
+fn outcome_unknown(detail: &str) -> JobError {
+    Error::Refused { problem: Box::new(Problem::new(ErrorCode::OutcomeUnknown, detail)), unanswered: None }
+        .into()
+}
+
 /// Returns the version that a request required, if it was rejected as stale.
 fn stale_condition(request: &Request<Bytes>, response: &Response<Bytes>) -> Option<String> {
     let is_stale = response.status() == 412
@@ -96,7 +103,16 @@ impl<'a> JobWrite<'a> {
 
     fn new(job: &'a StrictJob, announcement: SendWrite, entry: HistoryEntry) -> Self {
         let is_unconfirmed = entry.outcome == HistoryOutcome::Unknown;
-        Self { job, announcement, entry, finding: None, is_unconfirmed, has_written: false, stale: None }
+        Self {
+            job,
+            announcement,
+            entry,
+            finding: None,
+            is_unconfirmed,
+            has_written: false,
+            unanswered: None,
+            stale: None,
+        }
     }
 
     /// Records the write in the history, and sends it to a guarded service with its key and the lease's grant.
@@ -133,9 +149,16 @@ impl<'a> JobWrite<'a> {
             .iter()
             .any(|name| request.headers().contains_key(*name))
         {
+            self.is_unconfirmed = true;
             return Err(invalid(
                 "the write of a strict job has its own key, and cannot be a preview; remove that header",
             ));
+        }
+        let line = format!("{} {}", request.method(), request.uri().path());
+        if let Some(first) = self.unanswered.as_ref().filter(|first| **first != line) {
+            return Err(outcome_unknown(&format!(
+                "{first} may still take effect; send it again before any other write"
+            )));
         }
         self.announcement.target = target;
 
@@ -146,6 +169,11 @@ impl<'a> JobWrite<'a> {
         }
         self.has_written = matches!(result, Ok(_) | Err(JobError::AlreadyWritten(_)));
         self.is_unconfirmed = !self.has_written;
+        let is_unanswered =
+            self.finding.is_none() && matches!(result, Err(JobError::Send(_) | JobError::Status(_)));
+        if is_unanswered || matches!(result, Err(JobError::Status(_))) {
+            self.unanswered = (is_unanswered && self.announcement.target.is_none()).then_some(line);
+        }
 
         // A failed report must not look like a failed write. A lookup finds the outcome again.
         if !is_step {
@@ -229,11 +257,7 @@ impl<'a> JobWrite<'a> {
         }
         let detail = "an earlier request with other headers or parameters may have taken effect in another database; \
                       send that request again, or check the service and run `ringfence job resolve`";
-        let unknown = Error::Refused {
-            problem: Box::new(Problem::new(ErrorCode::OutcomeUnknown, detail)),
-            unanswered: None,
-        };
-        Err(self.already_written().await?.unwrap_or(unknown.into()))
+        Err(self.already_written().await?.unwrap_or_else(|| outcome_unknown(detail)))
     }
 
     /// Finds out from the cluster what has used the key, because a preset's error format leaves that out.

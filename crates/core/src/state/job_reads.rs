@@ -30,7 +30,7 @@ pub(crate) struct JobReads {
     pub(crate) evicted: Option<Basis>,
     /// Whether the job needs every read reported, because it tells those of its conversations apart.
     pub(crate) has_windows: bool,
-    /// The pins of the steps that the current attempt has replayed or reset, by entry.
+    /// The pins of the drafts that the current attempt has replayed, and of its rerunnable ones, by entry.
     pub(crate) pins: OrdMap<u64, u64>,
     /// The entries whose pins conflicted with a rejected write of the current attempt.
     pub(crate) stale_pins: OrdSet<u64>,

@@ -175,15 +175,20 @@ impl State {
         let entry = self.history_of(worker).entry(number);
         if entry.is_draft() {
             let mark = self.mark_reads(worker);
-            self.change_history(worker, |history| history.entry_mut(number).pin = (mark > 0).then_some(mark));
+            self.change_history(worker, |history| history.pin_draft(number, mark));
             return HistoryUpdate::default();
         }
         if entry.view.is_finished || !entry.is_unwritten() {
             return HistoryUpdate::default();
         }
 
+        let inherited = self.history_of(worker).reads.inherited;
+        let is_unread =
+            entry.view.resource.as_ref().zip(self.bases.of(worker.run)).is_some_and(|(object, bases)| {
+                bases.of_object(object.as_str()).all(|basis| basis.serial <= inherited)
+            });
         let recovery = self.change_history(worker, |history| {
-            history.recover_from_rejection(worker, number, end.stale.as_deref())
+            history.recover_from_rejection(worker, number, end.stale.as_deref(), is_unread)
         });
         if let Some(step) = recovery.stuck_at {
             self.raise_attention(worker.assignment, AttentionCause::StaleStep, Some(step), apply);

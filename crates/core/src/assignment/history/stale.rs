@@ -37,12 +37,23 @@ impl Entry {
 }
 
 impl History {
+    /// A draft that is not rerunnable binds only the attempts that replay it. Its own may draft again under another name.
+    pub(super) fn pin_draft(&mut self, number: u64, mark: u64) {
+        let entry = self.entry_mut(number);
+        entry.pin = (mark > 0).then_some(mark);
+        if mark > 0 && entry.is_rerunnable {
+            self.reads.pins.insert(number, mark);
+        }
+    }
+
     /// Handles a step that has ended unfinished. `condition` is set if its worker has seen a stale rejection.
+    /// `is_unread` is whether only an earlier attempt has read the written object.
     pub(super) fn recover_from_rejection(
         &mut self,
         worker: &Worker,
         number: u64,
         condition: Option<&str>,
+        is_unread: bool,
     ) -> Recovery {
         let entry = self.entry_mut(number);
         let is_by_gateway = entry.view.is_stale;
@@ -69,6 +80,10 @@ impl History {
         } else {
             self.suspects_of_guard(worker, is_repeated)
         };
+
+        if suspects.is_empty() && is_by_gateway && is_repeated && is_unread {
+            return Recovery { stuck_at: Some(step), ..Recovery::default() };
+        }
 
         // Resetting only some could combine a fresh version with a stale draft.
         let undeclared =

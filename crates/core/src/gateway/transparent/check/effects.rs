@@ -130,8 +130,13 @@ impl State {
                         basis_after_write(basis, &record, replaces_all)
                     }
                 };
+                if is_checked && !rules.kind.is_conditional() {
+                    self.advance_pins(run, resource, advanced);
+                } else {
+                    let advanced = |pin| basis_after_write(pin, &record, false);
+                    self.advance_current_pins(run, resource, (&bases, version), advanced);
+                }
                 bases.into_iter().for_each(|basis| self.bases.put_object(owner, resource, advanced(basis)));
-                self.advance_pins(run, resource, advanced);
                 if rules.extent == Extent::Container {
                     self.clear_states_below(owner, resource);
                 }

@@ -130,6 +130,27 @@ impl State {
         }
     }
 
+    /// A write with its own condition is not compared with the pins, so it must not hide a change that one has missed.
+    /// `bases` are the run's from before that write.
+    pub(super) fn advance_current_pins(
+        &mut self,
+        run: RunId,
+        object: &ResourceId,
+        (bases, version): (&[Basis], u64),
+        advanced: impl Fn(Basis) -> Basis,
+    ) {
+        let Some((worker, history)) = self.job_of(run) else { return };
+        let has_windows = history.reads.has_windows;
+        let next = |pin: Basis| {
+            let is_current = bases.iter().any(|basis| basis.serial == pin.serial || basis.state == pin.state);
+            if !is_current && pin.state.fields().is_empty() {
+                return Basis { state_version: version, ..pin };
+            }
+            if has_windows { pin } else { advanced(pin) }
+        };
+        self.change_history(&worker, |history| history.reads.advance(object.as_str(), next));
+    }
+
     /// Makes the writes of a job's earlier attempts count as this run's own, and those of its other conversations not.
     pub(super) fn attribute_job_changes(&self, run: RunId, changes: &mut [ChangeRecord]) {
         let Some((worker, history)) = self.job_of(run) else { return };
