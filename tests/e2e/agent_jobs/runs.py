@@ -17,7 +17,6 @@ from harness.process import environment
 from .model import Json
 from .shop import Order, Shop
 
-FRAMEWORKS = ["langgraph", "langgraph-async", "pydantic", "openai", "openai-stream", "ai", "ai-stream", "ai6"]
 Model = Callable[[list[Json], list[str]], list[Json]]
 
 

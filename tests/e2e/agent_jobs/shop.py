@@ -20,6 +20,7 @@ ROUTES = """[
     { method = "GET", path = "/{order}/note", resource = "order/{order}/note" },
     { method = "PUT", path = "/{order}/note", resource = "order/{order}/note", action = "set", etag = "pin" },
 ]""".replace("KEYS", KEYS)
+EXPLICIT = '{ method = "POST", path = "/{order}/explicit", resource = "order/{order}/card", action = "add" }'
 OFFLINE = {
     "no_proxy": "*",
     "OPENAI_AGENTS_DISABLE_TRACING": "1",
@@ -58,6 +59,11 @@ class Shop(ExitStack):
             unseen_changes = "reject"
             url = "{self.upstream.url}"
             routes = {ROUTES}
+
+            [upstreams.explicit]
+            mode = "explicit"
+            url = "{self.upstream.url}"
+            routes = [{EXPLICIT}]
         """
         self._gateway = Gateway(directory / "gateway", cluster, config)
         self.callback(self._gateway.kill)
@@ -72,7 +78,8 @@ class Shop(ExitStack):
 
     def _forward(self, request: Received) -> Reply:
         def send() -> Reply:
-            url = f"{self._gateway.url}/shop{request.path}"
+            upstream = "explicit" if request.path.endswith("/explicit") else "shop"
+            url = f"{self._gateway.url}/{upstream}{request.path}"
             response = HTTP.request(request.method, url, headers=request.headers, content=request.body)
             framing = ("content-length", "transfer-encoding")
             headers = {name: value for name, value in response.headers.items() if name not in framing}

@@ -6,17 +6,21 @@ from random import Random
 import pytest
 
 from . import model
-from .runs import FRAMEWORKS, Workers
+from .runs import Workers
 from .shop import Order, lose_response, no_fault, throttle
 
 pytestmark = pytest.mark.matrix
 
+FRAMEWORKS = ["langgraph", "pydantic", "openai", "ai"]
+VARIANTS = ["langgraph-async", "openai-stream", "ai-stream", "ai6"]
 PAY = {"name": "add", "args": {"action": "pay", "words": ""}}
 PACK = {"name": "add", "args": {"action": "pack", "words": ""}}
 SHIP = {"name": "ship", "args": {}, "id": "ship"}
 
 
-@pytest.fixture(scope="module", params=FRAMEWORKS)
+@pytest.fixture(
+    scope="module", params=[*FRAMEWORKS, *(pytest.param(each, marks=pytest.mark.long) for each in VARIANTS)]
+)
 def workers(request, shop):
     with Workers(shop, request.param) as workers:
         yield workers

@@ -8,7 +8,7 @@ import pytest
 
 from harness import REPOSITORY, Process, wait_until
 from harness.api import HTTP
-from harness.gateway import MockUpstream
+from harness.gateway import MockUpstream, Reply
 
 from .drivers import Python, Result, Worker
 from .shop import Order, lose_response, throttle
@@ -126,6 +126,14 @@ def test_a_call_that_continued_a_failed_one_replays(take, order):
     assert worker.add("pay", reply="a").is_held
     worker.finish()
     assert order.rows == ["pay"] and order.is_finished
+
+
+def test_a_call_that_needed_a_new_key_is_closed(take, order):
+    worker, order.service_faults = take(), [lambda _: Reply(400)]
+    assert worker.call("add", [worker.post("card", "explicit")]).error
+    worker.add("ship", worker.call("add", [worker.post("wallet", "explicit")]))
+    worker.finish()
+    assert order.rows == ["wallet", "ship"] and order.is_finished
 
 
 def test_a_failed_call_stays_open_until_the_program_dismisses_it(take, order):
@@ -264,8 +272,9 @@ def test_a_write_is_checked_against_its_own_conversations_read(take, order):
     assert order.note == "rival+agent+more" and order.is_finished
 
 
-def test_a_repeated_draft_keeps_its_read(take, order):
-    worker, order.service_faults = take(), [throttle]
+@pytest.mark.parametrize("status", [400, 429])
+def test_a_repeated_draft_keeps_its_read(take, order, status):
+    worker, order.service_faults = take(), [lambda _: Reply(status)]
     worker.save("new+agent", worker.read())
     order.note = "rival"
 

@@ -73,10 +73,14 @@ export class Ledger {
     history: HistoryEntry[],
   ) {
     this.unknown = history.filter((entry) => entry.outcome === "unknown" && !entry.resolution);
-    this.records = history
+
+    const ordered = history
       .filter((entry) => entry.tool)
       .map((entry) => recordOf(job, entry))
       .sort((a, b) => a.order - b.order);
+    // A step gets a further entry when a rejection has spent its key.
+    const current = new Map(ordered.map((record) => [record.step, record]));
+    this.records = ordered.filter((record) => current.get(record.step) === record);
   }
 
   writes(conversation: string): CallRecord[] {

@@ -77,8 +77,12 @@ class Ledger:
         self._attempt = attempt
         self.unknown = [entry for entry in history if entry.outcome == "unknown" and not entry.resolution]
         self.records: list[Record] = []
-        for entry in sorted(history, key=lambda each: each.order or 0):
-            if entry.name and (tool := entry.tool):
+
+        # A step gets a further entry when a rejection has spent its key.
+        ordered = sorted(history, key=lambda each: each.order or 0)
+        current = {entry.name: entry for entry in ordered}
+        for entry in ordered:
+            if entry.name and (tool := entry.tool) and current[entry.name] is entry:
                 call = ToolCall(tool.name, tool.arguments, tool.conversation)
                 self.records.append(Record(entry, entry.name, call, tool.reply, write_receipt(job, entry)))
 
