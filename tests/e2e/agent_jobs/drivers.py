@@ -70,6 +70,9 @@ class Python:
             auth = ringfence.GatewayAuth(lease, url=gateway) if op["url"].startswith(gateway) else None
             response = HTTP.request(op["method"], op["url"], json=op.get("json"), auth=auth)
             return (response if op.get("unchecked") else response.raise_for_status()).text
+        if "once" in op:
+            pay = lease.once(f"order/{lease.job}/card", "pay", slot=lease.job, no_effect=())
+            return pay(lambda words: self._do(lease, op["effect"]))(op["once"])
         if "raise" in op:
             raise ringfence.NoEffect if op["raise"] == "NoEffect" else RuntimeError(op["raise"])
         if "return" in op:

@@ -151,7 +151,7 @@ def test_pydantic_ai_waits_for_a_tool_that_has_timed_out(lease, shop, order):
         auth = ringfence.GatewayAuth(lease, url=shop.front.url)
         HTTP.post(f"{order.url}/rows", json={"action": "pay"}, auth=auth)
 
-    job = AgentJob(lease)
+    job = AgentJob(lease, guarded=True)
     agent = Agent(TestModel(), tools=[Tool(pay, timeout=0.5)], capabilities=[job.capability, Observer()])
     assert [call.tool for call in job.finish(agent.run_sync("Pay."))] == ["pay"]
     assert order.rows == ["pay"]

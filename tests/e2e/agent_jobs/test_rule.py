@@ -11,7 +11,7 @@ from harness.api import HTTP
 from harness.gateway import MockUpstream, Reply
 
 from .drivers import Python, Result, Worker
-from .shop import Order, lose_response, throttle
+from .shop import Order, lose_response, no_fault, throttle
 
 
 @pytest.fixture(scope="module", params=["python", "typescript"])
@@ -220,9 +220,40 @@ def test_an_unguarded_tool_needs_a_person_after_an_exception(take, order, resolu
     assert order.rows == ["sql"] * writes + ["ship"] and order.is_finished
 
 
+@pytest.mark.parametrize("fault", [throttle, no_fault])
+def test_a_recorded_write_does_not_settle_an_unguarded_tool(take, order, fault):
+    worker, order.service_faults = take(), [no_fault, fault]
+    body = [worker.sql(), worker.post("pay")]
+    worker.call("sql", [*body, {"raise": "crash"}], reply="a")
+
+    worker = take()
+    assert worker.finish("sql").error == "OutcomeUnknown"
+    assert "`guarded`" in worker.call("sql", body, reply="a").text
+    assert order.rows.count("sql") == 1
+    worker.send("leave")
+
+    order.resolve("--again")
+    worker = take()
+    worker.call("sql", body)
+    worker.finish()
+    assert order.rows.count("sql") == 2 and order.is_finished
+
+
+def test_a_reworded_call_learns_that_its_slot_is_used(take, order):
+    worker, result = take(), Result()
+    for words in ("pay", "pay now"):
+        body = [{"once": words, "effect": worker.sql()}]
+        result = worker.run(worker.command("add", {"words": words}, body, result))
+    assert result.text.endswith('Do not repeat it.\n- add {"words":"pay"}')
+    take().finish()
+    assert order.rows == ["sql"] and order.is_finished
+
+
 def test_a_tool_without_effect_runs_again(take, order):
     worker = take()
     worker.call("sql", [{"raise": "NoEffect"}])
+    worker, order.service_faults = take(), [throttle]
+    worker.call("sql", [worker.post("pay") | {"unchecked": True}, {"raise": "NoEffect"}])
     assert worker.finish().error == "Unfinished"
     worker.call("sql", [worker.sql()])
     worker.finish()

@@ -32,11 +32,14 @@ export interface CallRecord extends ToolCall {
   receipt: string;
   hasWritten: boolean;
   hasSucceeded: boolean;
+  /** Whether the call has attempted a recorded write, and has then failed or crashed. */
+  isCutOff: boolean;
 }
 
 function recordOf(job: string, entry: HistoryEntry): CallRecord {
   const { name, reply, ...call } = entry.tool!;
   const { outcome } = entry;
+  const hasAttempted = Boolean(entry.target || entry.is_stale || entry.is_rejected);
   return {
     ...call,
     tool: name,
@@ -47,8 +50,11 @@ function recordOf(job: string, entry: HistoryEntry): CallRecord {
     order: entry.order ?? 0,
     receipt: writeReceipt(job, entry),
     // A failed MCP tool or SSH command may have done part of its work.
-    hasWritten: outcome === "done" || outcome === "failed" || entry.resolution === "done",
-    hasSucceeded: entry.is_finished ? outcome !== "lost" : outcome === "done" && !entry.is_rejected,
+    hasWritten: entry.resolution ? entry.resolution === "done" : outcome === "done" || outcome === "failed",
+    hasSucceeded: entry.is_finished
+      ? outcome !== "lost"
+      : outcome === "done" && !entry.is_rejected && !entry.resolution,
+    isCutOff: hasAttempted && !entry.is_finished && !entry.resolution,
   };
 }
 

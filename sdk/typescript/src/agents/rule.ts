@@ -1,6 +1,6 @@
 /** The rule: a tool call may write only if its conversation has seen the job's latest writes. */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { LeaseLost, OutcomeUnknown, StepError, WriteLost } from "../errors.js";
+import { Conflict, LeaseLost, OutcomeUnknown, StepError, WriteLost } from "../errors.js";
 import type { TakenLease } from "../lease/lease.js";
 import { debugJob } from "../log.js";
 import { rejectUnknown } from "../options.js";
@@ -17,7 +17,7 @@ import {
   Unfinished,
 } from "./calls.js";
 import { type CallRecord, latest, Ledger, readReceipt, readWindows } from "./ledger.js";
-import { causes, Steps } from "./steps.js";
+import { causes, hadNoEffect, Notice, Steps } from "./steps.js";
 import * as texts from "./texts.js";
 import { Turns } from "./turns.js";
 
@@ -63,6 +63,7 @@ export class Rule {
   readonly #held = new Map<string, Call>();
   /** The writing calls without an outcome. One that is aborted while it waits is in no history. */
   readonly #unrecorded = new Set<Call>();
+  readonly #withoutEffect = new Set<string>();
   #fatal?: Error;
 
   constructor(lease: TakenLease, { reads, delegates, guarded = false, ...rest }: AgentJobOptions) {
@@ -175,12 +176,14 @@ export class Rule {
     this.check();
     const { call } = frame;
     const ledger = await this.#ledger();
-    const record = ledger.recordOf(call);
+    const failure = this.#unguardedFailure(ledger);
+    if (failure) throw (this.#fatal ??= failure);
 
+    const record = ledger.recordOf(call);
     if (record?.hasSucceeded) {
       if (ledger.isSuperseded(record)) return this.#hold(ledger, call);
-      // Only a guarded tool can run again to rebuild a result that a crash has cut off.
-      if (record.entry.is_finished || !record.entry.target || !this.#isGuarded(call)) {
+      // Otherwise, the tool runs again to rebuild a result that a crash has cut off.
+      if (record.entry.is_finished) {
         debugJob(this.#lease, "replaying the call %s", record.step);
         return this.#steps.replay(record);
       }
@@ -199,6 +202,7 @@ export class Rule {
   async #send({ call, work, signal }: Frame, record?: CallRecord): Promise<Outcome> {
     signal?.throwIfAborted();
     const start = () => {
+      this.#withoutEffect.delete(call.id);
       // From here on, the history shows whether a call with these arguments has succeeded.
       this.#held.delete(call.digest);
       for (const each of this.#unrecorded) if (each.digest === call.digest) this.#unrecorded.delete(each);
@@ -208,6 +212,10 @@ export class Rule {
     try {
       return await this.#steps.run(call, record, start, this.#isGuarded(call));
     } catch (error) {
+      if (hadNoEffect(error)) this.#withoutEffect.add(call.id);
+      const repetition = await this.#closeRepetition(call, error);
+      if (repetition) return repetition;
+
       if (causes(error).some((cause) => cause instanceof StepError)) await this.#keepOpen(call);
 
       // If a resend has not settled the write, the model can do nothing more about it.
@@ -217,13 +225,40 @@ export class Rule {
     }
   }
 
+  /** Finishes a call without a write if the job has already used its run-once slot in other words. */
+  async #closeRepetition(call: Call, error: unknown): Promise<Outcome | undefined> {
+    const conflict = causes(error).find((each) => each instanceof Conflict);
+    const operation = conflict?.code === "fingerprint_conflict" && conflict.operation;
+    if (!operation || !this.#isGuarded(call)) return undefined;
+
+    const ledger = await this.#ledger();
+    const first = ledger.writes("").find(({ entry }) => entry.operation === operation);
+    if (!first) return undefined;
+    const notice = new Notice(`${texts.SLOT_USED}\n- ${texts.describe(first)}`);
+    this.#held.set(call.digest, call);
+    return this.#steps.run(call, ledger.recordOf(call), () => notice, true);
+  }
+
+  /** The outcome of a recorded write does not show what else an unguarded tool has done, or omitted. */
+  #unguardedFailure(ledger: Ledger): OutcomeUnknown | undefined {
+    for (const record of ledger.records) {
+      const isWithoutEffect = this.#withoutEffect.has(record.callId) && record.entry.outcome === "not_done";
+      if (record.isCutOff && !isWithoutEffect && !this.#isGuarded(record))
+        return new OutcomeUnknown(
+          `${this.#unknown(record.entry).message}. If "${record.tool}" writes only through a guard, ` +
+            "the gateway or a run-once function, list it in `guarded` instead",
+        );
+    }
+    return undefined;
+  }
+
   /** After a refused second write, the first would make the call look successful to the next attempt. */
   async #keepOpen(call: Call): Promise<void> {
     const record = (await this.#ledger()).recordOf(call);
     if (record?.hasSucceeded) await this.#steps.recordFailure(record);
   }
 
-  #isGuarded(call: Call): boolean {
+  #isGuarded(call: ToolCall): boolean {
     return typeof this.#guarded === "boolean" ? this.#guarded : this.#guarded.has(call.tool);
   }
 
@@ -279,6 +314,8 @@ export class Rule {
       );
 
     const ledger = await this.#ledger();
+    const failure = this.#unguardedFailure(ledger);
+    if (failure) throw failure;
     if (ledger.unknown[0]) throw this.#unknown(ledger.unknown[0]);
 
     // The promise of an `async` function must not dismiss every call.
@@ -288,7 +325,8 @@ export class Rule {
     if (calls.length > 0)
       throw new Unfinished(
         `the job has failed calls of ${[...new Set(calls.map(({ tool }) => tool))].sort().join(", ")}; have the ` +
-          "agent repeat them with the same arguments, or pass `dismiss` if the job can do without them",
+          "agent read again and redo a change that was stale, and repeat any other call with the same " +
+          "arguments, or pass `dismiss` if the job can do without them",
         calls,
       );
 

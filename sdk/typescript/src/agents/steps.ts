@@ -18,11 +18,20 @@ interface Stored {
   value?: unknown;
 }
 
+/** A text of the rule with which a step finishes in place of an output. */
+export class Notice {
+  constructor(readonly text: string) {}
+}
+
 /** Returns an error and its chain of causes. */
 export function causes(error: unknown): Error[] {
   const chain: Error[] = [];
   for (let each = error; each instanceof Error && !chain.includes(each); each = each.cause) chain.push(each);
   return chain;
+}
+
+export function hadNoEffect(error: unknown): boolean {
+  return causes(error).some((each) => each instanceof NoEffect);
 }
 
 export class Steps {
@@ -47,16 +56,20 @@ export class Steps {
 
     let returned: Result | undefined;
     try {
-      const step = await this.worker.callStep(begin, async () => (returned = await resultOf(work)), {
-        encode: () => this.#encode(returned!),
-        noEffect: (error) => causes(error).some((each) => each instanceof NoEffect),
-      });
+      const step = await this.worker.callStep(
+        begin,
+        async () => (returned = await resultOf(work, isGuarded)),
+        {
+          encode: () => this.#encode(returned!),
+          noEffect: hadNoEffect,
+        },
+      );
       return { ...(returned ?? decode(step!.text)), receipts: [writeReceipt(this.job, step!.entry)] };
     } catch (error) {
       // The tool has handled the failure, and its text may have the service's reason.
       if (!returned || !(error instanceof WriteRejected || error instanceof OutcomeUnknown)) throw error;
-      const advice = error instanceof WriteRejected ? REJECTED : UNCONFIRMED;
-      throw new Error(advice + this.#describe(returned.output, MAX_ERROR_BYTES), { cause: error });
+      if (error instanceof OutcomeUnknown) throw new Error(UNCONFIRMED, { cause: error });
+      throw new Error(REJECTED + this.#describe(returned.output, MAX_ERROR_BYTES), { cause: error });
     }
   }
 
@@ -75,10 +88,7 @@ export class Steps {
   }
 
   async replay(record: CallRecord): Promise<Outcome> {
-    const result = record.entry.is_finished
-      ? decode(await this.#stored(record))
-      : withoutResult((await this.excerpts([record])).get(record.step));
-    return { ...result, receipts: [record.receipt] };
+    return { ...decode(await this.#stored(record)), receipts: [record.receipt] };
   }
 
   /** Returns the start of each step's result, or else of the response to its write. */
@@ -130,11 +140,12 @@ export class Steps {
   }
 }
 
-async function resultOf(work: () => unknown): Promise<Result> {
+async function resultOf(work: () => unknown, isGuarded: boolean): Promise<Result> {
   try {
-    return { output: await work() };
+    const output = await work();
+    return output instanceof Notice ? { notice: output.text } : { output };
   } catch (error) {
-    if (error instanceof AlreadyWritten) return withoutResult();
+    if (error instanceof AlreadyWritten && isGuarded) return withoutResult();
     throw error;
   }
 }

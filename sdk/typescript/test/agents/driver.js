@@ -25,6 +25,10 @@ async function perform(lease, op) {
     if (!response.ok && !op.unchecked) throw new Error(`status ${response.status}`);
     return response.text();
   }
+  if (op.once) {
+    const options = { resource: `order/${lease.job}/card`, action: "pay", slot: lease.job };
+    return lease.once(options, () => perform(lease, op.effect))(op.once);
+  }
   if (op.raise) throw op.raise === "NoEffect" ? new NoEffect() : new Error(op.raise);
   if (op.return) return { large: "x".repeat(40_000), opaque: () => {}, secret: lease.run.token }[op.return];
   return JSON.stringify(await handle(op));

@@ -43,15 +43,24 @@ class Record:
 
     @property
     def has_written(self) -> bool:
+        if self.entry.resolution:
+            return self.entry.resolution == "done"
         # A failed MCP tool or SSH command may have done part of its work.
-        return self.entry.outcome in ("done", "failed") or self.entry.resolution == "done"
+        return self.entry.outcome in ("done", "failed")
 
     @property
     def has_succeeded(self) -> bool:
         entry = self.entry
         if entry.is_finished:
             return entry.outcome != "lost"
-        return entry.outcome == "done" and not entry.is_rejected
+        return entry.outcome == "done" and not (entry.is_rejected or entry.resolution)
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the call has attempted a recorded write, and has then failed or crashed."""
+        entry = self.entry
+        has_attempted = bool(entry.target or entry.is_stale or entry.is_rejected)
+        return has_attempted and not (entry.is_finished or entry.resolution)
 
     def is_within(self, conversation: str) -> bool:
         """Return whether the call belongs to that conversation or to one of its sub-agents."""

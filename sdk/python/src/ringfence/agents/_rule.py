@@ -11,7 +11,7 @@ from .._session import Session
 from .._strict.advice import resolve_command
 from .._strict.job import StrictJob
 from .._strict.records import Entry
-from ..errors import Error, LeaseLost, OutcomeUnknown, StepError, WriteLost
+from ..errors import Conflict, Error, LeaseLost, OutcomeUnknown, StepError, WriteLost
 from . import _texts
 from ._calls import Call, Framework, Outcome, ToolCall, Unfinished, short_hash
 from ._ledger import Ledger, Record, latest, read_receipt, read_windows
@@ -67,6 +67,7 @@ class Rule:
         self._interrupts = framework.interrupts
         self._frames: set[_Frame] = set()
         self._fatal: Error | None = None
+        self._without_effect: set[str] = set()
         self._held: dict[str, ToolCall] = {}
         self._unrecorded: dict[tuple[str, str], Call] = {}
         """The writing calls without an outcome. One that is canceled while it waits is in no history."""
@@ -166,13 +167,15 @@ class Rule:
     async def _write(self, session: Session, call: Call, function: Function) -> Outcome:
         self.check()
         ledger = await self._ledger(session)
-        record = ledger.record_of(call)
+        if error := self._unguarded_failure(ledger):
+            self.stop(error)
 
+        record = ledger.record_of(call)
         if record and record.has_succeeded:
             if not ledger.may_replay(record):
                 return await self._hold(session, ledger, call)
-            # Only a guarded tool can run again to rebuild a result that a crash or an interrupt has cut off.
-            if record.entry.is_finished or not (record.entry.target and self.roles.is_guarded(call.tool)):
+            # Otherwise, the tool runs again to rebuild a result that a crash or an interrupt has cut off.
+            if record.entry.is_finished:
                 self._job.debug("replaying the call %s", record.step)
                 return await self._steps.replay(session, record)
 
@@ -187,6 +190,7 @@ class Rule:
 
     async def _send(self, session: Session, call: Call, record: Record | None, function: Function) -> Outcome:
         def start() -> Any:
+            self._without_effect.discard(call.id)
             # From here on, the history shows whether a call with these arguments has succeeded.
             self._held.pop(call.digest, None)
             for key in self._unrecorded.copy():
@@ -197,6 +201,11 @@ class Rule:
         try:
             outcome = await self._steps.run(session, call, record, start, self.roles.is_guarded(call.tool))
         except Exception as error:
+            if self._steps.had_no_effect(error):
+                self._without_effect.add(call.id)
+            if repetition := await self._close_repetition(session, call, error):
+                return repetition
+
             if any(isinstance(cause, StepError) for cause in causes(error)):
                 await self._keep_open(session, call)
             elif not isinstance(error, self._interrupts):
@@ -204,6 +213,32 @@ class Rule:
             raise
         await self._check_resend(session, record)
         return outcome
+
+    async def _close_repetition(self, session: Session, call: Call, error: Exception) -> Outcome | None:
+        """Finish a call without a write if the job has already used its run-once slot in other words."""
+        conflict = next((each for each in causes(error) if isinstance(each, Conflict)), None)
+        operation = conflict and conflict.code == "fingerprint_conflict" and conflict.problem.get("operation")
+        if not (operation and self.roles.is_guarded(call.tool)):
+            return None
+
+        ledger = await self._ledger(session)
+        first = next((each for each in ledger.writes("") if each.entry.operation == operation), None)
+        if not first:
+            return None
+        text = f"{_texts.SLOT_USED}\n- {_texts.describe(first.call)}"
+        self._held[call.digest] = call.summary
+        return await self._steps.run(session, call, ledger.record_of(call), lambda: text, guarded=True)
+
+    def _unguarded_failure(self, ledger: Ledger) -> OutcomeUnknown | None:
+        """The outcome of a recorded write does not show what else an unguarded tool has done, or omitted."""
+        for record in ledger.records:
+            had_no_effect = record.call_id in self._without_effect and record.entry.outcome == "not_done"
+            if record.is_cut_off and not (had_no_effect or self.roles.is_guarded(record.call.tool)):
+                return OutcomeUnknown(
+                    f"{self._unknown(record.entry)}. If {record.call.tool!r} writes only through a guard, "
+                    "the gateway or a run-once function, list it in `guarded` instead"
+                )
+        return None
 
     async def _keep_open(self, session: Session, call: Call) -> None:
         """After a refused second write, the first would make the call look successful to the next attempt."""
@@ -262,6 +297,8 @@ class Rule:
             )
 
         ledger = await self._ledger(self._job.session(self._job.lease.blocking))
+        if failure := self._unguarded_failure(ledger):
+            raise failure
         if ledger.unknown:
             raise self._unknown(ledger.unknown[0])
 
@@ -270,7 +307,8 @@ class Rule:
         if calls := [call for call in failed if not (dismiss and dismiss(call))]:
             error = Unfinished(
                 f"the job has failed calls of {', '.join(sorted({call.tool for call in calls}))}; have the "
-                "agent repeat them with the same arguments, or pass `dismiss` if the job can do without them"
+                "agent read again and redo a change that was stale, and repeat any other call with the same "
+                "arguments, or pass `dismiss` if the job can do without them"
             )
             error.calls = calls
             raise error

@@ -51,20 +51,23 @@ class Steps:
             try:
                 returned.append(await session.io.call(function))
             except AlreadyWritten:
+                if not guarded:
+                    raise
                 returned.append(_texts.NO_RESULT)
             return returned[0]
 
         run = (lambda: block(work())) if session.blocking else work
         try:
             result = await call_step(
-                self._job, session, begin, run, encode=self._encode, no_effect=self._had_no_effect
+                self._job, session, begin, run, encode=self._encode, no_effect=self.had_no_effect
             )
         except (WriteRejected, OutcomeUnknown) as error:
             if not returned:
                 raise
             # The tool has handled the failure, so the framework expects no exception.
-            advice = _texts.REJECTED if isinstance(error, WriteRejected) else _texts.UNCONFIRMED
-            return Outcome(advice + self._describe(returned[0], MAX_ERROR_BYTES), is_error=True)
+            if isinstance(error, OutcomeUnknown):
+                return Outcome(_texts.UNCONFIRMED, is_error=True)
+            return Outcome(_texts.REJECTED + self._describe(returned[0], MAX_ERROR_BYTES), is_error=True)
 
         value = returned[0] if returned else self._decode(result.text)
         return Outcome(value, [write_receipt(job, result.entry)])
@@ -81,10 +84,7 @@ class Steps:
             await call_step(self._job, session, begin, fail, encode=json.dumps)
 
     async def replay(self, session: Session, record: Record) -> Outcome:
-        if record.entry.is_finished:
-            return Outcome(self._decode(await self._stored(session, record)), [record.receipt])
-        excerpt = (await self.excerpts(session, [record])).get(record.step, "")
-        return Outcome(_without_result(excerpt), [record.receipt])
+        return Outcome(self._decode(await self._stored(session, record)), [record.receipt])
 
     async def excerpts(self, session: Session, writes: Sequence[Record]) -> dict[str, str]:
         """Return the start of each step's result, or else of the response to its write."""
@@ -106,7 +106,7 @@ class Steps:
         begin = records.Begin(record.step, arguments=record.entry.arguments or "", tool=record.entry.tool)
         return (await call_step(self._job, session, begin, refuse, encode=json.dumps)).text
 
-    def _had_no_effect(self, error: BaseException) -> bool:
+    def had_no_effect(self, error: BaseException) -> bool:
         is_interrupt = isinstance(error, self._framework.interrupts)
         return is_interrupt or any(isinstance(each, NoEffect) for each in causes(error))
 

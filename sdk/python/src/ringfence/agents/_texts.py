@@ -14,9 +14,9 @@ MAX_ARGUMENTS_BYTES = 24_000
 NO_RESULT = "This call has already succeeded, but its result was not stored. Do not repeat it."
 REJECTED = "The write of this call was rejected. The tool returned: "
 UNCONFIRMED = (
-    "The write of this call may have taken effect. To find out, call the tool again with the same arguments. "
-    "The tool returned: "
+    "The write of this call may have taken effect. To find out, call the tool again with the same arguments."
 )
+SLOT_USED = "Not sent. This action can happen only once, and the call below has done it. Do not repeat it."
 _WRITES = (
     "This job has already made the writes below, which this conversation has not seen. Do not repeat them; "
     "continue with what is still needed, including this call if it is."
