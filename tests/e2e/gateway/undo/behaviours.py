@@ -25,14 +25,14 @@ class EveryStore:
         assert site.plan(bad.id).verdicts == verdicts
         recorded = by_name(site.tenant.auditor.items(f"/v1/runs/{bad.id}/undo"))
         assert {name: item["verdict"] for name, item in recorded.items()} == verdicts
-        assert len(store.changes()) == sent
+        assert len(store.changes()) == sent and store.values(*names) == after
 
         undo = site.apply(bad.id)
         assert (undo.outcomes["replaced"], undo.outcomes["created"]) == ("restored", "deleted")
         assert store.values(*names) == before
 
         assert site.apply(bad.id).verdicts == dict.fromkeys(names, "as_before")
-        assert len(store.changes()) == sent + 4
+        assert len(store.changes()) == sent + 1 + 3 * store.writes_per_restore
 
         site.apply(undo.summary["undo_run"])
         assert store.values(*names) == after

@@ -10,6 +10,7 @@ import pytest
 from approvals.tenant import Tenant
 
 from ..presets.conftest import launch as launch
+from .controllers import controllers as controllers
 from .site import Site
 from .stores import Documents, Store
 

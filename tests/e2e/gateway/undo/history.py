@@ -5,12 +5,13 @@ import threading
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import takewhile
 
 from harness.gateway import DROP, Received, Reply
 
 from .oracle import BAD, State, Write, must_be_undone, replay, without_bad_run
 from .site import Site
-from .stores import ConfigMaps, Send, Store, is_change
+from .stores import Bucket, ConfigMaps, Send, Store, is_change
 
 OBJECTS_PER_STORE = 4
 OUTSIDER = "outsider"
@@ -28,6 +29,12 @@ class Object:
     during_undo: list[Write] = field(default_factory=list)
     # The number of an undo's writes that the server accepted.
     effects: int = 0
+
+    @property
+    def may_be_held(self) -> bool:
+        """Whether this is a file that the bad run has created, perhaps from content that it has removed."""
+        earlier = list(takewhile(lambda write: write.writer != BAD, self.writes))
+        return isinstance(self.store, Bucket) and replay(earlier) is None
 
     def read(self) -> State:
         if isinstance(self.store, ConfigMaps):
@@ -97,7 +104,7 @@ class History:
 
     def interrupt_undo(self, run: str) -> None:
         """Kill the gateway at one of the undo's writes, change some objects, and restart the gateway."""
-        histories = [each.writes for each in self.objects if must_be_undone(each.writes)]
+        histories = [it.writes for it in self.objects if must_be_undone(it.writes) and not it.may_be_held]
         due = sum(replay(writes) != without_bad_run(writes) for writes in histories)
         self._writes_until_kill = self._choices.randint(1, due)
         for store in self._stores:
@@ -124,6 +131,8 @@ class History:
                         return DROP
             if target in self._overtaken and not target.during_undo:
                 target.disturb()
-            reply = store.relay.forward(request)
-            target.effects += reply.status in range(200, 300) and b"ng refs/" not in reply.body
+            found, reply = target.read(), store.relay.forward(request)
+            only_returns_fields = isinstance(store, ConfigMaps) and target.read() == found
+            if not only_returns_fields:
+                target.effects += reply.status in range(200, 300) and b"ng refs/" not in reply.body
             return reply

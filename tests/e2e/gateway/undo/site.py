@@ -37,6 +37,7 @@ class Report:
         self._events = [json.loads(line) for line in process.stdout.splitlines()]
         self.planned, self.applied = by_name(self.events("planned")), by_name(self.events("applied"))
         self.verdicts = {name: item["verdict"] for name, item in self.planned.items()}
+        self.held = {name for name, item in self.planned.items() if item.get("is_held")}
         self.outcomes = {name: item["outcome"] for name, item in self.applied.items()}
 
     def events(self, kind: str) -> list[Any]:

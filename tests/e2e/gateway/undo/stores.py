@@ -50,6 +50,7 @@ class Store(ABC):
     settings: str
     prefix: str
     relay: Injector
+    writes_per_restore = 1
 
     @abstractmethod
     def path(self, name: str) -> str:
@@ -140,7 +141,9 @@ class Bucket(Store):
         auth.access_key_id_file = "s3.id"
         auth.secret_file = "s3.secret" """
 
-    def __init__(self, cleanup: ExitStack, server: SeaweedFS, name: str, is_versioned: bool = False) -> None:
+    def __init__(
+        self, cleanup: ExitStack, server: SeaweedFS | s3_store.Moto, name: str, is_versioned: bool = False
+    ) -> None:
         self.upstream = "versioned" if is_versioned else "files"
         self.name, self.client = f"{name}-{self.upstream}", server.client
         self._bucket = cleanup.enter_context(closing(s3_store.Store(server, self.name)))
@@ -172,6 +175,8 @@ class ConfigMaps(Store):
     """The value of an object is its key `value`."""
 
     upstream = "k8s"
+    # The second write returns the fields to their managers.
+    writes_per_restore = 2
     settings = 'preset = "kubernetes"\nauth = { type = "bearer", secret_file = "k8s.secret" }'
 
     def __init__(self, cleanup: ExitStack, api: ApiServer, namespace: str) -> None:

@@ -97,7 +97,7 @@ def test_failed_writes_are_neither_undone_nor_later_work(site, store):
 def test_a_write_that_the_upstream_rejects_is_reported_and_can_be_repeated(site, store):
     bad = site.ran(a="bad", b="bad")
     store.relay.inject(error(400))
-    assert sorted(site.apply(bad, code=1).outcomes.values()) == ["deleted", "failed"]
+    assert sorted(site.apply(bad, code=1).outcomes.values()) == ["failed", "skipped"]
     site.apply(bad)
     assert store.contents == {}
 

@@ -25,6 +25,14 @@ def git(store, *args):
     return succeeded(run_client(store.directory, GIT, *args, **ENV))
 
 
+def reject_pushes(store, branch):
+    hook = store.directory / "hooks/update"
+    hook.parent.mkdir(exist_ok=True)
+    hook.write_text(f'#!/bin/sh\n[ "$1" != refs/heads/{branch} ]\n')
+    hook.chmod(0o755)
+    return hook
+
+
 @pytest.fixture
 def pushed(make_site, store, launch, tmp_path):
     """Run a script in a clone under `exec`. Return the site and the ended run."""
@@ -78,10 +86,7 @@ def test_a_commit_that_the_server_has_pruned_is_reported(site, store):
 
 @pytest.mark.matrix
 def test_only_the_accepted_refs_of_a_push_are_undone(pushed, store):
-    hook = store.directory / "hooks/update"
-    hook.parent.mkdir(exist_ok=True)
-    hook.write_text('#!/bin/sh\n[ "$1" != refs/heads/main ]\n')
-    hook.chmod(0o755)
+    hook = reject_pushes(store, "main")
     site, bad = pushed("git change a; ! git push origin main main:topic")
     hook.unlink()
     # Another writer now makes the very change that the server denied to the run.
@@ -100,3 +105,50 @@ def test_the_command_for_a_forced_push_brings_the_dropped_files_back(pushed, sto
     assert item["verdict"] == "irreversible"
     pushed(f"git clone -q $(git config remote.origin.url) ../new; cd ../new; {item['command']}; git push")
     assert git(store, "ls-tree", "--name-only", "main") == "good\n"
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(("old", "new"), [("fix", "fix/login"), ("fix/login", "fix")])
+def test_a_renamed_branch_gets_its_name_back(pushed, store, old, new):
+    store.set(**{old: "work"})
+    before = git(store, "show-ref")
+    site, bad = pushed(
+        f"git checkout -q {old}; git push origin :{old}; git push origin HEAD:refs/heads/{new}"
+    )
+    assert site.apply(bad, "--scope", f"{store.prefix}/{new}", code=1).held
+    site.apply(bad)
+    assert git(store, "show-ref") == before
+
+
+@pytest.mark.matrix
+def test_a_renamed_branch_stays_if_the_server_rejects_its_old_name(pushed, store):
+    store.set(old="work")
+    site, bad = pushed("git checkout -q old; git push origin :old; git push origin old:new")
+    reject_pushes(store, "old")
+    assert site.apply(bad, code=1).outcomes == {"old": "failed", "new": "skipped"}
+    assert store.read("new") == "work"
+
+
+@pytest.mark.matrix
+def test_a_branch_that_the_server_protects_gets_a_command_that_reverts_a_merge(pushed, store):
+    pushed("git change a; git branch side; echo good >a; git commit -qam good; git push")
+    site, bad = pushed(
+        "git checkout -q side; echo bad >a; git commit -qam bad;"
+        "git checkout -q main; git merge --no-edit -X theirs side; git push"
+    )
+    git(store, "config", "receive.denyNonFastForwards", "true")
+    command = site.apply(bad, code=1).applied["main"]["command"]
+    assert command in output(site.cli("run", "undo", bad, "--apply"), 1)
+
+    pushed(f"git change later; {command}; git push")
+    assert git(store, "show", "main:a", "main:later") == "good\nlater\n"
+
+
+def test_no_command_reverts_a_push_between_two_of_the_run_s(site, store):
+    store.set(topic="old")
+    with site.run() as bad:
+        bad.set(main="bad", topic="bad")
+        store.set(main="theirs", topic="theirs")
+        bad.set(main="worse")
+    planned = site.plan(bad.id).planned
+    assert "command" not in planned["main"] and "command" in planned["topic"]

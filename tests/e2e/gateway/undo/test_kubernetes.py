@@ -45,7 +45,7 @@ def test_other_fields_survive_and_the_write_is_pinned(site, store):
     assert diff.count('+data.altered: "old"') == 1 and "rival" not in str(diff)
     assert store.data("a") == {"altered": "old", "removed": "old", "rival": "theirs"}
     assert store.get(store.path("a"))["metadata"]["labels"] == {"theirs": "yes"}
-    pin = store.changes()[-1].json()["metadata"]
+    pin = store.changes()[-store.writes_per_restore].json()["metadata"]
     assert (pin["uid"], pin["resourceVersion"]) == (current["uid"], current["resourceVersion"])
 
 

@@ -26,6 +26,9 @@ def test_an_interrupted_undo_restores_or_reports_each_object_and_loses_nothing(
     bad = history.write()
     history.interrupt_undo(bad)
     report = Report(site.start_undo(bad, "--apply"))
+    assert report.held <= {each.name for each in history.objects if each.may_be_held}
+    if any(each.may_be_held and each.name in report.planned for each in history.objects):
+        report = Report(site.start_undo(bad, "--apply", "--include-held"))
 
     problems = []
     for each in history.objects:

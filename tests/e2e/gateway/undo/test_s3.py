@@ -185,16 +185,3 @@ def test_a_resend_does_not_become_the_earlier_state(make_site, store, unseen_cha
     wait_until("the first copy has settled", lambda: site.plan(bad).verdicts == {"a": "restore"}, 30)
     site.apply(bad)
     assert store.read("a") == "old"
-
-
-@unversioned
-def test_the_only_copy_of_a_renamed_object_is_deleted_only_if_a_scope_selects_it(site, store):
-    store.set(old=LARGE)
-    with site.run() as bad:
-        bad.send("PUT", store.path("new"), b"", {"X-Amz-Copy-Source": store.path("old")})
-        bad.set(old=None, small="bad")
-    undo = site.apply(bad.id, code=1)
-    assert undo.verdicts == {"old": "irreversible", "new": "irreversible", "small": "delete"}
-    assert "only copy" in undo.planned["new"]["reason"] and store.read("new") == LARGE
-    site.apply(bad.id, "--scope", f"{store.prefix}/new")
-    assert store.read("new") is None
