@@ -9,8 +9,9 @@ from . import rust
 
 # Code that no release contains.
 TEST_CODE = re.compile(r"\b(?:tests|testkit|scenarios|simulation|planted)\b")
-# A switch of debug builds, a mistaken name that gets a warning, and the error types of GitHub's GraphQL API.
+# An S3 storage class, a switch of debug builds, a mistaken name that gets a warning, and GitHub's errors.
 IGNORED = {
+    "DEEP_ARCHIVE",
     "RINGFENCE_TEST_PORTABLE",
     "RINGFENCE_DATA_DIR",
     "RATE_LIMIT",

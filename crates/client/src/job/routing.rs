@@ -86,7 +86,7 @@ impl StrictJob {
     async fn compare(&self, target: &str, routes: [&[Part]; 2]) -> Result<Comparison, JobError> {
         let mut guards = [BTreeSet::new(), BTreeSet::new()];
         for turn in TURNS {
-            let found = self.send_lookup(target, routes[turn], &[], false).await?;
+            let found = self.try_lookup(target, routes[turn], &[], false).await?;
             let Some(guard) = found.and_then(|found| found.guard) else { break };
             if guards[1 - turn].contains(&guard) {
                 debug!(url = target, "both routes reach one database");

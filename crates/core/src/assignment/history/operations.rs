@@ -172,7 +172,9 @@ impl State {
 
             entry.is_spent = false;
             let view = &mut entry.view;
-            view.target = request_line(request.command.as_ref()).or_else(|| Some(request.action.to_string()));
+            let line = request_line(request.command.as_ref());
+            view.is_rejected &= line.is_some() || view.target.is_some();
+            view.target = line.or_else(|| Some(request.action.to_string()));
             (view.operation, view.resource) = (Some(id), Some(request.resource.clone()));
             (view.outcome, view.attempt, view.guard) = (outcome_of(state), worker.attempt, None);
             if let Some(followed) = followed {

@@ -87,7 +87,10 @@ impl History {
     ) -> Result<u64, HistoryRefusal> {
         // Without either, the worker only asks for the key of a gateway request, which may be a read.
         if send.target.is_some() || send.key.is_some() {
-            self.entry_mut(number).begin_recorded_write();
+            // Until a run-once function is claimed, nothing else shows that an unguarded tool has started.
+            let entry = self.entry_mut(number);
+            entry.view.is_rejected |= entry.unguarded.is_some() && send.target.is_none();
+            entry.begin_recorded_write();
         }
         let entry = self.entry(number);
         entry.check_target(send.target.as_deref())?;

@@ -153,7 +153,10 @@ impl Groups {
                 .filter(|it| objects[*it].stays())
                 .map(|it| (self.group[it], name_of(&objects[it])))
                 .collect();
-            let lost = objects.iter().find(|object| object.stays() && object.has_lost_content()).map(name_of);
+            let mut all_lost = objects.iter().filter(|object| object.stays() && object.has_lost_content());
+            let lost = all_lost.next().map(|first| {
+                name_of(first) + all_lost.next().map_or("", |_| ", or of any other object that is not restored")
+            });
 
             let mut has_changed = false;
             for (group, object) in

@@ -340,6 +340,11 @@ impl<'a> Undo<'a> {
 
         let goal = if let Ok(Some((_, goal))) = &step { Some(goal) } else { None };
         object.relations = protocol.relations(states, goal).map(Box::new);
+        if object.is_as_before() && !states.before.managers.is_empty() && protocol.follow_up(states).is_some()
+        {
+            object.item.lost =
+                Some("the managers of its fields; the next server-side apply needs --force-conflicts".into());
+        }
         if !object.is_in_scope || object.is_as_before() {
             return Ok(());
         }

@@ -149,16 +149,21 @@ impl State {
         }
 
         if has_bases {
-            if let Some(repository) = &rules.repository {
-                self.record_pushed_commits(owner, repository, &written.states, version);
-            }
-            for probe in &written.probes {
-                self.observe(owner, version, probe);
-            }
-            if self.level >= crate::level::HISTORY {
-                self.record_origins(owner, operation, rules, written, creates);
-                self.clear_settings(owner, &objects_of(rules, operation.resources()), operation);
-            }
+            self.record_reported_objects(owner, operation, (rules, creates), written, version);
+        }
+    }
+
+    /// Records the commits, probes and origins in the gateway's report of a write.
+    fn record_reported_objects(&mut self, owner: Owner<'_>, operation: &Operation, (rules, creates): (&CheckRules, bool), written: &WrittenObjects, version: u64) {
+        if let Some(repository) = &rules.repository {
+            self.record_pushed_commits(owner, repository, &written.states, version);
+        }
+        for probe in &written.probes {
+            self.observe(owner, version, probe);
+        }
+        if self.level >= crate::level::HISTORY {
+            self.record_origins(owner, operation, rules, written, creates);
+            self.clear_settings(owner, &objects_of(rules, operation.resources()), operation);
         }
     }
 
