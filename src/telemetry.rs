@@ -67,13 +67,13 @@ fn count(event: &Event, times: u64) {
             metrics::counter!("ringfence_operation_states_total", "state" => to.as_str()).increment(times);
         }
         Event::Job { change: JobChange::Attempted, .. } => {
-            metrics::counter!("ringfence_job_attempts_total").increment(times)
+            metrics::counter!("ringfence_job_attempts_total").increment(times);
         }
         Event::Job { change: JobChange::Paused, .. } => {
-            metrics::counter!("ringfence_jobs_ended_total", "state" => "paused").increment(times)
+            metrics::counter!("ringfence_jobs_ended_total", "state" => "paused").increment(times);
         }
         Event::Job { change: JobChange::Ended(state), .. } => {
-            metrics::counter!("ringfence_jobs_ended_total", "state" => state.as_str()).increment(times)
+            metrics::counter!("ringfence_jobs_ended_total", "state" => state.as_str()).increment(times);
         }
         Event::Job { change: JobChange::Stuck(_), .. } | Event::Withdrawn { .. } => {}
         Event::Approval { state, .. } => {
@@ -133,7 +133,7 @@ fn log(term: u64, event: &Event) {
             tracing::warn!(%tenant, %assignment, cause = attention.cause.as_str(), term, "a job needs a person; see `ringfence job show`");
         }
         Event::Job { tenant, assignment, change } => {
-            tracing::debug!(%tenant, %assignment, ?change, term, "job")
+            tracing::debug!(%tenant, %assignment, ?change, term, "job");
         }
         Event::Withdrawn { .. } => {}
         Event::Approval { tenant, approval, operation, state, .. } => {

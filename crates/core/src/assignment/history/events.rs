@@ -34,7 +34,7 @@ impl History {
             HistoryEvent::End(end) => return self.end_step(worker, sequence, end),
             HistoryEvent::Resume(resume) => self.resume(worker, resume)?,
             HistoryEvent::Report(findings) => {
-                findings.iter().for_each(|finding| self.apply_finding(worker, finding))
+                findings.iter().for_each(|finding| self.apply_finding(worker, finding));
             }
             HistoryEvent::Repeat(step) => self.record_repeat(worker, step),
             HistoryEvent::Adopt(_) => self.adopts = true,
@@ -115,7 +115,7 @@ impl State {
             }
             HistoryEvent::Mark(_) => update.mark = Some(self.mark_reads(&worker)),
             HistoryEvent::Repeat(step) => {
-                self.raise_attention(id, AttentionCause::RepeatedName, Some(step.clone()), apply)
+                self.raise_attention(id, AttentionCause::RepeatedName, Some(step.clone()), apply);
             }
             HistoryEvent::Begin(_) | HistoryEvent::Send(_) | HistoryEvent::Adopt(_) => {}
         }

@@ -123,7 +123,7 @@ impl History {
             let entry = self.entry_mut(number);
             (entry.arguments, entry.is_rerunnable, entry.windows) = (arguments, is_rerunnable, windows);
             self.set_details(number, |view| {
-                (view.tool, view.arguments, view.order) = (spent.tool, spent.arguments, spent.order)
+                (view.tool, view.arguments, view.order) = (spent.tool, spent.arguments, spent.order);
             });
         }
         if let Some(key) = &send.key {

@@ -169,7 +169,7 @@ impl Undo<'_> {
             *self.is_approved.lock().await |= is_approved;
             match response {
                 Some(response) if !has_state(&response, OperationState::Succeeded) => {
-                    failure = failure_of(response).await
+                    failure = failure_of(response).await;
                 }
                 Some(_) | None => return Ok(()),
             }

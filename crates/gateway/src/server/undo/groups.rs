@@ -155,7 +155,8 @@ impl Groups {
                 .collect();
             let mut all_lost = objects.iter().filter(|object| object.stays() && object.has_lost_content());
             let lost = all_lost.next().map(|first| {
-                name_of(first) + all_lost.next().map_or("", |_| ", or of any other object that is not restored")
+                name_of(first)
+                    + all_lost.next().map_or("", |_| ", or of any other object that is not restored")
             });
 
             let mut has_changed = false;

@@ -90,8 +90,13 @@ impl Plan {
         let left = self.objects.iter().filter(|object| object.is_file() && object.stays()).count();
         // Only `--include-held` leaves such a write in the plan.
         let is_lost = |object: &Object| object.stays() && object.has_lost_content();
-        let removes_copy = self.objects.iter().any(is_lost) && self.written().any(Object::may_remove_last_copy);
-        let loss = if removes_copy { ". It can also remove the last copy of a file that is not restored" } else { "" };
+        let removes_copy =
+            self.objects.iter().any(is_lost) && self.written().any(Object::may_remove_last_copy);
+        let loss = if removes_copy {
+            ". It can also remove the last copy of a file that is not restored"
+        } else {
+            ""
+        };
 
         (written > 0 && left > 0).then(|| format!(
             "this undoes only {written} of the {} files that the run changed; if they belong together, the result is a state that never existed{loss}",

@@ -154,7 +154,14 @@ impl State {
     }
 
     /// Records the commits, probes and origins in the gateway's report of a write.
-    fn record_reported_objects(&mut self, owner: Owner<'_>, operation: &Operation, (rules, creates): (&CheckRules, bool), written: &WrittenObjects, version: u64) {
+    fn record_reported_objects(
+        &mut self,
+        owner: Owner<'_>,
+        operation: &Operation,
+        (rules, creates): (&CheckRules, bool),
+        written: &WrittenObjects,
+        version: u64,
+    ) {
         if let Some(repository) = &rules.repository {
             self.record_pushed_commits(owner, repository, &written.states, version);
         }

@@ -53,13 +53,13 @@ fn collect(found: &mut References, field: &str, value: &Value) {
     match value {
         Value::Array(list) => list.iter().for_each(|item| collect(found, field, item)),
         Value::Object(_) if field.trim_end_matches('s').ends_with("selector") => {
-            found.selectors.push(selector_of(value))
+            found.selectors.push(selector_of(value));
         }
         Value::Object(_) if field == "labels" => found.member_labels.push(labels_of(value)),
         Value::Object(members) => collect_members(found, field, members),
         Value::Number(port) if field.ends_with("nodeport") => found.claims.push(format!("port {port}")),
         Value::String(address) if field == "clusterips" && address != "None" => {
-            found.claims.push(address.clone())
+            found.claims.push(address.clone());
         }
         Value::String(text) => found.names.extend(names_in(text).map(str::to_owned)),
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
