@@ -389,8 +389,8 @@ fn of_blocker(blocker: &BlockingWrite, resource: &ResourceId) -> String {
     let write = format!("{operation} ({action}{run} at {requested_at})");
     match (state, blocker.is_bounded) {
         (OperationState::Unknown | OperationState::Succeeded, false) => format!(
-            "{write} may still take effect on {resource}; ask a person to check the upstream and run \
-             `ringfence op resolve`. The gateway's `settle_ms` ends such blocks without one"
+            "{write} may still take effect on {resource}; check the upstream and run `ringfence op resolve`, \
+             and set `settle_ms` to end such blocks without a person"
         ),
         (OperationState::Unknown | OperationState::Succeeded, true) => {
             format!("{write} may still take effect on {resource}; retry once it has settled")

@@ -37,6 +37,16 @@ ACCEPTED_0_1_4 = {
     "RouteTable: removed or changed: write<*": "The options have further optional members.",
     "RouteTable: removed or changed: effect<*": "The options have further optional members.",
     "Guard: removed or changed: readonly cluster: *": "The property became a getter.",
+    "AlreadyWritten: removed or changed: constructor(*": "It has a new optional parameter.",
+    "TakenLease: removed or changed: step<*": "It has a new optional parameter.",
+    **{
+        f"{owner}: now required: {member}*": "It belongs to the optional `attention` or `tool`."
+        for owner, members in {
+            "AssignedJob": ("cause:", "}"),
+            "HistoryEntry": ("arguments:", "conversation:", "name:", "reply:", "}"),
+        }.items()
+        for member in members
+    },
 }
 ACCEPTED = {
     "0.1.1": ACCEPTED_0_1_1 | ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4,
