@@ -25,6 +25,8 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("POST /v1/assignments", "orchestrator"),
         ("POST /v1/assignments/{assignment}/take", "orchestrator"),
         ("POST /v1/assignments/{assignment}/finish", "admin orchestrator run"),
+        ("POST /v1/assignments/{assignment}/pause", "admin orchestrator run"),
+        ("POST /v1/assignments/{assignment}/resolve", "orchestrator approver"),
         ("POST /v1/leases", "admin orchestrator run"),
         ("GET /v1/leases", TENANT),
         ("GET /v1/leases/{lease}", TENANT),
