@@ -215,9 +215,24 @@ pub(crate) async fn show(
     EncodedResponse::encode_offloaded(job, index).await
 }
 
+/// The schema of the parameter `state`.
+struct StateFilter;
+
+impl utoipa::ToSchema for StateFilter {}
+
+impl utoipa::PartialSchema for StateFilter {
+    fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+        let states = ["waiting", "reserved", "taken", "paused", "stuck", "finished", "canceled", "expired"];
+        utoipa::openapi::ObjectBuilder::new()
+            .schema_type(utoipa::openapi::Type::String)
+            .enum_values(Some(states))
+            .into()
+    }
+}
+
 /// List the latest assignment of each job, oldest first.
 #[utoipa::path(get, path = "/v1/assignments", operation_id = "list_assignments", tag = "leases", params(
-    ("state" = Option<String>, Query, description = "Filter by state: `waiting`, `reserved`, `taken`, `paused`, `finished`, `canceled` or `expired`. `stuck` selects the jobs that need a person."),
+    ("state" = inline(Option<StateFilter>), Query, description = "Filter by state. `stuck` selects the jobs that need a person."),
     ("job" = Option<Reason>, Query, description = "Filter by the job's exact name."),
     ("order" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Set to `desc` to list the newest first. Default: `asc`."),
     ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),
