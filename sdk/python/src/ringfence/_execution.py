@@ -154,7 +154,7 @@ class Execution:
         return await report(self._intent, self._operation, ending, self._session, self._owner.session)
 
     async def _continuation(self, history: History) -> str | None:
-        # A job cannot choose another slot. A call that has itself waited in vain reports the expiry first.
+        # A job cannot choose another slot. If the approval expired during this call, report that first.
         job = self._owner.run.job if self._owner.run else None
         has_expired = self._operation.get("cancel_reason") == "approval_expired"
         if job and has_expired and not (self._has_awaited_approval or history.started):

@@ -102,7 +102,7 @@ export class Execution {
         );
       return { result: replay(operation, outcome, parse) };
     }
-    // A job cannot choose another slot. A call that has itself waited in vain reports the expiry first.
+    // A job cannot choose another slot. If the approval expired during this call, report that first.
     const mayAskAgain = !!this.context.run?.worker && !this.#hasAwaitedApproval && !earlier;
     if (state === "canceled") return this.claims.afterCancellation(operation, mayAskAgain);
     if (state === "unknown" && !(own && idempotent))
