@@ -22,18 +22,18 @@ def main() -> None:
     with ringfence.Client() as client, guarded_alert(client) as url:
         # A finished job never runs again, so each run of this example needs another name.
         name = f"add-channels-{uuid.uuid4().hex[:8]}"
-        job = client.assign(name, "notification-policy/prod", strict=True)
+        job_id = client.assign_job(name, "notification-policy/prod")
         try:
-            with stalled_worker(job, url) as wake_a:
-                work("B", job, url, before_chat=wake_a)
+            with stalled_worker(job_id, url) as wake_a:
+                work("B", job_id, url, before_chat=wake_a)
         finally:
             # An interrupted job would otherwise keep the alert reserved for its next worker.
-            client.cancel_assignment(job)
+            client.cancel_assignment(job_id)
 
         print("The service has:", ", ".join(httpx.get(url, trust_env=False).json()["destinations"]))
 
 
-def work(worker: str, job: str, url: str, before_chat: Callable[[], None]) -> None:
+def work(worker: str, job_id: str, url: str, before_chat: Callable[[], None]) -> None:
     """Run the job. Both workers call every step, but one that has finished does not run again."""
 
     def add_channel(channel: str) -> None:
@@ -50,29 +50,29 @@ def work(worker: str, job: str, url: str, before_chat: Callable[[], None]) -> No
         print(f"{worker} adds {channel}: {result}", flush=True)
         response.raise_for_status()
 
-    with ringfence.Client() as client, client.take(job) as lease:
-        print(f"{worker} takes the job with fencing token {lease.fence}", flush=True)
+    with ringfence.Client() as client, client.take(job_id) as job:
+        print(f"{worker} takes the job with fencing token {job.fence}", flush=True)
         for channel in ("mail", "chat", "pager"):
-            lease.step(channel, add_channel, channel)
+            job.step(channel, add_channel, channel)
 
 
 # The rest stages the stall and starts the service.
 
 
-def work_and_stall(job: str, url: str) -> None:
+def work_and_stall(job_id: str, url: str) -> None:
     def stall() -> None:
         print("A stalls, and its lease expires within 10 seconds", flush=True)
         signal.raise_signal(signal.SIGSTOP)
         print("A wakes up", flush=True)
 
     with suppress(httpx.HTTPStatusError, ringfence.LeaseLost):
-        work("A", job, url, before_chat=stall)
+        work("A", job_id, url, before_chat=stall)
 
 
 @contextmanager
-def stalled_worker(job: str, url: str) -> Iterator[Callable[[], None]]:
+def stalled_worker(job_id: str, url: str) -> Iterator[Callable[[], None]]:
     """Run worker A in another process until it stalls, and yield a function that lets it continue."""
-    process = multiprocessing.get_context("spawn").Process(target=work_and_stall, args=(job, url))
+    process = multiprocessing.get_context("spawn").Process(target=work_and_stall, args=(job_id, url))
     process.start()
     pid = process.pid
     assert pid

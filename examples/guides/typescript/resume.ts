@@ -2,8 +2,8 @@
 
 import { Client, guardFetch, type TakenLease } from "ringfence";
 
-async function createGroups(lease: TakenLease): Promise<void> {
-  const history = await lease.resume();
+async function createGroups(job: TakenLease): Promise<void> {
+  const history = await job.resume();
   // An agent would put this text into its prompt.
   console.log(history.text);
 
@@ -12,19 +12,19 @@ async function createGroups(lease: TakenLease): Promise<void> {
     if (outcome === "done") continue;
     if (outcome === "unknown") throw new Error(`check whether the group ${name} exists`);
 
-    const response = await guardFetch(lease, { name })(`http://127.0.0.1:8080/v1/groups/${name}/members`, {
+    const response = await guardFetch(job, { name })(`http://127.0.0.1:8080/v1/groups/${name}/members`, {
       method: "PUT",
       headers: { "Content-Type": "application/json", "If-None-Match": "*" },
       body: JSON.stringify({ members: ["ann"] }),
     });
     if (!response.ok) throw new Error(await response.text());
-    if (lease.attempt === 1) throw new Error("the worker failed");
+    if (job.attempt === 1) throw new Error("the worker failed");
   }
 }
 
 const client = new Client();
-const assignment = await client.assign("onboard/T-121", ["group/design", "group/legal"], { strict: true });
-await client.take(assignment, createGroups).catch(() => client.take(assignment, createGroups));
+const jobId = await client.assignJob("onboard/T-121", ["group/design", "group/legal"]);
+await client.take(jobId, createGroups).catch(() => client.take(jobId, createGroups));
 
 // Output:
 // This job has no recorded writes.

@@ -15,9 +15,17 @@ from .model import Item, Module, Sdk, signature
 INTRODUCTION = """\
 # Python API
 
-This page lists every public module of the `ringfence` package. To get started, see the guides to the
-[client](../guides/python.md) and the [guard](../guides/guard-python.md). The cluster's `/openapi.json`
-describes the fields of its JSON objects; see the [HTTP API](http-api.md)."""
+| You have | Use | Guide |
+| --- | --- | --- |
+| An unchanged command | `ringfence exec`, which needs no SDK | [Commands](../guides/exec.md) |
+| A worker or an agent | A job: [`assign_job`](#clientassign_job), [`take`](#clienttake) and \
+[`step`](#takenleasestep) | [Jobs](../guides/assignments.md) |
+| One function | [`once`](#clientonce) | [Run-once functions](../guides/run-once.md) |
+| A service | [`ringfence.guard`](#ringfenceguard), with `protect` | [Guard](../guides/guard-python.md) |
+
+This page lists every public module of the `ringfence` package, including [superseded](superseded.md) calls.
+The [client guide](../guides/python.md) explains how to connect. The cluster's `/openapi.json` describes
+the fields of its JSON objects; see the [HTTP API](http-api.md)."""
 
 PROTOCOLS = {"__enter__": "with", "__aenter__": "async with", "__iter__": "for", "__aiter__": "async for"}
 # A method with one of these decorators blocks, unless its class derives from AWAITING.

@@ -14,9 +14,17 @@ from .model import Item, Module, Sdk, signature
 INTRODUCTION = """\
 # TypeScript API
 
-This page lists every entry point of the `ringfence` package. To get started, see the guide to the
-[client](../guides/typescript.md). The cluster's `/openapi.json` describes the fields of its JSON objects;
-see the [HTTP API](http-api.md)."""
+| You have | Use | Guide |
+| --- | --- | --- |
+| An unchanged command | `ringfence exec`, which needs no SDK | [Commands](../guides/exec.md) |
+| A worker or an agent | A job: [`assignJob`](#clientassignjob), [`take`](#clienttake) and \
+[`step`](#takenleasestep) | [Jobs](../guides/typescript.md#run-a-job) |
+| One function | [`once`](#clientonce) | [Run-once functions](../guides/run-once.md#typescript) |
+| A service | [`ringfence/guard`](#ringfenceguard), with `protect` | [Guard](../guides/guard-typescript.md) |
+
+This page lists every public module of the `ringfence` package, including [superseded](superseded.md) calls.
+The [client guide](../guides/typescript.md) explains how to connect. The cluster's `/openapi.json` describes
+the fields of its JSON objects; see the [HTTP API](http-api.md)."""
 
 LABELS = {"returns": "Returns", "throws": "Throws", "deprecated": "Deprecated", "see": "See"}
 

@@ -1,6 +1,6 @@
 import { randomUUID } from "node:crypto";
 import type { Client } from "./client.js";
-import { ForeignAssignment, hasCode, LeaseLost, STOP_ATTEMPT, warnOnce } from "./errors.js";
+import { ForeignAssignment, hasCode, InvalidRequest, LeaseLost, STOP_ATTEMPT, warnOnce } from "./errors.js";
 import type { LeaseOptions } from "./lease/holder.js";
 import { isRunOver } from "./lease/keeper.js";
 import type { TakenLease } from "./lease/lease.js";
@@ -17,21 +17,16 @@ const MAX_QUEUE_WAIT_MS = 300_000;
 const RETRY_MS = 250;
 const MAX_TAKE_PAUSE_MS = 1000;
 
-/** The options of `assign`. */
-export interface AssignOptions {
+/** The options of `assignJob`. */
+export interface AssignJobOptions {
   /**
-   * Whether each write must be in `lease.step` or follow `lease.resume`, and stay inside the write set. Without this, a
-   * retry can skip or repeat a write, and the process gets one warning. Default: false.
-   */
-  strict?: boolean;
-  /**
-   * Whether to reopen a strict job that has finished or was canceled, and to let it repeat the writes that a restore of
+   * Whether to reopen a job that has finished or was canceled, and to let it repeat the writes that a restore of
    * a service's database has lost. Default: false.
    */
   redo?: boolean;
-  /** The names of other tokens that may take the assignment. A final `*` matches any rest. Default: none. */
+  /** The names of other tokens that may take the job. A final `*` matches any rest. Default: none. */
   workers?: readonly string[];
-  /** Time for which the assignment waits for a worker, also after one has failed. At most 1 hour. Default: 10 minutes. */
+  /** Time for which the job waits for a worker, also after one has failed. At most 1 hour. Default: 10 minutes. */
   expiresInMs?: number;
   /** Time to wait for the write set. Default: a conflict fails immediately. */
   waitMs?: number;
@@ -43,9 +38,15 @@ export interface AssignOptions {
   signal?: AbortSignal;
 }
 
+/** The options of `assign`, which is superseded by `assignJob`. */
+export interface AssignOptions extends AssignJobOptions {
+  /** Whether to act as `assignJob`. Otherwise, a retry can skip or repeat a write. Default: false. */
+  strict?: boolean;
+}
+
 /** The options of `take`. */
 export interface TakeOptions extends Pick<LeaseOptions, "ttlMs" | "maxHoldMs" | "stallMs" | "signal"> {
-  /** Time to wait while another worker holds a strict assignment. Default: 60 s. */
+  /** Time to wait while another worker holds the job. Default: 60 s. */
   waitMs?: number;
   /**
    * The queue's own count of attempts, such as BullMQ's `job.attemptsStarted`. A worker that gave a lower number is
@@ -53,10 +54,23 @@ export interface TakeOptions extends Pick<LeaseOptions, "ttlMs" | "maxHoldMs" | 
    */
   attempt?: number;
   /**
-   * The function that asks guarded services about a strict job's writes. Pass one that adds their credentials, if they
+   * The function that asks guarded services about a job's writes. Pass one that adds their credentials, if they
    * need any. Default: the function and credentials of this attempt's last write to that origin, or the global `fetch`.
    */
   fetch?: typeof globalThis.fetch;
+}
+
+export async function assignJob(
+  client: Client,
+  name: string,
+  scopes: Scopes,
+  options: AssignJobOptions,
+): Promise<string> {
+  // Overriding `strict: false` silently would leave the caller's worker unable to write.
+  if ("strict" in options) {
+    throw new InvalidRequest("unknown_field", "`assignJob` has no option `strict`; remove it");
+  }
+  return assign(client, name, scopes, { ...options, strict: true });
 }
 
 export async function assign(
@@ -178,7 +192,7 @@ async function takeWhenFree(
 function warnNotStrict(): void {
   warnOnce(
     "a retry of a job that is not strict can skip or repeat a write",
-    "assign it with `strict: true`, and make its writes in `lease.step` or after `lease.resume`",
+    "assign it with `assignJob`, and make its writes in `step` or after `resume`",
   );
 }
 
@@ -196,6 +210,6 @@ function checkId(assignment: string): string {
   if (typeof assignment === "string" && /^run_[0-9A-Z]{26}$/i.test(assignment)) return assignment;
   throw new ForeignAssignment(
     "foreign_assignment",
-    "the assignment is malformed; pass the string that assign() returned",
+    "the assignment is malformed; pass the ID that assignJob() returned",
   );
 }

@@ -1,7 +1,15 @@
 import { Api } from "./api.js";
-import { assign, type AssignOptions, cancel, take, type TakeOptions } from "./assignments.js";
+import {
+  assign,
+  assignJob,
+  type AssignJobOptions,
+  type AssignOptions,
+  cancel,
+  take,
+  type TakeOptions,
+} from "./assignments.js";
 import { ConfigurationError } from "./errors.js";
-import { type Job, type JobOptions, type JobResults, runJobs } from "./jobs.js";
+import { type JobOptions, type JobResults, type PlannedJob, runJobs } from "./jobs.js";
 import { WriteKeys } from "./keys/writes.js";
 import type { TakenLease } from "./lease/lease.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
@@ -71,24 +79,35 @@ export class Client extends Api {
   }
 
   /**
-   * Reserves a job's write set, and returns an assignment for a worker to `take`. It is not a credential.
+   * Creates a job, reserves its write set, and returns its ID for a worker to `take`. The ID is not a credential.
    *
-   * `job` names one piece of work, and the keys of its writes derive from it. Assigning an open job again returns the
-   * same assignment, and assigning a finished one throws `AssignmentFinished`. Pass `strict: true`, without which a retry
-   * can skip or repeat a write. Assigning a strict job that was canceled throws `AssignmentCanceled`.
+   * The worker makes each write in a named step or after `resume()`, and only inside the write set.
+   *
+   * `name` identifies one piece of work. Assigning an open job again returns the same ID. Assigning a finished one
+   * throws `AssignmentFinished`, and a canceled one `AssignmentCanceled`.
+   */
+  assignJob(name: string, scopes: Scopes, options: AssignJobOptions = {}): Promise<string> {
+    return assignJob(this, name, scopes, options);
+  }
+
+  /**
+   * Superseded by `assignJob`, which is this call with `strict: true`.
+   *
+   * Without `strict`, a retry can skip or repeat a write, and the process gets one warning.
+   * See docs/reference/superseded.md#non-strict-assignments.
    */
   assign(job: string, scopes: Scopes, options: AssignOptions = {}): Promise<string> {
     return assign(this, job, scopes, options);
   }
 
   /**
-   * Takes an assignment over with a higher fence, and holds its lease while `work` runs.
+   * Takes a job over with a higher fence, and holds its lease while `work` runs.
    *
-   * If `work` returns, the assignment is finished. If it throws, the assignment can be taken again. A run-once function
-   * of this client that `work` calls uses this lease. Throws an `AssignmentError` if the assignment cannot be taken,
+   * If `work` returns, the job is finished. If it throws, the job can be taken again. A run-once function
+   * of this client that `work` calls uses this lease. Throws an `AssignmentError` if the job cannot be taken,
    * and `LeaseLost` if another worker has taken it meanwhile.
    *
-   * In a strict job, `work` makes each write in `lease.step` or after `lease.resume`. `take` waits while another worker
+   * `work` makes each write in `job.step` or after `job.resume`. `take` waits while another worker
    * holds the job, and throws `Conflict` after `waitMs`. Instead of finishing, it throws `OutcomeUnknown` if a step's
    * write is still unknown, and `WriteLost` if a service no longer has a write.
    */
@@ -104,7 +123,7 @@ export class Client extends Api {
     return take(this, assignment, options, work);
   }
 
-  /** Frees an assignment's write set and fences out its worker. Does nothing if the assignment has ended. */
+  /** Frees a job's write set and fences out its worker. Does nothing if the job has ended. */
   cancelAssignment(assignment: string, options?: CallOptions): Promise<void> {
     return cancel(this, assignment, options);
   }
@@ -135,8 +154,12 @@ export class Client extends Api {
     return once({ client: this }, options, work);
   }
 
-  /** Runs conflicting jobs in list order and the others in parallel. Returns their results by name. */
-  runJobs<const Jobs extends readonly Job[]>(
+  /**
+   * Superseded by `assignJob` with `waitMs`. See docs/reference/superseded.md#run_jobs.
+   *
+   * Runs conflicting jobs in list order and the others in parallel. Returns their results by name.
+   */
+  runJobs<const Jobs extends readonly PlannedJob[]>(
     jobs: Jobs,
     options: JobOptions = {},
   ): Promise<JobResults<Jobs>> {

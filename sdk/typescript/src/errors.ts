@@ -70,7 +70,7 @@ export class AssignmentCanceled extends AssignmentExpired {}
 export class AssignmentPaused extends AssignmentError {}
 /** The assignment is malformed, unknown in this cluster and tenant, or meant for other workers. */
 export class ForeignAssignment extends AssignmentError {}
-/** A strict job has broken a rule, as with a write outside a step or a repeated name. Correct the job's code. */
+/** A job has broken a rule, as with a write outside a step or a repeated name. Correct the job's code. */
 export class StepError extends ApiError {}
 /** A restore of a service's database has lost a write of the job. Check the data, then assign the job with `redo`. */
 export class WriteLost extends ApiError {}

@@ -38,7 +38,7 @@ export interface GatewayOptions extends FetchOptions {
   /** Time for which to resend a request that awaits approval, another write, a lease or a leader. Default: 0. */
   waitMs?: number;
   /**
-   * Whether to add an `Idempotency-Key` to a request that has none. A strict job's writes always get one. Default: true.
+   * Whether to add an `Idempotency-Key` to a request that has none. A job's writes always get one. Default: true.
    *
    * Without a key, the upstream must be in transparent mode, and the gateway recognizes a retry by its content.
    */
@@ -53,7 +53,7 @@ export interface GatewayOptions extends FetchOptions {
  * the equal write throws `InvalidRequest` unsent. Send it with that error's `key` to retry, or with a new key.
  * With an attempt, every call has the attempt's key, so make one write in each run-once function.
  *
- * Under a strict assignment, a write throws `StepError` unless it is inside `lease.step` or follows `lease.resume`.
+ * In a job, a write throws `StepError` unless it is inside `lease.step` or follows `lease.resume`.
  *
  * A write does not follow redirects, because that would send the grant to another host. A streamed body over 8 MiB goes
  * through a temporary file. Node's `fetch` still keeps a copy in memory unless you pass `redirect: "error"`.
@@ -73,7 +73,7 @@ export function guardFetch(
     name,
     lease,
     async send(request) {
-      // A strict job records the write first, so the grant may have been renewed meanwhile.
+      // A job records the write first, so the grant may have been renewed meanwhile.
       if (worker) request.init.headers.set("Ringfence-Grant", lease.grant);
       return send(fetch, request);
     },
@@ -101,7 +101,7 @@ export function guardFetch(
  * Returns a `fetch` that calls a gateway with the run's credential, and rejects any other origin.
  *
  * It chooses keys as `guardFetch` does. Given a lease, it uses that lease's run, and throws `LeaseLost` after a loss.
- * Under a strict assignment, a write outside the write set throws `Forbidden`. A POST that its route declares as a read
+ * In a job, a write outside the write set throws `Forbidden`. A POST that its route declares as a read
  * needs no step.
  */
 export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}): Fetch {

@@ -1,6 +1,13 @@
-/** The client for ringfence, a lease service with fencing tokens. The guard is in `ringfence/guard`. */
+/**
+ * The client for ringfence. A job holds a lease on resources, and writes in steps.
+ *
+ * - For an unchanged command, run `ringfence exec -- COMMAND`, which needs no SDK.
+ * - For a worker or an agent, create a job with `Client.assignJob`, and run it with `Client.take`.
+ * - For one function, use `Client.once`.
+ * - For a service, add the guard from `ringfence/guard`, and `protect` its tables.
+ */
 export type { Api, WriteOptions } from "./api.js";
-export type { AssignOptions, TakeOptions } from "./assignments.js";
+export type { AssignJobOptions, AssignOptions, TakeOptions } from "./assignments.js";
 export { Client, type ClientOptions, type RunOptions } from "./client.js";
 export {
   AlreadyWritten,
@@ -35,7 +42,7 @@ export {
 } from "./errors.js";
 export { type FetchOptions, gatewayFetch, type GatewayOptions, guardFetch } from "./fetch.js";
 export { canonicalJson, fingerprint } from "./fingerprint.js";
-export type { Job, JobOptions, JobResults } from "./jobs.js";
+export type { Job, JobOptions, JobResults, PlannedJob } from "./jobs.js";
 export type { LeaseOptions } from "./lease/holder.js";
 export type { Lease, StepOptions, TakenLease } from "./lease/lease.js";
 export { isResourceId, resourceId, scopeFromName } from "./names.js";

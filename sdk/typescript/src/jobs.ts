@@ -7,8 +7,8 @@ import { type Scopes, writeSet } from "./options.js";
 import type { Work } from "./run.js";
 import type { Plan } from "./types.js";
 
-/** One job of `runJobs`. */
-export interface Job<T = unknown> {
+/** One job of `runJobs`, which is superseded by `Client.assignJob`. */
+export interface PlannedJob<T = unknown> {
   /** A unique name, which is also that of the job's run. */
   name: string;
   /** The write set to lease. */
@@ -17,8 +17,11 @@ export interface Job<T = unknown> {
   run: Work<Lease, T>;
 }
 
+/** An alias of `PlannedJob`. For the job that a worker takes, see `Client.assignJob`. */
+export type Job<T = unknown> = PlannedJob<T>;
+
 /** The return values of jobs, by name. */
-export type JobResults<Jobs extends readonly Job[]> = {
+export type JobResults<Jobs extends readonly PlannedJob[]> = {
   [Each in Jobs[number] as Each["name"]]: Awaited<ReturnType<Each["run"]>>;
 };
 
@@ -41,7 +44,7 @@ export interface JobOptions extends LeaseOptions {
 
 export async function runJobs<T>(
   client: Client,
-  jobs: readonly Job<T>[],
+  jobs: readonly PlannedJob<T>[],
   { maxParallel = 8, ...options }: JobOptions,
 ): Promise<Record<string, T>> {
   if (!(maxParallel >= 1))
@@ -81,7 +84,7 @@ export async function runJobs<T>(
 }
 
 /** Maps each job to the earlier jobs that must finish first. If the plan is incomplete, that is all of them. */
-function earlierConflicts(jobs: readonly Job[], plan: Plan): Map<string, string[]> {
+function earlierConflicts(jobs: readonly PlannedJob[], plan: Plan): Map<string, string[]> {
   const names = jobs.map((job) => job.name);
   if (plan.conflicts_truncated)
     return new Map(names.map((name, index) => [name, names.slice(Math.max(0, index - 1), index)]));
@@ -97,7 +100,7 @@ function earlierConflicts(jobs: readonly Job[], plan: Plan): Map<string, string[
 
 function runJob<T>(
   client: Client,
-  job: Job<T>,
+  job: PlannedJob<T>,
   { lifetimeMs, waitMs = 60_000, signal, ...options }: JobOptions,
 ): Promise<T> {
   return client.run(job.name, { lifetimeMs, signal }, (run) =>

@@ -78,7 +78,7 @@ export interface AssignedJob extends Extensible {
   /** The latest 20 attempts, oldest first. */
   attempts: JobAttempt[];
   may_be_incomplete: boolean;
-  /** The steps and writes of a strict job, oldest first. */
+  /** The steps and writes of a job, oldest first. */
   history: HistoryEntry[];
   /** The later assignment of the same job, which has its attempts and its history. */
   continued_by: string | null;
@@ -180,7 +180,7 @@ export interface Plan extends Extensible {
   blocked: { job: string; by: { lease: string; run: string; scope: string }[] }[];
 }
 
-/** One write of an operation on several resources. */
+/** One write of a saga, with the write that undoes it. Sagas are superseded by `Client.assignJob`. */
 export interface Step {
   resource: string;
   action: string;

@@ -5,7 +5,7 @@ import type { WatchEvent } from "./types.js";
 
 /** The options of an event stream. */
 export interface StreamOptions {
-  /** The revision to resume after. */
+  /** The revision to continue after. */
   after?: string;
   /** Ends the iteration. */
   signal?: AbortSignal;

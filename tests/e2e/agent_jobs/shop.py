@@ -111,7 +111,7 @@ class Order:
         self.assign()
 
     def assign(self) -> None:
-        self.assignment = self.shop.client.assign(self.name, f"order/{self.name}/**", strict=True)
+        self.assignment = self.shop.client.assign_job(self.name, f"order/{self.name}/**")
 
     @property
     def etag(self) -> str:

@@ -39,6 +39,12 @@ ACCEPTED_0_1_4 = {
     "Guard: removed or changed: readonly cluster: *": "The property became a getter.",
     "AlreadyWritten: removed or changed: constructor(*": "It has a new optional parameter.",
     "TakenLease: removed or changed: step<*": "It has a new optional parameter.",
+    "ringfence*.Job: *different kind of object": "It is an alias of `PlannedJob`.",
+    "Job: *": "It is an alias of `PlannedJob`.",
+    "JobResults: *: type JobResults<*": "It calls `Job` by its new name, `PlannedJob`.",
+    "Client: removed or changed: runJobs<*": "It calls `Job` by its new name, `PlannedJob`.",
+    "AssignOptions: removed or changed: *": "The members are now inherited from `AssignJobOptions`.",
+    "AssignOptions: now required: interface *": "The members are now inherited from `AssignJobOptions`.",
     **{
         f"{owner}: now required: {member}*": "It belongs to the optional `attention` or `tool`."
         for owner, members in {

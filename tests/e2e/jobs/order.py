@@ -23,7 +23,8 @@ class BaseOrder:
         self.assign(strict=strict)
 
     def assign(self, strict: bool = True, redo: bool = False) -> None:
-        self.assignment = self.client.assign(self.name, self.resource, strict=strict, redo=redo)
+        assign = self.client.assign_job if strict else self.client.assign
+        self.assignment = assign(self.name, self.resource, redo=redo)
 
     def write(self, lease: Any, action: str, text: str = "", method: str = "POST", **options: Any) -> int:
         """Make a write as the guide says, and return the ID of its row."""

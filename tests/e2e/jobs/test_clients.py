@@ -106,7 +106,7 @@ def test_client_writes_once(tenant, client, binaries, upstream, tmp_path, cleanu
     site = Site(tmp_path, tenant, upstream, cleanup)
     job = uuid4().hex
     scopes = ["stripe/refunds/**", "stripe/charges/**", "github/acme/**", "files/reports/**", f"notes/{job}"]
-    assignment = client.assign(job, scopes, strict=True)
+    assignment = client.assign_job(job, scopes)
     cleanup.callback(client.cancel_assignment, assignment)
 
     variables = tenant.cluster.cli_env(tenant.orchestrator.token) | {

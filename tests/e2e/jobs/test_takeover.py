@@ -118,7 +118,7 @@ def test_job_without_strict_runs_on_an_old_node_and_has_no_steps(order, assign, 
     with order.take(url=relay.url, attempt=1) as lease:
         assert lease.attempt is None
         for call in (lease.resume, lease.env, lambda: lease.step("a", pytest.fail)):
-            with mistake("not strict", "assign it with `strict"):
+            with mistake("not strict", "assign it with `assign(_j|J)ob`"):
                 call()
 
 

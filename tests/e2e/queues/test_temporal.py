@@ -154,7 +154,7 @@ async def test_hung_worker_is_replaced_and_its_steps_replay(serve):
 
 async def test_duplicate_waits_for_the_holder(client, name):
     environment, work = ActivityEnvironment(), assigned(client)(succeed)
-    assignment = await client.assign(name, name, strict=True)
+    assignment = await client.assign_job(name, name)
 
     def deliver(timeout_s):
         environment.info = replace(environment.info, start_to_close_timeout=timedelta(seconds=timeout_s))
@@ -181,7 +181,7 @@ async def test_failed_strict_job_runs_again_only_with_redo(serve, orchestrator):
 
 
 def test_lost_write_and_cancellation_are_final(orchestrator, name):
-    assignment, work = orchestrator.assign(name, name, strict=True), assigned(orchestrator, http=HTTP)(write)
+    assignment, work = orchestrator.assign_job(name, name), assigned(orchestrator, http=HTTP)(write)
     for kind in ("WriteLost", "AssignmentCanceled"):
         with pytest.raises(ApplicationError) as raised:
             ActivityEnvironment().run(work, assignment)
@@ -210,7 +210,7 @@ async def test_job_that_is_canceled_while_it_waits_is_not_revived(serve, orchest
 async def test_retry_of_a_redo_reopens_a_finished_job_but_no_canceled_one(temporal_address, client, name):
     environment = ActivityEnvironment()
     environment.info = replace(environment.info, attempt=2)
-    async with client.take(await client.assign(name, name, strict=True)):
+    async with client.take(await client.assign_job(name, name)):
         pass
 
     async with assigner(await Client.connect(temporal_address), client, task_queue=name) as worker:

@@ -8,7 +8,7 @@ from temporalio import workflow
 from temporalio.common import RetryPolicy
 
 with workflow.unsafe.imports_passed_through():
-    from ringfence.temporal import execute_assigned
+    from ringfence.temporal import execute_assigned, execute_job
 
 
 @dataclass
@@ -28,14 +28,14 @@ class RunJob:
     @workflow.run
     async def run(self, request: Request) -> Any:
         beats = {"heartbeat_timeout": timedelta(seconds=request.heartbeat_s)} if request.heartbeat_s else {}
-        return await execute_assigned(
+        execute: Any = execute_job if request.strict else execute_assigned
+        return await execute(
             "work",
             request.argument,
-            job=request.job,
             write_set=request.write_set,
-            strict=request.strict,
             redo=request.redo,
             start_to_close_timeout=timedelta(seconds=request.timeout_s),
             retry_policy=RetryPolicy(timedelta(seconds=0.1), maximum_attempts=request.max_attempts),
+            **{"name" if request.strict else "job": request.job},
             **beats,
         )

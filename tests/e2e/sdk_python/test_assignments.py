@@ -184,3 +184,14 @@ async def test_asyncio_worker_renews_and_finishes(cluster, tenant):
             wait_until("the lease is renewed", lambda: lease.grant != grant)
         with pytest.raises(ringfence.AssignmentFinished):
             await client.take(assignment).acquire()
+
+
+def test_assign_job_is_a_strict_assign_without_that_option(client):
+    options = {"workers": ["worker"], "expires_in": 30, "lifetime": 90, "allow": ["orders/**"]}
+    with pytest.raises(TypeError, match="strict"):
+        client.assign_job("ship-7", "orders/7", strict=False)
+
+    job_id = client.assign_job("ship-7", "orders/7", **options)
+    assert client.assign("ship-7", "orders/7", strict=True, **options) == job_id
+    with client.take(job_id) as job:
+        assert job.attempt == 1

@@ -1,10 +1,16 @@
-"""The client for ringfence, a lease service with fencing tokens. The guard is in `ringfence.guard`."""
+"""The client for ringfence. A job holds a lease on resources, and writes in steps.
+
+- For an unchanged command, run `ringfence exec -- COMMAND`, which needs no SDK.
+- For a worker or an agent, create a job with `Client.assign_job`, and run it with `Client.take`.
+- For one function, use `Client.once`.
+- For a service, add the guard from `ringfence.guard`, and `protect` its tables.
+"""
 
 from ._adapters import GatewayAuth, GuardAuth
 from ._attempt import Attempt, current_attempt
 from ._client import AsyncClient, Client
 from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, Lease, Run, TakenLease
-from ._jobs import Job
+from ._jobs import Job, PlannedJob
 from ._store import IntentStore
 from ._stream import AsyncStream, Batch, Stream
 from ._strict.history import History, HistoryWrite
@@ -83,6 +89,7 @@ __all__ = [
     "Operation",
     "OutcomeUnknown",
     "Plan",
+    "PlannedJob",
     "Run",
     "Scope",
     "Stale",

@@ -66,7 +66,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     value to write again. To compare requests without their own key, a file is read twice, and any other
     stream over 1 MiB is copied to a temporary file.
 
-    In a strict job, each write is recorded in the history, and one in a step has that step's key. A write
+    In a job, each write is recorded in the history, and one in a step has that step's key. A write
     outside a step and before `resume()` raises `StepError`. In any other job, a key derives from the job, the
     method, the path and a count.
 
@@ -76,7 +76,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 
     Args:
         source: The lease or attempt whose headers to add. Default: the attempt of the run-once function
-            that sends the request, or the lease of the strict job.
+            that sends the request, or the lease of the job.
         name: After `resume()`, a name for the adapter's writes, which later attempts see in the history.
     """
 
@@ -214,7 +214,7 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
     first origin that responds like a gateway gets it, with a warning. A server that can reach the gateway can
     relay the proof, so set the URL if a model or a user chooses the addresses.
 
-    In a strict job, reads are free, even by POST. A write raises `StepError` unless it is the one write of a
+    In a job, reads are free, even by POST. A write raises `StepError` unless it is the one write of a
     step or follows `resume()`, and `Forbidden` if it is outside the write set.
 
     Args:
@@ -224,7 +224,7 @@ class GatewayAuth(httpx.Auth, _Httpx2Auth):
         wait: Time for which to resend a request that awaits approval, another write, a lease or a leader,
             under the same key. The last response is then returned.
         add_key: Whether to add the key. Without one, an upstream in transparent mode recognizes retries
-            itself. A strict job's requests always get one.
+            itself. A job's requests always get one.
         name: After `resume()`, a name for the adapter's writes, which later attempts see in the history.
     """
 

@@ -134,7 +134,8 @@ class Api(ABC):
     ) -> Operation:
         """Claim an operation. Store `key` durably first.
 
-        `fields` are `expected_version`, `business_key`, `lease`, `steps` and `undoes`.
+        `fields` are `expected_version`, `business_key`, `lease`, `steps` and `undoes`. An operation with
+        `steps` is a saga, which is superseded by `assign_job`.
         """
         body = present(resource=resource, action=action, **fields)
         if command is not None or "steps" not in body:

@@ -31,7 +31,8 @@ from .errors import (
 
 MIN_PAUSE_S = 0.1
 MAX_PAUSE_S = 1.0
-_NOT_STRICT = "a retry of a job that is not strict can skip or repeat a write; assign it with `strict=True`"
+_USE_ASSIGN_JOB = "assign it with `assign_job` (in Temporal, `execute_job`), which sets `strict=True`"
+_NOT_STRICT = f"a retry of a job that is not strict can skip or repeat a write; {_USE_ASSIGN_JOB}"
 # These would give a child process the worker's own tokens, or the run or the keys of another job.
 _NOT_INHERITED = ("RINGFENCE_DIR", "RINGFENCE_JOIN", "RINGFENCE_JOB", "RINGFENCE_HISTORY_FILE")
 _TAKEN: ContextVar["Takeover | None"] = ContextVar("ringfence_takeover", default=None)
@@ -88,7 +89,7 @@ def path_of(assignment: str) -> str:
 
 def _checked(assignment: object) -> str:
     if not (isinstance(assignment, str) and re.fullmatch(r"run_\w{26}", assignment, re.ASCII)):
-        raise ForeignAssignment("the value is not an assignment; pass the string that assign() returned")
+        raise ForeignAssignment("the value is not an assignment; pass the ID that assign_job() returned")
     return assignment
 
 
@@ -124,7 +125,7 @@ class Takeover(LeaseState):
     @property
     def strict_job(self) -> StrictJob:
         if not self.run.job:
-            raise StepError(f"job {self.job!r} has no steps and no history; assign it with `strict=True`")
+            raise StepError(f"job {self.job!r} has no steps and no history; {_USE_ASSIGN_JOB}")
         return self.run.job
 
     async def acquire(self, wait_s: float, wait_for_own_run: bool = False) -> None:

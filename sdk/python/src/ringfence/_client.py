@@ -15,7 +15,7 @@ from ._dual import Blocking, dual
 from ._execution import Owner
 from ._exit import handle_sigterm
 from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, BaseRun, BaseTakenLease, Lease, Run, TakenLease
-from ._jobs import Job, Scheduler
+from ._jobs import PlannedJob, Scheduler
 from ._once import RunsOnce
 from ._run import RunState
 from ._session import Nodes, Session
@@ -25,6 +25,12 @@ from ._types import Json, WriteSet, entries, grant_field, present, strings
 
 R = TypeVar("R", bound=BaseRun[Any])
 T = TypeVar("T", bound=BaseTakenLease)
+
+
+def _job_request(name: str, write_set: WriteSet, workers: Sequence[str], allow: Sequence[str] | None) -> Json:
+    return present(
+        job=name, write_set=entries(write_set), workers=strings(workers) or None, allow=strings(allow)
+    )
 
 
 class BaseClient(Api, RunsOnce, Generic[R, T]):
@@ -112,7 +118,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
     @dual
     async def run_jobs(
         self,
-        jobs: Iterable[Job],
+        jobs: Iterable[PlannedJob],
         *,
         max_parallel: int = 8,
         ttl: Duration = 10,
@@ -121,7 +127,9 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         stall: Duration | None = None,
         grant: bool = True,
     ) -> dict[str, Any]:
-        """Run each job under its lease: conflicting jobs in order, and the others in parallel.
+        """Superseded by `assign_job` with `wait`. See docs/reference/superseded.md#run_jobs.
+
+        Run each job under its lease: conflicting jobs in order, and the others in parallel.
 
         A job runs in a thread, or with `AsyncClient`, in a task. A failure does not stop other jobs. Ctrl-C
         starts no more jobs, sets `lost` on the running ones and waits for them to return.
@@ -162,35 +170,55 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         lifetime: Duration | None = None,
         allow: Sequence[str] | None = None,
     ) -> str:
-        """Reserve a job's write set for a worker. Calling it again returns the same open assignment.
+        """Superseded by `assign_job`, which is this call with `strict=True` and describes the arguments.
+
+        Without `strict`, a retry can skip or repeat a write, and a warning is logged.
+        See docs/reference/superseded.md#non-strict-assignments.
+        """
+        request = _job_request(job, write_set, workers, allow)
+        request |= millis(expires_in=expires_in, lifetime=lifetime)
+        # An older node rejects these fields even if they are false.
+        request |= present(strict=strict or None, redo=redo or None)
+        return await _assignment.assign(self._root, request, seconds("wait", wait))
+
+    @dual
+    async def assign_job(
+        self,
+        name: str,
+        write_set: WriteSet,
+        *,
+        redo: bool = False,
+        workers: Sequence[str] = (),
+        expires_in: Duration | None = None,
+        wait: Duration = 0,
+        lifetime: Duration | None = None,
+        allow: Sequence[str] | None = None,
+    ) -> str:
+        """Create a job and reserve its write set for a worker. If the job is open, return the same ID again.
+
+        The worker makes each write in a named step or after `resume()`, and only inside the write set.
 
         Args:
-            job: A name that no other job of this principal has. The job's idempotency keys derive from it.
+            name: A name that no other job of this principal has.
             write_set: The scopes to reserve. A string is an exclusive scope.
-            strict: Whether each write must be in a named step or follow `resume()`, and stay inside the write
-                set. Always set it: without it, a retry can skip or repeat a write, and a warning is logged.
-            redo: Whether to reopen a strict job that has finished or was canceled, and to let it repeat the
-                writes that a restore of a service's database has lost.
+            redo: Whether to reopen a job that has finished or was canceled, and to let it repeat the writes
+                that a restore of a service's database has lost.
             workers: The names of other orchestrator tokens that may take it. A trailing `*` matches any rest.
             expires_in: Time for which it waits for a worker, also after one has failed. Default: 10 minutes.
-            wait: Time to wait for conflicting leases and assignments to end.
+            wait: Time to wait for conflicting leases and jobs to end.
             lifetime: Time for the whole job. Default: 1 day.
             allow: The scopes within which a worker's run may work. Default: any.
 
         Returns:
-            The assignment, for `take`. It is not a credential, so it can go on a queue.
+            The job's ID, for `take`. It is not a credential, so it can go on a queue.
 
         Raises:
             Conflict: The write set is still taken after `wait`, or the job was assigned with other arguments.
             AssignmentFinished: A worker has already finished the job.
-            AssignmentCanceled: The job is strict, and was canceled.
+            AssignmentCanceled: The job was canceled.
         """
-        request = present(
-            job=job, write_set=entries(write_set), workers=strings(workers) or None, allow=strings(allow)
-        )
-        request |= millis(expires_in=expires_in, lifetime=lifetime)
-        # An older node rejects these fields even if they are false.
-        request |= present(strict=strict or None, redo=redo or None)
+        request = _job_request(name, write_set, workers, allow)
+        request |= millis(expires_in=expires_in, lifetime=lifetime) | present(strict=True, redo=redo or None)
         return await _assignment.assign(self._root, request, seconds("wait", wait))
 
     def take(
@@ -204,27 +232,27 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         attempt: int | None = None,
         http: Any = None,
     ) -> T:
-        """Describe the takeover of an assignment. A `with` block takes it, and fences out any earlier worker.
+        """Describe an attempt at a job. A `with` block takes it, and fences out any earlier worker.
 
         A normal exit from the block finishes the job. An exception, SIGTERM or a crash leaves it to the next
-        worker. A run-once function that is called in the block uses the assignment's run and lease.
+        worker. A run-once function that is called in the block uses the job's run and lease.
 
-        The worker of a strict job writes in `lease.step`, or after `lease.resume`. Before a retry starts, and
+        The worker makes its writes in `job.step`, or after `job.resume`. Before a retry starts, and
         before the job finishes, it looks up the job's writes at the guarded services.
 
         Args:
-            assignment: The string that `assign` returned.
+            assignment: The ID that `assign_job` returned.
             ttl: As for `Run.lease`.
             max_hold: As for `Run.lease`.
             stall: As for `Run.lease`.
-            wait: Time to wait while another worker holds a strict job and renews its lease.
+            wait: Time to wait while another worker holds the job and renews its lease.
             attempt: The queue's own number for this attempt. A holder with a lower one is replaced at once.
             http: The client of httpx, httpx2 or requests for lookups, or a function from a URL to one. Pass
                 it if a service needs its own credentials or CA. Default: a plain client, with the credential
                 headers of this attempt's last write to that origin.
 
         Raises:
-            AssignmentError: On entry, if the assignment is finished, expired, canceled or foreign.
+            AssignmentError: On entry, if the job is finished, expired, canceled or foreign.
             Conflict: On entry, if another worker still holds the job after `wait`.
             Unavailable: A guarded service that has writes of the job does not respond to the lookup.
             LeaseLost: On exit, if the lease was lost, for example to another worker.
@@ -237,12 +265,12 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
 
     @dual
     async def get_job(self, assignment: str) -> Json:
-        """Return an assignment with its `state`, its `attempts` and its `history`."""
+        """Return a job with its `state`, its `attempts` and its `history`."""
         return dict(await self._root.get(_assignment.path_of(assignment)))
 
     @dual
     async def cancel_assignment(self, assignment: str) -> None:
-        """Free an assignment's write set and fence out its worker. It does nothing if the job has ended."""
+        """Free a job's write set and fence out its worker. It does nothing if the job has ended."""
         await _assignment.cancel(self._root, assignment)
 
     @dual

@@ -97,17 +97,20 @@ class BaseTakenLease(BaseLease):
 
     @property
     def attempt(self) -> int | None:
-        """The cluster's number for this attempt, starting at 1, or `None` if the job is not strict."""
+        """The cluster's number for this attempt, from 1. It is `None` for a non-strict assignment."""
         return job.attempt if (job := self._state.run.job) else None
 
     def key(self, step: str) -> str:
-        """Return an idempotency key that is the same on every worker. A strict job raises `StepError`."""
+        """Superseded by `step`. Return an idempotency key that all workers of a non-strict assignment share.
+
+        A job from `assign_job` raises `StepError`.
+        """
         self._state.check_not_strict("key()")
         return job_key(self.job, step)
 
 
 class TakenLease(BaseTakenLease, Lease):
-    """The lease of an assignment. `release()` leaves the job to the next worker."""
+    """A job that a worker has taken, with its lease. `release()` leaves the job to the next worker."""
 
     @overload
     def step(
@@ -147,7 +150,7 @@ class TakenLease(BaseTakenLease, Lease):
             The function's first result. With `undoes`, `None` without a call if that step had no effect.
 
         Raises:
-            StepError: The job is not strict or has resumed, this attempt has already finished the step, the
+            StepError: The job has resumed, this attempt has already finished the step, the
                 arguments have changed, the function makes a second write, or its result cannot be stored.
             WriteRejected: The function returned, but its write had no effect.
             OutcomeUnknown: The write may have taken effect, or that of the step that undoes it or that it
@@ -165,7 +168,7 @@ class TakenLease(BaseTakenLease, Lease):
         cannot use steps.
 
         Raises:
-            StepError: The job is not strict, or this attempt has called a step.
+            StepError: This attempt has called a step.
         """
         job = self._state.strict_job
         return block(job.resume(job.session(blocking=True)))
@@ -178,7 +181,7 @@ class TakenLease(BaseTakenLease, Lease):
         exactly one step is running.
 
         Raises:
-            StepError: The job is not strict, or the cluster needs an upgrade.
+            StepError: The cluster needs an upgrade.
         """
         return block(self._state.env(blocking=True))
 
@@ -188,7 +191,7 @@ class TakenLease(BaseTakenLease, Lease):
         Leave the `with` block afterwards. Another `take` of this assignment raises `AssignmentPaused`.
 
         Raises:
-            StepError: A step is running, the job is not strict, or the cluster needs an upgrade.
+            StepError: A step is running, or the cluster needs an upgrade.
             OutcomeUnknown: The write of a step is still unknown. The job is left to the next worker.
         """
         block(self._state.pause())

@@ -19,8 +19,8 @@ MAX_PLAN_ENTRIES = 20_000
 
 
 @dataclass(frozen=True)
-class Job:
-    """A unit of work for `run_jobs`.
+class PlannedJob:
+    """A unit of work for `run_jobs`, which is superseded by `Client.assign_job`.
 
     Attributes:
         name: A name that is unique among the jobs. It also names the job's run and its result.
@@ -31,6 +31,10 @@ class Job:
     name: str
     write_set: WriteSet
     function: Callable[[Any], Any]
+
+
+Job = PlannedJob
+"""An alias of `PlannedJob`. For the job that a worker takes, see `Client.assign_job`."""
 
 
 class Scheduler:
@@ -49,8 +53,8 @@ class Scheduler:
         self._results: Json = {}
         self._errors: dict[str, Exception] = {}
 
-    async def run(self, jobs: Sequence[Job]) -> Json:
-        by_name: dict[str, Job] = {}
+    async def run(self, jobs: Sequence[PlannedJob]) -> Json:
+        by_name: dict[str, PlannedJob] = {}
         for job in jobs:
             if job.name in by_name or not job.write_set:
                 raise InvalidRequest(f"job {job.name!r} needs a unique name and at least one scope")
@@ -65,7 +69,7 @@ class Scheduler:
             raise error from first
         return results
 
-    async def _plan(self, jobs: Sequence[Job]) -> "list[TopologicalSorter[str]]":
+    async def _plan(self, jobs: Sequence[PlannedJob]) -> "list[TopologicalSorter[str]]":
         """Order the jobs, in consecutive groups if one plan cannot list all their conflicts."""
         size = sum(len(entries(job.write_set)) for job in jobs)
         if len(jobs) == 1 or (len(jobs) <= MAX_PLAN_JOBS and size <= MAX_PLAN_ENTRIES):
@@ -82,7 +86,7 @@ class Scheduler:
         half = len(jobs) // 2
         return await self._plan(jobs[:half]) + await self._plan(jobs[half:])
 
-    async def _dispatch(self, order: "TopologicalSorter[str]", jobs: dict[str, Job]) -> None:
+    async def _dispatch(self, order: "TopologicalSorter[str]", jobs: dict[str, PlannedJob]) -> None:
         io = self._session.io
         ready: deque[str] = deque()
         running: dict[Any, str] = {}
@@ -105,14 +109,14 @@ class Scheduler:
             await io.stop(running)
             raise
 
-    def _lease_for(self, job: Job) -> LeaseState:
+    def _lease_for(self, job: PlannedJob) -> LeaseState:
         # Each job has its own run, because the leases of one run cannot overlap even if they are shared.
         run = RunState(self._session, {"name": job.name, "lifetime_ms": RUN_LIFETIME_MS})
         return LeaseState(
             run, {"write_set": entries(job.write_set), **self._lease_fields}, self._session.blocking
         )
 
-    async def _execute(self, job: Job, lease: LeaseState) -> None:
+    async def _execute(self, job: PlannedJob, lease: LeaseState) -> None:
         try:
             await lease.run.start()
             await lease.acquire(self._wait_s, wait_for_own_run=True)

@@ -86,15 +86,15 @@ class RunsOnce(ABC):
         that was denied or canceled never runs in its slot. A call inside another run-once function that holds
         the same resource raises `Conflict` instead of waiting for it.
 
-        In a strict job, a call is the one write of a step, or follows `resume()`.
+        In a job, a call is the one write of a step, or follows `resume()`.
 
         Args:
             resource: A template for the resource to lease.
             action: The action on the resource.
             slot: A template that names one intended effect of this action, such as an order ID. It must be
                 the same after a restart.
-            store: A directory for keys and results, which must survive restarts. Adding or removing it
-                starts every slot afresh. Default: the cluster is the only record.
+            store: Superseded: omit it in new code, so that the cluster is the only record. A directory for
+                keys and results, which must survive restarts. Adding or removing it starts every slot afresh.
             command: A function that receives all arguments by name, and returns what identifies the effect
                 and what approvers see. For an approved write, it must equal the target's command.
                 Default: the arguments and a digest of `self`, without framework contexts.

@@ -29,8 +29,9 @@ class Record(NamedTuple):
 
 
 class IntentStore:
-    """A directory of run-once keys and results, which processes can share.
+    """Superseded by `once` without a `store`. See docs/reference/superseded.md#intent-stores.
 
+    A store is a directory of run-once keys and results, which processes can share.
     Each file is written once, atomically, so calls need no locks.
 
     Use one store for each cluster and tenant. If a store has recorded the same command through another

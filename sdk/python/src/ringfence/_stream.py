@@ -1,4 +1,4 @@
-"""Event streams that resume on another node."""
+"""Event streams that continue on another node."""
 
 import json
 import math
@@ -42,7 +42,7 @@ class Batch:
 
     Attributes:
         events: The events, in order. There may be none.
-        revision: The position to pass as `after` in order to resume after this batch.
+        revision: The position to pass as `after` in order to continue after this batch.
     """
 
     events: list[Json]
@@ -186,7 +186,7 @@ class _Stream(Generic[T]):
             self._previous, self._latest = self._latest, batch.revision
 
     async def _open(self) -> None:
-        # A stream that resumes has its starting point already, and may be silent at first.
+        # A stream that reconnects has its starting point already, and may be silent at first.
         if self._latest is None:
             await self._fill()
 
@@ -206,7 +206,7 @@ class _Stream(Generic[T]):
 class Stream(_Stream[T]):
     """An iterator of events. It includes all that happen after its `with` block is entered.
 
-    If its node fails, it resumes on another one without skipping or repeating an event.
+    If its node fails, it continues on another one without skipping or repeating an event.
     """
 
     def __enter__(self) -> Self:

@@ -42,8 +42,8 @@ class Operation(TypedDict, total=False):
         expected_version: The version that the write is based on.
         business_key: The key that deduplicates it across principals.
         approval: The ID of its approval, if it needs one.
-        steps: The steps, if it has several.
-        step_keys: The idempotency keys of those steps.
+        steps: The writes of a saga, which is superseded by `assign_job`.
+        step_keys: The idempotency keys of those writes.
         executor: The run and lease that started it.
         result: The reported `status`, `body` and `reference`.
         detail: The reason for its state, such as a cancellation.
@@ -101,7 +101,7 @@ class Approval(TypedDict, total=False):
         fingerprint: The digest to pass to `approve`.
         reason: The approver's reason for a denial.
         statement: The signed statement for the target, if the caller may use it.
-        step_statements: The statements of the operation's steps.
+        step_statements: The statements of a saga's writes.
     """
 
     id: str

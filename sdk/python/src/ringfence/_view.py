@@ -64,7 +64,7 @@ class LeaseView:
         Raises:
             LeaseLost: The lease is lost or released.
             InvalidRequest: The lease has not been acquired, or was acquired with `grant=False`.
-            StepError: The lease is that of a strict job, whose writes need `GuardAuth` or `GatewayAuth`.
+            StepError: The lease is that of a job, whose writes need `GuardAuth` or `GatewayAuth`.
         """
         self._state.check_not_strict("headers()")
         self._state.note_manual_write()

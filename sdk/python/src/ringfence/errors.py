@@ -170,7 +170,7 @@ class ForeignAssignment(AssignmentError, Forbidden):
 
 
 class StepError(Error):
-    """A strict job breaks a rule of steps or of resuming. Change its code, because a retry fails too."""
+    """A job breaks a rule of steps or of resuming. Change its code, because a retry fails too."""
 
     code = "invalid_step"
 

@@ -1,4 +1,4 @@
-/** Runs an agent of the Vercel AI SDK as a strict job. */
+/** Runs an agent of the Vercel AI SDK as a job. */
 import { InvalidRequest, messageOf } from "../errors.js";
 import type { TakenLease } from "../lease/lease.js";
 import { type Message, type ModelOutput, Replies, withReceipt } from "./ai-messages.js";
@@ -42,7 +42,7 @@ interface AiTool {
   toModelOutput?(options: { output: unknown }): ModelOutput | PromiseLike<ModelOutput>;
 }
 
-/** A strict job whose writes are the tool calls of an agent. Only `finish` finishes it. */
+/** A job whose writes are the tool calls of an agent. Only `finish` finishes it. */
 export class AgentJob {
   readonly #rule: Rule;
   readonly #replies = new Replies();

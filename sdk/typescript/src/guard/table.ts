@@ -156,7 +156,7 @@ export class RouteTable<Context = void> {
   }
 
   /**
-   * Enables the lookups of strict jobs. Pass each request to the returned function before you route it. That
+   * Enables the lookups of jobs. Pass each request to the returned function before you route it. That
    * function resolves with the response to a lookup for one of this table's routes, and otherwise with `undefined`.
    *
    * @param find - Returns the endpoint that would serve a write with this method and URL, if there is one.

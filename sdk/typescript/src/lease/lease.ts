@@ -59,7 +59,7 @@ export class Lease {
   /**
    * The latest grant. Throws `LeaseLost` after a loss, and `ConfigurationError` with `grant: false`.
    *
-   * In a strict job, use it only for reads, because the history does not see a request that you build yourself.
+   * In a job, use it only for reads, because the history does not see a request that you build yourself.
    */
   get grant(): string {
     this.check();
@@ -74,7 +74,7 @@ export class Lease {
   }
 
   /**
-   * Returns the headers for a request to a guarded target. Throws `LeaseLost` after a loss, and `StepError` in a strict job.
+   * Returns the headers for a request to a guarded target. Throws `LeaseLost` after a loss, and `StepError` in a job.
    *
    * @param key - The idempotency key, without which a write is rejected. Use a new one for each intended write, and
    * the same one for its retries.
@@ -168,13 +168,13 @@ export class TakenLease extends Lease {
     this.job = job;
   }
 
-  /** The cluster's number for this attempt, starting at 1, or `undefined` if the assignment is not strict. */
+  /** The cluster's number for this attempt, starting at 1, or `undefined` for a superseded, non-strict assignment. */
   get attempt(): number | undefined {
     return this.worker?.attempt;
   }
 
   /**
-   * Runs `work` as a named step of a strict job. If an attempt has finished the step, returns that result instead.
+   * Runs `work` as a named step of a job. If an attempt has finished the step, returns that result instead.
    *
    * `work` may read, call a model and make one write, with `guardFetch`, `gatewayFetch` or a run-once function. `input`
    * identifies the effect, and must be the same in every attempt. Input and result can have the types that `once`
@@ -222,7 +222,7 @@ export class TakenLease extends Lease {
   }
 
   /**
-   * Returns the writes of a strict job so far, for an agent that plans afresh. Every later write is a new one.
+   * Returns the writes of a job so far, for an agent that plans afresh. Every later write is a new one.
    *
    * An unknown outcome is first looked up at the guard or the gateway, if that is possible. A write that is shown as not
    * done can no longer take effect. Throws `StepError` if this attempt has called a step.
@@ -236,7 +236,7 @@ export class TakenLease extends Lease {
    *
    * It is that of this process, with the attempt's credential as `RINGFENCE_TOKEN`. From now on, any client's gateway
    * write with that credential is the write of the running step. It is rejected unless exactly one step is running.
-   * Throws `StepError` if the job is not strict, or the cluster needs an upgrade.
+   * Throws `StepError` if the cluster needs an upgrade.
    */
   async env(): Promise<Record<string, string> & { RINGFENCE_TOKEN: string }> {
     const worker = this.strictWorker("env");
@@ -265,7 +265,7 @@ export class TakenLease extends Lease {
     return this.strictWorker("pause").pause();
   }
 
-  /** Returns an idempotency key that is the same on every worker. Throws `StepError` in a strict job, which uses `step`. */
+  /** Superseded by `step`. Returns a key that all workers of a non-strict assignment share. A job throws `StepError`. */
   key(step: string): string {
     if (this.worker) throw this.worker.refuse(unrecordedWrite("key"));
     return stepKey(this.job, step);
@@ -276,7 +276,7 @@ export class TakenLease extends Lease {
     if (this.worker) return this.worker;
     throw new StepError(
       "invalid_transition",
-      `the job ${this.job} has no history, which \`lease.${method}()\` needs; assign it with \`strict: true\``,
+      `the job ${this.job} has no history, which \`lease.${method}()\` needs; assign it with \`assignJob\`, which sets \`strict: true\``,
     );
   }
 }

@@ -30,6 +30,7 @@ export interface OnceOptions<Input> extends Pick<LeaseOptions, "ttlMs" | "maxHol
    */
   slot: Derived<Input, string>;
   /**
+   * Superseded: omit it in new code.
    * A directory that also records keys and results, beyond the cluster's retention and size limit. It must survive
    * restarts. Adding or removing it starts every slot afresh. Default: the cluster is the only record.
    */

@@ -42,7 +42,9 @@ export interface LaneId {
 }
 
 /**
- * A directory of idempotency keys and results that survives a crash.
+ * Superseded by `once` without a `store`. See docs/reference/superseded.md#intent-stores.
+ *
+ * A store is a directory of idempotency keys and results that survives a crash.
  *
  * Each file is created atomically and never changed, so processes share a store without locks. The file system must
  * support hard links. The clients of other languages cannot read it.

@@ -12,13 +12,13 @@ const BOTH_WAYS =
   "If a callback inside a step has lost the async context, wrap it there with `AsyncResource.bind`";
 
 export function unnamedWrite(what: string): StepError {
-  return new StepError("forbidden", `the job is strict, so ${what} was not sent. ${BOTH_WAYS}`);
+  return new StepError("forbidden", `a job records every write, so ${what} was not sent. ${BOTH_WAYS}`);
 }
 
 export function unrecordedWrite(method: string): StepError {
   return new StepError(
     "forbidden",
-    `the job is strict, and its history would miss a write that uses \`lease.${method}()\`; ` +
+    `the job's history would miss a write that uses \`lease.${method}()\`; ` +
       `send it with guardFetch or gatewayFetch. ${BOTH_WAYS}`,
   );
 }

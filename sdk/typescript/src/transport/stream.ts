@@ -22,7 +22,7 @@ class Throttled extends Error {
 
 /** The events up to and including a revision. */
 export interface Batch<T> {
-  /** The value of `after` with which to resume after these events. */
+  /** The value of `after` with which to continue after these events. */
   revision: string | undefined;
   /** The events, in order. A keep-alive has none. */
   events: T[];

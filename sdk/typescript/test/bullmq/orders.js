@@ -20,11 +20,11 @@ const figures = { finished: 0, attempts: 0, effects: 0, killedWorkers: 0, killed
 
 async function submit(client, seed) {
   const [name, random] = [`job-${seed}`, randomOf("crash", seed)];
-  const options = { strict: true, workers: ["worker"], expiresInMs: 3_600_000 };
+  const options = { workers: ["worker"], expiresInMs: 3_600_000 };
   const data = {
     seed,
     assignment: await until("the cluster assigns the job", () =>
-      client.assign(name, `order/${name}`, options),
+      client.assignJob(name, `order/${name}`, options),
     ),
     style: seed % 2 ? "resuming" : "steps",
     url: seed % 4 < 2 ? shop.urls.guard : shop.urls.gateway,

@@ -22,7 +22,7 @@ const misuse = (message) => ({ name: "StepError", message });
 /** Assigns a job that can create the groups `a`, `b` and `c`. */
 async function newJob(worker = client) {
   const scopes = { a: newScope(), b: newScope(), c: newScope() };
-  const id = await client.assign(scopes.a, Object.values(scopes), { strict: true });
+  const id = await client.assignJob(scopes.a, Object.values(scopes));
   const take = (work) =>
     worker.take(id, (lease) => {
       const shared = guardFetch(lease);
@@ -181,5 +181,16 @@ describe("a step", { timeout: 120_000 }, () => {
     );
     for (const { job, url, headers, route } of cases)
       assert.deepEqual(routeOf(job, partsOf(url, new Headers(headers))), route);
+  });
+});
+
+describe("assignJob", () => {
+  it("creates the job of a strict assign, and has no option to turn that off", async () => {
+    const scope = newScope();
+    await assert.rejects(client.assignJob(scope, scope, { strict: false }), { code: "unknown_field" });
+
+    const id = await client.assignJob(scope, scope);
+    assert.equal(await client.assign(scope, scope, { strict: true }), id);
+    assert.equal(await client.take(id, (job) => job.attempt), 1);
   });
 });

@@ -1,13 +1,30 @@
 """The programs in docs/guides/assignments.md."""
 
 import json
+from contextlib import closing
 
-from queues.servers import redis_server, temporal_server
+import pytest
+
+from harness import wait_until
 
 from ..pages import blocks
 from . import runs
+from .cluster import LocalCluster
 
 PAGE = "guides/assignments.md"
+
+
+@pytest.fixture(scope="module")
+def local_cluster(project, binaries):
+    with closing(LocalCluster(project, binaries, "--sample")) as cluster:
+        wait_until("the gateway listens", (cluster.directory / "gateway.url").exists)
+        yield cluster
+
+
+@runs("announce.py")
+def test_first_job_needs_only_the_sample_store(guide):
+    guide.run("announce.py", command=blocks(PAGE, "sh")[0])
+    assert guide.shell("ringfence exec -- curl -sf https://notes.test/news") == "Version 7 is out."
 
 
 def test_worker_has_at_most_15_lines(page_programs):
@@ -16,10 +33,11 @@ def test_worker_has_at_most_15_lines(page_programs):
 
 @runs("shop.py", "worker.py", "undo.py", "review.py", "reword.py", "fallback.py")
 def test_retries_and_redo(guide):
-    *scripts, redo = blocks(PAGE, "sh")
+    _first_job, _setup, *scripts, redo = blocks(PAGE, "sh")
+    _first_job, worker, _fallback, undo, _redraft, *reviews = blocks(PAGE, "text")
     guide.serve("shop.py")
     for name, script, output in zip(
-        ("worker.py", "undo.py", "review.py", "review.py"), scripts, blocks(PAGE, "text"), strict=True
+        ("worker.py", "undo.py", "review.py", "review.py"), scripts, [worker, undo, *reviews], strict=True
     ):
         # The shop's responses have no final newline.
         guide.run(name, command=script, output=output.rstrip())
@@ -39,20 +57,3 @@ def test_retries_and_redo(guide):
 def test_stale_draft(guide):
     guide.example("groups", port=8081)
     guide.run("redraft.py")
-
-
-@runs("jobs.py", "activities.py", "workflows.py", "onboard.py")
-def test_temporal(guide, tmp_path):
-    guide.example("groups")
-    with temporal_server(tmp_path) as address:
-        guide.replace("127.0.0.1:7233", address)
-        guide.run("onboard.py")
-
-
-@runs("jobs.py", "tasks.py", "submit.py")
-def test_celery(guide, tmp_path):
-    guide.example("groups")
-    with redis_server(tmp_path) as address:
-        guide.replace("127.0.0.1:6379", address)
-        guide.start("tasks.py", command="exec celery -A tasks worker --concurrency 1 --without-mingle")
-        guide.run("submit.py")

@@ -71,9 +71,8 @@ class Driver:
             self._clients[address] = ringfence.Client(*address, timeout=60)
         client, wait = self._clients[address], command["wait_ms"] / 1000
         if command["do"] == "assign":
-            return client.assign(
-                command["job"], command["scope"], strict=command["strict"], redo=command["redo"], wait=wait
-            )
+            assign = client.assign_job if command["strict"] else client.assign
+            return assign(command["job"], command["scope"], redo=command["redo"], wait=wait)
 
         http = new_http(command["headers"]) if "headers" in command else None
         lease = client.take(

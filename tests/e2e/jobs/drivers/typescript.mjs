@@ -38,7 +38,7 @@ function take(command) {
 const COMMANDS = {
   take,
   assign: ({ job, scope, strict, redo, wait_ms: waitMs, ...rest }) =>
-    clientOf(rest).assign(job, scope, { strict, redo, waitMs }),
+    clientOf(rest)[strict ? "assignJob" : "assign"](job, scope, { redo, waitMs }),
   step: ({ name, arguments: input, undoes, rerunnable }, { lease }) =>
     lease.step(name, input, runFunction, { undoes, rerunnable }),
   once: ({ resource, action, slot, arguments: input }, { lease }) =>

@@ -55,7 +55,7 @@ def step_of(run: "RunState | None") -> "Step | None":
 
 def unnamed(problem: str = "this write was not sent") -> StepError:
     return StepError(
-        f"the job is strict, and {problem}. Either make each write in a named step, as in "
+        f"a job records every write, and {problem}. Either make each write in a named step, as in "
         '`lease.step("notify-ann", notify, "ann")`, or call `lease.resume()` first and plan from the history '
         "that it returns. In both cases, send it with `auth=GuardAuth(lease)` or `auth=GatewayAuth(lease)`. "
         "A thread inside a step needs that step's context, so start it with `asyncio.to_thread(send)` or "

@@ -1,4 +1,4 @@
-"""The history of a strict job, as data and as text."""
+"""The history of a job, as data and as text."""
 
 import json
 from dataclasses import dataclass, fields
@@ -21,7 +21,7 @@ _INCOMPLETE = "The job may have made other writes that were not recorded. Check 
 
 @dataclass(frozen=True)
 class HistoryWrite:
-    """One write of a strict job.
+    """One write of a job.
 
     Attributes:
         number: The position in the history, starting at 1.
@@ -53,7 +53,7 @@ class HistoryWrite:
 
 @dataclass(frozen=True)
 class History:
-    """The writes of a strict job so far. `str()` returns its `text`.
+    """The writes of a job so far. `str()` returns its `text`.
 
     Attributes:
         writes: The writes, oldest first.

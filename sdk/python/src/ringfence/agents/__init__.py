@@ -1,4 +1,4 @@
-"""Runs an agent as a strict job. Each framework has a submodule with its `AgentJob`."""
+"""Runs an agent as a job. Each framework has a submodule with its `AgentJob`."""
 
 from ._calls import ToolCall, Unfinished
 

@@ -24,7 +24,7 @@ class BaseAgentJob(Generic[L]):
         delegates: Collection[str] = (),
         guarded: bool | Collection[str] = False,
     ) -> None:
-        """Take charge of a strict job, which only `finish` can then finish.
+        """Take charge of a job, which only `finish` can then finish.
 
         Args:
             lease: The lease from `take`.

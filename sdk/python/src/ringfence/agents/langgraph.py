@@ -1,4 +1,4 @@
-"""Runs a LangGraph agent as a strict job."""
+"""Runs a LangGraph agent as a job."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, cast
@@ -53,7 +53,7 @@ def _describe(value: Any) -> str:
 
 
 class AgentJob(BaseAgentJob[L]):
-    """A strict job whose writes are the tool calls of a LangGraph agent."""
+    """A job whose writes are the tool calls of a LangGraph agent."""
 
     _framework = Framework(_encode, _decode, _describe, (GraphInterrupt,))
 

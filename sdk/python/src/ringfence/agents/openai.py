@@ -1,4 +1,4 @@
-"""Runs an agent of the OpenAI Agents SDK as a strict job."""
+"""Runs an agent of the OpenAI Agents SDK as a job."""
 
 import copy
 import functools
@@ -27,7 +27,7 @@ A = TypeVar("A", bound=Agent[Any])
 
 
 class AgentJob(BaseAgentJob[L]):
-    """A strict job whose writes are the tool calls of an agent of the OpenAI Agents SDK."""
+    """A job whose writes are the tool calls of an agent of the OpenAI Agents SDK."""
 
     _framework = Framework(encode=to_jsonable_python)
 

@@ -1,4 +1,4 @@
-"""Runs a Pydantic AI agent as a strict job."""
+"""Runs a Pydantic AI agent as a job."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -28,7 +28,7 @@ def _as_return(value: Any) -> ToolReturn[Any]:
 
 
 class AgentJob(BaseAgentJob[L]):
-    """A strict job whose writes are the tool calls of a Pydantic AI agent."""
+    """A job whose writes are the tool calls of a Pydantic AI agent."""
 
     _framework = Framework(
         encode=lambda value: _RETURN.dump_python(_as_return(value), mode="json"),

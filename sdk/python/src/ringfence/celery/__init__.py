@@ -1,4 +1,4 @@
-"""Celery tasks that run under an assignment. Needs the extra `celery`."""
+"""Celery tasks that run as jobs. Needs the extra `celery`."""
 
 from ._task import assigned_task
 

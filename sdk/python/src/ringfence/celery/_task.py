@@ -25,19 +25,19 @@ MAX_VISIBILITY_TIMEOUT_S = 300
 def assigned_task(
     app: Celery, client: Client, *, ttl: Duration = 10, http: Any = None, **options: Any
 ) -> "Callable[[Callable[Concatenate[TakenLease, P], T]], Task[Concatenate[str, P], T | None]]":
-    """Define a task like `app.task`. Callers pass an assignment first, and the function gets its lease.
+    """Define a task like `app.task`. Callers pass a job's ID first, and the function gets the job.
 
     The message is acknowledged late, so the job survives its worker. It returns to the queue, without
     counting as a retry, if the lease is lost, the cluster is unavailable or another worker is still renewing.
-    A message with more retries than that worker's replaces it at once if the job is strict.
-    The assignment is canceled if the task is revoked, or fails with no retry left.
+    A message with more retries than that worker's replaces it at once.
+    The job is canceled if the task is revoked, or fails with no retry left.
 
     A finished job does not run again. Its task keeps its stored result, and returns `None` if it has none.
     Only the delivery that finishes the job continues a chain, calls links or counts towards a chord. If its
     worker dies just before that, they do not run, and the next delivery logs a warning.
 
     `AssignmentExpired`, `AssignmentCanceled`, `ForeignAssignment`, `StepError` and `WriteLost` fail the task,
-    whatever `autoretry_for` lists. So does `AssignmentPaused` once the function has called `lease.pause()`
+    whatever `autoretry_for` lists. So does `AssignmentPaused` once the function has called `job.pause()`
     and returned, which stops a chain but does not cancel the job.
 
     Args:

@@ -160,7 +160,7 @@ def _tagged(response: HttpResponse, headers: dict[str, str]) -> HttpResponse:
 
 
 class LookupMiddleware(MiddlewareMixin):
-    """Answers the lookups of strict jobs for the guarded views. Put this last in `MIDDLEWARE`."""
+    """Answers the lookups of jobs for the guarded views. Put this last in `MIDDLEWARE`."""
 
     def process_view(self, request: HttpRequest, callback: Any, *_: object) -> HttpResponse | None:
         """Respond to a lookup instead of the view."""

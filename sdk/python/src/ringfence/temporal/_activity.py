@@ -39,16 +39,15 @@ def assigned(
 def assigned(
     client: Client | AsyncClient, *, ttl: Duration = 10, http: Any = None
 ) -> Callable[[Function], Function]:
-    """Make an activity take the assignment in its first argument, and pass the lease in its place.
+    """Make an activity take the job whose ID is its first argument, and pass the job in its place.
 
     Put it on a function, below `activity.defn`. It sends the activity's heartbeats, without details, so each
     attempt starts at the beginning. If the job has finished, the activity returns `None` without running.
-    A later attempt replaces the worker of a strict job at once, and any other delivery waits for that worker.
+    A later attempt replaces the worker of a job at once, and any other delivery waits for that worker.
 
     `AssignmentExpired`, `AssignmentCanceled`, `ForeignAssignment`, `StepError` and `WriteLost` become a
-    non-retryable `ApplicationError` with that `type`. If a canceled job is not strict, the `type` is
-    `AssignmentExpired`, and that of its `cause` is `AssignmentCanceled`. If the function calls
-    `lease.pause()` and returns, the activity fails in the same way with `AssignmentPaused`.
+    non-retryable `ApplicationError` with that `type`. If the function calls `job.pause()` and returns,
+    the activity fails in the same way with `AssignmentPaused`.
 
     Args:
         client: A client with the worker's token: an `AsyncClient` for an `async def`, otherwise a `Client`.

@@ -37,7 +37,7 @@ def assigner(
     expires_in: Duration | None = None,
     lifetime: Duration | None = None,
 ) -> Worker:
-    """Return the Temporal worker that creates and cancels assignments for `execute_assigned`.
+    """Return the Temporal worker that creates and cancels jobs for `execute_job`.
 
     It polls its own task queue, so a job that waits for its write set occupies no slot of your workers.
 
@@ -46,9 +46,9 @@ def assigner(
         client: A client with the orchestrator's token. Job names and keys are scoped by that token's name,
             so all replicas of an assigner must have the same one.
         task_queue: The task queue of the workflows. The assigner polls this name followed by `-ringfence`.
-        workers: As for `Client.assign`.
-        expires_in: As for `Client.assign`.
-        lifetime: As for `Client.assign`.
+        workers: As for `Client.assign_job`.
+        expires_in: As for `Client.assign_job`.
+        lifetime: As for `Client.assign_job`.
     """
     if not isinstance(client, AsyncClient):
         raise ConfigurationError(f"an assigner needs a ringfence.AsyncClient, not {type(client).__name__}")

@@ -18,6 +18,59 @@ HEARTBEAT_TIMEOUT = timedelta(seconds=DEFAULT_TIMEOUT_S)
 
 
 @overload
+async def execute_job(
+    activity: Callable[..., Awaitable[T]],
+    *args: Any,
+    name: str,
+    write_set: WriteSet,
+    redo: bool = False,
+    **options: Any,
+) -> T | None: ...
+
+
+@overload
+async def execute_job(
+    activity: Callable[..., T] | str,
+    *args: Any,
+    name: str,
+    write_set: WriteSet,
+    redo: bool = False,
+    **options: Any,
+) -> T | None: ...
+
+
+async def execute_job(
+    activity: Any,
+    *args: Any,
+    name: str,
+    write_set: WriteSet,
+    redo: bool = False,
+    **options: Any,
+) -> Any:
+    """In a workflow, wait for a job's write set and execute an `assigned` activity under it.
+
+    An `assigner` must be running. The job is canceled if the activity fails with no retry left, or if
+    this call is canceled. To limit the wait, use `asyncio.wait_for`. The job stays canceled, also for
+    a retry of the whole workflow, until it is assigned with `redo`. A job that pauses is not canceled: catch
+    the `ActivityError` whose cause has the `type` `AssignmentPaused`, and call this again to continue it.
+
+    Args:
+        activity: The activity or its name.
+        args: Its arguments after the job.
+        name: As for `Client.assign_job`.
+        write_set: As for `Client.assign_job`.
+        redo: As for `Client.assign_job`.
+        options: The options of `workflow.execute_activity`. `heartbeat_timeout` defaults to 10 s.
+
+    Returns:
+        The activity's result, or `None` if the job had already finished.
+    """
+    return await execute_assigned(
+        activity, *args, job=name, write_set=write_set, strict=True, redo=redo, **options
+    )
+
+
+@overload
 async def execute_assigned(
     activity: Callable[..., Awaitable[T]],
     *args: Any,
@@ -50,24 +103,9 @@ async def execute_assigned(
     redo: bool = False,
     **options: Any,
 ) -> Any:
-    """In a workflow, wait for a job's write set and execute an `assigned` activity under it.
+    """Superseded by `execute_job`, which is this call with `strict=True` and describes the arguments.
 
-    An `assigner` must be running. The assignment is canceled if the activity fails with no retry left, or if
-    this call is canceled. To limit the wait, use `asyncio.wait_for`. A strict job stays canceled, also for
-    a retry of the whole workflow, until it is assigned with `redo`. A job that pauses is not canceled: catch
-    the `ActivityError` whose cause has the `type` `AssignmentPaused`, and call this again to continue it.
-
-    Args:
-        activity: The activity or its name.
-        args: Its arguments after the lease.
-        job: As for `Client.assign`.
-        write_set: As for `Client.assign`.
-        strict: As for `Client.assign`.
-        redo: As for `Client.assign`.
-        options: The options of `workflow.execute_activity`. `heartbeat_timeout` defaults to 10 s.
-
-    Returns:
-        The activity's result, or `None` if the job had already finished.
+    Without `strict`, a retry can skip or repeat a write.
     """
     if not (assignment := await _assign(job, write_set, strict, redo)):
         return None
