@@ -2,6 +2,7 @@
 
 import json
 
+from docs.pages import blocks
 from harness import wait_until
 from harness.api import HTTP
 
@@ -13,14 +14,15 @@ from shop import engine
 with engine.begin() as connection:
     context.configure(connection)
     context.run_migrations()"""
-TABLE = "CREATE TABLE {} (id text PRIMARY KEY, version bigint NOT NULL, text text NOT NULL)"
+BOT = {"Authorization": "Bearer bot-token"}
+TABLE = "CREATE TABLE notes (id text PRIMARY KEY, version bigint NOT NULL, text text NOT NULL)"
 
 
-def edit_twice(guide, id, table="notes"):
+def edit_twice(guide, id):
     for precondition, text in (({"If-None-Match": "*"}, "milk"), ({"If-Match": '"1"'}, "tea")):
         response = guide.write("PUT", f"/v1/notes/{id}", f"note/{id}", precondition, json={"text": text})
         assert response.json() == {"text": text}
-    assert guide.sql(f"SELECT id, version, text FROM {table}") == f"{id}|2|tea"
+    assert guide.sql("SELECT id, version, text FROM notes") == f"{id}|2|tea"
 
 
 def protect_products(guide):
@@ -33,25 +35,34 @@ def protect_products(guide):
     guide.unchecked.remove("protect_products.py")
 
 
-@runs("protect_products.py", "shop.py", "shop_app.py", "discount.py", "test_shop.py")
+def wait_for_guard(guide, path, port=8080):
+    """A guard with `agent` reaches the cluster in the background, and responds with 503 until then."""
+    probe = {"json": {"cents": 1}, "headers": BOT | {"Ringfence-Grant": "invalid"}}
+    wait_until("the guard has started", lambda: HTTP.put(guide.url(port) + path, **probe).status_code == 401)
+
+
+@runs("create_tables.py", "shop.py", "shop_app.py", "discount.py", "test_shop.py")
 def test_existing_application(guide):
-    protect_products(guide)
-    guide.serve("shop_app.py", "uvicorn shop_app:app --port 8080")
-    bot, url = {"Authorization": "Bearer bot-token"}, f"{guide.url()}/products"
-    probe = {"json": {"cents": 1}, "headers": bot | {"Ringfence-Grant": "invalid"}}
-    wait_until("the guard has started", lambda: HTTP.post(url, **probe).status_code == 401)
+    create, serve = blocks("guides/guard-python.md", "sh")[1].removesuffix("&\n").splitlines()
+    guide.run("create_tables.py", command=create, output="")
+    guide.serve("shop_app.py", serve)
+    wait_for_guard(guide, "/products/1")
+    guide.run("discount.py")
 
-    created = guide.write("POST", "/products", "products/new", bot, json={"cents": 1})
-    guide.write(
-        "PUT", "/products/1", "product/1", bot | {"If-Match": created.headers["etag"]}, json={"cents": 2}
-    )
-    assert guide.sql("TABLE products") == "1|2"
-
-    # A person edits the product between the agent's first read and its write.
-    edit = 'httpx.put(url, json={"cents": 200}, headers={"Authorization": "Bearer ann-token"})'
-    guide.replace("price = {", f"if read.json()['cents'] == 2: {edit}\n        price = {{")
-    guide.run("discount.py", output="{'cents': 180}\n")
+    created = guide.write("POST", "/products", "products/new", BOT, json={"cents": 1})
+    headers = BOT | {"If-Match": created.headers["etag"]}
+    guide.write("PUT", "/products/2", "product/2", headers, json={"cents": 2})
+    assert guide.sql("TABLE products ORDER BY id") == "1|180\n2|2"
     guide.pytest("test_shop.py")
+
+
+@runs("protect_products.py", "shop.py", "flask_shop.py", "discount.py")
+def test_flask_on_a_table_that_alembic_protects(guide):
+    protect_products(guide)
+    guide.sql("INSERT INTO products (cents) VALUES (100)")
+    guide.serve("flask_shop.py", "flask --app flask_shop run --port 8080")
+    wait_for_guard(guide, "/products/1")
+    guide.run("discount.py", output="90 cents: 412 …\n180 cents: 200 OK\n")
 
 
 @runs("models.py", "fastapi_app.py")
@@ -79,29 +90,6 @@ def test_form(guide):
     assert guide.sql("TABLE notes") == "f|1|[de] Hallo"
 
 
-def serve_django(guide):
-    guide.sql(TABLE.format("notes_note"))
-    guide.replace('"NAME": "notes"', f'"NAME": "{guide.env["PGDATABASE"]}"')
-    guide.serve("asgi.py", "uvicorn asgi:application --port 8080")
-
-
-@runs("notes.py", "urls.py", "asgi.py")
-def test_django(guide):
-    serve_django(guide)
-    edit_twice(guide, "b", "notes_note")
-    # Django imports these by the name in its settings.
-    guide.unchecked -= {"notes.py", "urls.py"}
-
-
-@runs("notes.py", "api_urls.py", "asgi.py")
-def test_django_rest_framework(guide):
-    apps = 'INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes"]'
-    guide.replace('ROOT_URLCONF="urls"', f'ROOT_URLCONF="api_urls", {apps}')
-    serve_django(guide)
-    edit_twice(guide, "c", "notes_note")
-    guide.unchecked -= {"notes.py", "api_urls.py"}
-
-
 @runs("models.py", "flask_app.py")
 def test_flask(guide):
     guide.serve("flask_app.py", "flask --app flask_app run --port 8080")
@@ -110,7 +98,7 @@ def test_flask(guide):
 
 @runs("starlette_app.py")
 def test_starlette(guide):
-    guide.sql(TABLE.format("notes"))
+    guide.sql(TABLE)
     guide.serve("starlette_app.py", "uvicorn starlette_app:app --port 8080")
     edit_twice(guide, "e")
 
@@ -124,21 +112,3 @@ def test_another_framework(guide):
 @runs("models.py", "fastapi_app.py", "test_notes.py")
 def test_pytest_recipe(guide):
     guide.pytest("test_notes.py")
-
-
-@runs("notes.py", "urls.py", "runner.py", "tests.py")
-def test_django_recipe(guide):
-    name = guide.sql("SELECT current_database()")
-    settings = {
-        "DATABASES": {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": name}},
-        "INSTALLED_APPS": ["project.notes"],
-        "ROOT_URLCONF": "urls",
-        "SECRET_KEY": "test",
-        "TEST_RUNNER": "runner.Runner",
-    }
-    (app := guide.directory / "project/notes").mkdir(parents=True)
-    (app / "models.py").write_text("from notes import Note")
-    (guide.directory / "settings.py").write_text(f"globals().update({settings})")
-    assert "Ran 1 test" in guide.shell("python -m django test --settings settings 2>&1")
-    assert not guide.sql(f"SELECT 1 FROM pg_database WHERE datname = 'test_{name}'")
-    guide.unchecked -= {"notes.py", "urls.py", "runner.py", "tests.py"}

@@ -1,0 +1,31 @@
+"""The programs in docs/guides/guard-django.md."""
+
+from docs.pages import blocks
+
+from . import runs
+from .test_guard_python import BOT, wait_for_guard
+
+# Django imports these by name, so the harness cannot tell that they have run.
+MODULES = ("models.py", "settings.py", "accounts.py", "protect.py", "urls.py", "api_urls.py", "tests.py")
+
+
+@runs(*MODULES, "asgi.py", "add_tea.py")
+def test_notes_service(guide):
+    *setup, serve = blocks("guides/guard-django.md", "sh")[1].removesuffix("&\n").splitlines()
+    guide.replace('"NAME": "notes"', f'"NAME": "{guide.sql("SELECT current_database()")}"')
+    guide.env["DJANGO_SETTINGS_MODULE"] = "notes.settings"
+    guide.shell("\n".join(["mkdir notes; touch notes/__init__.py; cp *.py notes", *setup]))
+
+    guide.serve("asgi.py", serve)
+    wait_for_guard(guide, "/notes/1")
+    guide.run("add_tea.py", command="python notes/add_tea.py")
+    assert "Ran 1 test" in guide.shell("python -m django test notes 2>&1")
+
+    guide.shell("sed -i s/notes.urls/notes.api_urls/ notes/settings.py")
+    guide.serve("asgi.py", serve.replace("8080", "8081"), port=8081)
+    wait_for_guard(guide, "/notes/1", port=8081)
+    created = guide.write("POST", "/notes", "notes/new", BOT, port=8081, json={"text": "rice"})
+    headers = BOT | {"If-Match": created.headers["etag"]}
+    guide.write("PATCH", "/notes/2", "note/2", headers, port=8081, json={"text": "beans"})
+    assert guide.sql("TABLE notes_note ORDER BY id") == "1|milk, tea\n2|beans"
+    guide.unchecked -= set(MODULES)
