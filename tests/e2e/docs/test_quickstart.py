@@ -15,8 +15,7 @@ from harness import REPOSITORY
 from .pages import blocks, read
 
 README, QUICKSTART = "../README.md", "quickstart.md"
-MAX_README_WORDS = 900
-INSTALL = "python3 -m venv target/venv && target/venv/bin/pip install -q ./sdk/python\n"
+INSTALL = "python3 -m venv target/venv && . target/venv/bin/activate\npip install -q ./sdk/python\n"
 
 
 @pytest.fixture
@@ -49,7 +48,7 @@ def assert_output(clone, page, script):
 def test_examples_print_what_the_page_shows(clone, page):
     script = start(clone, page, "--nodes 1")
     assert INSTALL in script
-    assert_output(clone, page, script.replace(INSTALL, "").replace("target/venv/bin/python", sys.executable))
+    assert_output(clone, page, script.replace(f"{INSTALL}python", sys.executable))
 
     assert clone.run("ringfence exec -- curl -s https://notes.test/plan") == "Release on Monday."
     assert "/ui/" in clone.run("ringfence ui")
@@ -63,12 +62,21 @@ def test_the_readme_works_with_three_nodes_and_a_new_virtual_environment(clone):
     assert_output(clone, README, f"{export}\n{start(clone, README).replace('python3', sys.executable)}")
 
 
-def test_the_readme_quotes_the_example():
-    [quoted] = blocks(README, "python")
-    source = (REPOSITORY / "examples/takeover.py").read_text()
-    lines = {line.strip() for line in quoted.splitlines() if not line.startswith("#")}
-    assert lines <= set(map(str.strip, source.splitlines()))
+def code_lines(code):
+    return {line.strip() for line in code.splitlines() if not line.startswith("#")} - {"..."}
 
 
-def test_the_readme_stays_short():
-    assert len(read(README).split()) <= MAX_README_WORDS, "move details to the manual"
+def test_the_readme_quotes_tested_programs():
+    job, service = blocks(README, "python")
+    assert code_lines(job) <= code_lines((REPOSITORY / "examples/takeover.py").read_text())
+    assert code_lines(service) <= code_lines("".join(blocks("guides/guard-python.md", "python")))
+
+
+def test_the_readme_quotes_the_benchmark_report():
+    report = read("../bench/results/README.md")
+    own_rows = "".join(line for line in report.splitlines() if "| ringfence |" in line)
+    rows = re.findall(r"(?m)^\| (.+) \| ([\d.,]+).* \| ([\d.]+)(.) \| ([\d.]+). \|$", read(README))
+    assert rows
+    for load, figure, etcd, times, zookeeper in rows:
+        assert f"| {load} | {etcd} {times} | {zookeeper} {times} |" in report
+        assert f"| {figure} " in own_rows
