@@ -1,0 +1,67 @@
+"""`.ci/run` finds or skips the test vectors and reports failures. Its checks are replaced by a script."""
+
+import os
+import shutil
+import subprocess
+
+import pytest
+
+from harness import REPOSITORY
+
+CHECKS = "cargo setup lints check-features lint-python lint-typescript docs deny test"
+CHECK = """#!/bin/sh
+echo "ran ${0##*/} with vectors ${RINGFENCE_VECTORS:-unset}"
+[ "${0##*/}" != "$FAILING" ] && echo "test result: ok. 1 passed"
+"""
+
+
+@pytest.fixture
+def ci(tmp_path):
+    clone = tmp_path / "clone"
+    for directory in (".ci", "scripts/lib", "target/lints"):
+        (clone / directory).mkdir(parents=True)
+    for file in (".ci/run", "scripts/lib/env.sh"):
+        shutil.copy(REPOSITORY / file, clone / file)
+    cache = ("restore_builds", "restore_tools", "save_builds", "save_tools")
+    (clone / "scripts/lib/cache.sh").write_text("".join(f"{name}() {{ :; }}\n" for name in cache))
+    for name in CHECKS.split():
+        (clone / "scripts" / name).write_text(CHECK)
+        (clone / "scripts" / name).chmod(0o755)
+
+    def run(**env):
+        env["PATH"] = f"{clone}/scripts:{os.environ['PATH']}"
+        return subprocess.run([clone / ".ci/run"], env=env, capture_output=True, text=True)
+
+    return run
+
+
+def test_missing_vectors_are_skipped(ci):
+    result = ci()
+    assert result.returncode == 0, result.stderr
+    assert "skipping the third-party test vectors" in result.stdout
+    assert "ran test with vectors unset" in result.stdout
+
+
+def test_vectors_beside_the_clone_are_the_default(ci, tmp_path):
+    vectors = tmp_path / "shared/vectors"
+    vectors.mkdir(parents=True)
+    for result, used in [(ci(), vectors), (ci(RINGFENCE_VECTORS=tmp_path), tmp_path)]:
+        assert f"ran test with vectors {used}\n" in result.stdout
+        assert "skipping" not in result.stdout
+
+
+def test_a_wrong_directory_is_an_error(ci):
+    result = ci(RINGFENCE_VECTORS="missing")
+    assert (result.returncode, result.stdout) == (1, "")
+    assert "not a directory" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("failing", "printed"),
+    [("test", "ran check-features"), ("lints", "ran lints"), ("lint-python", "the Rust checks so far")],
+)
+def test_a_failed_run_prints_the_log_of_the_lints(ci, failing, printed):
+    result = ci(FAILING=failing)
+    assert result.returncode == 1
+    assert result.stdout.count(printed) == 1
+    assert "all checks passed" not in result.stdout
