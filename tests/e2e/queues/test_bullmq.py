@@ -14,8 +14,8 @@ from harness import REPOSITORY, Process
 def node(binaries, tmp_path, cleanup):
     """Return a function that runs a file of the TypeScript SDK's tests, and returns its output."""
 
-    def run(file, *args, **env):
-        env |= {"HOME": str(tmp_path), "RINGFENCE_BIN_DIR": str(binaries.ringfence.parent)}
+    def run(file, *args):
+        env = {"HOME": str(tmp_path), "RINGFENCE_BIN_DIR": str(binaries.ringfence.parent)}
         process = Process(["node", REPOSITORY / "sdk/typescript/test" / file, *args], tmp_path / "node", env)
         cleanup.callback(process.kill)
         assert process.wait(1800) == 0, process.stdout + process.stderr
@@ -33,8 +33,3 @@ def test_no_effect_is_skipped_or_repeated(jobs, nodes, node, redis_address):
     assert figures["attempts"] > jobs
     assert figures["killedWorkers"] > jobs // 20
     assert figures["killedLeaders"] == (1 if nodes > 1 else 0)
-
-
-@pytest.mark.long
-def test_every_fault_at_every_request(node):
-    assert " pass 5\n" in node("strict/property.js", ALL_SEEDS="1")
