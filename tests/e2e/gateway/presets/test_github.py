@@ -1,6 +1,7 @@
 """The `github` preset with `gh` and PyGithub, against a mock that follows GitHub's OpenAPI document."""
 
 import json
+import re
 import textwrap
 from contextlib import closing
 from dataclasses import dataclass
@@ -155,12 +156,12 @@ def compare(direct, fenced):
         sent = (each for each in side.github.server.writes if not is_node_lookup(each))
         return sorted((each.method, each.path, each.body) for each in sent)
 
-    def run(command, *options):
+    def run(command, *options, notice=""):
         expected = direct.start(command)
         output(expected)
         actual = fenced.start(command, *options)
         assert output(actual) == expected.stdout
-        assert actual.stderr == expected.stderr
+        assert re.fullmatch(notice + re.escape(expected.stderr), actual.stderr), actual.stderr
         assert fenced.github.repositories == direct.github.repositories
         assert requests(fenced) == requests(direct)
         return actual.stdout.splitlines()
@@ -413,7 +414,8 @@ def test_a_mutation_with_errors_is_recorded_as_failed(compare, tenant):
 
 
 def test_a_mutation_with_an_internal_error_is_unknown(compare, tenant):
-    [line] = compare(gh(f"gh api graphql -f query='mutation {{ {create_issue(title='time out')} }}' || true"))
+    command = gh(f"gh api graphql -f query='mutation {{ {create_issue(title='time out')} }}' || true")
+    [line] = compare(command, notice=r"ringfence: the outcome of POST \S+ is unknown: .*\n")
     assert "Something went wrong" in json.loads(line)["errors"][0]["message"]
     assert operations(tenant) == [(f"{WIDGETS}/issues", "mutate", "unknown")]
 
