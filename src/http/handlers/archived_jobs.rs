@@ -9,9 +9,31 @@ use crate::{
         response::ApiError,
     },
 };
-use ringfence_core::{ArchiveLookup, JobLocation, JobQuery, LookupKey, Now, Refusal, State, Subject};
-use ringfence_protocol::{RunId, Tenant, api::AssignedJob};
+use ringfence_core::{
+    ArchiveLookup, JobLocation, JobQuery, LookupKey, Now, Refusal, RunQuery, State, Subject,
+};
+use ringfence_protocol::{
+    RunId, Tenant,
+    api::{AssignedJob, Run, RunState},
+};
 use std::ops::ControlFlow;
+
+/// The archive has no index of runs by name or state, so such a filter reads only this many of the newest jobs.
+const MAX_SEARCHED_JOBS: usize = 5000;
+
+fn page_of(mut ids: Vec<RunId>, newest_first: bool, after: Option<RunId>, limit: usize) -> Vec<RunId> {
+    ids.retain(|id| after.is_none_or(|after| if newest_first { *id < after } else { *id > after }));
+    keep_first(&mut ids, |id| *id, newest_first, limit);
+    ids
+}
+
+fn keep_first<T>(items: &mut Vec<T>, id: fn(&T) -> RunId, newest_first: bool, limit: usize) {
+    items.sort_unstable_by_key(id);
+    if newest_first {
+        items.reverse();
+    }
+    items.truncate(limit);
+}
 
 /// One tenant's view of the archive.
 struct JobReader<'a> {
@@ -37,17 +59,21 @@ impl JobReader<'_> {
         while let Some(key) = self.state.missing_job_key(id)
             && let Some(location) = self.locate(key).await?
         {
-            let mut bytes = Vec::new();
-            for number in location.numbers {
-                bytes.extend(self.archive.read_job(number).await?.1);
-            }
-
             // An ID that a caller has made up can equal the key of a name.
+            let bytes = self.content(location).await?;
             if self.state.insert_archived_job(key, &bytes).map_err(ApiError::refused)? != id {
                 break;
             }
         }
         Ok(())
+    }
+
+    async fn content(&self, location: JobLocation) -> Result<Vec<u8>, ApiError> {
+        let mut bytes = Vec::new();
+        for number in location.numbers {
+            bytes.extend(self.archive.read_job(number).await?.1);
+        }
+        Ok(bytes)
     }
 
     /// Returns an archived assignment without its history, unless its job has moved on.
@@ -68,19 +94,62 @@ impl JobReader<'_> {
         limit: usize,
     ) -> Result<Vec<RunId>, ApiError> {
         let filter = query.state.filter(|_| query.job.is_none());
-        let Some(mut ids) = filter.and_then(|filter| self.state.indexed_jobs(&self.tenant, filter)) else {
+        let Some(ids) = filter.and_then(|filter| self.state.indexed_jobs(&self.tenant, filter)) else {
             return Ok(self
                 .archive
                 .find_jobs(self.tenant.clone(), query, self.state.archived_numbers(), after, limit)
                 .await?);
         };
 
-        if query.newest_first {
-            ids.reverse();
+        Ok(page_of(ids, query.newest_first, after, limit))
+    }
+
+    /// Returns the next archived assignments whose runs may match a query.
+    async fn run_candidates(
+        &self,
+        query: &RunQuery,
+        after: Option<RunId>,
+        limit: usize,
+    ) -> Result<Vec<RunId>, ApiError> {
+        let all = |newest_first| JobQuery { state: None, job: None, newest_first };
+        let ids = match &query.ids {
+            Some(ids) => ids.clone(),
+            None if query.name.is_some() || query.state.is_some() => {
+                self.candidates(&all(true), None, MAX_SEARCHED_JOBS).await?
+            }
+            None => return self.candidates(&all(query.newest_first), after, limit).await,
+        };
+        Ok(page_of(ids, query.newest_first, after, usize::MAX))
+    }
+
+    async fn runs(
+        &mut self,
+        subject: &Subject,
+        query: &RunQuery,
+        page: &PageRequest<RunId>,
+        now: Now,
+    ) -> Result<Vec<Run>, ApiError> {
+        let (mut runs, mut after) = (Vec::new(), page.after);
+        loop {
+            let ids = self.run_candidates(query, after, page.fetch_limit()).await?;
+            let Some(last) = ids.last() else { return Ok(runs) };
+            after = Some(*last);
+
+            for id in ids {
+                let Some(key) = self.state.missing_job_key(id).filter(|key| *key == id.into()) else {
+                    continue;
+                };
+                let Some(location) = self.locate(key).await? else { continue };
+                let bytes = self.content(location).await?;
+                self.state.insert_archived_job(key, &bytes).map_err(ApiError::refused)?;
+
+                let own = RunQuery { ids: Some(vec![id]), ..query.clone() };
+                runs.extend(self.state.read_runs(subject, &own, None, 1, now).map_err(ApiError::refused)?);
+                if runs.len() == page.fetch_limit() {
+                    return Ok(runs);
+                }
+            }
         }
-        ids.retain(|id| after.is_none_or(|after| if query.newest_first { *id < after } else { *id > after }));
-        ids.truncate(limit);
-        Ok(ids)
     }
 
     async fn list(
@@ -148,11 +217,30 @@ pub(super) async fn list(
         let mut reader =
             JobReader { archive: call.app.consensus.archive(), state, tenant: call.tenant().await? };
         jobs.extend(Box::pin(reader.list(query, page)).await?);
-        jobs.sort_unstable_by_key(|job| job.id);
-        if query.newest_first {
-            jobs.reverse();
-        }
-        jobs.truncate(page.fetch_limit());
+        keep_first(&mut jobs, |job| job.id, query.newest_first, page.fetch_limit());
     }
     Ok((jobs, index))
+}
+
+/// Lists the runs in memory, and those that stand for an archived assignment.
+pub(super) async fn list_runs(
+    call: &Call,
+    consistency: Consistency,
+    query: &RunQuery,
+    page: &PageRequest<RunId>,
+) -> Result<(Vec<Run>, u64), ApiError> {
+    let read = call.read(consistency, |state, subject, now| {
+        let runs = state.read_runs(subject, query, page.after, page.fetch_limit(), now)?;
+        let needs_archive = state.has_archived_jobs() && query.state != Some(RunState::Active);
+        Ok((runs, needs_archive.then(|| (Box::new(state.clone()), subject.clone(), now))))
+    });
+    let ((mut runs, copy), index) = read.await?;
+
+    if let Some((state, subject, now)) = copy {
+        let mut reader =
+            JobReader { archive: call.app.consensus.archive(), state, tenant: call.tenant().await? };
+        runs.extend(Box::pin(reader.runs(&subject, query, page, now)).await?);
+        keep_first(&mut runs, |run| run.id, query.newest_first, page.fetch_limit());
+    }
+    Ok((runs, index))
 }

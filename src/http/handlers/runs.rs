@@ -62,10 +62,8 @@ pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
         newest_first: parameters.is_descending()?,
     };
     let page = parameters.page::<RunId>()?;
-    let read = call.read(parameters.consistency()?, |state, subject, now| {
-        state.read_runs(subject, &query, page.after, page.fetch_limit(), now)
-    });
-    let (found, index) = read.await?;
+    let (found, index) =
+        super::archived_jobs::list_runs(&call, parameters.consistency()?, &query, &page).await?;
     EncodedResponse::page(page, found, |run| run.id, index).await
 }
 

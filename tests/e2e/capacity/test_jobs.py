@@ -41,11 +41,11 @@ class Jobs:
     def cancel(self, assignment):
         self.owner.call("POST", f"/v1/runs/{assignment}/end", {"reason": "canceled"})
 
-    def listed(self, query):
+    def listed(self, query, path="assignments", field="job"):
         names, cursor = [], ""
         while cursor is not None:
-            page = self.owner.call("GET", f"/v1/assignments?{query}{cursor}")
-            names += [job["job"] for job in page["items"]]
+            page = self.owner.call("GET", f"/v1/{path}?{query}{cursor}")
+            names += [job[field] for job in page["items"]]
             cursor = page["next_cursor"] and f"&cursor={page['next_cursor']}"
         return names
 
@@ -74,6 +74,21 @@ def test_each_job_is_listed_once_in_its_latest_state(jobs):
     assert jobs.listed("state=paused&limit=2") == names[:3]
     assert jobs.listed("state=finished") == jobs.listed("job=finished") == ["finished"]
     assert jobs.listed("state=expired") == []
+
+
+def test_the_run_of_an_archived_job_is_still_listed(jobs):
+    runs = partial(jobs.listed, path="runs", field="id")
+    every, finished = runs("limit=150"), jobs.ids["finished"]
+    assert every == sorted(set(every)) == runs("order=desc")[::-1]
+    assert {*jobs.listed("limit=1000", field="id"), jobs.ids["superseded"]} < set(every)
+
+    assert runs(f"ids={finished},{finished}") == runs(f"ids={finished}&state=ended") == [finished]
+    assert runs(f"ids={finished}&state=expired") == runs("state=active&name=filler") == []
+    assert len(runs("name=FILLER-41&limit=8")) == 11
+    assert (
+        jobs.cluster.role("orchestrator", tenant="other").call("GET", f"/v1/runs?ids={finished}")["items"]
+        == []
+    )
 
 
 def test_a_finished_job_is_shown_and_refused_but_not_to_another_tenant(jobs):

@@ -14,22 +14,13 @@ from harness.selection import first_in_ci
 from .levels import HOLD, levels, wait_level_raised
 from .releases import RELEASES, matrix_since, since
 from .replication import append_entries, snapshots
-from .state import assert_preserved, replay, stable, visible_state
+from .state import assert_preserved, replay, visible_state
 from .webhooks import send_webhooks
 
 
 def assert_same_state(cluster, expected):
     for tenant, tokens in expected["tokens"].items():
-        old, new = expected["state"][tenant], visible_state(cluster.urls, tokens)
-
-        # An archived job is listed among the jobs, and its run is still found by its ID.
-        admin, listed = Api(cluster.urls, tokens["admin"]), {run["id"] for run in new["runs"]}
-        for position, run in enumerate(old["runs"]):
-            if run["id"] not in listed:
-                assert admin.call("GET", f"/v1/assignments/{run['id']}")["strict"]
-                found = stable(admin.call("GET", f"/v1/runs/{run['id']}"))
-                new["runs"].insert(position, found | {"leases": found["leases"] or None})
-        assert_preserved(old, new, tenant)
+        assert_preserved(expected["state"][tenant], visible_state(cluster.urls, tokens), tenant)
 
 
 def assert_retries_replay(cluster, release):
