@@ -80,10 +80,12 @@ fn named_by<'a>(key: &str, file: &Path) -> Vec<(&'a str, PathBuf)> {
             );
             let words =
                 user["exec"]["args"].as_array().into_iter().flatten().chain([&user["exec"]["command"]]);
+            let variables = user["exec"]["env"].as_array().into_iter().flatten();
+            let values = shlex::try_join(variables.filter_map(|it| it["value"].as_str())).unwrap_or_default();
             programs.extend(
                 words
                     .filter_map(|word| word.as_str())
-                    .flat_map(|word| paths_in(word).into_iter().chain([word.into()])),
+                    .flat_map(|word| paths_in(&format!("{word} {values}")).into_iter().chain([word.into()])),
             );
         }
     }

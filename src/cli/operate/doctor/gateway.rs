@@ -1,7 +1,7 @@
 //! The doctor's checks of the gateway that `exec` would use from here.
 use super::assess::Finding;
 use ringfence_cli::{
-    services::gateway::store,
+    services::gateway::{pinned, store},
     shared::{
         connection::ConnectionArgs,
         local::{CLUSTER_FILE, URL_FILE},
@@ -36,8 +36,19 @@ pub(super) async fn findings(target: &ConnectionArgs) -> Vec<Finding> {
     let mut findings = Vec::from_iter(unreachable(&url, "restart `ringfence up`").await);
     if let Some(file) = config {
         findings.extend(credentials(&file).await);
+        findings.extend(store::secrets_of(&file).iter().filter_map(|secret| unpinned_identity(secret)));
     }
     findings
+}
+
+fn unpinned_identity(secret: &Path) -> Option<Finding> {
+    let (name, _) = secret.file_stem()?.to_str()?.rsplit_once('-')?;
+    let message = format!(
+        "`{name}` was added by an earlier release, so its credential's program can take another cloud identity from the shell that started the gateway"
+    );
+    let next = "remove the upstream with `ringfence gateway remove`, and add it again from a shell that has the right identity";
+    pinned::inherits_environment(&read_config(secret).ok()?)
+        .then(|| Finding::warn("upstreams", message, next))
 }
 
 async fn unreachable(url: &str, next: &str) -> Option<Finding> {

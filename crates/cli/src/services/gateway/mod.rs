@@ -2,6 +2,7 @@
 mod add;
 pub(crate) mod address;
 mod init;
+pub mod pinned;
 mod remove;
 mod renewable;
 pub mod store;

@@ -1,23 +1,10 @@
 //! The options of `gateway add` for credentials that expire.
-use crate::shared::{failure::Failure, output};
+use super::pinned;
+use crate::shared::failure::Failure;
 use clap::Args;
 use ringfence_gateway::Preset;
 use ringfence_input::kubeconfig::{self, Context, Token};
 use std::{env, path::Path};
-
-/// These select the identity of a cloud's tools. The gateway may start in a shell that has other values.
-const IDENTITY_VARIABLES: [&str; 8] = [
-    "AWS_CONFIG_FILE",
-    "AWS_DEFAULT_PROFILE",
-    "AWS_PROFILE",
-    "AWS_SHARED_CREDENTIALS_FILE",
-    "AZURE_CONFIG_DIR",
-    "CLOUDSDK_ACTIVE_CONFIG_NAME",
-    "CLOUDSDK_CONFIG",
-    "PATH",
-];
-/// These take precedence over a profile, and usually expire.
-const KEY_VARIABLES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
 #[derive(Debug, Args)]
 pub(super) struct RenewableArgs {
@@ -29,51 +16,15 @@ pub(super) struct RenewableArgs {
     pub(super) credential_process: Option<String>,
 }
 
-/// Returns shell code that runs a program as this shell would. The variables in `own` are left as the gateway sets them.
-fn pinned(mut words: Vec<String>, own: &[(String, String)]) -> Option<String> {
-    if env::var_os(KEY_VARIABLES[0]).is_some() {
-        output::note(
-            "note: the program will not get the AWS keys in this shell's environment; if it needs them, put them in a profile",
-        );
-    }
-    let mut code = String::new();
-    for name in IDENTITY_VARIABLES
-        .into_iter()
-        .chain(KEY_VARIABLES)
-        .filter(|name| own.iter().all(|(it, _)| it != name))
-    {
-        code += &match env::var(name).ok().filter(|_| !KEY_VARIABLES.contains(&name)) {
-            Some(value) => format!("export {name}={}\n", shlex::try_quote(&value).ok()?),
-            None => format!("unset {name}\n"),
-        };
-    }
-
-    // The directory may be temporary, so only a command that needs it depends on it.
-    let mut arguments = words[1..].iter().filter_map(|word| word.rsplit('=').next()).map(Path::new);
-    let directory = if arguments.any(|path| path.is_relative() && path.is_file()) {
-        env::current_dir().ok()?
-    } else {
-        "/".into()
+/// JSON may contain characters that YAML forbids or reads as a line break, as a shell's prompt sometimes does.
+fn escape_for_yaml(json: &str) -> String {
+    let escape = |character: char| match character {
+        '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
+            format!("\\u{:04x}", u32::from(character))
+        }
+        _ => character.to_string(),
     };
-    words[0] = locate(&words[0]);
-    Some(format!(
-        "{code}cd {} && exec {}\n",
-        shlex::try_quote(directory.to_str()?).ok()?,
-        shlex::try_join(words.iter().map(String::as_str)).ok()?
-    ))
-}
-
-/// Returns the path at which this shell finds a program, because the gateway has another directory and `PATH`.
-fn locate(program: &str) -> String {
-    let directories = if program.contains('/') {
-        vec![".".into()]
-    } else {
-        Vec::from_iter(env::split_paths(&env::var_os("PATH").unwrap_or_default()))
-    };
-    let found = directories.iter().map(|directory| directory.join(program)).find(|file| file.is_file());
-    found
-        .and_then(|file| Some(std::path::absolute(file).ok()?.to_str()?.to_owned()))
-        .unwrap_or_else(|| program.to_owned())
+    json.chars().map(escape).collect()
 }
 
 /// Returns the server of a context, and a kubeconfig with only that context.
@@ -84,19 +35,30 @@ fn extract(name: &str) -> Result<(String, String), String> {
     let Context { server, mut extract, token, .. } = Context::find(&files, name)?;
 
     if let Some(Token::Plugin(words, own)) = token {
-        let code = pinned(words, &own).ok_or("the plugin's command or this directory is not plain text")?;
+        let mut variables = pinned::variables()?;
+        variables.extend(own);
+        let code = pinned::code(words, &variables)?;
+
         let plugin = &mut extract["users"][0]["user"]["exec"];
+        plugin["env"] =
+            variables.iter().map(|(name, value)| serde_json::json!({"name": name, "value": value})).collect();
         plugin["command"] = "/bin/sh".into();
         plugin["args"] = ["-c", &code].into();
     }
-    Ok((server, format!("{extract:#}\n")))
+    Ok((server, escape_for_yaml(&format!("{extract:#}\n"))))
 }
 
 /// A command line can contain a secret, so it is stored as one. As for AWS, it is a list of words and not shell code.
-fn script(command: &str) -> Option<String> {
-    let mut words = shlex::split(command).filter(|words| !words.is_empty())?;
-    words[0] = ringfence_input::file::resolve(Path::new(""), words[0].as_ref()).ok()?.to_str()?.into();
-    pinned(words, &[])
+fn script(command: &str) -> Result<String, String> {
+    let split = || {
+        let mut words = shlex::split(command).filter(|words| !words.is_empty())?;
+        words[0] = ringfence_input::file::resolve(Path::new(""), words[0].as_ref()).ok()?.to_str()?.into();
+        Some(words)
+    };
+    let words = split().ok_or("--credential-process is empty or has an open quote")?;
+
+    let variables = pinned::variables()?;
+    Ok(pinned::exports(&variables)? + &pinned::code(words, &variables)?)
 }
 
 impl RenewableArgs {
@@ -109,9 +71,7 @@ impl RenewableArgs {
                 text
             }),
             (Some(_), _) => Err("only kubernetes has contexts; remove --context".to_owned()),
-            (_, Some(command)) if preset.signs_requests() => {
-                script(command).ok_or_else(|| "--credential-process is empty or has an open quote".to_owned())
-            }
+            (_, Some(command)) if preset.signs_requests() => script(command),
             (_, Some(_)) => Err("only s3 takes --credential-process; remove it".to_owned()),
         };
         source.map(Some).map_err(Failure::Usage)
