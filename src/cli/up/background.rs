@@ -9,14 +9,7 @@ use ringfence_cli::shared::{
     local::URL_FILE,
 };
 use ringfence_process::lock::{DirectoryLock, LockError};
-use std::{
-    convert::Infallible,
-    fs::{self, File},
-    io::{self, Seek, Write},
-    net::TcpListener,
-    path::Path,
-    time::Duration,
-};
+use std::{convert::Infallible, fs, io, net::TcpListener, path::Path, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// The node's further settings, which bound its disk use. A single node needs no quick heartbeat.
@@ -26,12 +19,14 @@ pub(super) const SETTINGS: [(&str, &str); 4] = [
     ("RINGFENCE_RAFT_HEARTBEAT_MS", "2000"),
     ("RINGFENCE_RAFT_ELECTION_MS", "6000"),
 ];
+const PORT_FILE: &str = "gateway.port";
 const MAX_LOG_BYTES: u64 = 4 << 20;
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits for the node of a killed predecessor to end, and replaces the ports that another program has taken since.
-pub(super) async fn prepare(dir: &Path, config: &Path) -> Result<(), Failure> {
+/// Returns the gateway's address, unless that is the configured one.
+pub(super) async fn prepare(dir: &Path, config: &Path) -> Result<Option<String>, Failure> {
     fs::remove_file(dir.join(URL_FILE)).ok();
     let until_free = async {
         while let Err(LockError::InUse { .. }) = DirectoryLock::acquire(&dir.join(DATA_DIR)) {
@@ -44,28 +39,29 @@ pub(super) async fn prepare(dir: &Path, config: &Path) -> Result<(), Failure> {
 
     let moved = Layout::open(dir, Some(1), Some(0), true).map(|layout| layout.leave_taken_ports(dir))?;
     moved
-        .and_then(|()| choose_gateway_port(config))
+        .and_then(|()| choose_gateway_address(dir, config))
         .map_err(|error| Failure::local("failed to choose free ports", error))
 }
 
 /// The port is kept if possible, so that a command which outlives a restart still reaches the gateway.
-fn choose_gateway_port(config: &Path) -> io::Result<()> {
-    let mut file = File::options().read(true).write(true).open(config)?;
-    file.lock()?;
-    let text = io::read_to_string(&file)?;
-    let document: toml_edit::DocumentMut = text.parse().unwrap_or_default();
+fn choose_gateway_address(dir: &Path, config: &Path) -> io::Result<Option<String>> {
+    let document: toml_edit::DocumentMut =
+        ringfence_input::file::read_config(config).unwrap_or_default().parse().unwrap_or_default();
     let address = document.get("listen").and_then(|it| it.as_str()).unwrap_or_default();
-    if !address.starts_with("127.0.0.1:") || (!address.ends_with(":0") && TcpListener::bind(address).is_ok())
-    {
-        return Ok(());
+    let if_free = |port: &str| {
+        port.parse().ok().filter(|port: &u16| *port != 0 && TcpListener::bind(("127.0.0.1", *port)).is_ok())
+    };
+    if address.strip_prefix("127.0.0.1:").is_none_or(|port| if_free(port).is_some()) {
+        return Ok(None);
     }
 
-    let mut document = document.clone();
-    document["listen"] = toml_edit::value(layout::free_port()?.local_addr()?.to_string());
-    let text = document.to_string();
-    file.rewind()?;
-    file.write_all(text.as_bytes())?;
-    file.set_len(text.len() as u64)
+    let file = dir.join(PORT_FILE);
+    let port = match if_free(&fs::read_to_string(&file).unwrap_or_default()) {
+        Some(port) => port,
+        None => layout::free_port()?.local_addr()?.port(),
+    };
+    fs::write(file, port.to_string())?;
+    Ok(Some(format!("127.0.0.1:{port}")))
 }
 
 /// Moves the content of a full log to a second file. Its writer appends, and so continues at the start.

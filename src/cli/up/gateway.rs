@@ -15,6 +15,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(super) struct LocalGateway {
     pub(super) config: Option<PathBuf>,
+    /// Replaces the `listen` of the configuration.
+    pub(super) address: Option<String>,
     is_supported: bool,
     stop: CancellationToken,
     task: TaskTracker,
@@ -29,7 +31,13 @@ impl LocalGateway {
             ));
         }
         config.as_deref().map(ringfence_gateway::check).transpose()?;
-        Ok(Self { config, is_supported, stop: CancellationToken::new(), task: TaskTracker::new() })
+        Ok(Self {
+            config,
+            address: None,
+            is_supported,
+            stop: CancellationToken::new(),
+            task: TaskTracker::new(),
+        })
     }
 
     /// Creates the token if necessary, and binds the gateway if one was requested.
@@ -41,7 +49,7 @@ impl LocalGateway {
         }
         match (client(&dir.join(TOKEN_FILE), operator).await, &self.config) {
             (client, Some(config)) => {
-                let server = Server::bind(config, client?).await?;
+                let server = Server::bind_at(config, client?, self.address.as_deref()).await?;
                 write_private(&url_file, format!("{}\n", server.public_url()).as_bytes())
                     .map_err(|error| Failure::local(&url_file.display().to_string(), error))?;
                 // `exec --confine` protects the configuration and its secrets.

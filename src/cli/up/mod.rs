@@ -135,7 +135,7 @@ pub(crate) async fn run(mut args: UpArgs) -> Result<ExitCode, Failure> {
         pid_file::create(&dir).map_err(|error| Failure::local("failed to write up.pid", error))?,
     );
     if let Some(config) = args.gateway.as_ref().filter(|_| args.background) {
-        background::prepare(&dir, config).await?;
+        gateway.address = background::prepare(&dir, config).await?;
     }
     let sample = if args.sample { Some(sample::start(&dir).await?) } else { None };
     if let Some((_, config)) = &sample {

@@ -105,3 +105,29 @@ def test_two_users_share_no_port(shared_user, user):
     for each in (shared_user, user):
         each.run(f"{GIT} fetch")
     assert not set(shared_user.urls) & set(user.urls)
+
+
+def test_a_start_keeps_its_port_and_does_not_write_the_configuration(stopped, cleanup):
+    stopped.run("ringfence health; ringfence down")
+    file = stopped.config
+    before = file.read_text(), file.stat().st_mtime_ns
+    for path in (file, file.parent):
+        cleanup.callback(path.chmod, path.stat().st_mode)
+        path.chmod(0o500)
+
+    stopped.run(f"{GIT} fetch")
+    urls = stopped.urls
+    stopped.run(f"ringfence down; {GIT} fetch")
+    assert stopped.urls == urls
+
+    # Root can write in spite of the permissions.
+    assert (file.read_text(), file.stat().st_mtime_ns) == before
+
+
+def test_down_in_another_pid_namespace_signals_no_process(shared_user):
+    shared_user.run("ringfence health")
+    started = shared_user.background()
+    container = "bwrap --dev-bind / / --unshare-user --unshare-pid --proc /proc"
+    finished = shared_user.attempt(f"{container} ringfence down")
+    assert finished.returncode != 0 and "another container or machine" in finished.stderr
+    assert shared_user.background() == started

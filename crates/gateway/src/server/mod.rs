@@ -105,10 +105,17 @@ impl Server {
     /// # Errors
     /// If the configuration is invalid or the address is taken.
     pub async fn bind(file: &Path, client: Client) -> Result<Self, StartError> {
+        Self::bind_at(file, client, None).await
+    }
+
+    /// Like [`Self::bind`], with an address that replaces the main `listen` of the file.
+    #[doc(hidden)]
+    pub async fn bind_at(file: &Path, client: Client, main: Option<&str>) -> Result<Self, StartError> {
         let active = Active::load(file, None)?;
         active.log_warnings();
         let (scheme, mut listeners) = (if active.tls.is_some() { "https" } else { "http" }, Vec::new());
         for (upstream, address) in active.listeners() {
+            let address = main.filter(|_| upstream.is_none()).unwrap_or(address);
             let failed = |error| StartError::Listen(address.to_owned(), error);
             let socket = TcpListener::bind(address).await.map_err(failed)?;
             let url = format!("{scheme}://{}", socket.local_addr().map_err(failed)?);
