@@ -34,11 +34,11 @@ pub fn serves(path: &str) -> bool {
     ENDPOINTS.iter().any(|endpoint| path.ends_with(endpoint)) || split_lfs(path).is_some()
 }
 
-/// Splits a path of Git LFS into the repository and the endpoint. Of its locks, only the check before a push is included.
+/// Splits a path of Git LFS into the repository and the endpoint. A transfer at any other path gets one of these in the batch response.
 pub fn split_lfs(path: &str) -> Option<(&str, &str)> {
     let (repository, endpoint) = path.split_once("/info/lfs/").or_else(|| path.split_once("/gitlab-lfs/"))?;
     let is_known = match endpoint.split('/').collect::<Vec<_>>()[..] {
-        ["objects", "batch" | "verify"] | ["locks", "verify"] | ["verify"] => true,
+        ["objects", "batch" | "verify"] | ["locks", "verify"] | ["locks" | "verify"] => true,
         ["objects", id] | ["objects", id, _] => is_object_id(id),
         _ => false,
     };

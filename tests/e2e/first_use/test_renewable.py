@@ -2,6 +2,7 @@
 
 import json
 import re
+from datetime import datetime, timedelta, timezone
 
 import pytest
 
@@ -79,6 +80,27 @@ def test_a_program_in_the_project_is_read_only_under_confinement(project, api, c
     project.up()
     writable = project.run("ringfence exec --confine -- find tools -writable").split()
     assert "tools/starts" in writable and "tools/issue" not in writable
+
+
+@only_aws
+def test_an_expiry_is_read_in_each_usual_format(project, plugin, arguments):
+    # Go prints this for a time that is not set.
+    plugin.offer(0, "0001-01-01T00:00:00Z")
+    project.add(arguments)
+
+    for layout, zone_hours in [
+        ("%Y-%m-%dT%H:%M:%S%z", 0),
+        ("%Y-%m-%dT%H:%M:%S.%f%z", -7),
+        ("%Y-%m-%d %H:%M:%S+02:00", 2),
+        ("%Y-%m-%dT%H:%M:%SUTC", 0),
+        ("%Y-%m-%d %H:%M:%S UTC", 0),
+        ("%Y%m%dT%H%M%SZ", 0),
+        ("%a, %d %b %Y %H:%M:%S GMT", 0),
+    ]:
+        now = datetime.now(timezone(timedelta(hours=zone_hours)))
+        for minutes, verdict in [(30, "is valid"), (-30, "already expired")]:
+            plugin.offer(0, (now + timedelta(minutes=minutes)).strftime(layout))
+            assert verdict in project.attempt("ringfence gateway check 2>&1").stdout, layout
 
 
 def test_unusable_output_is_explained_and_not_quoted(project, plugin, arguments, api):

@@ -6,6 +6,7 @@ mod ssh;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod trust;
 
 pub use tree::{linked_worktree, tree_identity, working_tree};
 
@@ -19,7 +20,6 @@ use routing::Router;
 use std::{collections::BTreeMap, ffi::OsString, path::Path};
 
 const PARAMETERS: &str = "GIT_CONFIG_PARAMETERS";
-const CA_FILE: &str = "GIT_SSL_CAINFO";
 
 /// Returns the usual HTTPS URL of a repository that is given by its SSH URL.
 #[must_use]
@@ -80,13 +80,7 @@ pub(crate) fn configure(
     settings.extend(router.overrides("proxy", proxy.url()));
     settings.extend(router.other_overrides(proxy.url()));
 
-    // The variable also reaches a git that loses these settings, but it would override the user's own for every host.
-    let has_own_ca = own.iter().any(|(name, _)| name.ends_with(".sslcainfo"));
-    if has_own_ca && !workspace.is_confined() && workspace.inherited(CA_FILE).is_none() {
-        for (_, bundle) in variables.extract_if(.., |(name, _)| *name == CA_FILE) {
-            settings.extend(router.overrides("sslcainfo", &bundle.unwrap_or_default().to_string_lossy()));
-        }
-    }
+    settings.extend(trust::configure(proxy, workspace, &router, &own, variables)?);
 
     let file = workspace.write("git-routes", config::to_text(&settings))?;
     let mut parameters = workspace.inherited(PARAMETERS).unwrap_or_default();

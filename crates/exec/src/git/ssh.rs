@@ -10,6 +10,7 @@ use crate::{
     workspace::{SSH_WRAPPER, Workspace},
 };
 use ringfence_input::file::read_config;
+use rustix::fs::{Access, Mode, access, chmod};
 use std::{
     collections::BTreeMap,
     env,
@@ -17,13 +18,14 @@ use std::{
 };
 
 const COMMAND: &str = "GIT_SSH_COMMAND";
+const PROGRAM: &str = "GIT_SSH";
 
 fn command(settings: &[Setting]) -> String {
     let configured = || config::last(settings, "core.sshcommand").map(str::to_owned);
-    env::var(COMMAND)
-        .ok()
+    let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
+    variable(COMMAND)
         .or_else(configured)
-        .unwrap_or_else(|| quoted(&env::var("GIT_SSH").unwrap_or_else(|_| "ssh".to_owned())))
+        .unwrap_or_else(|| quoted(variable(PROGRAM).as_deref().unwrap_or("ssh")))
 }
 
 /// Returns the name to which git's SSH command would connect for a host. This makes no connection.
@@ -79,10 +81,21 @@ pub(super) fn wrapper<'a>(
         SSH_HOSTS.iter().filter(|(_, web)| hosts.contains(web)).map(|(own, _)| *own).collect::<Vec<_>>(),
     );
 
-    let script = workspace.write(SSH_WRAPPER, include_str!("wrapper.sh"))?;
-    let inherited = workspace.inherited(COMMAND).unwrap_or_default();
-    let words =
-        [&*script.to_string_lossy(), &hosts.join(" ").to_ascii_lowercase(), &inherited.to_string_lossy()]
-            .map(quoted);
-    Ok(Some(set(COMMAND, format!("sh {}", words.join(" ")))))
+    let write = |ssh: &str| {
+        let (hosts, ssh) = (quoted(&hosts.join(" ").to_ascii_lowercase()), quoted(ssh));
+        workspace.write(
+            SSH_WRAPPER,
+            format!("#!/bin/sh\nprotected={hosts} ssh={ssh}\n{}", include_str!("wrapper.sh")),
+        )
+    };
+    let inherited = workspace.inherited(COMMAND);
+    if inherited.is_some() || workspace.is_confined() {
+        let script = write(&inherited.unwrap_or_default().to_string_lossy())?;
+        return Ok(Some(set(COMMAND, format!("sh {}", quoted(&script.to_string_lossy())))));
+    }
+
+    // Git prefers a `core.sshCommand` from any source to this variable. It hides some of those sources from a wrapper.
+    let script = write(&command(&[]))?;
+    let can_run = chmod(&script, Mode::RWXU).and_then(|()| access(&script, Access::EXEC_OK)).is_ok();
+    Ok(can_run.then(|| set(PROGRAM, script)))
 }

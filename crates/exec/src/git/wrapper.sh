@@ -1,8 +1,10 @@
-# shellcheck shell=sh
+# shellcheck shell=sh disable=SC2154
 # Runs the SSH command that git would have chosen, and warns of a push to a protected host.
-protected=$1
-ssh=${2:-$(git config core.sshCommand)}
-shift 2
+# `exec` puts the values of `protected` and `ssh` in front of this text.
+
+# Unlike git, Git LFS prefers GIT_SSH, which names this wrapper, to the setting.
+case "$ssh $*" in "'ssh' "*git-lfs-*) ssh=$(git config core.sshCommand || echo ssh) ;; esac
+[ -n "$ssh" ] || ssh=$(git config core.sshCommand)
 # shellcheck disable=SC2016
 [ -n "$ssh" ] || ssh='"${GIT_SSH:-ssh}"'
 

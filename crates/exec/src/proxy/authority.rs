@@ -1,5 +1,6 @@
 //! The CA of one invocation. Its key stays in memory, and its certificate is valid only for the upstreams' hosts.
 use super::Failure;
+use ::ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
@@ -13,24 +14,36 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     time::SystemTime,
 };
-use time::{Duration, OffsetDateTime};
+use time::{Date, Duration, OffsetDateTime};
 
-/// A day more than the longest lifetime of a run.
-const VALIDITY: Duration = Duration::days(31);
+/// The time for which a certificate is valid, before and after its issue. A client cannot get a new CA while it runs.
+const CA_VALIDITY: Duration = Duration::days(20 * 365);
+const SERVER_VALIDITY: Duration = Duration::days(31);
 const MAX_CACHED: usize = 256;
+
+/// The settings for each server name, with their day of issue.
+type Servers = BTreeMap<Option<String>, (Date, Arc<ServerConfig>)>;
 
 pub(super) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
+    pub(super) hashed_name: String,
     addresses: Vec<String>,
-    servers: Mutex<BTreeMap<Option<String>, Arc<ServerConfig>>>,
+    servers: Mutex<Servers>,
 }
 
-fn parameters(common_name: &str, names: Vec<String>) -> Result<CertificateParams, rcgen::Error> {
+#[expect(clippy::disallowed_methods, reason = "a certificate contains wall times")]
+fn now() -> OffsetDateTime {
+    SystemTime::now().into()
+}
+
+fn parameters(
+    common_name: &str,
+    names: Vec<String>,
+    validity: Duration,
+) -> Result<CertificateParams, rcgen::Error> {
     let mut parameters = CertificateParams::new(names)?;
-    #[expect(clippy::disallowed_methods, reason = "a certificate contains wall times")]
-    let now = OffsetDateTime::from(SystemTime::now());
-    (parameters.not_before, parameters.not_after) = (now - Duration::HOUR, now + VALIDITY);
+    (parameters.not_before, parameters.not_after) = (now() - validity, now() + validity);
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::CommonName, common_name);
     // Python 3.13 requires it.
@@ -60,12 +73,23 @@ fn constraints(names: &BTreeSet<&str>) -> NameConstraints {
     }
 }
 
+/// Returns the file name under which OpenSSL looks for a CA in a directory. The CA's name must be short ASCII text.
+fn hashed_name(common_name: &str) -> String {
+    let der = |tag: u8, content: &[u8]| [&[tag, content.len().to_le_bytes()[0]], content].concat();
+    // The canonical subject is a SET of a SEQUENCE of the attribute's OID and its value as a lowercase UTF8String.
+    let attribute =
+        [der(0x06, &[0x55, 4, 3]), der(0x0c, common_name.to_ascii_lowercase().as_bytes())].concat();
+    let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, &der(0x31, &der(0x30, &attribute)));
+    format!("{:08x}.0", u32::from_le_bytes(std::array::from_fn(|index| hash.as_ref()[index])))
+}
+
 impl Authority {
     pub(super) fn new(upstreams: &[Entrance], has_endpoint: bool) -> Result<Self, rcgen::Error> {
         let names: BTreeSet<_> =
             upstreams.iter().flat_map(Entrance::names).chain(has_endpoint.then_some("127.0.0.1")).collect();
         // A nested invocation trusts two such CAs, whose subjects must differ.
-        let mut ca = parameters(&format!("ringfence exec CA {:016x}", rand::random::<u64>()), Vec::new())?;
+        let common_name = format!("ringfence exec CA {:016x}", rand::random::<u64>());
+        let mut ca = parameters(&common_name, Vec::new(), CA_VALIDITY)?;
         ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         ca.name_constraints = Some(constraints(&names));
@@ -74,6 +98,7 @@ impl Authority {
         let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
         Ok(Self {
             issuer: Issuer::new(ca, key),
+            hashed_name: hashed_name(&common_name),
             pem: format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")),
             addresses: names
                 .into_iter()
@@ -92,11 +117,15 @@ impl Authority {
     pub(super) fn server(&self, name: Option<&str>) -> Result<Arc<ServerConfig>, Failure> {
         let (mut servers, name) =
             (self.servers.lock().unwrap_or_else(PoisonError::into_inner), name.map(str::to_owned));
-        if let Some(server) = servers.get(&name) {
+        let today = now().date();
+        if let Some((_, server)) = servers.get(&name).filter(|(day, _)| *day == today) {
             return Ok(Arc::clone(server));
         }
-        let mut leaf =
-            parameters("ringfence exec", name.clone().map_or_else(|| self.addresses.clone(), |it| vec![it]))?;
+        let mut leaf = parameters(
+            "ringfence exec",
+            name.clone().map_or_else(|| self.addresses.clone(), |it| vec![it]),
+            SERVER_VALIDITY,
+        )?;
         // GnuTLS applies the name constraints to the common name of a certificate that has only addresses.
         leaf.distinguished_name.remove(DnType::CommonName);
         leaf.distinguished_name.push(DnType::OrganizationName, "ringfence exec");
@@ -112,6 +141,8 @@ impl Authority {
         if servers.len() >= MAX_CACHED {
             servers.clear();
         }
-        Ok(Arc::clone(servers.entry(name).or_insert(Arc::new(server))))
+        let server = Arc::new(server);
+        servers.insert(name, (today, Arc::clone(&server)));
+        Ok(server)
     }
 }

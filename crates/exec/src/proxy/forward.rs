@@ -1,5 +1,5 @@
 //! A request to an upstream: sent to the gateway as the run, and sent again once its approval is decided.
-use super::{Failure, Shared, gateway::describe, plain, pushes, unserved};
+use super::{Failure, Shared, gateway::describe, interim, plain, pushes, unserved};
 use crate::environment::clients::{Client, has_host, path_below};
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use ringfence_platform::connection::Peer;
 use ringfence_protocol::{ErrorCode, OperationId, Problem, REPLAYED_HEADER, Scope};
 use ringfence_syntax::{
     client_format::ClientFormat,
-    exec::{ADVICE, DETAIL, LOCK_LEASE, LOCK_TTL, ORIGIN, RUN_ONLY, STOPPING, WARNING},
+    exec::{ADVICE, DETAIL, Entrance, LOCK_LEASE, LOCK_TTL, ORIGIN, RUN_ONLY, STOPPING, WARNING},
     git,
     headers::{set, tokens},
     response,
@@ -90,6 +90,17 @@ async fn receive(mut body: Incoming) -> Result<(Payload, Bytes), Problem> {
 }
 
 impl Shared {
+    fn upstream_of(&self, host: &str, path: &str) -> Option<&Entrance> {
+        // A protocol with only certain paths comes first for those, and last for all others.
+        let fits = |upstream: &&Entrance| {
+            let owns = Client::of(upstream.preset.as_deref())
+                .owns_path
+                .map_or(0, |owns| if owns(path) { 1 } else { -1 });
+            (path_below(upstream, &format!("{host}{path}")).is_some(), owns)
+        };
+        self.gateway.upstreams().iter().filter(|upstream| has_host(upstream, host)).max_by_key(fits)
+    }
+
     pub(super) async fn forward(
         self: &Arc<Self>,
         request: Request<Incoming>,
@@ -103,16 +114,7 @@ impl Shared {
         if host != named && head.headers.contains_key("origin") {
             return Ok(plain(StatusCode::FORBIDDEN, "this endpoint serves no web page"));
         }
-        let hosted = self.gateway.upstreams().iter().filter(|upstream| has_host(upstream, host));
-
-        // A protocol with only certain paths comes first for those, and last for all others.
-        let fits = |upstream: &&ringfence_syntax::exec::Entrance| {
-            let owns = Client::of(upstream.preset.as_deref())
-                .owns_path
-                .map_or(0, |owns| if owns(head.uri.path()) { 1 } else { -1 });
-            (path_below(upstream, &format!("{host}{}", head.uri.path())).is_some(), owns)
-        };
-        let Some(upstream) = hosted.max_by_key(fits) else {
+        let Some(upstream) = self.upstream_of(host, head.uri.path()) else {
             return Ok(plain(StatusCode::MISDIRECTED_REQUEST, "the `Host` header names no upstream"));
         };
         let preset = upstream.preset.as_deref();
@@ -135,6 +137,10 @@ impl Shared {
         if push.is_some() {
             head.headers.remove("accept-encoding");
         }
+        let connection = head
+            .extensions
+            .remove::<interim::Connection>()
+            .filter(|_| interim::is_needed(&head, body.length()));
         let (notices, lines) = push.as_ref().map(|_| mpsc::channel(4)).unzip();
         let (held, shared) =
             (Held { head, body, origin, name, is_git: Client::of(preset).is_git, notices }, Arc::clone(self));
@@ -152,9 +158,10 @@ impl Shared {
             };
             Ok(result.unwrap_or_else(|problem| shared.reject(&held.name, &problem, format)))
         });
-        match push.zip(lines) {
-            Some((push, lines)) => pushes::respond(push, exchange, lines).await,
-            None => exchange.await,
+        match (push.zip(lines), connection) {
+            (Some((push, lines)), _) => pushes::respond(push, exchange, lines).await,
+            (None, Some(connection)) => connection.keep_active(exchange).await?,
+            (None, None) => exchange.await,
         }
     }
 

@@ -9,6 +9,7 @@ mod forward;
 mod gateway;
 mod host;
 mod inside;
+mod interim;
 mod locks;
 mod passage;
 mod pushes;
@@ -124,6 +125,10 @@ pub struct Proxy {
 }
 
 impl Proxy {
+    pub(crate) fn ca_hashed_name(&self) -> &str {
+        &self.shared.authority.hashed_name
+    }
+
     /// Makes a CA, and listens on loopback. This process's own proxy variables apply to the hosts of no upstream.
     ///
     /// # Errors
@@ -249,9 +254,11 @@ impl Shared {
 
     async fn serve_proxy(self: Arc<Self>, stream: TcpStream, peer: Peer) -> hyper::Result<()> {
         let (fragments, is_same_user) = (Fragments::default(), OnceLock::new());
-        let stream = fragments.watch(stream);
+        let connection = interim::Connection::new(stream);
+        let stream = fragments.watch(connection.clone());
         let service = service_fn(move |mut request: Request<Incoming>| {
             fragments.mark(&mut request);
+            request.extensions_mut().insert(connection.clone());
             // Many clients send no password. A wrong one is meant for the proxy of another run.
             let is_admitted = if request.headers().contains_key("proxy-authorization") {
                 Self::has_password(&request, &self.secret) || self.is_tunnel(&request)
@@ -353,10 +360,12 @@ impl Shared {
         peer: Option<Peer>,
     ) -> Result<(), Failure> {
         let fragments = Fragments::default();
-        let stream = fragments.watch(stream);
+        let connection = interim::Connection::new(stream);
+        let stream = fragments.watch(connection.clone());
         let service =
             service_fn(move |mut request: Request<Incoming>| -> BoxFuture<'static, Result<_, Failure>> {
                 fragments.mark(&mut request);
+                request.extensions_mut().insert(connection.clone());
                 let shared = Arc::clone(&self);
                 let host = request.headers().get("host").and_then(|host| host.to_str().ok());
                 let host = host.unwrap_or_default().to_owned();

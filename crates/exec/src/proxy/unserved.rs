@@ -42,9 +42,11 @@ impl Shared {
         response: &mut Response<Incoming>,
     ) -> Result<Option<Result<Response, Problem>>, Failure> {
         let (headers, is_confined) = (response.headers_mut(), self.passage.confinement.get().is_some());
-        let is_unserved = headers.remove(NOT_SERVED).is_some();
         let path =
             percent_encoding::percent_decode_str(held.head.uri.path()).decode_utf8_lossy().to_lowercase();
+        let creates_lock =
+            !held.is_read() && path.ends_with("/info/lfs/locks") && headers.contains_key("ringfence-error");
+        let is_unserved = headers.remove(NOT_SERVED).is_some() || creates_lock;
 
         // Routes that were written out before they included Git LFS disable it.
         let is_lfs_off = held.is_git

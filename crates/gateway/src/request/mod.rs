@@ -52,6 +52,8 @@ pub(crate) struct Call<'a> {
     pub(crate) address: Address<'a>,
     /// The URL that stands for the upstream's `url` in the client's request.
     pub(crate) base_url: Option<String>,
+    /// Whether the upstream has issued a credential for just this request, which replaces the gateway's.
+    pub(crate) has_own_credential: bool,
     pub(crate) method: Method,
     /// Path and query to send.
     pub(crate) target: String,
@@ -162,6 +164,7 @@ impl<'a> Call<'a> {
             dropped_headers: dropped,
             body: Body::parse(content_type, bytes)?,
             base_url: None,
+            has_own_credential: false,
             upstream_key: None,
             has_invocation_key: false,
             version: None,
@@ -374,7 +377,12 @@ impl<'a> Call<'a> {
     /// Returns the time limit of an attempt. A body on disk adds one second for each MiB.
     pub(crate) fn timeout_ms(&self) -> u64 {
         let transfer_ms = self.body.spooled.as_ref().map_or(0, |_| (self.body.length() >> 20) * 1000);
-        (self.route.timeout_ms() + transfer_ms).min(3_600_000)
+
+        // A client's parallel uploads share one link. A write gets less, because its limit also delays its recovery.
+        let max_mib = if self.is_operation() { 8 } else { u64::MAX };
+        let shared_mib =
+            if self.upstream.is_transparent() { (self.body.length() >> 20).min(max_mib) } else { 0 };
+        (self.route.timeout_ms() + transfer_ms + shared_mib * 16_000).min(3_600_000)
     }
 
     /// Rejects a `WebDAV` listing whose paths the client would not recognize. A sync would take it for empty.

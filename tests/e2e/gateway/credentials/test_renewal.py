@@ -8,7 +8,9 @@ from maintenance.clock import Clock
 from maintenance.doctor import Doctor
 
 from ..http_support import BEARER, masked, result
-from ..presets.exec_support import is_alive
+from ..presets.conftest import launch as launch
+from ..presets.exec_support import is_alive, output
+from ..presets.seaweedfs import aws_program
 from ..transparent.support import STALE, Site, api_config
 from .plugin import CONVENTIONS, LIFETIME_S, Plugin, token, token_of
 
@@ -18,6 +20,7 @@ DUE_S = LIFETIME_S * 2 // 3
 EXPIRED_TOKEN = Reply(400, b"<Error><Code>ExpiredToken</Code></Error>")
 
 both_conventions = pytest.mark.parametrize("convention", CONVENTIONS)
+only_aws = pytest.mark.parametrize("convention", ["aws"])
 
 
 @pytest.fixture(params=["aws", pytest.param("kubernetes", marks=pytest.mark.matrix)])
@@ -196,6 +199,36 @@ def test_a_revoked_credential_is_replaced_and_hides_no_change(client, plugin, up
     upstream.default = respond
     assert wait_until("the deletion is decided", lambda: send("DELETE"), 30) == STALE
     assert (send("GET"), send("DELETE"), len(plugin.pids)) == (200, 200, 2)
+
+
+@only_aws
+def test_a_failed_head_renews_only_a_rejected_credential(client, plugin, upstream):
+    def head():
+        return client.gateway.request(client.run.api, "HEAD", "/preset/bucket/a").status_code
+
+    wait_until("the read is served", lambda: head() == 200)
+    plugin.offer(1)
+    for status, code in [(403, b"AccessDenied"), (400, b"InvalidRequest")]:
+        upstream.default = Reply(status, b"<Error><Code>%b</Code></Error>" % code)
+        assert (head(), len(plugin.pids)) == (status, 1)
+
+    upstream.default = lambda request: EXPIRED_TOKEN if token_of(request) == token(0) else Reply(200)
+    assert head() == 503
+    wait_until("the retry succeeds", lambda: head() == 200)
+    assert all("range" in request.headers for request in upstream.requests if request.method == "GET")
+
+
+@pytest.mark.matrix
+@only_aws
+def test_aws_downloads_after_its_keys_have_expired_early(client, plugin, upstream, launch):
+    found = Reply(200, b"text", {"ETag": '"1"', "Last-Modified": "Mon, 01 Jan 2024 00:00:00 GMT"})
+    download = [aws_program("aws"), "s3", "cp", "s3://bucket/a", "-"]
+    upstream.default = found
+    assert output(launch(client.gateway, download)) == "text"
+
+    plugin.offer(1)
+    upstream.default = lambda request: EXPIRED_TOKEN if token_of(request) == token(0) else found
+    assert output(launch(client.gateway, download)) == "text"
 
 
 @pytest.mark.long

@@ -4,11 +4,25 @@ import base64
 
 import pytest
 
+from confine.account import CURL
 from harness.selection import first_in_ci
 
+from ..faults.injector import Fault
 from .developer import CONFINE, USE_LFS
+from .lfs_server import LfsServer
 
 TRACE = "export GIT_TRACE=1 GIT_TRANSFER_TRACE=1 GIT_CURL_VERBOSE=1 LFS_DEBUG_HTTP=1 GIT_TRACE_REDACT=0"
+
+
+def encoded_token(forge):
+    return base64.b64encode(f"ringfence:{forge.gateway_token}".encode()).decode()
+
+
+def serve_lfs(forge, path, credential):
+    """Replace Gitea's LFS server until the test ends."""
+    server = LfsServer((forge.user_token, forge.gateway_token), path, credential)
+    forge.front.inject(Fault(lands=False, reply=server.respond), server.serves, times=1000)
+    return server
 
 
 @pytest.fixture
@@ -35,7 +49,7 @@ def test_an_upload_and_a_private_download_never_show_the_token(
     assert forge.ssh_logins() == logins and "unchecked" not in outcome.notices, outcome.notices
 
     # Gitea copies the request's credential into its batch response.
-    encoded = base64.b64encode(f"ringfence:{forge.gateway_token}".encode()).decode()
+    encoded = encoded_token(forge)
     assert any(encoded.encode() in reply.body for _, reply in forge.front.exchanges)
     seen = outcome.output + outcome.notices
     assert '"actions"' in seen and encoded not in seen and forge.gateway_token not in seen
@@ -60,3 +74,49 @@ def test_only_a_run_that_may_reach_the_repository_transfers_its_files(developer,
     developer.run("rm -r .git/lfs/objects")
     developer.fails("git lfs fetch", "", elsewhere)
     developer.passes("git lfs fetch; git lfs fsck", inside)
+
+
+@pytest.mark.parametrize(
+    ("path", "credential"),
+    first_in_ci(
+        ("/storage/{oid}?signature=a%2Fb", "token"),
+        ("/storage/{oid}", "echo"),
+        ("{lfs}/objects/basic/{oid}", "account"),
+        ("{lfs}/objects/basic/{oid}", "echo"),
+        ("{lfs}/objects/{oid}", "token"),
+    ),
+)
+def test_a_transfer_uses_the_url_and_the_token_that_the_server_names(
+    developer, forge, content, path, credential
+):
+    server = serve_lfs(forge, path, credential)
+    script = "git lfs push origin main; rm -r .git/lfs/objects; git lfs fetch; git lfs fsck"
+    developer.run(f"git config credential.helper store; {script}; git config --unset credential.helper")
+    expected = server.objects, server.verified
+    assert list(server.objects.values()) == [content.encode()] and server.verified
+
+    server.objects, server.verified = {}, set()
+    outcome = developer.passes(f"{TRACE}; {script}")
+    assert (server.objects, server.verified) == expected
+    assert "unchecked" not in outcome.notices and encoded_token(forge) not in outcome.output
+
+
+@pytest.mark.matrix
+def test_a_transfer_at_another_path_needs_access_to_the_repository(developer, repository, forge, content):
+    server = serve_lfs(forge, "/storage/{oid}", "token")
+    server.needs_verification = False
+    developer.passes("git lfs push origin main", CONFINE)
+    [oid] = server.objects
+
+    download = f"{CURL} {repository.url}/info/lfs/objects/{oid}/ringfence-{len(content)}"
+    assert developer.passes(download).output == content
+    developer.fails(download, "403", "--allow 'code/acme/other/**'")
+
+
+def test_locks_are_listed_but_not_changed_with_the_gateways_credential(developer, forge):
+    developer.run("git -c credential.helper=store lfs lock first")
+    forge.front.reset()
+    assert "first" in developer.passes("git lfs locks").output
+
+    developer.fails("git lfs lock second || git lfs unlock first", "")
+    assert not forge.front.accepted()

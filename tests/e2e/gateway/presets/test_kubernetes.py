@@ -15,7 +15,7 @@ import pytest
 from approvals.tenant import Run
 from harness import holds_for, wait_until
 from harness.gateway import MockUpstream, Reply
-from harness.selection import in_ci
+from harness.selection import first_in_ci, in_ci
 
 from ..real.apiserver import ENV, TOKEN
 from ..real.support import TOOLS, holder, run_client
@@ -769,3 +769,32 @@ def test_the_data_of_a_secret_is_not_in_its_finished_operation(run, tenant):
         operation = reader.call("GET", f"/v1/operations/{listed['id']}")
         assert operation["state"] == "succeeded"
         assert [value for value in (PASSWORD, ENCODED) if value in json.dumps(operation)] == []
+
+
+@pytest.mark.parametrize(
+    ("is_aggregated", "field", "is_conflict"),
+    first_in_ci((True, "rules", False), (False, "rules", True), (True, "aggregationRule", True)),
+)
+def test_the_rules_of_a_cluster_role_are_compared_unless_they_are_aggregated(
+    start_gateway, apiserver, tenant, is_aggregated, field, is_conflict
+):
+    gateway, agent = start_gateway('unseen_changes = "reject"'), Run(tenant).api
+    roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles"
+    role = {"metadata": {"name": tenant.name}}
+    if is_aggregated:
+        role["aggregationRule"] = {"clusterRoleSelectors": [{"matchLabels": {"team": "a"}}]}
+    gateway.request(agent, "POST", f"/k8s{roles}", role, key="").raise_for_status()
+
+    # This API server has no controllers, so the test makes the change under the controller's name.
+    values = {
+        "rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]}],
+        "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"team": "b"}}]},
+    }
+    apiserver.patch(
+        f"{roles}/{tenant.name}?fieldManager=clusterrole-aggregation-controller",
+        json={field: values[field]},
+        headers={"Content-Type": "application/merge-patch+json"},
+    ).raise_for_status()
+
+    deletion = gateway.request(agent, "DELETE", f"/k8s{roles}/{tenant.name}", key="")
+    assert deletion.status_code == (412 if is_conflict else 200), deletion.text

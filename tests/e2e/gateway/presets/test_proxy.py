@@ -21,6 +21,7 @@ from harness import wait_until
 from harness.gateway import Reply
 from harness.selection import in_ci
 from harness.wait import holds_for
+from maintenance.clock import DAY_S, Clock
 
 from ..http_support import SECRET
 from ..transparent.support import FILES, MIB
@@ -304,6 +305,14 @@ def test_no_proxy_keeps_the_entries_that_cover_no_upstream(session, gateway):
 
 def certificates(file):
     return set(x509.load_pem_x509_certificates(Path(file).read_bytes()))
+
+
+def test_https_works_after_the_clock_has_moved(session, gateway, tmp_path):
+    command = session(gateway, env=(clock := Clock(tmp_path / "clock")).env)
+    for offset_s in (0, -2 * 3600, 40 * DAY_S, 1000 * DAY_S, -40 * DAY_S):
+        clock.step(offset_s)
+        response = command.curl(FILE)
+        assert response.status == 200, (offset_s, response)
 
 
 def test_the_ca_is_new_each_time_and_valid_only_for_the_upstreams(session, gateway, authority):

@@ -29,7 +29,8 @@ pub(super) fn read(request: Request<'_>) -> Result<Facts, Problem> {
     let (repository, other_name) = repository_names(repository);
     facts.add(Fact::Repository, &repository);
     facts.add(Fact::OtherName, other_name.unwrap_or_default());
-    if let Some(endpoint) = lfs_endpoint {
+    // A lock would belong to the gateway's account, so only its own user can create one.
+    if let Some(endpoint) = lfs_endpoint.filter(|endpoint| *endpoint != "locks" || request.method.is_safe()) {
         let is_batch = endpoint == "objects/batch";
         let downloads = request.method.is_safe() || (is_batch && request.json()?["operation"] == "download");
         facts.flag(if downloads { Fact::LfsDownload } else { Fact::LfsUpload }, true);

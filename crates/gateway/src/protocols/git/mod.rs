@@ -86,37 +86,45 @@ impl Dialect for Git {
     }
 }
 
+/// Uses a repository's other name for a run that is allowed only that one.
+fn under_allowed_name<'a>(call: &Call<'a>, allow: Option<&[Scope]>) -> Result<Call<'a>, Problem> {
+    let Some(allow) = allow.filter(|_| call.facts.has(Fact::OtherName)) else { return Ok(call.clone()) };
+    let is_allowed = |call: &Call<'_>| {
+        call.resource().is_ok_and(|own| {
+            allow.iter().any(|scope| scope.covers(&own) || scope.resource().starts_with(&format!("{own}/")))
+        })
+    };
+
+    let renamed = facts::under_other_name(call)?;
+    Ok(if !is_allowed(call) && is_allowed(&renamed) { renamed } else { call.clone() })
+}
+
 #[async_trait]
 impl Protocol for Git {
     fn needs_resolving(&self, call: &Call<'_>) -> bool {
-        call.facts.has(Fact::OtherName)
+        call.facts.has(Fact::OtherName) || lfs::Indirect::of(call).is_some()
     }
 
-    /// Uses a repository's other name for a run that is allowed only that one.
     async fn resolve<'a>(
         &self,
-        _reader: Reader<'_>,
+        reader: Reader<'_>,
         call: &Call<'a>,
         allow: Option<&[Scope]>,
     ) -> Result<Call<'a>, Problem> {
-        let Some(allow) = allow else { return Ok(call.clone()) };
-        let is_allowed = |call: &Call<'_>| {
-            call.resource().is_ok_and(|own| {
-                allow
-                    .iter()
-                    .any(|scope| scope.covers(&own) || scope.resource().starts_with(&format!("{own}/")))
-            })
-        };
-
-        let renamed = facts::under_other_name(call)?;
-        Ok(if !is_allowed(call) && is_allowed(&renamed) { renamed } else { call.clone() })
+        let named = under_allowed_name(call, allow)?;
+        match lfs::Indirect::of(call) {
+            Some(transfer) => transfer.resolve(reader, named).await,
+            None => Ok(named),
+        }
     }
 
     async fn serve_read(&self, reader: Reader<'_>, base_url: &str) -> Result<Option<Response>, Problem> {
         if reader.call().facts.has(Fact::LfsBatch) {
             lfs::batch(reader, base_url).await.map(Some)
         } else {
-            Ok(None)
+            // A transfer that is still indirect is for an object that the server already has.
+            let upload = lfs::Indirect::of(reader.call()).filter(|_| !reader.call().method.is_safe());
+            Ok(upload.map(|_| Response::default()))
         }
     }
 }

@@ -92,6 +92,7 @@ impl<'a> Call<'a> {
             dropped_headers: Vec::new(),
             body,
             base_url: None,
+            has_own_credential: false,
             upstream_key: None,
             has_invocation_key: head.headers.contains_key("amz-sdk-invocation-id"),
             version: None,

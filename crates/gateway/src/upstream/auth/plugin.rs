@@ -13,7 +13,10 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use time::{
+    OffsetDateTime,
+    format_description::well_known::{Iso8601, Rfc2822, Rfc3339},
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
     process::Command,
@@ -43,12 +46,30 @@ fn now() -> SystemTime {
     SystemTime::now()
 }
 
+/// AWS's tools accept more forms than RFC 3339, such as those that `date` and Python print.
+fn parse_time(text: &str) -> Option<OffsetDateTime> {
+    let normalized = || {
+        let (date, rest) = text.split_once(['T', 't', ' '])?;
+        let (time, zone) = rest.split_at(rest.find(|it: char| !(it.is_ascii_digit() || ":.".contains(it)))?);
+        let offset = match zone.split_whitespace().next()? {
+            "Z" | "z" | "UTC" | "GMT" => "+0000".to_owned(),
+            offset => format!("{:0<5}", offset.replace(':', "")),
+        };
+        let (hours, minutes) = offset.split_at_checked(3)?;
+        OffsetDateTime::parse(&format!("{date}T{time}{hours}:{minutes}"), &Rfc3339).ok()
+    };
+    normalized().or_else(|| {
+        OffsetDateTime::parse(text, &Iso8601::DEFAULT).or_else(|_| OffsetDateTime::parse(text, &Rfc2822)).ok()
+    })
+}
+
 pub(super) fn expiry(value: &Value) -> Result<SystemTime, &'static str> {
-    if value.is_null() {
-        return Ok(now() + DEFAULT_LIFETIME);
+    match value.as_str().and_then(|text| parse_time(text.trim())) {
+        None if !value.is_null() => Err("printed an expiry that is not an RFC 3339 time"),
+        // Go prints the year 1 for a time that is not set.
+        Some(time) if time.year() > 1 => Ok(time.into()),
+        Some(_) | None => Ok(now() + DEFAULT_LIFETIME),
     }
-    let time = value.as_str().and_then(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
-    time.map(Into::into).ok_or("printed an expiry that is not an RFC 3339 time")
 }
 
 struct Current {

@@ -21,11 +21,13 @@ use super::{
     reach,
 };
 use crate::{
-    config::{ConfigError, Upstream},
+    config::{Auth, ConfigError, Upstream},
     mask::Secrets,
+    preset::Preset,
     request::Call,
-    response::{Buffered, errors::rejects_credential},
+    response::{Buffered, check_credential, errors::rejects_credential},
     spool::Payload,
+    syntax::headers::set,
 };
 use axum::body::Body;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -164,7 +166,42 @@ impl Http {
         let exchange = reach(context, Duration::from_millis(call.timeout_ms()), send);
         let result = span.scope(exchange).await;
         span.set_status(result.as_ref().ok().map(Response::status));
+
+        if method == Method::HEAD && result.as_ref().is_ok_and(|it| matches!(it.status().as_u16(), 400 | 403))
+        {
+            Box::pin(self.check_rejected_head(context, target)).await?;
+        }
         result
+    }
+
+    /// Fails if a store has rejected renewable keys. It says so only in a body, which the response to a HEAD lacks.
+    async fn check_rejected_head(&self, context: Context<'_>, target: &str) -> Result<(), Problem> {
+        let (call, mut headers) = (context.call, HeaderMap::new());
+        let is_renewable = call.upstream.auth.as_ref().is_some_and(Auth::is_renewable);
+        if !is_renewable || !call.upstream.spoken_presets().any(Preset::signs_requests) {
+            return Ok(());
+        }
+
+        set(&mut headers, "range", "bytes=0-0");
+        let request = |credential: &Credential| {
+            outgoing::build(
+                call,
+                Method::GET,
+                target,
+                headers.clone(),
+                Payload::Memory(bytes::Bytes::new()),
+                credential,
+            )
+        };
+        let limit = Duration::from_millis(call.route.timeout_ms());
+        let response = reach(context, limit, self.fetch_with(context.secrets, request)).await?;
+        if !response.status().is_client_error() {
+            return Ok(());
+        }
+
+        let response = incoming::receive(context, response, Instant::now() + limit).await;
+        self.note_response(call, &response).await;
+        check_credential(call, &response)
     }
 
     /// Sends a request that has no effect.

@@ -42,6 +42,7 @@ pub(super) fn build(
         Payload::Memory(bytes) => sha256(bytes),
         Payload::Disk(_) => call.body.sha256(),
     };
+    let credential = if call.has_own_credential { &Credential::None } else { credential };
     assemble(Request::builder().method(method).uri(url).body(())?, headers, body, credential, digest)
 }
 

@@ -16,6 +16,8 @@ const MAX_INFLATED_BYTES: u64 = 4 << 30;
 /// The memory that a commit takes besides its content.
 const COMMIT_OVERHEAD_BYTES: usize = 200;
 const MAX_MISSING_BASES: usize = 64;
+const DELTA_START_BYTES: u64 = 64;
+const MIN_ID_DIGITS: usize = 32;
 const BUFFER_BYTES: usize = 256 << 10;
 
 fn malformed(cause: impl std::fmt::Display) -> io::Error {
@@ -49,9 +51,11 @@ pub(super) struct Commits {
     bytes: usize,
     /// Commits of the server, against which a thin pack has deltas.
     bases: BTreeMap<ObjectId, Vec<u8>>,
-    /// The bases that the deltas before the first file lack. Those of commits come before those of trees.
-    pub(super) missing_bases: Vec<ObjectId>,
-    /// Whether every commit of the pack is here.
+    /// The bases that deltas lack. A delta does not state its type, so those that look like a commit's come first.
+    pub(super) missing_bases: [Vec<ObjectId>; 2],
+    /// The bases that the server has been asked for.
+    asked: BTreeSet<ObjectId>,
+    /// Whether every commit of the pack is here, unless the pack is thin.
     pub(super) is_complete: bool,
 }
 
@@ -87,10 +91,21 @@ impl Commits {
 
     /// Takes a base from another pack, and returns whether that has it.
     pub(super) fn add_base(&mut self, id: ObjectId, mut source: Self) -> bool {
+        self.asked.insert(id);
         let Some(commit) = source.content.remove(&id) else { return false };
         self.bytes += commit.len() + COMMIT_OVERHEAD_BYTES;
         self.bases.insert(id, commit);
         true
+    }
+
+    /// The delta of a commit usually begins with the ID of another tree or parent, as text.
+    fn note_missing_base(&mut self, id: ObjectId, delta_start: &[u8]) {
+        let has_id =
+            delta_start.split(|byte| !byte.is_ascii_hexdigit()).any(|digits| digits.len() >= MIN_ID_DIGITS);
+        let bases = &mut self.missing_bases[usize::from(!has_id)];
+        if bases.len() < MAX_MISSING_BASES && !bases.contains(&id) && !self.asked.contains(&id) {
+            bases.push(id);
+        }
     }
 
     /// Returns the commit of which an entry is a delta.
@@ -188,7 +203,7 @@ impl Pack {
                 return Ok(());
             }
 
-            // Git puts the commits first, so the rest of a fast-forward need not be read.
+            // Git usually puts the commits first, so the rest of a fast-forward need not be read.
             let is_file = matches!(entry.header, Header::Tree | Header::Blob);
             if is_file && !has_files && is_enough(commits) {
                 return Ok(());
@@ -200,18 +215,15 @@ impl Pack {
                 entry.header == Header::Commit && entry.decompressed_size <= MAX_COMMIT_BYTES as u64;
             let mut object = flate2::bufread::ZlibDecoder::new(&mut input).take(entry.decompressed_size + 1);
             let mut content = Vec::new();
-            let size = if is_kept {
-                io::copy(&mut object, &mut content)
-            } else {
-                io::copy(&mut object, &mut io::sink())
-            };
-            if size? != entry.decompressed_size {
+            let wanted = if is_kept { entry.decompressed_size } else { DELTA_START_BYTES };
+            let start = (&mut object).take(wanted).read_to_end(&mut content)? as u64;
+            if start + io::copy(&mut object, &mut io::sink())? != entry.decompressed_size {
                 return Err(malformed("an object does not have its stated size"));
             }
 
             // A delta has the type of its base, so the delta of a commit is also a commit.
             let commit = if is_kept {
-                Some(content)
+                Some(std::mem::take(&mut content))
             } else {
                 let end = length - input.limit();
                 commits.delta_base(&entry).and_then(|base| self.apply_delta(base, &entry, end))
@@ -227,15 +239,9 @@ impl Pack {
                 }
             } else if entry.header == Header::Commit || commits.delta_base(&entry).is_some() {
                 has_gap = true;
-            } else if let Header::RefDelta { base_id } = entry.header
-                && !has_files
-            {
-                has_gap = true;
-                if commits.missing_bases.len() < MAX_MISSING_BASES
-                    && !commits.missing_bases.contains(&base_id)
-                {
-                    commits.missing_bases.push(base_id);
-                }
+            } else if let Header::RefDelta { base_id } = entry.header {
+                has_gap |= !has_files;
+                commits.note_missing_base(base_id, &content);
             }
         }
         commits.is_complete = !has_gap;

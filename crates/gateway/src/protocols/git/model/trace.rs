@@ -40,7 +40,7 @@ impl<'a> Trace<'a> {
         let (mut commits, permit) = (take(&mut self.pushed), Arc::clone(&self.permit));
         self.pushed = read_pack(self.server.reader.call(), move |pack| {
             pack.read_commits(&mut commits, |found| {
-                moves.iter().all(|(old, new)| found.walk(&[*new]).reaches(*old))
+                !moves.is_empty() && moves.iter().all(|(old, new)| found.walk(&[*new]).reaches(*old))
             })?;
             drop(permit);
             Ok(commits)
@@ -57,7 +57,7 @@ impl<'a> Trace<'a> {
         for _ in 0..MAX_THIN_ROUNDS {
             // Most thin packs have only deltas of files. The walk then ends at commits that the server has.
             let bases = take(&mut self.pushed.missing_bases);
-            if bases.is_empty() {
+            if bases.iter().all(Vec::is_empty) {
                 break;
             }
             let mut boundary = self.pushed.walk(&tips).boundary;
@@ -67,11 +67,13 @@ impl<'a> Trace<'a> {
             }
 
             let mut fetched = 0;
-            for id in bases {
-                if !self.pushed.add_base(id, self.server.delta_base(id).await?) {
+            for candidates in bases {
+                for id in candidates {
+                    fetched += usize::from(self.pushed.add_base(id, self.server.delta_base(id).await?));
+                }
+                if fetched > 0 {
                     break;
                 }
-                fetched += 1;
             }
             debug!(fetched, "fetched the base commits of a thin pack");
             if fetched == 0 {

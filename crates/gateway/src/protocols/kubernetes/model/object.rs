@@ -109,6 +109,10 @@ fn remove_managed(value: &mut Value, managed: &Value) {
 /// Returns the object without what Kubernetes' own controllers have added. If one has made it, all of that is its content.
 fn without_reactions(object: &Value) -> Cow<'_, Value> {
     let (metadata, mut rest) = (&object["metadata"], Cow::Borrowed(object));
+    // The controller replaces these rules, whichever manager has set them.
+    if object["kind"] == "ClusterRole" && object["aggregationRule"].is_object() {
+        rest.to_mut()["rules"] = Value::Null;
+    }
     if metadata["ownerReferences"].is_null() {
         for entry in metadata["managedFields"].as_array().into_iter().flatten() {
             if entry["subresource"].is_null()
