@@ -73,7 +73,7 @@ pub(crate) fn write(out: &mut String, results: &Results) -> fmt::Result {
         writeln!(
             out,
             "Clients are spread over all nodes, except that they use the leader and pause in the rows with a delay.\n\
-             Ratios are computed per round, and their median is reported.\n"
+             Ratios are computed per round, and their median is reported. It can differ from the ratio of the medians below.\n"
         )?;
         writeln!(
             out,

@@ -3,10 +3,20 @@ use clap::{Arg, Command};
 use ringfence_cli::shared::connection;
 use std::fmt::Write;
 
-const GROUPS: [(&str, &[&str]); 6] = [
-    ("Get started", &["demo", "up", "down", "ui"]),
-    ("Coordinate agents", &["exec", "job", "run", "lease", "op", "plan", "resource", "watch", "mcp"]),
-    ("Protect services", &["gateway", "collide", "adoption"]),
+const MODEL: &str = "A job holds a lease on resources and writes in steps. Each attempt is a run.
+The guard or the gateway checks each write, and rules can require approval.
+
+Start from what you have:
+  An unchanged command   Run it with `ringfence exec`
+  A worker or an agent   Give it a job with `ringfence job assign`, or `assign_job` in an SDK
+  One function           Wrap it with `once` in the Python or TypeScript SDK
+  A service              Add the guard library, and `protect` its tables";
+
+const GROUPS: [(&str, &[&str]); 7] = [
+    ("Protect writes", &["exec", "job", "gateway"]),
+    ("Run locally", &["demo", "up", "down", "ui"]),
+    ("Inspect and coordinate", &["run", "lease", "op", "plan", "resource", "watch", "mcp"]),
+    ("Check a service", &["collide", "adoption"]),
     ("Control access and audit", &["approval", "policy", "token", "tenant", "audit"]),
     ("Operate a cluster", &["serve", "cluster", "doctor", "health"]),
     ("Set up the shell", &["completions", "man"]),
@@ -67,7 +77,7 @@ pub(super) fn arrange(mut root: Command) -> Command {
     // clap lists subcommands under one heading only, so the template has its own list.
     let list = command_list(&root);
     root.help_template(format!(
-        "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\nOptions:\n{{options}}{{after-help}}"
+        "{{about}}\n\n{MODEL}\n\n{{usage-heading}} {{usage}}\n{list}\nOptions:\n{{options}}{{after-help}}"
     ))
 }
 

@@ -37,8 +37,7 @@ const HELP: &str = "Examples:
   ringfence exec -- git push                # run a command through the gateway
   ringfence up                              # or start a three-node cluster for this directory
   ringfence ui                              # print a sign-in link for the web console
-  ringfence run create deploy --allow release/prod-eu
-  ringfence lease exec --scope release/prod-eu -- ./deploy.sh
+  ringfence job assign ship-7 --scope orders/7
   ringfence demo                            # see a stale holder rejected, a failover and an approval
 
 Each --NAME-ms option has an alias --NAME that takes a duration: 500ms, 30s, 5m, 1h.

@@ -63,8 +63,8 @@ async fn attempt(agent: &mut Agent, number: u32, link: &Arc<Link>) -> Result<()>
         name.parse()?,
         vec![entry(&format!("jobs/{}", agent.number()), Mode::Exclusive)],
     );
-    (request.strict, request.expires_in_ms) = (true, Some(2000));
-    let id = match client.assign(&request).await {
+    request.expires_in_ms = Some(2000);
+    let id = match client.assign_job(&request).await {
         Err(error) if error.code() == Some(ErrorCode::AssignmentFinished) => return Ok(()),
         assigned => assigned?.body.id,
     };

@@ -1,5 +1,17 @@
 //! The async ringfence client for orchestrators, agents and targets, with automatic lease renewal.
 //!
+//! A job holds a lease on resources and writes in steps. Each attempt is a run. The guard or the gateway checks each
+//! write, and rules can require approval.
+//!
+//! | You have | Use |
+//! | --- | --- |
+//! | An unchanged command | `ringfence exec`, which needs no library |
+//! | A worker or an agent | A job: [`Client::assign_job`], then [`Client::take_job`] |
+//! | One function | `once` in the Python or TypeScript SDK, or here a job with one step |
+//! | A service | The crate `ringfence-guard`, with `protect` |
+//!
+//! # A lease without a job
+//!
 //! ```no_run
 //! use ringfence_client::{Client, Hold, KeepAlive, LeaseView};
 //! use ringfence_protocol::body::AcquireLease;

@@ -21,7 +21,7 @@ use std::process::ExitCode;
 /// Manage assigned jobs, which keep their write set while they pass between workers.
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobCommand {
-    /// Reserve a job's write set as a strict assignment, and print the ID to pass to a worker.
+    /// Reserve a job's write set, and print the ID to pass to a worker.
     #[command(after_help = "Example:
   id=$(ringfence job assign ship-order-7 --scope orders/7)
   ringfence exec --assignment \"$id\" -- ./ship.sh")]
@@ -40,7 +40,7 @@ pub(crate) enum JobCommand {
         /// Time to wait for the write set, in milliseconds. Default: 0 (do not wait).
         #[arg(long)]
         wait_ms: Option<u64>,
-        /// Time without a worker after which the assignment expires, in milliseconds. Default: 10 min.
+        /// Time without a worker after which the job expires, in milliseconds. Default: 10 min.
         #[arg(long)]
         expires_in_ms: Option<u64>,
         /// Time for the job with all its attempts, in milliseconds. Default: 1 day.
@@ -61,13 +61,13 @@ pub(crate) enum JobCommand {
     },
     /// Show a job with its attempts and the history of its writes.
     Show {
-        /// Name of the job, or the ID of its assignment.
+        /// Name or ID of the job.
         job: Reason,
     },
     Resolve(ResolveArgs),
     /// Stop a job's worker, and free its write set. Its writes are not undone.
     Cancel {
-        /// Name of the job, or the ID of its assignment.
+        /// Name or ID of the job.
         job: Reason,
     },
 }
@@ -77,7 +77,7 @@ pub(crate) enum JobCommand {
 #[command(after_help = "Example:
   ringfence job resolve ship-order-7 pay --done --evidence 'the provider shows charge ch_81'")]
 pub(crate) struct ResolveArgs {
-    /// Name of the job, or the ID of its assignment.
+    /// Name or ID of the job.
     job: Reason,
     /// Name of the step, or its number in `job show`.
     step: Reason,
@@ -112,9 +112,9 @@ pub(crate) async fn run(
             (request.workers, request.allow) = (workers, (!allow.is_empty()).then_some(allow));
             (request.wait_ms, request.expires_in_ms, request.lifetime_ms) =
                 (wait_ms, expires_in_ms, lifetime_ms);
-            (request.strict, request.redo) = (true, redo);
+            request.redo = redo;
 
-            let assignment = client.assign(&request).await?.body;
+            let assignment = client.assign_job(&request).await?.body;
             print_result(how, &assignment, || assignment.id.to_string()).map(|()| ExitCode::SUCCESS)
         }
         JobCommand::List { state, paging } => {

@@ -31,7 +31,7 @@ const NO_TOOLS: &str = "there would be no tools; set --gateway for the tools of 
   ringfence mcp --cluster-dir /srv/ringfence-data --upstream notes
   RINGFENCE_URL=http://127.0.0.1:7101 RINGFENCE_TOKEN=<run credential> ringfence mcp --intent-store DIR
 
-DIR stores the idempotency key of each request. Use the same directory and run to resume a task after a crash.")]
+DIR stores the idempotency key of each request. Use the same directory and run to continue a task after a crash.")]
 pub(crate) struct McpArgs {
     /// Directory of this task's intent store, created if missing. Adds the lease and operation tools.
     #[arg(long, visible_alias = "notebook", value_name = "DIR", env = "RINGFENCE_NOTEBOOK")]

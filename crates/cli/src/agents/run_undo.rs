@@ -28,7 +28,7 @@ use std::{collections::BTreeSet, io::Write, mem, process::ExitCode};
 
 /// Put back what an ended run has changed, without erasing later work.
 ///
-/// Prints the plan, and changes nothing without --apply. With it, the exit code is 0 only if everything is back.
+/// Prints a preview, and changes nothing without --apply. With it, the exit code is 0 only if everything is back.
 /// With `--output json`, each line is one event.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -37,16 +37,16 @@ use std::{collections::BTreeSet, io::Write, mem, process::ExitCode};
 pub(crate) struct UndoArgs {
     /// ID of the run to undo.
     run: RunId,
-    /// Execute the plan. If the cluster directory or profile has an approver's token, this also approves it.
+    /// Make the changes. If the cluster directory or profile has an approver's token, this also approves them.
     #[arg(long)]
     apply: bool,
     /// Resource, or subtree that ends in `/**`, to which the undo is limited; may be repeated. Default: all.
     #[arg(long, value_parser = crate::shared::input::flags::explained::<Scope>)]
     scope: Vec<Scope>,
-    /// Also undo the objects that the plan holds back. This can split related objects, or delete a last copy.
+    /// Also undo the objects that the preview holds back. This can split related objects, or delete a last copy.
     #[arg(long)]
     include_held: bool,
-    /// Print the content that this object had before the run, instead of a plan.
+    /// Print the content that this object had before the run, instead of a preview.
     #[arg(long, value_name = "RESOURCE", conflicts_with_all = ["apply", "scope", "include_held"])]
     print_copy: Option<ResourceId>,
     /// URL of the gateway. Default: the content of gateway.url in the cluster directory or profile.

@@ -20,13 +20,13 @@ use std::process::ExitCode;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   ringfence watch --scope 'release/**'
-  ringfence watch --output json        # one JSON object per line, with the revision to resume from
-  ringfence watch --after \"$REVISION\"  # resume after a revision")]
+  ringfence watch --output json        # one JSON object per line, with the revision to continue from
+  ringfence watch --after \"$REVISION\"  # continue after a revision")]
 pub(crate) struct WatchArgs {
     /// Show only events that overlap this scope.
     #[arg(long)]
     scope: Option<Scope>,
-    /// Resume after this revision. Default: new events only.
+    /// Continue after this revision. Default: new events only.
     #[arg(long, value_name = "REVISION")]
     after: Option<String>,
 }

@@ -1,6 +1,8 @@
 //! Crash-safe retries for agents: no action is lost or duplicated when a process, a response or the agent's
 //! context is lost.
 //!
+//! New programs should use [a job](crate::Client::assign_job), whose history is in the cluster and needs no directory.
+//!
 //! ```no_run
 //! use ringfence_client::{Client, agent::{Agent, IntentStore, Outcome}};
 //!

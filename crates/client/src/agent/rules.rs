@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn guide_matches_the_rule_table() {
-        let guide = include_str!("../../../../docs/guides/mcp.md");
+        let guide = include_str!("../../../../docs/reference/superseded.md");
         for Rule { outcome, means, then } in &RULES {
             assert!(guide.contains(&format!("| `{outcome}` | {means} | {then} |\n")), "{outcome}");
         }

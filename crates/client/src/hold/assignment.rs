@@ -19,7 +19,7 @@ fn warn_unless_strict(is_strict: bool) {
     if !is_strict {
         WARNING.call_once(|| {
             tracing::warn!(
-                "a retry of a job that is not strict can skip or repeat a write; assign it with `strict`"
+                "a retry of a job that is not strict can skip or repeat a write; assign it with `assign_job`"
             );
         });
     }
@@ -38,13 +38,24 @@ pub struct TakenAssignment {
 }
 
 impl Client {
-    /// Reserves a job's write set. Pass the `id` of the response to a worker; it is not a credential.
+    /// Reserves a job's write set. Pass the `id` of the response to a worker, for [`Client::take_job`].
     ///
+    /// The ID is not a credential. The job always writes in steps, whatever `request.strict` says.
     /// Repeating the call returns the same assignment. To cancel it, [end the run](crate::Api::end_run) with that ID.
     ///
     /// # Errors
     /// Returns `write_set_conflict` if the write set is not free within `wait_ms`, and `assignment_finished` if the
     /// job is already done. See also [`Client::send`].
+    pub async fn assign_job(&self, request: &CreateAssignment) -> Result<ApiResponse<Assignment>, Error> {
+        let mut request = request.clone();
+        request.strict = true;
+        self.assign(&request).await
+    }
+
+    /// Superseded by [`Client::assign_job`]. Unless `request.strict` is set, a retry can skip or repeat a write.
+    ///
+    /// # Errors
+    /// See [`Client::assign_job`].
     pub async fn assign(&self, request: &CreateAssignment) -> Result<ApiResponse<Assignment>, Error> {
         warn_unless_strict(request.strict);
         let wait = Duration::from_millis(request.wait_ms.unwrap_or(0));

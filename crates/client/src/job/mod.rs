@@ -49,7 +49,7 @@ use std::{
 
 const MAX_RESULT_BYTES: usize = 32 << 10;
 
-/// An error of a strict job.
+/// An error of a job.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JobError {
@@ -82,7 +82,7 @@ fn invalid(error: impl fmt::Display) -> JobError {
     Error::Invalid(error.to_string()).into()
 }
 
-/// A strict assignment that this process holds. Dropping it leaves the job to the next worker.
+/// A job that this process holds. Dropping it leaves the job to the next worker.
 #[must_use = "the job is not finished unless `finish` is called"]
 pub struct StrictJob {
     id: RunId,
@@ -96,7 +96,7 @@ pub struct StrictJob {
 }
 
 impl Client {
-    /// Takes a strict assignment, after waiting for up to `wait` while another worker holds it.
+    /// Takes a job from [`Client::assign_job`], after waiting for up to `wait` while another worker holds it.
     ///
     /// `http` sends the job's writes, and the lookups with which it asks guarded services about earlier ones. Add a
     /// service's own credentials there, and neither retry nor follow redirects.
@@ -117,7 +117,7 @@ impl Client {
         let taken = self.take_when_free(id, terms, KeepAlive::default(), wait).await?;
         let attempt = taken.strict_attempt();
         let attempt =
-            attempt.ok_or_else(|| invalid(format!("{id} is not strict; assign the job with `strict`")))?;
+            attempt.ok_or_else(|| invalid(format!("{id} is not strict; assign it with `assign_job`")))?;
 
         let job = StrictJob {
             id,

@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Add a node, and wait until it catches up and becomes a voter.
 ///
 /// Start the node first, with an empty data directory and the same `cluster.name`, operator token and signing
-/// keys as the other members. Its `cluster.initial` may be empty. Run the command again to resume after an
+/// keys as the other members. Its `cluster.initial` may be empty. Run the command again to continue after an
 /// interruption.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:

@@ -42,7 +42,7 @@ pub(crate) struct Job {
 
 #[derive(Debug, Default, Args)]
 pub(super) struct RetryOptions {
-    /// Run the command although an earlier attempt has started the strict job. It must leave out what is done, which the
+    /// Run the command although an earlier attempt has started the job. It must leave out what is done, which the
     /// JSON file in RINGFENCE_HISTORY_FILE lists. Without this, such a retry lists the known writes and exits with 3.
     #[arg(long, requires = "assignment")]
     pub(super) resume: bool,
@@ -97,9 +97,9 @@ pub(crate) struct ExecArgs {
     /// first command sets --allow. The run ends after 12 hours without a command.
     #[arg(long, value_name = "NAME", env = "RINGFENCE_JOIN")]
     join: Option<Reason>,
-    /// Take over this assignment, and hold its write set. The job is finished if the command exits with 0, and is otherwise
+    /// Take over this job, and hold its write set. The job is finished if the command exits with 0, and is otherwise
     /// left for the next worker. If it has already finished, the command is not run and the exit code is 0. While another
-    /// worker holds a strict assignment, this waits for --wait (default: 60 s).
+    /// worker holds the job, this waits for --wait (default: 60 s).
     #[arg(long, value_name = "ID", conflicts_with_all = ["allow", "scopes", "name", "join", "once", "lock_delay_ms", "purpose"])]
     assignment: Option<RunId>,
     #[command(flatten)]

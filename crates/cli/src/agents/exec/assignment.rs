@@ -106,10 +106,12 @@ async fn read_history(id: RunId, job: &Job, taken: &TakenAssignment) -> Result<O
     }
     if job.retry.resume {
         return Err(Failure::Usage(format!(
-            "{id} is not strict, so it has no history for --resume; assign the job with `strict`"
+            "{id} is not strict, so it has no history for --resume; assign the job with `ringfence job assign`"
         )));
     }
-    output::note("warning: a retry of this job can skip or repeat a write; assign it with `strict`");
+    output::note(
+        "warning: a retry of this job can skip or repeat a write; assign it with `ringfence job assign`",
+    );
     Ok(None)
 }
 
