@@ -1,6 +1,7 @@
 """Checks that every way of installing ringfence must pass."""
 
 import json
+import re
 from collections.abc import Callable
 from contextlib import nullcontext
 from pathlib import Path
@@ -47,5 +48,18 @@ def check_shared_files(host: Host, prefix: Path) -> None:
     host.shell(f"test -s {share}/zsh/*/_ringfence -a -s {share}/fish/vendor_completions.d/ringfence.fish")
     for page in ("ringfence", "ringfence-serve", "ringfence-gateway", "ringfence-cluster-init"):
         assert "SYNOPSIS" in host.run("man", "--manpath", share / "man", page)
+    check_licences(host, share / "doc/ringfence")
+
+
+def check_licences(host: Host, directory: Path) -> None:
     for licence in ("LICENSE-APACHE", "LICENSE-MIT"):
-        assert host.run("cat", share / "doc/ringfence" / licence) == (REPOSITORY / licence).read_text()
+        assert host.run("cat", directory / licence) == (REPOSITORY / licence).read_text()
+    assert "Rust Standard Library" in host.run("cat", directory / "THIRD-PARTY-NOTICES-RUST.html")
+
+    notices = host.run("cat", directory / "THIRD-PARTY-NOTICES.txt")
+    components = set(re.findall(r"(?m)^(\S+) \d\S+ \(", notices))
+    assert {"tokio", "openraft", "russh", "preact", "htm"} <= components
+    assert not {"proptest", "windows-sys"} & components
+    # These come from the C code that mimalloc and ring bundle.
+    assert "Microsoft Corporation, Daan Leijen" in notices
+    assert "the fiat-crypto authors" in notices

@@ -13,7 +13,7 @@ def build_packages(binaries: Binaries, directory: Path) -> Path:
     host = Host(directory)
     # A debug build's symbols take long to compress.
     host.run("strip", "-o", "ringfence", binaries.ringfence)
-    host.run(REPOSITORY / "scripts/package", "--binary", "ringfence", "--out", "out")
+    host.run(REPOSITORY / "scripts/package", "--binary", "ringfence", "--out", "out", timeout_s=800)
     return directory / "out"
 
 

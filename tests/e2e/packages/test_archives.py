@@ -7,7 +7,7 @@ import pytest
 
 from harness import REPOSITORY
 
-from .checks import check_program, check_shared_files
+from .checks import check_licences, check_program, check_shared_files
 
 pytestmark = pytest.mark.long
 
@@ -32,6 +32,14 @@ def test_tarball(packages, machine, spawn):
     check_program(machine, machine.directory / "bin/ringfence", spawn)
 
 
+def test_image_has_the_licences(packages, machine):
+    machine.run("tar", "-xf", packages / "container/rootfs.tar", "./usr/share")
+    share = machine.directory / "usr/share"
+    check_licences(machine, share / "doc/ringfence")
+    for file in ("doc/libc6/copyright", "common-licenses/LGPL-2.1", "common-licenses/GPL"):
+        assert (share / file).is_file()
+
+
 def test_wheel(packages, machine, spawn):
     [wheel] = packages.glob("*.whl")
     venv = machine.directory / "venv"
@@ -42,6 +50,7 @@ def test_wheel(packages, machine, spawn):
         sys.executable, "-m", "pip", "--python", python, "install", "--no-compile", wheel, sdk, "pytest"
     )
     check_shared_files(machine, venv)
+    check_licences(machine, *venv.glob("lib/*/site-packages/ringfence_bin-*.dist-info/licenses"))
     check_program(machine, venv / "bin/ringfence", spawn)
 
     (machine.directory / "test_plugin.py").write_text(
