@@ -3,8 +3,8 @@ name: CI
 on:
   push:
     branches: [main]
-    tags: ["v*"]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -35,28 +35,3 @@ jobs:
           RINGFENCE_VECTORS: ${{ runner.temp }}/vectors
           # Ubuntu's chromium package only installs a snap.
           RINGFENCE_CHROMIUM: google-chrome
-
-  package:
-    strategy:
-      matrix:
-        # The packages need the glibc that they were built with, so this is older than the runner above.
-        runner: [ubuntu-22.04, ubuntu-22.04-arm]
-    runs-on: ${{ matrix.runner }}
-    timeout-minutes: 150
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          persist-credentials: false
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.11"
-      - run: rustup toolchain install
-      - run: scripts/package
-      - run: docker build --tag ringfence target/packages/container
-      - run: docker run --rm ringfence demo
-      - uses: actions/upload-artifact@v4
-        with:
-          name: packages-${{ runner.arch }}
-          path: target/packages
-          include-hidden-files: true
-          if-no-files-found: error

@@ -1,6 +1,7 @@
 """Checks of the packaging files that need no packages."""
 
 import json
+import re
 import tomllib
 
 import pytest
@@ -29,10 +30,30 @@ def test_wrong_binary_is_rejected(machine, binary, error):
     assert not (machine.directory / "out").exists()
 
 
+def published_crates():
+    workflow = (REPOSITORY / ".github/workflows/release.yml").read_text()
+    return re.search(r"CRATES: (.+)", workflow)[1].split()
+
+
+def test_each_crate_is_published_after_its_dependencies():
+    published = set()
+    for crate in published_crates():
+        manifest = tomllib.loads((REPOSITORY / "crates" / crate / "Cargo.toml").read_text())
+        needed = {*manifest["dependencies"], *manifest.get("dev-dependencies", {})} - {"ringfence-testkit"}
+        assert {name for name in needed if name.startswith("ringfence-")} <= published, crate
+        published.add(manifest["package"]["name"])
+
+
+def test_readmes_for_registries_have_no_relative_links():
+    crates = [f"crates/{crate}" for crate in published_crates()]
+    for directory in ("packaging/wheel", "sdk/python", "sdk/typescript", *crates):
+        assert not re.search(r"\]\((?!https:)", (REPOSITORY / directory / "README.md").read_text()), directory
+
+
 # These are fast, but only the long suite installs their tools.
 @pytest.mark.long
-def test_workflow_passes_actionlint():
-    checkout.run("actionlint", ".github/workflows/ci.yml")
+def test_workflows_pass_actionlint():
+    checkout.run("actionlint")
 
 
 @pytest.mark.long

@@ -31,6 +31,8 @@ def test_tarball(source, tmp_path, cluster_dir):
     # The guide says that the quickstart is also valid JavaScript.
     (project / "quickstart.mjs").write_text(blocks("guides/typescript.md", "ts")[0])
     assert re.fullmatch(r"fence \d+\n", run("node", "quickstart.mjs", cwd=project, RINGFENCE_DIR=cluster_dir))
+    (project / "job.mjs").write_text(blocks("../sdk/typescript/README.md", "js")[0])
+    assert re.fullmatch(r"fence \d+\n", run("node", "job.mjs", cwd=project, RINGFENCE_DIR=cluster_dir))
 
     install(project, *pinned(*PEERS))
     (project / "exports.mjs").write_text(SAME_EXPORTS)
