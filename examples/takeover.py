@@ -44,7 +44,10 @@ def work(worker: str, job_id: str, url: str, before_chat: Callable[[], None]) ->
                 http.event_hooks["request"] = [lambda _: before_chat()]
 
             change = {"destinations": [*alert.json()["destinations"], channel]}
-            response = http.patch(url, json=change, headers={"If-Match": alert.headers["ETag"]})
+            try:
+                response = http.patch(url, json=change, headers={"If-Match": alert.headers["ETag"]})
+            except ringfence.AlreadyWritten:
+                return  # An earlier attempt added the channel, but did not finish the step.
 
         result = "done" if response.is_success else f"rejected with {response.json()['error']}"
         print(f"{worker} adds {channel}: {result}", flush=True)

@@ -1,7 +1,7 @@
 """A guarded shop that lists the actions on each order, and declines an order's first payment.
 
 pip install './sdk/python[postgres,fastapi]' uvicorn
-createdb shop
+createdb orders
 python examples/guides/assignments/shop.py
 """
 
@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-DATABASE_URL = "postgresql:///shop"
+DATABASE_URL = "postgresql:///orders"
 guard = Guard(DATABASE_URL)
 declined: set[str] = set()
 

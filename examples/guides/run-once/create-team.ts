@@ -1,4 +1,4 @@
-// A run-once write that is resent after an unknown outcome. It needs the `groups` example on port 8080.
+// A run-once write that is resent after an unknown outcome. It needs the `groups` example on port 8081.
 
 import { Client, Failed, guardFetch } from "ringfence";
 
@@ -13,7 +13,7 @@ const createTeam = new Client().once(
     idempotent: true,
   },
   async ({ group, members }, attempt) => {
-    const response = await guardFetch(attempt)(`http://127.0.0.1:8080/v1/groups/${group}/members`, {
+    const response = await guardFetch(attempt)(`http://127.0.0.1:8081/v1/groups/${group}/members`, {
       method: "PUT",
       headers: { "Content-Type": "application/json", "If-None-Match": "*" },
       body: JSON.stringify({ members }),

@@ -67,8 +67,8 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     stream over 1 MiB is copied to a temporary file.
 
     In a job, each write is recorded in the history, and one in a step has that step's key. A write
-    outside a step and before `resume()` raises `StepError`. In any other job, a key derives from the job, the
-    method, the path and a count.
+    outside a step and before `resume()` raises `StepError`. In a superseded, non-strict assignment, a key
+    derives from the assignment's name, the method, the path and a count.
 
     A redirect to another host, or from HTTPS to HTTP, gets neither the grant nor the approval statement.
     With httpx and httpx2, this needs a transport that supports the `trace` extension, as their own HTTP

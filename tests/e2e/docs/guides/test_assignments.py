@@ -33,7 +33,7 @@ def test_worker_has_at_most_15_lines(page_programs):
 
 @runs("shop.py", "worker.py", "undo.py", "review.py", "reword.py", "fallback.py")
 def test_retries_and_redo(guide):
-    _first_job, _setup, *scripts, redo = blocks(PAGE, "sh")
+    _first_job, _setup, *scripts, redo = (block for block in blocks(PAGE, "sh") if "cargo run" not in block)
     _first_job, worker, _fallback, undo, _redraft, *reviews = blocks(PAGE, "text")
     guide.serve("shop.py")
     for name, script, output in zip(

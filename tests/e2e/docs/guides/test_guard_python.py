@@ -64,6 +64,18 @@ def test_flask_on_a_table_that_alembic_protects(guide):
     wait_for_guard(guide, "/products/1")
     guide.run("discount.py", output="90 cents: 412 …\n180 cents: 200 OK\n")
 
+    # The first attempt fails after its write, so the second reads another price, and must still finish.
+    guide.replace("import uuid", "import contextlib, uuid")
+    guide.replace("if attempt == 0:", "if False:")
+    guide.replace("    response.raise_for_status()", "    raise TimeoutError")
+    take = "with client.take(job_id) as job:"
+    fail = (
+        'with contextlib.suppress(TimeoutError), client.take(job_id) as job: job.step("discount", discount)'
+    )
+    guide.replace(take, f"{fail}\n    {take}")
+    guide.run("discount.py", output="162 cents: 200 OK\n")
+    assert guide.sql("SELECT cents FROM products") == "162"
+
 
 @runs("models.py", "fastapi_app.py")
 def test_fastapi(guide):

@@ -31,7 +31,7 @@ def test_approved_write_that_never_arrived_is_completed(guide, name, error):
     process = guide.start(name)
     guide.cluster.approve()
     assert process.wait(120) == 1 and error in process.stderr, process.stderr
-    guide.example("groups")
+    guide.example("groups", port=8081)
     guide.run(name)
 
 
