@@ -90,6 +90,17 @@ fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     postcard::to_extend(value, Vec::from([version])).expect("encoding to memory cannot fail")
 }
 
+/// Encodes a value after `prefix`, into a buffer that has room for `spare_bytes` more.
+///
+/// It measures the value first. A growing buffer leaves its earlier copies with the allocator for a while, which would
+/// triple the memory that a snapshot needs.
+fn encode_large<T: Serialize>(prefix: &[u8], value: &T, spare_bytes: usize) -> Vec<u8> {
+    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    let mut bytes = Vec::with_capacity(prefix.len() + size.expect("counting cannot fail") + spare_bytes);
+    bytes.extend_from_slice(prefix);
+    postcard::to_extend(value, bytes).expect("encoding to memory cannot fail")
+}
+
 fn decode<'a, T: Deserialize<'a>>(known: u8, bytes: &'a [u8]) -> Result<T, DecodeError> {
     let (&found, body) = bytes.split_first().ok_or(DecodeError::Empty)?;
     if found != known {
@@ -134,13 +145,16 @@ impl State {
     pub fn to_bytes(&self) -> Vec<u8> {
         let fields = state::tagged_tables(self);
         if self.finished_keys.len() > 0 {
-            let mut bytes = encode(FINISHED_KEYS_STATE_VERSION, &(self, fields));
-            bytes.reserve_exact(self.finished_keys.encoded_bytes());
+            let bytes = encode_large(
+                &[FINISHED_KEYS_STATE_VERSION],
+                &(self, fields),
+                self.finished_keys.encoded_bytes(),
+            );
             postcard::to_extend(&self.finished_keys, bytes).expect("encoding to memory cannot fail")
         } else if fields.first_tag().is_none() {
-            encode(STATE_VERSION, self)
+            encode_large(&[STATE_VERSION], self, 0)
         } else {
-            encode(EXTENDED_STATE_VERSION, &(self, fields))
+            encode_large(&[EXTENDED_STATE_VERSION], &(self, fields), 0)
         }
     }
 

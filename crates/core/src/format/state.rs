@@ -65,7 +65,9 @@ macro_rules! tagged_tables {
         /// Encodes the tagged tables that are not empty.
         pub(super) fn tagged_tables(state: &State) -> TaggedFields {
             let mut fields = TaggedFields::default();
-            $(fields.put($tag, &state.$table);)*
+            $(if ringfence_protocol::format::record::is_set(&state.$table) {
+                fields.put_encoded($tag, super::encode_large(&[], &state.$table, 0));
+            })*
             v0_1_1::write_side_tables(state, &mut fields);
             fields
         }

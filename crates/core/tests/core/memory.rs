@@ -47,3 +47,16 @@ fn tracked_reads_stay_within_their_budget_at_ten_times_their_limit() {
     println!("the reads of one run take at most {} bytes", taken.bytes_max);
     assert!((budget / 4..budget).contains(&taken.bytes_max), "{}", taken.bytes_max);
 }
+
+#[test]
+fn a_snapshot_allocates_little_more_than_its_size() {
+    let mut world = World::new();
+    let planner = world.token("default", "orchestrator", "planner");
+    for _ in 0..1000 {
+        world.create_run(planner, 3_600_000);
+    }
+
+    let mut size = 0;
+    let taken = allocation_counter::measure(|| size = world.state.to_bytes().len() as u64);
+    assert!(taken.bytes_total < size * 3 / 2, "{} bytes for {size}", taken.bytes_total);
+}

@@ -35,8 +35,13 @@ impl TaggedFields {
     pub fn put<T: Serialize + Default + PartialEq>(&mut self, tag: u32, value: &T) {
         if is_set(value) {
             let bytes = postcard::to_allocvec(value).expect("encoding to memory cannot fail");
-            self.0.insert(self.0.partition_point(|(other, _)| *other < tag), (tag, bytes));
+            self.put_encoded(tag, bytes);
         }
+    }
+
+    /// Adds a field that is set and already encoded.
+    pub fn put_encoded(&mut self, tag: u32, bytes: Vec<u8>) {
+        self.0.insert(self.0.partition_point(|(other, _)| *other < tag), (tag, bytes));
     }
 
     /// Returns the lowest tag, or `None` if there are no fields.
