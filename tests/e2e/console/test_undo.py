@@ -27,7 +27,7 @@ LABELS = {
 
 def show_plan(page):
     section = page.get_by_role("region", name="Undo")
-    button(section, "Show plan").click()
+    button(section, "Show preview").click()
     return section
 
 
@@ -92,7 +92,7 @@ def test_the_plan_of_an_active_run_loads_on_request_and_skips_empty_pages(open_c
     page = open_console("/ui/runs", "admin")
     page.route(f"**/runs/{run}/undo*", respond)
     navigate(page, f"/ui/runs/{run}")
-    expect(button(page, "Show plan")).to_be_visible()
+    expect(button(page, "Show preview")).to_be_visible()
     assert cursors == []
     section = show_plan(page)
     expect(section.get_by_role("listitem")).to_have_text(["Delete notes/a"])

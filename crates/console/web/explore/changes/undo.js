@@ -69,7 +69,7 @@ function entry({ resource, verdict, later_writer: writer, reason, lost, command,
 /** @param {{id: string, isActive: boolean}} props */
 const Instructions = ({ id, isActive }) => html`<p>
   ${isActive && html`The run is active, so end it first with <code>ringfence run revoke ${id} --reason REASON</code>. `}
-  To apply the plan, run <code>ringfence run undo ${id} --apply</code>. The command also
+  To make these changes, run <code>ringfence run undo ${id} --apply</code>. The command also
   checks for changes made outside the gateway, which this page cannot see.
 </p>`;
 
@@ -93,7 +93,7 @@ function Plan({ id, isActive, summary: { journalOnly, hasRecords, isPartial } })
           ? html`<${ShortList} class="stack" noun="objects on this page" limit=${20} items=${entries} />`
           : html`<p class="muted">${pager.cursor ? "No more objects." : "No changes were found."}</p>`
       }
-      <${Pager} pager=${pager} next=${next} label="Pages of the undo plan" />`;
+      <${Pager} pager=${pager} next=${next} label="Pages of the undo preview" />`;
   }
 
   return html`
@@ -113,13 +113,13 @@ function Plan({ id, isActive, summary: { journalOnly, hasRecords, isPartial } })
 export function UndoPlan(props) {
   const [requests, setRequests] = useState(0);
   const button = html`<button type="button" class="button small" onClick=${() => setRequests(requests + 1)}>
-    ${requests > 0 ? "Reload plan" : "Show plan"}
+    ${requests > 0 ? "Reload preview" : "Show preview"}
   </button>`;
   return html`<${Section} title="Undo" actions=${button}>
     ${
       requests > 0
         ? html`<${Plan} key=${requests} ...${props} />`
-        : html`<p class="muted">The plan shows which of this run's changes can be put back. Viewing it changes nothing.</p>`
+        : html`<p class="muted">The preview shows which of this run's changes can be put back. Viewing it changes nothing.</p>`
     }
   <//>`;
 }
