@@ -125,6 +125,16 @@ pub fn system_tls() -> io::Result<ClientConfig> {
     tls(SYSTEM_ROOTS.clone(), Vec::new())
 }
 
+/// Like [`system_tls`], with further CAs.
+///
+/// # Errors
+/// If `ca_pem` contains no certificate.
+pub fn system_tls_with(ca_pem: &[u8]) -> io::Result<ClientConfig> {
+    let (own, mut trusted) = (parse(ca_pem)?, RootCertStore::clone(&SYSTEM_ROOTS));
+    trusted.add_parsable_certificates(own.clone());
+    tls(Arc::new(trusted), own)
+}
+
 /// `listed` are the certificates that the operator named.
 fn tls(roots: Arc<RootCertStore>, listed: Vec<CertificateDer<'static>>) -> io::Result<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))

@@ -66,6 +66,12 @@ def test_a_session_token_gets_a_warning(newcomer, arguments):
 
 
 @pytest.mark.matrix
+def test_a_dotenv_file_that_the_program_will_not_find_gets_a_warning(newcomer, arguments):
+    newcomer.run("echo AWS_PROFILE=limited >.env")
+    assert "will not find the .env" in newcomer.add(arguments).stderr
+
+
+@pytest.mark.matrix
 def test_a_value_that_cannot_be_stored_is_refused(newcomer, plugin, arguments):
     errors = newcomer.with_env(OWN_TOOL_ACCOUNT="canary\udcff").fail_to_add(arguments, code=2)
     assert "OWN_TOOL_ACCOUNT" in errors and not plugin.pids

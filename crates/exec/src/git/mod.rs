@@ -6,7 +6,7 @@ mod ssh;
 #[cfg(test)]
 mod tests;
 mod tree;
-mod trust;
+pub(crate) mod trust;
 
 pub use tree::{linked_worktree, tree_identity, working_tree};
 

@@ -92,7 +92,7 @@ impl<'a> Router<'a> {
             .collect()
     }
 
-    fn is_proxied(&self, url: &str) -> bool {
+    pub(super) fn is_proxied(&self, url: &str) -> bool {
         split_http(url).is_some_and(|(host, _)| self.upstreams.iter().any(|it| has_host(it, host)))
     }
 

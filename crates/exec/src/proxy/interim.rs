@@ -54,7 +54,7 @@ impl Connection {
             match timeout(INTERVAL, &mut exchange).await {
                 Ok(result) => break result,
                 Err(_) if intervals == 0 => {
-                    self.send("HTTP/1.1 100 Continue\r\nRingfence-Sending: .").await?
+                    self.send("HTTP/1.1 100 Continue\r\nRingfence-Sending: .").await?;
                 }
                 Err(_) if intervals < MAX_PADDING_BYTES => self.send(".").await?,
                 Err(_) => {}

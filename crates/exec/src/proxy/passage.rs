@@ -49,17 +49,16 @@ async fn address(
     request: &mut Request<Body>,
     target: &Uri,
     stream: Box<dyn Stream>,
+    ca_pem: Option<&[u8]>,
 ) -> Result<Box<dyn Stream>, Failure> {
     *request.uri_mut() = target.path_and_query().map_or("/", |path| path.as_str()).parse()?;
     if target.scheme_str() != Some("https") {
         return Ok(stream);
     }
     let name = target.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-    Ok(Box::new(
-        TlsConnector::from(Arc::new(ringfence_connect::system_tls()?))
-            .connect(name.try_into()?, stream)
-            .await?,
-    ))
+    let own = ca_pem.and_then(|pem| ringfence_connect::system_tls_with(pem).ok());
+    let tls = own.map_or_else(ringfence_connect::system_tls, Ok)?;
+    Ok(Box::new(TlsConnector::from(Arc::new(tls)).connect(name.try_into()?, stream).await?))
 }
 
 fn is_http(proxy: &Intercept) -> bool {
@@ -159,7 +158,7 @@ impl Passage {
         let Some(stream) = self.open_confined(&target).await? else {
             return self.open_unchecked(request, target).await;
         };
-        address(request, &target, stream).await
+        address(request, &target, stream, None).await
     }
 
     async fn open_unchecked(
@@ -230,10 +229,11 @@ impl Shared {
         }
     }
 
-    /// Sends a request that the proxy has decrypted to its own host.
+    /// Sends a request that the proxy has decrypted to its own host. `ca_pem` adds to the CAs of the system.
     pub(super) async fn send_directly(
         self: &Arc<Self>,
         mut request: Request<Body>,
+        ca_pem: Option<&[u8]>,
     ) -> Result<Response, Failure> {
         let target = request.uri().clone();
         let host = Host::of_url(&target.to_string()).ok_or("the host is invalid")?;
@@ -245,7 +245,7 @@ impl Shared {
         }
         let stream = if target.scheme_str() == Some("https") {
             let tunnel = self.passage.tunnel_unchecked(&host.authority().parse()?).await?;
-            address(&mut request, &target, tunnel).await?
+            address(&mut request, &target, tunnel, ca_pem).await?
         } else {
             self.passage.open_unchecked(&mut request, target).await?
         };

@@ -82,7 +82,15 @@ impl Shared {
         {
             request.headers_mut().remove(AUTHORIZATION);
         }
-        self.send_directly(request).await.inspect_err(|error| {
+
+        // A confined command could have changed git's settings, or git itself.
+        let ca_pem = if held.is_git && self.passage.confinement.get().is_none() {
+            let url = format!("{}{}", held.origin, held.head.uri.path());
+            tokio::task::spawn_blocking(move || crate::git::trust::users_ca(&url)).await?
+        } else {
+            None
+        };
+        self.send_directly(request, ca_pem.as_deref()).await.inspect_err(|error| {
             (self.options.notify)(&format!(
                 "ringfence: {} has no route at the gateway, and failed at its own host: {}",
                 held.name,

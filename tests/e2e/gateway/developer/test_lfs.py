@@ -9,6 +9,7 @@ from harness.selection import first_in_ci
 
 from ..faults.injector import Fault
 from .developer import CONFINE, USE_LFS
+from .forge import SITE
 from .lfs_server import LfsServer
 
 TRACE = "export GIT_TRACE=1 GIT_TRANSFER_TRACE=1 GIT_CURL_VERBOSE=1 LFS_DEBUG_HTTP=1 GIT_TRACE_REDACT=0"
@@ -111,6 +112,18 @@ def test_a_transfer_at_another_path_needs_access_to_the_repository(developer, re
     download = f"{CURL} {repository.url}/info/lfs/objects/{oid}/ringfence-{len(content)}"
     assert developer.passes(download).output == content
     developer.fails(download, "403", "--allow 'code/acme/other/**'")
+
+
+@pytest.mark.matrix
+def test_a_ca_for_the_protected_host_on_the_command_line_is_replaced(developer, forge):
+    developer.run(f"ringfence exec -- git -c http.{SITE}.sslCAInfo={forge.ca_file} lfs locks")
+
+
+@pytest.mark.matrix
+def test_a_request_that_passes_the_gateway_trusts_the_ca_in_gits_settings(developer, forge):
+    command = f"env -u SSL_CERT_FILE ringfence exec -- curl -sS {SITE}/api/v1/version"
+    assert "UnknownIssuer" in developer.attempt(command).stderr
+    developer.run(f"git config http.{SITE}.sslCAInfo {forge.ca_file}; {command}")
 
 
 def test_locks_are_listed_but_not_changed_with_the_gateways_credential(developer, forge):

@@ -127,6 +127,8 @@ def test_a_host_with_an_unknown_ca_stays_untrusted(over_https):
 def test_a_tool_that_drops_gits_parameters_still_reaches_the_protected_host(developer):
     # Git's manual advises this for a hook that uses another repository.
     developer.passes("unset $(git rev-parse --local-env-vars); git fetch")
+    # pre-commit does this when it clones a hook's repository.
+    developer.passes("env -u GIT_CONFIG_PARAMETERS -u GIT_SSL_CAPATH git fetch")
 
 
 @pytest.mark.matrix

@@ -58,16 +58,29 @@ fn names_local_path(path: &Path) -> bool {
     path.is_relative() && (path.is_file() || (path.is_dir() && path.to_string_lossy().contains(['/', '.'])))
 }
 
+fn warn_of_dotenv() {
+    if env::current_dir().is_ok_and(|here| here.ancestors().any(|directory| directory.join(".env").is_file()))
+    {
+        output::note(
+            "warning: the program will not find the .env file here; if that selects its identity, remove the upstream, export those variables and add it again",
+        );
+    }
+}
+
 /// Returns shell code that runs a program with only these variables, which must already be set.
 pub(super) fn code(mut words: Vec<String>, variables: &Variables) -> Result<String, String> {
     let names = variables.keys().map(String::as_str).filter(|name| is_shell_name(name));
     let clear = CLEAR.replace("KEPT", &["_word"].into_iter().chain(names).collect::<Vec<_>>().join("|"));
 
-    // The directory may be temporary, so only a command that needs it depends on it.
+    // The directory may be temporary, and agents can write to it, so only a command that needs it depends on it.
     let arguments = words[1..].iter().filter_map(|word| word.rsplit('=').next());
     let mut paths = arguments.chain(variables.values().map(String::as_str)).map(Path::new);
-    let directory =
-        if paths.any(names_local_path) { env::current_dir().unwrap_or_default() } else { "/".into() };
+    let directory = if paths.any(names_local_path) {
+        env::current_dir().unwrap_or_default()
+    } else {
+        warn_of_dotenv();
+        "/".into()
+    };
     let directory = quoted(directory.to_str().ok_or("the name of this directory is not plain text")?)?;
 
     words[0] = locate(&words[0]);
