@@ -24,6 +24,9 @@ fn batch_records() -> u64 {
     limits::cached_operations() as u64 / 4
 }
 
+/// A restart reads all segments since the last flush. Large jobs have few keys, which alone would rarely cause one.
+const SEGMENTS_PER_FLUSH: u64 = 64;
+
 /// After a restart, the state retains expired records until it has replayed their expiry.
 const ATTEMPTS_BEFORE_REPORT: u64 = 20;
 
@@ -204,7 +207,9 @@ fn index_segment(view: &View, tree: &KeyTree, through: u64) -> io::Result<u64> {
     match view.segments.get(at + 1) {
         Some(next) if next.before != last => return Err(stored::unreadable(last + 1)),
         // Only the records of full segments are sure to survive a crash.
-        Some(_) if tree.needs_flush() => tree.flush(last)?,
+        Some(next) if tree.needs_flush() || next.number.is_multiple_of(SEGMENTS_PER_FLUSH) => {
+            tree.flush(last)?
+        }
         Some(_) | None => {}
     }
     Ok(last)
