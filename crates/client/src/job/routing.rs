@@ -78,15 +78,24 @@ impl StrictJob {
             return Ok(known.clone());
         }
 
-        let comparison = self.compare(target, [parts, stored]).await?;
+        let comparison = self.compare(target, [parts, stored], false).await?;
         self.routes().comparisons.insert(key, comparison.clone());
         Ok(comparison)
     }
 
-    async fn compare(&self, target: &str, routes: [&[Part]; 2]) -> Result<Comparison, JobError> {
+    async fn compare(
+        &self,
+        target: &str,
+        routes: [&[Part]; 2],
+        is_patient: bool,
+    ) -> Result<Comparison, JobError> {
         let mut guards = [BTreeSet::new(), BTreeSet::new()];
         for turn in TURNS {
-            let found = self.try_lookup(target, routes[turn], &[], false).await?;
+            let found = if is_patient {
+                self.send_lookup(target, routes[turn], &[], false).await?
+            } else {
+                self.try_lookup(target, routes[turn], &[], false).await?
+            };
             let Some(guard) = found.and_then(|found| found.guard) else { break };
             if guards[1 - turn].contains(&guard) {
                 debug!(url = target, "both routes reach one database");
@@ -120,7 +129,7 @@ impl StrictJob {
         let Some(earlier) = earlier else { return Ok(false) };
 
         // An older SDK records no route, not even for a service that rejects a lookup without credentials.
-        let comparison = self.compare(target, [&earlier, parts]).await?;
+        let comparison = self.compare(target, [&earlier, parts], true).await?;
         Ok(comparison.is_same_database || (comparison.guard.is_none() && earlier.is_empty()))
     }
 

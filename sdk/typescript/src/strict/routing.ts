@@ -69,7 +69,7 @@ export class Routing {
       return cached.result;
 
     try {
-      const result = await this.#compare(target, accesses);
+      const result = await this.#compare(target, accesses, { retryForMs: 0 });
       if (comparisons.size >= MAX_COMPARISONS) comparisons.clear();
       comparisons.set(key, { result, accesses, expiresAt: now() + COMPARISON_LIFETIME_MS });
       return result;
@@ -80,10 +80,14 @@ export class Routing {
     }
   }
 
-  async #compare(target: string, accesses: [Access, Access]): Promise<Comparison> {
+  async #compare(
+    target: string,
+    accesses: [Access, Access],
+    retries: { retryForMs?: number } = {},
+  ): Promise<Comparison> {
     const guards: [string[], string[]] = [[], []];
     for (const turn of TURNS) {
-      const guard = (await lookUp(this.lease, target, accesses[turn], { keys: [], retryForMs: 0 }))?.guard;
+      const guard = (await lookUp(this.lease, target, accesses[turn], { keys: [], ...retries }))?.guard;
       if (!guard) break;
       guards[turn].push(guard);
       if (guards[1 - turn]!.includes(guard)) {

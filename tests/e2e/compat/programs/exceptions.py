@@ -21,6 +21,13 @@ class ExpectedFailure:
 
 
 ROLLS_BACK = "undoes the write, keeps the fence and frees the key"
+REWORDED = "The error has the same class, with the wording that the SDKs now share."
+NAME_USED_TWICE = (
+    "The test uses a step's name twice. That error now outlasts the attempt, as it can skip a write."
+)
+PROBES_ROUTE = (
+    "The mock counts requests, and lookups now precede a write with a credential to check its route."
+)
 
 # No correct program is affected: the test depends on an internal detail, or on how a mistake was reported.
 JUSTIFIED = [
@@ -226,6 +233,58 @@ JUSTIFIED = [
         "additions.test_readmes.test_quickstart[.-python]",
         "name 'client' is not defined",
         "The README shows an excerpt of examples/takeover.py, and not a complete program.",
+    ),
+    *(
+        ExpectedFailure("0.1.4", "typescript-client", *entry)
+        for entry in [
+            ("the write of a step (guard) > is the only one that is sent", "has its own key", REWORDED),
+            ("the write of a step (gateway) > is the only one that is sent", "has its own key", REWORDED),
+            ("a step > can have a run-once call as its one write", "has already made a write", REWORDED),
+            ("a worker > is told first what can settle an unknown write", "call the step again", REWORDED),
+            (
+                "a step > has one name and one input, and replays the types of its result",
+                "twice in an earlier attempt",
+                NAME_USED_TWICE,
+            ),
+            (
+                "a step > runs beside others with a shared adapter, and costs two requests",
+                '"query":["reason=secret"]',
+                "A short query parameter that is not named like a credential is stored, to route lookups.",
+            ),
+        ]
+    ),
+    *(
+        ExpectedFailure(
+            "0.1.4", "python-strict-test_steps", f"sdk_python.strict.test_steps.test_{test}[guard]", *rest
+        )
+        for test, *rest in [
+            ("names_and_arguments_are_checked", "twice in an earlier attempt", NAME_USED_TWICE),
+            ("step_counts_as_running_before_the_cluster_knows_of_it", "both steps and `resume`", REWORDED),
+        ]
+    ),
+    *(
+        ExpectedFailure("0.1.4", "python-strict-other", f"sdk_python.strict.test_{test}", *rest)
+        for test, *rest in [
+            *(
+                (
+                    f"lookups.test_lookup_passes_the_services_authentication[{http}-guard]",
+                    "DID NOT RAISE",
+                    PROBES_ROUTE,
+                )
+                for http in ("httpx2", "requests", "function")
+            ),
+            (
+                "lookups.test_credentials_of_a_write_reach_only_its_origin[guard]",
+                "[True, False, True, False]",
+                PROBES_ROUTE,
+            ),
+            ("resuming.test_history_settles_each_write[guard-httpx]", "201 >= 400", PROBES_ROUTE),
+            (
+                "lookups.test_step_costs_three_events_and_lookups_are_batched[guard]",
+                "102 == (3 * 51)",
+                "A step costs two requests, as another test of that release expects.",
+            ),
+        ]
     ),
 ]
 

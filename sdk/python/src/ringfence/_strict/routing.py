@@ -82,7 +82,7 @@ class Routing:
             return cached[0]
 
         try:
-            comparison = await self._compare(session, target, parts, stored)
+            comparison = await self._compare(session, target, parts, stored, is_patient=False)
         except Unavailable:
             log.debug("job %r: the routes to %s cannot be compared now", self._job, target)
             return _Comparison(False, None)
@@ -92,10 +92,10 @@ class Routing:
         _comparisons[key] = comparison, now() + COMPARISON_LIFETIME_S, http
         return comparison
 
-    async def _compare(self, session: Session, target: str, *routes: Parts) -> _Comparison:
+    async def _compare(self, session: Session, target: str, *routes: Parts, is_patient: bool) -> _Comparison:
         guards: tuple[set[str], set[str]] = set(), set()
         for turn in _TURNS:
-            result = await self._lookups.send(session, target, routes[turn], [], is_patient=False)
+            result = await self._lookups.send(session, target, routes[turn], [], is_patient=is_patient)
             if not (result and result.guard and result.parts.issuperset(routes[turn])):
                 break
             guards[turn].add(result.guard)
@@ -121,7 +121,7 @@ class Routing:
         if earlier is None:
             return False
 
-        is_same, guard = await self._compare(session, target, earlier, parts)
+        is_same, guard = await self._compare(session, target, earlier, parts, is_patient=True)
         # An older SDK records no route, not even for a service that rejects a lookup without credentials.
         return is_same or not (guard or earlier)
 
