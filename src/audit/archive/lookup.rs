@@ -208,7 +208,7 @@ fn index_segment(view: &View, tree: &KeyTree, through: u64) -> io::Result<u64> {
         Some(next) if next.before != last => return Err(stored::unreadable(last + 1)),
         // Only the records of full segments are sure to survive a crash.
         Some(next) if tree.needs_flush() || next.number.is_multiple_of(SEGMENTS_PER_FLUSH) => {
-            tree.flush(last)?
+            tree.flush(last)?;
         }
         Some(_) | None => {}
     }
