@@ -21,7 +21,7 @@ pub const GRANT: &str = "grant";
 pub const PROGRESS: &str = "writable/progress";
 /// The only directory that a confined command can change. Nothing is written there once it runs.
 pub(super) const WRITABLE: &str = "writable";
-pub(super) const GIT_CAS: &str = "ringfence-git-cas";
+pub(super) const GIT_SHIMS: &str = "ringfence-git-shims";
 pub(super) const NODE_HOOK: &str = "node.cjs";
 pub(super) const SSH_WRAPPER: &str = "ssh.sh";
 pub(super) const WGETRC: &str = "wgetrc";
@@ -96,11 +96,11 @@ impl Workspace {
         self.has_daemons.store(true, Ordering::Relaxed);
     }
 
-    /// A daemon's variables still name the files, and Node.js, wget and some TLS libraries fail if theirs is missing.
+    /// A daemon's variables still name the files, and git, Node.js, wget and some TLS libraries fail if theirs is missing.
     fn remove_all_but_required(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.directory)?.collect::<io::Result<Vec<_>>>()? {
             let path = entry.path();
-            if path.ends_with(GIT_CAS) {
+            if path.ends_with(GIT_SHIMS) {
                 continue;
             }
             if path.ends_with(NODE_HOOK) || path.ends_with(WGETRC) {

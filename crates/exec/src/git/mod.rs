@@ -2,6 +2,7 @@
 pub(crate) mod config;
 mod remote;
 mod routing;
+mod shims;
 mod ssh;
 #[cfg(test)]
 mod tests;

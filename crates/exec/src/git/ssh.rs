@@ -89,13 +89,16 @@ pub(super) fn wrapper<'a>(
         )
     };
     let inherited = workspace.inherited(COMMAND);
-    if inherited.is_some() || workspace.is_confined() {
-        let script = write(&inherited.unwrap_or_default().to_string_lossy())?;
-        return Ok(Some(set(COMMAND, format!("sh {}", quoted(&script.to_string_lossy())))));
+    if inherited.is_none() {
+        // Git prefers a `core.sshCommand` from any source to this variable, and hides some of those sources from a
+        // wrapper. Such a command reaches the wrapper through the shim for `ssh`.
+        let program = workspace.inherited(PROGRAM).unwrap_or_else(|| "ssh".into());
+        let script = write(&quoted(&program.to_string_lossy()))?;
+        if chmod(&script, Mode::RWXU).and_then(|()| access(&script, Access::EXEC_OK)).is_ok() {
+            return Ok(Some(set(PROGRAM, script)));
+        }
     }
 
-    // Git prefers a `core.sshCommand` from any source to this variable. It hides some of those sources from a wrapper.
-    let script = write(&command(&[]))?;
-    let can_run = chmod(&script, Mode::RWXU).and_then(|()| access(&script, Access::EXEC_OK)).is_ok();
-    Ok(can_run.then(|| set(PROGRAM, script)))
+    let script = write(&inherited.unwrap_or_default().to_string_lossy())?;
+    Ok(Some(set(COMMAND, format!("sh {}", quoted(&script.to_string_lossy())))))
 }

@@ -2,21 +2,23 @@
 use super::{
     config::{self, Setting},
     routing::Router,
+    shims,
 };
 use crate::{
     Error, Proxy,
     environment::{Variable, set},
-    workspace::{GIT_CAS, Workspace},
+    workspace::Workspace,
 };
-use std::{env, fs, path::Path};
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
 
-const COUNT: &str = "GIT_CONFIG_COUNT";
 const CA_FILE: &str = "GIT_SSL_CAINFO";
-const CA_DIRECTORY: &str = "GIT_SSL_CAPATH";
+/// This name tells the shims that the user has not chosen the file, so that a setting takes precedence.
+const DEFAULT_BUNDLE: &str = "git-default-ca.pem";
 
-/// Replaces the variable for the CA file with settings for the protected hosts, which it returns.
-///
-/// That variable would override an `sslCAInfo` for any host, also one that git finds only later.
+/// Installs the shims that choose the CAs for each connection. Returns the settings for a git that runs without them.
 pub(super) fn configure(
     proxy: &Proxy,
     workspace: &Workspace,
@@ -24,49 +26,42 @@ pub(super) fn configure(
     own: &[Setting],
     variables: &mut Vec<Variable>,
 ) -> Result<Vec<Setting>, Error> {
-    if workspace.is_confined() || workspace.inherited(CA_FILE).is_some() || is_outranked(router) {
-        return Ok(Vec::new());
-    }
-    let bundle = variables
-        .extract_if(.., |(name, _)| *name == CA_FILE)
-        .find_map(|(_, bundle)| bundle)
-        .unwrap_or_default();
-
-    // The settings do not apply after a redirect from another host, or in a hook that clears git's variables.
-    // A directory of CAs covers those cases, and only adds to the file.
-    let has_own_directory = own.iter().any(|(name, _)| name.ends_with(".sslcapath"))
-        || workspace.inherited(CA_DIRECTORY).is_some_and(|path| !Path::new(&path).ends_with(GIT_CAS));
-    if !has_own_directory {
-        let directory = workspace.directory().join(GIT_CAS);
-        fs::create_dir(&directory)
-            .and_then(|()| fs::copy(&bundle, directory.join(proxy.ca_hashed_name())))
-            .map_err(|error| Error::system("failed to create git's directory of CAs", error))?;
-        variables.push(set(CA_DIRECTORY, directory));
+    let bundle = variables.extract_if(.., |(name, _)| *name == CA_FILE).find_map(|(_, bundle)| bundle);
+    let mut bundle = PathBuf::from(bundle.unwrap_or_default());
+    let is_default =
+        workspace.inherited(CA_FILE).is_none_or(|file| Path::new(&file).ends_with(DEFAULT_BUNDLE));
+    if is_default {
+        let content = fs::read(&bundle).map_err(|error| Error::system("failed to read git's CAs", error))?;
+        bundle = workspace.write(DEFAULT_BUNDLE, content)?;
     }
 
-    let settings = router.overrides("sslcainfo", &bundle.to_string_lossy());
-    variables.extend(numbered_include(workspace, &workspace.write("git-trust", config::to_text(&settings))?));
-    Ok(settings)
+    let settings = with_all_spellings(router.overrides("sslcainfo", &bundle.to_string_lossy()));
+    match shims::install(workspace, &bundle, proxy.ca_certificate(), &config::to_text(&settings)) {
+        Ok(variable) => variables.push(variable),
+        Err(error) => {
+            tracing::debug!(%error, "git runs without shims, and keeps only the CAs that are known now")
+        }
+    }
+
+    // Without a shim, the variable would override the user's setting for every host.
+    let has_own_ca = own.iter().any(|(name, _)| name.ends_with(".sslcainfo"));
+    if has_own_ca && !workspace.is_confined() && workspace.inherited(CA_FILE).is_none() {
+        return Ok(settings);
+    }
+    variables.push(set(CA_FILE, bundle));
+    Ok(Vec::new())
 }
 
-/// Whether the command line sets a CA file for a protected host, which only the variable overrides.
-fn is_outranked(router: &Router<'_>) -> bool {
-    env::args_os().any(|word| {
-        let word = word.to_string_lossy().to_ascii_lowercase();
-        let setting = word.strip_prefix("http.").and_then(|rest| rest.split_once(".sslcainfo="));
-        setting.is_some_and(|(url, _)| router.is_proxied(url))
-    })
-}
-
-/// Includes a file through the variables that pre-commit keeps when it clears git's others.
-fn numbered_include(workspace: &Workspace, file: &Path) -> [Variable; 3] {
-    let count: u64 =
-        workspace.inherited(COUNT).and_then(|count| count.to_str()?.parse::<u32>().ok()).unwrap_or(0).into();
-    [
-        set(COUNT, (count + 1).to_string()),
-        set(format!("GIT_CONFIG_KEY_{count}").leak(), "include.path"),
-        set(format!("GIT_CONFIG_VALUE_{count}").leak(), file),
-    ]
+/// Git LFS chooses at random among keys that match a host equally well, so each of those must be overridden.
+fn with_all_spellings(mut settings: Vec<Setting>) -> Vec<Setting> {
+    for (name, value) in settings.clone() {
+        let (_, url, key) = config::split(&name);
+        let Some(host) = url.strip_prefix("https://").filter(|rest| !rest.contains('/')) else { continue };
+        let has_port = ringfence_syntax::hosts::split(host).1.is_some();
+        let endings: &[&str] = if has_port { &["/"] } else { &["/", ":443", ":443/"] };
+        settings.extend(endings.iter().map(|ending| (format!("http.{url}{ending}.{key}"), value.clone())));
+    }
+    settings
 }
 
 /// Reads the CA file that the user's own git would trust for a URL.

@@ -2,6 +2,10 @@
 # Runs the SSH command that git would have chosen, and warns of a push to a protected host.
 # `exec` puts the values of `protected` and `ssh` in front of this text.
 
+# The shim for `ssh` loads this file once git has chosen a command, unless that command has already passed here.
+[ "${0##*/}" != ssh ] || ssh=ssh
+export _rf_is_wrapped=1
+
 # Unlike git, Git LFS prefers GIT_SSH, which names this wrapper, to the setting.
 case "$ssh $*" in "'ssh' "*git-lfs-*) ssh=$(git config core.sshCommand || echo ssh) ;; esac
 [ -n "$ssh" ] || ssh=$(git config core.sshCommand)

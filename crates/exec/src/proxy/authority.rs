@@ -1,6 +1,5 @@
 //! The CA of one invocation. Its key stays in memory, and its certificate is valid only for the upstreams' hosts.
 use super::Failure;
-use ::ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
@@ -27,7 +26,6 @@ type Servers = BTreeMap<Option<String>, (Date, Arc<ServerConfig>)>;
 pub(super) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
-    pub(super) hashed_name: String,
     addresses: Vec<String>,
     servers: Mutex<Servers>,
 }
@@ -73,16 +71,6 @@ fn constraints(names: &BTreeSet<&str>) -> NameConstraints {
     }
 }
 
-/// Returns the file name under which OpenSSL looks for a CA in a directory. The CA's name must be short ASCII text.
-fn hashed_name(common_name: &str) -> String {
-    let der = |tag: u8, content: &[u8]| [&[tag, content.len().to_le_bytes()[0]], content].concat();
-    // The canonical subject is a SET of a SEQUENCE of the attribute's OID and its value as a lowercase UTF8String.
-    let attribute =
-        [der(0x06, &[0x55, 4, 3]), der(0x0c, common_name.to_ascii_lowercase().as_bytes())].concat();
-    let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, &der(0x31, &der(0x30, &attribute)));
-    format!("{:08x}.0", u32::from_le_bytes(std::array::from_fn(|index| hash.as_ref()[index])))
-}
-
 impl Authority {
     pub(super) fn new(upstreams: &[Entrance], has_endpoint: bool) -> Result<Self, rcgen::Error> {
         let names: BTreeSet<_> =
@@ -98,7 +86,6 @@ impl Authority {
         let lines: Vec<_> = text.as_bytes().chunks(64).map(String::from_utf8_lossy).collect();
         Ok(Self {
             issuer: Issuer::new(ca, key),
-            hashed_name: hashed_name(&common_name),
             pem: format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")),
             addresses: names
                 .into_iter()

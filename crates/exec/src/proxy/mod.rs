@@ -125,10 +125,6 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    pub(crate) fn ca_hashed_name(&self) -> &str {
-        &self.shared.authority.hashed_name
-    }
-
     /// Makes a CA, and listens on loopback. This process's own proxy variables apply to the hosts of no upstream.
     ///
     /// # Errors

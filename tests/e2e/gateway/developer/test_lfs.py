@@ -114,9 +114,18 @@ def test_a_transfer_at_another_path_needs_access_to_the_repository(developer, re
     developer.fails(download, "403", "--allow 'code/acme/other/**'")
 
 
-@pytest.mark.matrix
-def test_a_ca_for_the_protected_host_on_the_command_line_is_replaced(developer, forge):
-    developer.run(f"ringfence exec -- git -c http.{SITE}.sslCAInfo={forge.ca_file} lfs locks")
+@pytest.mark.parametrize(
+    "git",
+    first_in_ci(
+        *(f"git -c http.{SITE}{ending}.sslCAInfo=$CA" for ending in ("/", "", ":443")),
+        "git -c http.sslCAInfo=$CA",
+        "git -c http.sslCAPath=${CA%/*}",
+        "GIT_SSL_CAINFO=$CA git",
+    ),
+)
+def test_a_later_ca_for_the_protected_host_does_not_hide_the_proxys(developer, forge, git):
+    # Git LFS chooses at random among equally specific settings.
+    developer.with_env(CA=forge.ca_file).passes(f"for each in 1 2 3 4; do {git} lfs locks; done")
 
 
 @pytest.mark.matrix

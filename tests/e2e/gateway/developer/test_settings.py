@@ -10,8 +10,9 @@ from harness.gateway import Reply
 from harness.selection import in_ci
 
 from ..faults.injector import Injector
-from ..presets.git_servers import OWNER
+from ..presets.git_servers import HOST, OWNER
 from ..presets.github_network import issue_certificate
+from .developer import CONFINE, USE_LFS
 from .forge import SITE
 
 OTHER_HOST = "other.example.test"
@@ -21,6 +22,12 @@ DOWNLOAD = "git clone -q $URL app; cd app"
 NUMBERED = "export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=$KEY GIT_CONFIG_VALUE_0=$VALUE"
 INCLUDE = 'git config -f $PWD.inc $KEY $VALUE; git config --global "includeIf.%s.path" $PWD.inc'
 WORK = "git fetch -q; git push --porcelain origin main:$SIDE"
+# Commands that list the variables which other software removes before it runs git.
+DROPPED = {
+    "hook": "git rev-parse --local-env-vars",
+    "pre-commit": "env | grep -o '^GIT_[A-Z0-9_]*' | grep -vxE 'GIT_(EXEC_PATH|SSH|SSH_COMMAND|SSL_CAINFO)'",
+    "secrets": "env | grep -oE '^[A-Z_]*(KEY|SECRET|TOKEN)[A-Z0-9_]*'",
+}
 
 
 @dataclass(frozen=True)
@@ -55,6 +62,8 @@ SOURCES = {
     "set-later": Source(ENTER, "git config $KEY $VALUE"),
     "numbered": Source(NUMBERED, DOWNLOAD),
     "numbered-later": Source(ENTER, NUMBERED),
+    "variable-later": Source(ENTER, "export $VARIABLE=$VALUE"),
+    "reset-path": Source(f"{CLONE}; git -C app config $KEY $VALUE", "cd app; PATH=~/bin:/usr/bin:/bin"),
     "variable-over-local": Source(f"{ENTER}; git config $KEY /absent; export $VARIABLE=$VALUE"),
 }
 
@@ -123,17 +132,12 @@ def test_a_host_with_an_unknown_ca_stays_untrusted(over_https):
     over_https.fails("git ls-remote $URL", "certificate")
 
 
-@pytest.mark.matrix
-def test_a_tool_that_drops_gits_parameters_still_reaches_the_protected_host(developer):
-    # Git's manual advises this for a hook that uses another repository.
-    developer.passes("unset $(git rev-parse --local-env-vars); git fetch")
-    # pre-commit does this when it clones a hook's repository.
-    developer.passes("env -u GIT_CONFIG_PARAMETERS -u GIT_SSL_CAPATH git fetch")
-
-
-@pytest.mark.matrix
-def test_openssl_finds_the_ca_in_gits_directory(developer):
-    developer.passes("openssl verify -no-CAfile -no-CAstore -CApath $GIT_SSL_CAPATH $DENO_CERT")
+@pytest.mark.parametrize("names", in_ci(DROPPED, "secrets"))
+def test_a_tool_that_drops_variables_still_reaches_the_protected_host(developer, forge, names):
+    script = f"unset $({DROPPED[names]}); git fetch"
+    developer.passes(script)
+    developer.run(f"git config --global http.sslCAInfo {forge.ca_file}")
+    developer.passes(script)
 
 
 @pytest.mark.matrix
@@ -141,11 +145,11 @@ def test_the_protected_host_works_with_a_later_ca_for_it(developer, forge):
     developer.passes(f"git config http.{SITE}/{OWNER}.sslCAInfo {forge.ca_file}; git fetch")
 
 
-@pytest.mark.matrix
-def test_the_users_directory_of_cas_is_trusted(over_https, repository):
+@pytest.mark.parametrize("source", in_ci(SOURCES, "clone-c"))
+def test_the_users_directory_of_cas_is_trusted(over_https, repository, source):
     over_https.run("mkdir ~/cas; cp $VALUE ~/cas/own.pem; openssl rehash ~/cas")
-    user = over_https.with_env(KEY="http.sslCAPath", VALUE=over_https.home / "cas")
-    compare(user, repository, SOURCES["global"])
+    user = over_https.with_env(KEY="http.sslCAPath", VARIABLE="GIT_SSL_CAPATH", VALUE=over_https.home / "cas")
+    compare(user, repository, SOURCES[source])
 
 
 @pytest.mark.matrix
@@ -163,7 +167,54 @@ def test_lfs_runs_the_users_ssh_command(over_ssh):
 
 
 @pytest.mark.matrix
-def test_a_redirect_to_the_protected_host_works(developer, repository):
+def test_a_redirect_to_the_protected_host_works(developer, repository, forge):
     other = developer.api()
     other.default = lambda request: Reply(302, headers={"Location": SITE + request.path})
-    developer.passes(f"git ls-remote {other.url}/{repository.name}.git")
+    for options in ("", f"-c http.sslCAInfo={forge.ca_file}"):
+        developer.passes(f"git {options} ls-remote {other.url}/{repository.name}.git")
+
+
+@pytest.mark.matrix
+def test_a_ca_is_trusted_only_by_the_command_that_names_it(over_https):
+    over_https.fails("git -c $KEY=$VALUE ls-remote $URL || exit 0; git ls-remote $URL", "certificate")
+
+
+@pytest.mark.matrix
+def test_a_missing_ca_file_fails_only_for_other_hosts(over_https):
+    over_https.passes("git -c $KEY=/absent fetch")
+    over_https.fails("git -c $KEY=/absent ls-remote $URL", "CA")
+
+
+@pytest.mark.matrix
+def test_a_nested_exec_keeps_a_later_ca(over_https):
+    over_https.passes(plain("git config $KEY $VALUE; git ls-remote $URL; git fetch"))
+
+
+@pytest.mark.matrix
+def test_lfs_trusts_a_later_ca_of_another_host(over_https):
+    over_https.run(f"{USE_LFS}; git remote set-url origin $URL")
+    over_https.fails("git lfs locks", "certificate")
+    over_https.passes("git -c $KEY=$VALUE lfs locks")
+
+
+@pytest.mark.matrix
+def test_a_confined_command_keeps_a_ca_that_it_can_read(over_https):
+    over_https.run("cp $VALUE own.pem")
+    options = f"{CONFINE} --env URL --host {over_https.env['URL'].split('@')[1].split('/')[0]}"
+    over_https.fails("git ls-remote $URL", "certificate", options)
+    over_https.passes("git config http.sslCAInfo own.pem; git ls-remote $URL; git fetch", options)
+
+
+@pytest.mark.matrix
+def test_a_confined_command_keeps_its_ssh_command(developer):
+    developer.fails(f"git -c core.sshCommand='echo own ssh >&2' ls-remote {OTHER_HOST}:a", "own ssh", CONFINE)
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize(
+    "prepare", [":", "git config core.sshCommand 'ssh -q'", "export GIT_SSH_COMMAND=ssh"]
+)
+def test_an_unprotected_push_gets_one_warning_with_any_ssh_command(developer, repository, prepare):
+    developer.write("url", f"ssh://deploy@{HOST}:2200/{repository.name}.git")
+    output = developer.run(f"{prepare}; {plain('git push $(cat url) main:topic')} 2>&1")
+    assert output.count("not protected") == 1

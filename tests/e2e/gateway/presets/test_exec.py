@@ -226,9 +226,8 @@ def test_a_daemon_can_start_node_after_exec_has_ended(launch, gateway, cleanup, 
     (tmp_path / "go").write_text("")
     wait_until("Node.js has run", (tmp_path / "printed").exists)
     assert (tmp_path / "printed").read_text() == "42\n"
-    kept = [file for file in directory.rglob("*") if file.is_file() and file.stat().st_size]
-    # OpenSSL's directory of CAs numbers its files.
-    assert {file.suffix for file in kept} <= {".pem", ".jks", ".0"}
+    kept = [file for file in directory.iterdir() if file.is_file() and file.stat().st_size]
+    assert {file.suffix for file in kept} <= {".pem", ".jks"}
 
 
 def test_a_temporary_path_too_long_for_a_socket_is_harmless(launch, gateway, upstream, tmp_path):

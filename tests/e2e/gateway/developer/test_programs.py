@@ -1,0 +1,58 @@
+"""The programs that git starts behave the same with and without the shims of `exec`."""
+
+import shutil
+
+import pytest
+
+from confine.account import plain
+from harness import wait_until
+from harness.selection import in_ci
+
+SCRIPTS = {
+    "submodule": """git -c protocol.file.allow=always submodule -q add $SEED 'a b'
+        git submodule foreach 'git log --format=%s'""",
+    "library": '. "$(git --exec-path)/git-sh-setup"; is_bare_repository; git mergetool --tool=vimdiff',
+    "streams": "echo text | git -c alias.own='!git hash-object --stdin; git diff --quiet @~' own || echo $?",
+    "variables": "name=1 new=2 git -c alias.own='!git -c alias.show-all=!printenv show-all' own name new",
+    "missing": "git -c alias.own='!git absent' own || echo $?",
+    "no-path": "PATH=/absent $(command -v git) pull",
+}
+
+
+@pytest.mark.parametrize("script", in_ci(SCRIPTS, "submodule"))
+def test_the_output_is_the_same(developer, repository, script):
+    user = developer.with_env(SEED=repository.path)
+    work = f"exec 2>&1; rm -rf ~/copy; git clone -q $SEED ~/copy; cd ~/copy; {SCRIPTS[script]}"
+    assert user.run(plain(work)) == user.run(work) != ""
+
+
+@pytest.fixture
+def other_git(developer):
+    """An installation in `~/other`, whose HTTPS helper fails with a message."""
+    developer.run("""
+        mkdir -p ~/other/bin ~/other/core; git=$(git --exec-path)/git; cd ~/other; ln -s $git core/git
+        printf '#!/bin/sh\\necho other helper >&2; exit 1\\n' >core/git-remote-https
+        printf '#!/bin/sh\\nGIT_EXEC_PATH=${GIT_EXEC_PATH-%s} exec %s "$@"\\n' $PWD/core $git >bin/git
+        chmod +x core/git-remote-https bin/git""")
+    return developer.home / "other"
+
+
+def test_a_second_installation_runs_its_own_programs(developer, other_git):
+    usual = developer.run("command -v git").strip()
+    developer.with_env(PATH=f"{other_git}/bin:{developer.env['PATH']}").passes(f"{usual} pull")
+
+
+@pytest.mark.matrix
+def test_the_users_directory_of_programs_is_kept(developer, other_git):
+    developer.with_env(GIT_EXEC_PATH=other_git / "core").fails("git fetch", "other helper")
+
+
+@pytest.mark.matrix
+def test_a_daemon_can_use_git_after_exec_has_ended(developer, cleanup):
+    daemon = "touch ready; while [ -e ready ]; do sleep 0.1; done; git submodule status && touch done"
+    developer.passes(f"""
+        dirname $WGETRC >kept; setsid sh -c '{daemon}' </dev/null >/dev/null 2>&1 &
+        until [ -e ready ]; do sleep 0.1; done""")
+    cleanup.callback(shutil.rmtree, developer.run("cat kept"))
+    developer.run("rm ready")
+    wait_until("git has run", (developer.directory / "done").exists)
