@@ -46,6 +46,7 @@ pub use server::{
 };
 pub use syntax::exec::Entrance;
 pub use upstream::{
+    auth::program::run_credential_program,
     credential_test::{Verdict, test_credential, test_credentials},
     mcp::ToolState,
 };

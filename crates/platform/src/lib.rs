@@ -1,6 +1,7 @@
 //! The calls that differ between Linux and macOS.
 pub mod connection;
 pub mod job_control;
+pub mod opened;
 pub mod process;
 
 use rustix::{

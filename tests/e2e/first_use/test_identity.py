@@ -66,9 +66,9 @@ def test_a_session_token_gets_a_warning(newcomer, arguments):
 
 
 @pytest.mark.matrix
-def test_a_dotenv_file_that_the_program_will_not_find_gets_a_warning(newcomer, arguments):
+def test_a_dotenv_file_gets_a_warning_if_the_program_is_not_tried(newcomer, arguments):
     newcomer.run("echo AWS_PROFILE=limited >.env")
-    assert "will not find the .env" in newcomer.add(arguments).stderr
+    assert "will not find the .env" in newcomer.add(f"{arguments} --offline").stderr
 
 
 @pytest.mark.matrix

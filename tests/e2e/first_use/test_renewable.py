@@ -35,6 +35,7 @@ def arguments(plugin, api, config):
 
 def test_the_command_is_stored_as_a_secret_and_its_output_is_not_stored(project, plugin, arguments):
     assert "warning" not in project.add(arguments, "").stderr
+    trials = len(plugin.pids)
     assert plugin.lines("arguments") == ["a b", "$HOME", "canary"]
     assert "canary" not in project.config.read_text()
     assert not [file for file, content in project.files().items() if b"canary-" in content]
@@ -45,7 +46,7 @@ def test_the_command_is_stored_as_a_secret_and_its_output_is_not_stored(project,
     project.run(
         f"ringfence gateway check --offline; ringfence gateway remove {next(iter(project.upstreams))}"
     )
-    assert len(plugin.pids) == 3
+    assert len(plugin.pids) == trials + 2
     assert not [file for file, text in project.files().items() if b"canary" in text and file.name != "config"]
 
 

@@ -1,5 +1,5 @@
 //! Connections to upstreams. Connecting is separate from sending, because a failure before `start` costs nothing.
-mod auth;
+pub(crate) mod auth;
 pub(crate) mod credential_test;
 mod error;
 mod http;

@@ -1,7 +1,7 @@
 //! `ringfence gateway add`
 use super::{
     address::Address,
-    store::{self, KEY_ID, NewEntry, POLICY, SECRET, Store},
+    store::{self, COPIES, KEY_ID, NewEntry, POLICY, SECRET, Store},
 };
 use crate::{
     access::policy::file::{PolicyFile, reported_upstreams},
@@ -250,7 +250,10 @@ async fn add(
         args.addition(&old, &address, &entry, if is_global { UNCHOSEN_LISTENER } else { LISTENER })?;
     let kind = if args.preset.signs_requests() { "Secret access key" } else { "Token or password" };
     let secret = match source {
-        Some(source) => source,
+        Some(source) => source
+            .into_text(&entry.file(COPIES), args.offline)
+            .await
+            .map_err(|cause| Failure::Local(format!("`{name}` was not added: {cause}")))?,
         None => prompt::secret(&format!("{kind} for {}", address.url.as_deref().unwrap_or(name))).await?,
     };
     entry.write(SECRET, &secret)?;

@@ -7,6 +7,7 @@ mod remove;
 mod renewable;
 pub mod store;
 mod tools;
+mod working_directory;
 
 use crate::{
     access::policy,

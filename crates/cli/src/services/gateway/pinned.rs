@@ -3,8 +3,10 @@
 //! Any variable can select a cloud's identity, and the gateway may start in another shell. The program therefore gets
 //! this shell's whole environment, and nothing else.
 use crate::shared::output;
-use std::{collections::BTreeMap, env, path::Path};
+use std::{collections::BTreeMap, env, path::Path, time::Duration};
 
+/// The time for which a request at the gateway would wait for the program.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(8);
 /// These describe the shell itself, or name a directory that ends with it.
 const TRANSIENT: [&str; 5] = ["_", "OLDPWD", "PWD", "SHLVL", "TMPDIR"];
 /// Removes every variable but those in `KEPT`. With `env -i`, other users could read the values on its command line.
@@ -58,34 +60,46 @@ fn names_local_path(path: &Path) -> bool {
     path.is_relative() && (path.is_file() || (path.is_dir() && path.to_string_lossy().contains(['/', '.'])))
 }
 
-fn warn_of_dotenv() {
-    if env::current_dir().is_ok_and(|here| here.ancestors().any(|directory| directory.join(".env").is_file()))
-    {
-        output::note(
-            "warning: the program will not find the .env file here; if that selects its identity, remove the upstream, export those variables and add it again",
-        );
-    }
+pub(super) struct Program {
+    pub(super) words: Vec<String>,
+    pub(super) variables: Variables,
 }
 
-/// Returns shell code that runs a program with only these variables, which must already be set.
-pub(super) fn code(mut words: Vec<String>, variables: &Variables) -> Result<String, String> {
-    let names = variables.keys().map(String::as_str).filter(|name| is_shell_name(name));
-    let clear = CLEAR.replace("KEPT", &["_word"].into_iter().chain(names).collect::<Vec<_>>().join("|"));
+impl Program {
+    /// Whether an argument or a variable has a meaning only in the current directory.
+    pub(super) fn names_relative_path(&self) -> bool {
+        let arguments = self.words[1..].iter().filter_map(|word| word.rsplit('=').next());
+        arguments.chain(self.variables.values().map(String::as_str)).map(Path::new).any(names_local_path)
+    }
 
-    // The directory may be temporary, and agents can write to it, so only a command that needs it depends on it.
-    let arguments = words[1..].iter().filter_map(|word| word.rsplit('=').next());
-    let mut paths = arguments.chain(variables.values().map(String::as_str)).map(Path::new);
-    let directory = if paths.any(names_local_path) {
-        env::current_dir().unwrap_or_default()
-    } else {
-        warn_of_dotenv();
-        "/".into()
-    };
-    let directory = quoted(directory.to_str().ok_or("the name of this directory is not plain text")?)?;
+    /// Returns shell code that runs the program with only its variables, which must already be set.
+    pub(super) fn code(&self, directory: &Path) -> Result<String, String> {
+        let names = self.variables.keys().map(String::as_str).filter(|name| is_shell_name(name));
+        let clear = CLEAR.replace("KEPT", &["_word"].into_iter().chain(names).collect::<Vec<_>>().join("|"));
+        let directory = quoted(directory.to_str().ok_or("the name of this directory is not plain text")?)?;
 
-    words[0] = locate(&words[0]);
-    let words = words.iter().map(|word| quoted(word)).collect::<Result<Vec<_>, _>>()?;
-    Ok(format!("{clear}cd {directory} && exec {}\n", words.join(" ")))
+        let program = locate(&self.words[0]);
+        let words = [&program].into_iter().chain(&self.words[1..]).map(|word| quoted(word));
+        let command = words.collect::<Result<Vec<_>, _>>()?.join(" ");
+        Ok(format!("{clear}cd {directory} && exec {command}\n"))
+    }
+
+    /// Runs the program as the gateway would, and returns its token or its access key ID.
+    pub(super) async fn credential_in(&self, directory: &Path) -> Result<String, String> {
+        let words = ["/bin/sh".to_owned(), "-c".to_owned(), self.code(directory)?];
+        let (variables, mut message) = (Vec::from_iter(self.variables.clone()), Vec::new());
+        let run = ringfence_gateway::run_credential_program(&words, &variables, &mut message);
+        let cause = match tokio::time::timeout(TRIAL_TIMEOUT, run).await {
+            Ok(Ok(output)) => {
+                return Ok(output.get("AccessKeyId").unwrap_or(&output["status"]["token"]).to_string());
+            }
+            Ok(Err(cause)) => cause,
+            Err(_) => format!("did not finish within {TRIAL_TIMEOUT:?}; sign in first, or pass --offline"),
+        };
+
+        let message = String::from_utf8_lossy(&message);
+        Err(if message.trim().is_empty() { cause } else { format!("{cause}: {:.500}", message.trim()) })
+    }
 }
 
 /// Whether a stored secret is a program of an earlier release, which takes most variables from the gateway's shell.

@@ -1,9 +1,13 @@
 //! The options of `gateway add` for credentials that expire.
-use super::pinned;
+use super::{
+    pinned::{self, Program},
+    working_directory,
+};
 use crate::shared::failure::Failure;
 use clap::Args;
 use ringfence_gateway::Preset;
 use ringfence_input::kubeconfig::{self, Context, Token};
+use serde_json::Value;
 use std::{env, path::Path};
 
 #[derive(Debug, Args)]
@@ -27,48 +31,69 @@ fn escape_for_yaml(json: &str) -> String {
     json.chars().map(escape).collect()
 }
 
+/// The origin of a credential, which is stored in place of a secret.
+pub(super) enum Source {
+    /// A kubeconfig with one context, and its plugin.
+    Context(Value, Option<Program>),
+    Script(Program),
+}
+
+impl Source {
+    /// Returns the text to store. The files that its program needs are copied to `copies`.
+    pub(super) async fn into_text(self, copies: &Path, is_offline: bool) -> Result<String, String> {
+        match self {
+            Self::Script(program) => {
+                let directory = working_directory::choose(&program, copies, is_offline).await?;
+                Ok(pinned::exports(&program.variables)? + &program.code(&directory)?)
+            }
+            Self::Context(mut kubeconfig, program) => {
+                if let Some(program) = program {
+                    let directory = working_directory::choose(&program, copies, is_offline).await?;
+                    let entry = |(name, value)| serde_json::json!({"name": name, "value": value});
+
+                    let plugin = &mut kubeconfig["users"][0]["user"]["exec"];
+                    plugin["env"] = program.variables.iter().map(entry).collect();
+                    plugin["command"] = "/bin/sh".into();
+                    plugin["args"] = ["-c", &program.code(&directory)?].into();
+                }
+                Ok(escape_for_yaml(&format!("{kubeconfig:#}\n")))
+            }
+        }
+    }
+}
+
 /// Returns the server of a context, and a kubeconfig with only that context.
-fn extract(name: &str) -> Result<(String, String), String> {
+fn extract(name: &str) -> Result<(String, Source), String> {
     let usual = || Some(env::home_dir()?.join(".kube/config").into_os_string());
     let list = env::var_os("KUBECONFIG").filter(|list| !list.is_empty()).or_else(usual).unwrap_or_default();
     let files = env::split_paths(&list).map(|file| kubeconfig::read(&file)).collect::<Result<Vec<_>, _>>()?;
-    let Context { server, mut extract, token, .. } = Context::find(&files, name)?;
+    let Context { server, extract, token, .. } = Context::find(&files, name)?;
 
-    if let Some(Token::Plugin(words, own)) = token {
-        let mut variables = pinned::variables()?;
-        variables.extend(own);
-        let code = pinned::code(words, &variables)?;
-
-        let plugin = &mut extract["users"][0]["user"]["exec"];
-        plugin["env"] =
-            variables.iter().map(|(name, value)| serde_json::json!({"name": name, "value": value})).collect();
-        plugin["command"] = "/bin/sh".into();
-        plugin["args"] = ["-c", &code].into();
-    }
-    Ok((server, escape_for_yaml(&format!("{extract:#}\n"))))
+    let Some(Token::Plugin(words, own)) = token else { return Ok((server, Source::Context(extract, None))) };
+    let mut variables = pinned::variables()?;
+    variables.extend(own);
+    Ok((server, Source::Context(extract, Some(Program { words, variables }))))
 }
 
 /// A command line can contain a secret, so it is stored as one. As for AWS, it is a list of words and not shell code.
-fn script(command: &str) -> Result<String, String> {
+fn script(command: &str) -> Result<Source, String> {
     let split = || {
         let mut words = shlex::split(command).filter(|words| !words.is_empty())?;
         words[0] = ringfence_input::file::resolve(Path::new(""), words[0].as_ref()).ok()?.to_str()?.into();
         Some(words)
     };
     let words = split().ok_or("--credential-process is empty or has an open quote")?;
-
-    let variables = pinned::variables()?;
-    Ok(pinned::exports(&variables)? + &pinned::code(words, &variables)?)
+    Ok(Source::Script(Program { words, variables: pinned::variables()? }))
 }
 
 impl RenewableArgs {
-    /// Returns the text to store in place of a secret. A context also sets the URL.
-    pub(super) fn source(&self, preset: Preset, url: &mut Option<String>) -> Result<Option<String>, Failure> {
+    /// Returns the source that the options name, if any. A context also sets the URL.
+    pub(super) fn source(&self, preset: Preset, url: &mut Option<String>) -> Result<Option<Source>, Failure> {
         let source = match (&self.context, &self.credential_process) {
             (None, None) => return Ok(None),
-            (Some(name), _) if preset == Preset::Kubernetes => extract(name).map(|(server, text)| {
+            (Some(name), _) if preset == Preset::Kubernetes => extract(name).map(|(server, source)| {
                 *url = Some(server);
-                text
+                source
             }),
             (Some(_), _) => Err("only kubernetes has contexts; remove --context".to_owned()),
             (_, Some(command)) if preset.signs_requests() => script(command),

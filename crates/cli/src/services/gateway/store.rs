@@ -29,6 +29,8 @@ const STORES: &str = "ringfence/gateways";
 pub(super) const SECRET: &str = "secret";
 pub(super) const KEY_ID: &str = "id";
 pub(super) const POLICY: &str = "policy.yaml";
+/// A directory with copies of the files that a credential's program reads.
+pub(super) const COPIES: &str = "files";
 
 /// Returns the nearest `gateway.toml`, if this user has run `gateway add` on it.
 pub fn nearest_config() -> Option<PathBuf> {
@@ -82,6 +84,11 @@ impl Store {
             .iter()
             .filter(|file| file.exists())
             .try_for_each(fs::remove_file)?;
+        let copies = secret.with_extension(COPIES);
+        if copies.exists() {
+            fs::remove_dir_all(copies)?;
+        }
+        // This fails if another upstream has files there.
         fs::remove_dir(&self.directory).ok();
         Ok(true)
     }
@@ -193,11 +200,7 @@ impl NewEntry<'_> {
 impl Drop for NewEntry<'_> {
     fn drop(&mut self) {
         if !self.is_kept {
-            for kind in [SECRET, KEY_ID, POLICY] {
-                fs::remove_file(self.file(kind)).ok();
-            }
-            // This fails if another upstream has files there.
-            fs::remove_dir(&self.store.directory).ok();
+            self.store.remove_entry(&self.file(SECRET)).ok();
         }
     }
 }

@@ -4,6 +4,7 @@ mod fixed;
 mod kubeconfig;
 mod oauth2;
 mod plugin;
+pub(crate) mod program;
 
 use super::error::UpstreamError;
 use crate::{

@@ -2,14 +2,11 @@
 //!
 //! A request in the second half of the lifetime starts the program in the background, and goes on with the old
 //! credential. Only a request that finds no valid one waits. All of those share one run of the program.
-use super::{Credential, Scheme, UpstreamError};
+use super::{Credential, Scheme, UpstreamError, program::run_credential_program};
 use crate::mask::Secrets;
-use futures_util::future::{BoxFuture, try_join};
-use rustix::process::{Pid, Signal, kill_process_group};
+use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::{
-    io,
-    process::Stdio,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -18,8 +15,6 @@ use time::{
     format_description::well_known::{Iso8601, Rfc2822, Rfc3339},
 };
 use tokio::{
-    io::{AsyncRead, AsyncReadExt},
-    process::Command,
     sync::watch,
     time::{Instant, timeout},
 };
@@ -32,7 +27,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(900);
 /// A request must still be valid when it arrives, also by the upstream's clock.
 const MAX_MARGIN: Duration = Duration::from_secs(30);
-const MAX_OUTPUT_BYTES: u64 = 64 << 10;
 
 /// The output of the program.
 pub(super) struct Issued {
@@ -113,58 +107,9 @@ struct Program {
     parse: Box<Parse>,
 }
 
-/// Kills a program that has not finished, with its children.
-struct Unfinished(Option<Pid>);
-
-impl Drop for Unfinished {
-    fn drop(&mut self) {
-        if let Some(group) = self.0 {
-            kill_process_group(group, Signal::KILL).ok();
-        }
-    }
-}
-
-async fn read_start(mut pipe: impl AsyncRead + Unpin, start: &mut Vec<u8>) -> io::Result<u64> {
-    (&mut pipe).take(MAX_OUTPUT_BYTES).read_to_end(start).await?;
-    tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await
-}
-
 impl Program {
     async fn run(&self, message: &mut Vec<u8>) -> Result<Current, String> {
-        let mut command = Command::new(&self.command[0]);
-        command
-            .args(&self.command[1..])
-            .env_remove("RINGFENCE_TOKEN")
-            .envs(self.variables.iter().cloned())
-            .process_group(0);
-        let mut child = command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .map_err(|error| format!("`{}` cannot start ({error})", self.command[0]))?;
-        let mut unfinished = Unfinished(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
-
-        let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
-        let mut output = Vec::new();
-        // A daemon that the program starts, such as a key agent, can keep the standard error open.
-        let log = async {
-            read_start(stderr, message).await.ok();
-            std::future::pending().await
-        };
-        let finished = tokio::select! {
-            biased;
-            never = log => never,
-            finished = try_join(child.wait(), read_start(stdout, &mut output)) => finished,
-        };
-        let (status, ..) = finished.map_err(|error| format!("cannot be read ({error})"))?;
-        unfinished.0.take();
-        if !status.success() {
-            return Err(format!("failed with {status}"));
-        }
-
-        // The parser's error could quote the secret.
-        let issued = (self.parse)(&serde_json::from_slice(&output).map_err(|_| "did not print JSON")?)?;
+        let issued = (self.parse)(&run_credential_program(&self.command, &self.variables, message).await?)?;
         let lifetime = issued
             .expires_at
             .duration_since(now())

@@ -1,0 +1,89 @@
+"""A stored program keeps the identity that the directory of `gateway add` gave it, or is refused."""
+
+import pytest
+
+from gateway.credentials.plugin import CONVENTIONS, Plugin, token_of
+from harness.gateway import Reply
+from harness.selection import in_ci
+
+WRITE = "echo role=limited >"
+LOAD = "[ ! -e {0} ] || . ./{0}"
+# A script that prepares `~/tree/sub`, and the code with which the program finds its role there.
+FILES = {
+    "dotenv": (f"{WRITE}.env", LOAD.format(".env")),
+    "required": (f"{WRITE}account", ". ./account"),
+    "above": (f"{WRITE}../.env", LOAD.format("../.env")),
+    "below": (f"mkdir -p a/b; {WRITE}a/b/account", LOAD.format("a/b/account")),
+    "link": (f"{WRITE}../account; ln -s ../account .env", LOAD.format(".env")),
+    "linked-directory": (f"mkdir own; {WRITE}own/account; ln -s own link", LOAD.format("link/account")),
+    "git": ("git init -q ..; git config cloud.role limited", "role=$(git config cloud.role || echo owner)"),
+}
+# Copies of files cannot reproduce these.
+PLACES = {
+    "marker": ("touch .limited", "[ ! -e .limited ] || role=limited; serial=0"),
+    "path": (f"{WRITE}~/.account", '[ "$PWD" != ~/tree/sub ] || . ~/.account'),
+    "large": (f"{WRITE}.env; head -c 2000000 /dev/zero | tr '\\0' '#' >>.env", LOAD.format(".env")),
+}
+
+
+class Site:
+    """A program whose credential names its role and, like most real ones, differs in each run."""
+
+    def __init__(self, project, api, plugin):
+        self.project, self.api, self.plugin = project, api, plugin
+        api.default = Reply(200, {})
+
+    def add(self, prepare, select):
+        [action] = self.plugin.lines("action")
+        mark = 'sed -E "s/ASIA|canary-token-/&$role$serial/g"'
+        self.plugin.program.write_text(f"#!/bin/sh\nrole=owner serial=$$\n{select}\n{action} | {mark}\n")
+        self.project.write("kubeconfig", self.plugin.kubeconfig(self.api.url))
+        source = {
+            "aws": f"s3 {self.api.url} --credential-process {self.plugin.program}",
+            "kubernetes": "kubernetes --context prod",
+        }[self.plugin.convention]
+        return self.project.attempt(f"""
+            export KUBECONFIG=$PWD/kubeconfig; mkdir -p ~/tree/sub; cd ~/tree/sub; {prepare}
+            ringfence gateway add {source} --name cloud --config {self.project.config}""")
+
+    def copies(self):
+        return [file for file in self.project.home.glob(".local/state/**/*.files/**/*") if file.is_file()]
+
+
+@pytest.fixture(params=in_ci(CONVENTIONS, "kubernetes"))
+def site(request, project, api, tmp_path):
+    return Site(project, api, Plugin(tmp_path / "plugin", request.param))
+
+
+@pytest.mark.parametrize("case", in_ci(FILES, "dotenv", "git"))
+def test_a_file_keeps_selecting_the_identity_after_its_directory_is_removed(site, project, api, case):
+    added = site.add(*FILES[case])
+    assert added.returncode == 0, added.stderr
+
+    assert "is valid" in project.run("rm -rf ~/tree; ringfence gateway check")
+    assert ["limited" in token_of(request) for request in api.requests] == [True, True]
+    assert "private copy" in added.stderr
+    assert {copy.parent.stat().st_mode & 0o777 for copy in site.copies()} == {0o700}
+
+    project.run("ringfence gateway remove cloud")
+    assert not site.copies()
+
+
+@pytest.mark.parametrize("case", in_ci(PLACES, "marker", "path"))
+def test_an_identity_that_cannot_be_kept_is_refused(site, project, api, case):
+    added = site.add(*PLACES[case])
+    assert added.returncode == 1 and "another identity" in added.stderr and "canary" not in added.stderr
+    assert not (api.requests or site.copies() or project.config.exists())
+
+
+def test_a_program_that_fails_here_does_not_fall_back_to_another_identity(site, api):
+    added = site.add("echo 'echo sign in >&2; exit 1' >.env", LOAD.format(".env"))
+    assert added.returncode == 1 and "sign in" in added.stderr and not api.requests
+
+
+def test_files_that_do_not_depend_on_the_directory_are_not_copied(site, project, api):
+    added = site.add(f"{WRITE}.env; {WRITE}~/.account", ". ~/.account; [ -e ~/.once ] || : >~/.once")
+    assert added.returncode == 0 and "warning" not in added.stderr and not site.copies()
+
+    project.run("rm -r ~/tree; echo role=rotated >~/.account; ringfence gateway check")
+    assert "rotated" in token_of(api.requests[-1])
