@@ -23,8 +23,15 @@ _rf_restore_path() {
 _rf_callers_programs() {
   _rf_restore_path
   unset GIT_EXEC_PATH
-  _rf_caller=$(command -p readlink "/proc/$PPID/exe") || :
-  case $_rf_caller in */git) exec "$_rf_caller" --exec-path ;; *) exec git --exec-path ;; esac
+
+  # A hook's shell can stand between that git and this process.
+  pid=$PPID
+  while read -r stat <"/proc/$pid/stat"; do
+    case $stat in "$pid (git) "*) exec "/proc/$pid/exe" --exec-path ;; esac
+    stat=${stat##*) ? }
+    pid=${stat%% *}
+  done
+  exec git --exec-path
 }
 
 _rf_config() (
@@ -89,5 +96,8 @@ esac
 
 [ ! -x "$_rf_programs/$_rf_name" ] || exec "$_rf_programs/$_rf_name" "$@"
 _rf_restore_path
-PATH=$PATH:$_rf_mirrored
-exec "$_rf_name" "$@"
+[ "$_rf_name" != git-lfs ] || exec git-lfs "$@"
+
+# Only another installation has this program. Git goes on to look in PATH and among the aliases.
+export GIT_EXEC_PATH="$_rf_programs"
+exec "$_rf_programs/git" "${_rf_name#git-}" "$@"

@@ -20,6 +20,8 @@ use std::{
 };
 
 const EXEC_PATH: &str = "GIT_EXEC_PATH";
+/// Git is often built without these, but an environment that the command activates later can have them.
+const OPTIONAL: [&str; 4] = ["git-p4", "git-send-email", "git-subtree", "git-svn"];
 
 fn is_program(file: &Path) -> bool {
     file.is_file() && access(file, Access::EXEC_OK).is_ok()
@@ -38,6 +40,29 @@ fn external_programs(workspace: &Workspace) -> BTreeSet<OsString> {
     let is_installed =
         |name: &&str| env::split_paths(&path).any(|directory| is_program(&directory.join(name)));
     ssh.into_iter().chain(["git-lfs"]).filter(is_installed).map(Into::into).collect()
+}
+
+/// Returns the subcommands of the other installations that the command could use. Git finds only those with a shim.
+fn other_subcommands(workspace: &Workspace, mirrored: &Path) -> BTreeSet<OsString> {
+    let path = workspace.inherited("PATH").unwrap_or_default();
+    let gits = env::split_paths(&path).filter_map(|directory| directory.join("git").canonicalize().ok());
+    let prefixes: BTreeSet<_> = gits.filter_map(|git| Some(git.parent()?.parent()?.to_owned())).collect();
+
+    let mut names = BTreeSet::from(OPTIONAL.map(OsString::from));
+    for directory in
+        prefixes.iter().flat_map(|prefix| ["lib/git-core", "libexec/git-core"].map(|it| prefix.join(it)))
+    {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            if name.as_encoded_bytes().starts_with(b"git-")
+                && !mirrored.join(&name).exists()
+                && is_program(&entry.path())
+            {
+                names.insert(name);
+            }
+        }
+    }
+    names
 }
 
 /// Creates the mirror. `trust` has the settings that give `bundle` to the protected hosts.
@@ -75,13 +100,14 @@ pub(super) fn install(workspace: &Workspace, bundle: &Path, ca: &str, trust: &st
     chmod(&script, Mode::RUSR | Mode::XUSR)?;
     access(&script, Access::EXEC_OK)?;
 
-    let mut programs = external_programs(workspace);
+    let mut programs = &external_programs(workspace) | &other_subcommands(workspace, &mirrored);
     for entry in entries {
         let entry = entry?;
         if is_program(&entry.path()) {
             programs.insert(entry.file_name());
         } else {
             // Git's scripts load their libraries from this directory.
+            programs.remove(&entry.file_name());
             symlink(entry.path(), shims.join(entry.file_name()))?;
         }
     }

@@ -88,17 +88,15 @@ pub(super) fn wrapper<'a>(
             format!("#!/bin/sh\nprotected={hosts} ssh={ssh}\n{}", include_str!("wrapper.sh")),
         )
     };
-    let inherited = workspace.inherited(COMMAND);
-    if inherited.is_none() {
-        // Git prefers a `core.sshCommand` from any source to this variable, and hides some of those sources from a
-        // wrapper. Such a command reaches the wrapper through the shim for `ssh`.
-        let program = workspace.inherited(PROGRAM).unwrap_or_else(|| "ssh".into());
-        let script = write(&quoted(&program.to_string_lossy()))?;
-        if chmod(&script, Mode::RWXU).and_then(|()| access(&script, Access::EXEC_OK)).is_ok() {
-            return Ok(Some(set(PROGRAM, script)));
-        }
+    if let Some(inherited) = workspace.inherited(COMMAND) {
+        let script = write(&inherited.to_string_lossy())?;
+        return Ok(Some(set(COMMAND, format!("sh {}", quoted(&script.to_string_lossy())))));
     }
 
-    let script = write(&inherited.unwrap_or_default().to_string_lossy())?;
-    Ok(Some(set(COMMAND, format!("sh {}", quoted(&script.to_string_lossy())))))
+    // Git prefers a `core.sshCommand` from any source to this variable, and hides some of those sources from a wrapper.
+    // Such a command reaches the wrapper through the shim for `ssh`.
+    let program = workspace.inherited(PROGRAM).unwrap_or_else(|| "ssh".into());
+    let script = write(&quoted(&program.to_string_lossy()))?;
+    let can_run = chmod(&script, Mode::RWXU).and_then(|()| access(&script, Access::EXEC_OK)).is_ok();
+    Ok(can_run.then(|| set(PROGRAM, script)))
 }

@@ -39,7 +39,7 @@ pub(super) fn configure(
     match shims::install(workspace, &bundle, proxy.ca_certificate(), &config::to_text(&settings)) {
         Ok(variable) => variables.push(variable),
         Err(error) => {
-            tracing::debug!(%error, "git runs without shims, and keeps only the CAs that are known now")
+            tracing::debug!(%error, "git runs without shims, and keeps only the CAs that are known now");
         }
     }
 

@@ -8,9 +8,6 @@ export _rf_is_wrapped=1
 
 # Unlike git, Git LFS prefers GIT_SSH, which names this wrapper, to the setting.
 case "$ssh $*" in "'ssh' "*git-lfs-*) ssh=$(git config core.sshCommand || echo ssh) ;; esac
-[ -n "$ssh" ] || ssh=$(git config core.sshCommand)
-# shellcheck disable=SC2016
-[ -n "$ssh" ] || ssh='"${GIT_SSH:-ssh}"'
 
 case "$*" in *receive-pack*)
   names=$(sh -c "$ssh -G \"\$@\"" ssh "$@" </dev/null 2>/dev/null | sed -n 's/^host\(name\)\{0,1\} //p')

@@ -15,6 +15,7 @@ SCRIPTS = {
     "streams": "echo text | git -c alias.own='!git hash-object --stdin; git diff --quiet @~' own || echo $?",
     "variables": "name=1 new=2 git -c alias.own='!git -c alias.show-all=!printenv show-all' own name new",
     "missing": "git -c alias.own='!git absent' own || echo $?",
+    "optional": "git -c alias.svn=version svn --version 2>&1 | head -1",
     "no-path": "PATH=/absent $(command -v git) pull",
 }
 
@@ -39,7 +40,15 @@ def other_git(developer):
 
 def test_a_second_installation_runs_its_own_programs(developer, other_git):
     usual = developer.run("command -v git").strip()
-    developer.with_env(PATH=f"{other_git}/bin:{developer.env['PATH']}").passes(f"{usual} pull")
+    user = developer.with_env(PATH=f"{other_git}/bin:{developer.env['PATH']}")
+    user.passes(f"{usual} pull; {usual} -c alias.own='!git fetch && true' own")
+
+
+@pytest.mark.matrix
+def test_a_second_installation_keeps_a_subcommand_that_the_first_lacks(developer, other_git):
+    usual = developer.run("command -v git")
+    user = developer.with_env(PATH=f"{other_git}/bin:{developer.env['PATH']}")
+    user.passes(f"{usual} sh-i18n--envsubst --variables text")
 
 
 @pytest.mark.matrix
