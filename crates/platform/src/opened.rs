@@ -1,13 +1,13 @@
 //! The files that any process opens in some directories. Only Linux reports them.
-use std::{collections::BTreeSet, io, path::PathBuf};
+use std::{collections::BTreeMap, io, path::PathBuf};
+
+/// The number of times that each file was opened.
+pub type Counts = BTreeMap<PathBuf, usize>;
 
 /// Runs a future, and returns its output with the files that were opened meanwhile.
 ///
-/// Each of `paths` is a file, or a directory whose own files count. The set is an error if it would be incomplete.
-pub async fn during<T>(
-    paths: &[PathBuf],
-    work: impl Future<Output = T>,
-) -> (T, io::Result<BTreeSet<PathBuf>>) {
+/// Each of `paths` is a file, or a directory whose own files count. The counts are an error if they would be incomplete.
+pub async fn during<T>(paths: &[PathBuf], work: impl Future<Output = T>) -> (T, io::Result<Counts>) {
     #[cfg(target_os = "linux")]
     {
         let watch = linux::Watch::start(paths);
@@ -22,12 +22,13 @@ pub async fn during<T>(
 
 #[cfg(target_os = "linux")]
 mod linux {
+    use super::Counts;
     use rustix::{
         fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags},
         io::Errno,
     };
     use std::{
-        collections::{BTreeMap, BTreeSet},
+        collections::BTreeMap,
         ffi::OsStr,
         io,
         mem::MaybeUninit,
@@ -46,7 +47,8 @@ mod linux {
             let queue = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
             let mut watch = Self { queue, paths: BTreeMap::new() };
             for path in paths {
-                match inotify::add_watch(&watch.queue, path, WatchFlags::OPEN) {
+                // The kernel would merge two equal events that have no other between them.
+                match inotify::add_watch(&watch.queue, path, WatchFlags::OPEN | WatchFlags::CLOSE) {
                     Ok(id) => watch.paths.entry(id).or_default().push(path),
                     Err(Errno::ACCESS | Errno::NOENT | Errno::LOOP | Errno::NOTDIR) => {}
                     Err(error) => return Err(error.into()),
@@ -55,14 +57,14 @@ mod linux {
             Ok(watch)
         }
 
-        pub(super) fn finish(self) -> io::Result<BTreeSet<PathBuf>> {
+        pub(super) fn finish(self) -> io::Result<Counts> {
             // A busy directory could otherwise fill the queue as fast as it is read.
             for id in self.paths.keys() {
                 inotify::remove_watch(&self.queue, *id).ok();
             }
 
             let mut buffer = [MaybeUninit::uninit(); 4096];
-            let (mut events, mut opened) = (inotify::Reader::new(&self.queue, &mut buffer), BTreeSet::new());
+            let (mut events, mut opened) = (inotify::Reader::new(&self.queue, &mut buffer), Counts::new());
             loop {
                 let event = match events.next() {
                     Err(Errno::AGAIN) => return Ok(opened),
@@ -73,9 +75,11 @@ mod linux {
                 }
                 if event.events() == ReadFlags::OPEN {
                     let name = event.file_name().map(|name| OsStr::from_bytes(name.to_bytes()));
-                    let paths = self.paths.get(&event.wd()).into_iter().flatten();
-                    opened
-                        .extend(paths.map(|&path| name.map_or_else(|| path.clone(), |name| path.join(name))));
+                    for &path in self.paths.get(&event.wd()).into_iter().flatten() {
+                        *opened
+                            .entry(name.map_or_else(|| path.clone(), |name| path.join(name)))
+                            .or_default() += 1;
+                    }
                 }
             }
         }

@@ -8,6 +8,8 @@ from harness.selection import in_ci
 
 WRITE = "echo role=limited >"
 LOAD = "[ ! -e {0} ] || . ./{0}"
+REPOSITORY = "git init -q ..; git config cloud.role limited"
+ASK_GIT = "role=$(git config cloud.role || echo owner)"
 # A script that prepares `~/tree/sub`, and the code with which the program finds its role there.
 FILES = {
     "dotenv": (f"{WRITE}.env", LOAD.format(".env")),
@@ -16,12 +18,19 @@ FILES = {
     "below": (f"mkdir -p a/b; {WRITE}a/b/account", LOAD.format("a/b/account")),
     "link": (f"{WRITE}../account; ln -s ../account .env", LOAD.format(".env")),
     "linked-directory": (f"mkdir own; {WRITE}own/account; ln -s own link", LOAD.format("link/account")),
-    "git": ("git init -q ..; git config cloud.role limited", "role=$(git config cloud.role || echo owner)"),
+    "unrelated-variable": (f"{WRITE}.env; export PYTHONPATH=.", LOAD.format(".env")),
+    "message": (f"{WRITE}.env", f"echo loading $PWD/.env >&2; {LOAD.format('.env')}"),
+    # To a watch, a read by the absolute path looks like that of another process.
+    "other-reader": (f"{WRITE}.env", f"cat ~/tree/sub/.env >/dev/null 2>&1; {LOAD.format('.env')}"),
 }
 # Copies of files cannot reproduce these.
 PLACES = {
     "marker": ("touch .limited", "[ ! -e .limited ] || role=limited; serial=0"),
     "path": (f"{WRITE}~/.account", '[ "$PWD" != ~/tree/sub ] || . ~/.account'),
+    "trusted-path": (f"{WRITE}.env", 'cksum .env >/dev/null; [ "$PWD" != ~/tree/sub ] || . ./.env'),
+    "complaint": (":", '[ "$PWD" = ~/tree/sub ] && role=limited || echo not trusted >&2'),
+    "git": (REPOSITORY, ASK_GIT),
+    "worktree": (f"{REPOSITORY}; git commit -qm a --allow-empty; git worktree add -q ~/b; cd ~/b", ASK_GIT),
     "large": (f"{WRITE}.env; head -c 2000000 /dev/zero | tr '\\0' '#' >>.env", LOAD.format(".env")),
 }
 
@@ -55,7 +64,7 @@ def site(request, project, api, tmp_path):
     return Site(project, api, Plugin(tmp_path / "plugin", request.param))
 
 
-@pytest.mark.parametrize("case", in_ci(FILES, "dotenv", "git"))
+@pytest.mark.parametrize("case", in_ci(FILES, "dotenv", "other-reader"))
 def test_a_file_keeps_selecting_the_identity_after_its_directory_is_removed(site, project, api, case):
     added = site.add(*FILES[case])
     assert added.returncode == 0, added.stderr
@@ -69,11 +78,16 @@ def test_a_file_keeps_selecting_the_identity_after_its_directory_is_removed(site
     assert not site.copies()
 
 
-@pytest.mark.parametrize("case", in_ci(PLACES, "marker", "path"))
+@pytest.mark.parametrize("case", in_ci(PLACES, "marker", "trusted-path", "git"))
 def test_an_identity_that_cannot_be_kept_is_refused(site, project, api, case):
     added = site.add(*PLACES[case])
     assert added.returncode == 1 and "another identity" in added.stderr and "canary" not in added.stderr
     assert not (api.requests or site.copies() or project.config.exists())
+
+
+def test_a_program_that_prints_the_same_credential_elsewhere_is_accepted(site):
+    added = site.add(REPOSITORY, f"{ASK_GIT}; role=limited serial=0")
+    assert added.returncode == 0 and not site.copies(), added.stderr
 
 
 def test_a_program_that_fails_here_does_not_fall_back_to_another_identity(site, api):

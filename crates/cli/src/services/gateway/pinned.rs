@@ -60,6 +60,14 @@ fn names_local_path(path: &Path) -> bool {
     path.is_relative() && (path.is_file() || (path.is_dir() && path.to_string_lossy().contains(['/', '.'])))
 }
 
+/// The output of a successful run.
+#[derive(PartialEq)]
+pub(super) struct Printed {
+    /// The token, or the access key ID.
+    pub(super) credential: String,
+    pub(super) message: String,
+}
+
 pub(super) struct Program {
     pub(super) words: Vec<String>,
     pub(super) variables: Variables,
@@ -67,9 +75,12 @@ pub(super) struct Program {
 
 impl Program {
     /// Whether an argument or a variable has a meaning only in the current directory.
-    pub(super) fn names_relative_path(&self) -> bool {
-        let arguments = self.words[1..].iter().filter_map(|word| word.rsplit('=').next());
-        arguments.chain(self.variables.values().map(String::as_str)).map(Path::new).any(names_local_path)
+    ///
+    /// A variable that names a directory, such as `PYTHONPATH=.`, is often meant for other programs. A trial can tell.
+    pub(super) fn names_relative_path(&self, has_trial: bool) -> bool {
+        let arguments = self.words[1..].iter().filter_map(|word| word.rsplit('=').next()).map(Path::new);
+        let values = self.variables.values().map(Path::new).filter(|path| !(has_trial && path.is_dir()));
+        arguments.chain(values).any(names_local_path)
     }
 
     /// Returns shell code that runs the program with only its variables, which must already be set.
@@ -84,21 +95,23 @@ impl Program {
         Ok(format!("{clear}cd {directory} && exec {command}\n"))
     }
 
-    /// Runs the program as the gateway would, and returns its token or its access key ID.
-    pub(super) async fn credential_in(&self, directory: &Path) -> Result<String, String> {
+    /// Runs the program as the gateway would.
+    pub(super) async fn run_in(&self, directory: &Path) -> Result<Printed, String> {
         let words = ["/bin/sh".to_owned(), "-c".to_owned(), self.code(directory)?];
         let (variables, mut message) = (Vec::from_iter(self.variables.clone()), Vec::new());
         let run = ringfence_gateway::run_credential_program(&words, &variables, &mut message);
-        let cause = match tokio::time::timeout(TRIAL_TIMEOUT, run).await {
+        let result = tokio::time::timeout(TRIAL_TIMEOUT, run).await;
+
+        let message = String::from_utf8_lossy(&message).trim().to_owned();
+        let cause = match result {
             Ok(Ok(output)) => {
-                return Ok(output.get("AccessKeyId").unwrap_or(&output["status"]["token"]).to_string());
+                let credential = output.get("AccessKeyId").unwrap_or(&output["status"]["token"]).to_string();
+                return Ok(Printed { credential, message });
             }
             Ok(Err(cause)) => cause,
             Err(_) => format!("did not finish within {TRIAL_TIMEOUT:?}; sign in first, or pass --offline"),
         };
-
-        let message = String::from_utf8_lossy(&message);
-        Err(if message.trim().is_empty() { cause } else { format!("{cause}: {:.500}", message.trim()) })
+        Err(if message.is_empty() { cause } else { format!("{cause}: {message:.500}") })
     }
 }
 
