@@ -165,6 +165,8 @@ class Build:
         # Both sides start from the same CAs, because the CLI parses all of them for each connection.
         env["AWS_CA_BUNDLE"] = str(server.ca_file)
         env |= self.cluster.cli_env(self.cluster.role("orchestrator").token)
+        # `scripts/setup` installs bubblewrap outside the default directories.
+        env["PATH"] = os.pathsep.join([os.defpath, os.environ["PATH"]])
         self.under_exec = Side([str(program), "exec", "--"], env, home, gateway)
         self.unconfined = replace(self.under_exec, subdirectory=PROJECT)
         self.confined = replace(self.unconfined, prefix=[str(program), "exec", "--confine", "--"])
