@@ -1,6 +1,6 @@
 // Builds `dist` as CommonJS, which both `require` and `import` load, so that a process has one copy of each class.
 // It does not check types; `npm run lint` does.
-import { mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { dirname, join, relative, resolve } from "node:path";
 
@@ -45,10 +45,14 @@ for (const path of filesIn(SQL)) files.set(resolve("dist/sql", relative(SQL, pat
 for (const name of ["LICENSE-APACHE", "LICENSE-MIT"])
   files.set(resolve("dist", name), readFileSync(join("../..", name)));
 
-// Each file is replaced atomically, because a test may be loading it.
-for (const [path, content] of files) {
+// Each file is replaced atomically, because a test may be loading it, and another build may be running.
+// New files come first, so that no module refers to one that is still missing.
+for (const [path, content] of [...files].sort(([a], [b]) => existsSync(a) - existsSync(b))) {
+  const temporary = `${path}.${process.pid}.tmp`;
   mkdirSync(dirname(path), { recursive: true });
-  writeFileSync(`${path}.tmp`, content);
-  renameSync(`${path}.tmp`, path);
+  writeFileSync(temporary, content);
+  renameSync(temporary, path);
 }
-for (const path of filesIn("dist")) if (!files.has(path)) rmSync(path);
+for (const path of filesIn("dist")) {
+  if (!files.has(path) && !path.endsWith(".tmp")) rmSync(path, { force: true });
+}

@@ -2,7 +2,7 @@
 import { CommandError, canonicalJson, fingerprint } from "../fingerprint.js";
 import { isResourceId } from "../names.js";
 import { type RequestHeaders, header, keyWarning, parseKey, parsePreview } from "./headers.js";
-import { type Expected, hasPrecondition, missingVersion, parseExpected } from "./preconditions.js";
+import { type Expected, hasPrecondition, MissingVersion, parseExpected } from "./preconditions.js";
 import { Rejection } from "./rejection.js";
 import type { ApprovalClaims, GrantClaims, Verifier } from "./verifier.js";
 
@@ -103,7 +103,7 @@ export async function authenticate(
       "`Idempotency-Key` is missing; generate one key per operation and reuse it on retries",
     );
   }
-  if (versioned && !expected && !preview) throw missingVersion();
+  if (versioned && !expected && !preview) throw new MissingVersion();
   if (!versioned && hasPrecondition(headers)) {
     throw new Rejection(
       "invalid_precondition",

@@ -2,14 +2,15 @@
 import { unescape } from "node:querystring";
 import { evaluate } from "./database.js";
 import type { Engine } from "./engine.js";
-import { Rejection } from "./rejection.js";
-import { resourceOf, wrongPath } from "./route.js";
+import { RESOURCE_HEADER } from "./replays.js";
+import { pathOf, patternOf, validResourceOf, wrongPath } from "./route.js";
 
 /** Returns no headers if the resource is absent, or if its version cannot be read. The read is served anyway. */
 export async function readEtag(engine: Engine, resource: string): Promise<Record<string, string>> {
   try {
     const version = await evaluate<number | null>(engine.pool, "ringfence.version($1)", [resource]);
-    return version === null ? {} : { etag: `"${version}"`, "ringfence-version": String(version) };
+    if (version === null) return {};
+    return { etag: `"${version}"`, "ringfence-version": String(version), [RESOURCE_HEADER]: resource };
   } catch (error) {
     engine.report(`failed to read the version of ${resource}, so the response has none`, error);
     return {};
@@ -26,27 +27,16 @@ export function matchReads(
 ): (method?: string, url?: string) => string | undefined {
   const problem = wrongPath(path, resource);
   if (problem) throw new TypeError(`GET ${path}: ${problem}`);
-  const pattern = new RegExp(`^${path.replace(/\/$/, "").split("/").map(patternOf).join("/")}/?$`);
+  const pattern = patternOf(path);
 
   return (method, url = "") => {
     if (method !== "GET" && method !== "HEAD") return undefined;
-    const match = pattern.exec(url.replace(/^\w+:\/\/[^/]*|[?#].*/gs, ""));
+    const match = pattern.exec(pathOf(url));
     if (!match) return undefined;
 
     const params = Object.entries(match.groups ?? {}).map(
       ([name, value]) => [name, value.split("/").map((segment) => unescape(segment))] as const,
     );
-    try {
-      return resourceOf(Object.fromEntries(params), { resource, escape: true });
-    } catch (error) {
-      if (error instanceof Rejection) return undefined;
-      throw error;
-    }
+    return validResourceOf(Object.fromEntries(params), { resource, escape: true });
   };
-}
-
-function patternOf(segment: string): string {
-  if (segment.startsWith(":")) return `(?<${segment.slice(1)}>[^/]+)`;
-  if (segment.startsWith("*")) return `(?<${segment.slice(1)}>.+)`;
-  return segment.replace(/\W/g, "\\$&");
 }

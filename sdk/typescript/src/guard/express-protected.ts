@@ -1,6 +1,5 @@
 /** Ordinary Express handlers on protected tables. */
 import type { IRouter, Request, RequestHandler, Response } from "express";
-import { matchReads } from "./etags.js";
 import { PASSED_ON } from "./held.js";
 import type { WriteResult } from "./response.js";
 import type { RouteTable } from "./table.js";
@@ -33,7 +32,7 @@ export async function runOrdinary(handler: RequestHandler, req: Request): Promis
 
 export function tagReads(root: IRouter, table: RouteTable<Request>, path: string, template: string): void {
   if (!("listen" in root)) throw new TypeError(NOT_OUTERMOST);
-  const resourceOf = matchReads(path, template);
+  const resourceOf = table.addRead(path, template);
   const app = root as unknown as Application;
   const { handle } = app;
 

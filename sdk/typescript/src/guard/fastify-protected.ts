@@ -1,6 +1,5 @@
 /** Ordinary Fastify handlers on protected tables. */
 import type { FastifyInstance, FastifyReply, FastifyRequest } from "fastify";
-import { matchReads } from "./etags.js";
 import type { RouteTable } from "./table.js";
 
 /** Runs a handler until it has both returned and responded. The reply must be held. */
@@ -19,11 +18,11 @@ export async function runOrdinary(handler: () => unknown, reply: FastifyReply): 
 
 export function tagReads(
   app: FastifyInstance,
-  table: Pick<RouteTable, "etag">,
+  table: Pick<RouteTable, "etag" | "addRead">,
   path: string,
   template: string,
 ): void {
-  const resourceOf = matchReads(path, template);
+  const resourceOf = table.addRead(path, template);
   const versions = new WeakMap<FastifyRequest, Record<string, string>>();
   const read = async (request: FastifyRequest) => {
     const resource = resourceOf(request.method, request.url);

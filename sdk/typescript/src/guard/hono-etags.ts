@@ -1,16 +1,15 @@
 /** The versions of protected resources in Hono's responses. */
 import type { Env, Hono } from "hono";
-import { matchReads } from "./etags.js";
 import type { RouteTable } from "./table.js";
 
 /** Wraps `fetch`, because middleware that was added earlier may load the row. */
 export function tagReads<E extends Env>(
   app: Hono<E>,
-  table: Pick<RouteTable, "etag">,
+  table: Pick<RouteTable, "etag" | "addRead">,
   path: string,
   template: string,
 ): void {
-  const resourceOf = matchReads(path, template);
+  const resourceOf = table.addRead(path, template);
   const { fetch } = app;
   app.fetch = (request, ...rest) => {
     const resource = resourceOf(request.method, request.url);

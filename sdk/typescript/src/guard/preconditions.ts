@@ -20,11 +20,14 @@ export function versionText(version: Version): string {
   return text;
 }
 
-export function missingVersion(): Rejection {
-  return new Rejection(
-    "precondition_required",
-    "the version is missing; send the resource's ETag in `If-Match`, or `If-None-Match: *` to create it",
-  );
+/** The only 428 that a read of the resource can remedy. */
+export class MissingVersion extends Rejection {
+  constructor() {
+    super(
+      "precondition_required",
+      "the version is missing; send the resource's ETag in `If-Match`, or `If-None-Match: *` to create it",
+    );
+  }
 }
 
 export function hasPrecondition(headers: RequestHeaders): boolean {

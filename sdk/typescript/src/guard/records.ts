@@ -3,7 +3,7 @@ import type { ClientBase } from "pg";
 import { Batch, type Step } from "./batch.js";
 import { evaluate } from "./database.js";
 import type { Subject } from "./receipts.js";
-import { checkRoute, storedHeaders } from "./replays.js";
+import { RESOURCE_HEADER, checkRoute, storedHeaders } from "./replays.js";
 import { type GuardResponse, withVersion } from "./response.js";
 import { foldSpelling } from "./spellings.js";
 import type { Permit, Verdict } from "./verdict.js";
@@ -30,6 +30,8 @@ interface Conclusion {
   finished: boolean;
   protected: boolean;
   version: number | null;
+  /** The new resource, if the version is that of a row whose ID the handler chose. */
+  created?: string;
 }
 
 /** The guard's options for stored responses and expiry. */
@@ -107,7 +109,10 @@ export class OperationRecord {
 
   /** Checks the changes in the same way, stores the record, and returns the response with the final version. */
   async conclude(ending: Ending & { response: GuardResponse }): Promise<GuardResponse> {
-    const [attempt, status, headers, body, , , fields] = this.#columns(ending);
+    // The database replaces the resource by the one that the handler has created, if any.
+    const [attempt, status, headers, body, , , fields] = this.#columns(ending, [
+      [RESOURCE_HEADER, this.attempt.resource],
+    ]);
     const values = [
       attempt,
       status,
@@ -121,7 +126,8 @@ export class OperationRecord {
     const result = await evaluate<Conclusion>(this.db, CONCLUDE, values);
     if (!result.finished)
       throw new Error("the operation was claimed again or has ended while its handler ran");
-    return result.protected ? withVersion(ending.response, result.version) : ending.response;
+    if (!result.protected) return ending.response;
+    return withVersion(ending.response, result.version, result.created ?? this.attempt.resource);
   }
 
   /** Returns to the role of `enter`. A handler may have set one that cannot even name the guard's functions. */
@@ -152,7 +158,10 @@ export class OperationRecord {
     return evaluate(this.db, FINISH, [...this.#columns(ending), ending.reference, this.permit?.begun]);
   }
 
-  #columns({ state, response, changed = [] }: Ending): NonNullable<Step[1]> {
+  #columns(
+    { state, response, changed = [] }: Ending,
+    added: GuardResponse["headers"] = [],
+  ): NonNullable<Step[1]> {
     const stored = response && response.body.length <= this.settings.maxResponseBytes ? response : undefined;
     // A request that reuses a business key gets a copy of the record, and may belong to another route.
     const route = this.attempt.businessKey === undefined ? this.attempt.routeId : undefined;
@@ -161,7 +170,7 @@ export class OperationRecord {
     return [
       this.#argument(),
       stored?.status.toString(),
-      JSON.stringify(stored && storedHeaders(stored, route, command)),
+      JSON.stringify(stored && [...storedHeaders(stored, route, command), ...added]),
       stored?.body,
       state,
       new Map(response?.headers).get("ringfence-version"),

@@ -10,6 +10,9 @@ export const ROUTE_HEADER = "ringfence-route";
 /** The fingerprint of the command's full form. It is stored in the same way, on routes that have short forms. */
 export const COMMAND_HEADER = "ringfence-command";
 
+/** Names the resource of a response's version. A protected route stores it, because it can be that of a new row. */
+export const RESOURCE_HEADER = "ringfence-resource";
+
 /** Cookies, credentials and request IDs apply only to the first request. */
 export const STORED_HEADERS = [
   "cache-control",
@@ -57,7 +60,9 @@ export function storedHeaders(
 
 /** Removes the pairs that a guard of any language stores for its own use. */
 export function sentHeaders(stored: [string, string][]): [string, string][] {
-  return stored.filter(([name]) => !name.startsWith("ringfence-") || STORED_HEADERS.includes(name));
+  return stored.filter(
+    ([name]) => !name.startsWith("ringfence-") || name === RESOURCE_HEADER || STORED_HEADERS.includes(name),
+  );
 }
 
 /** Turns the replay of another route's response into a refusal. */

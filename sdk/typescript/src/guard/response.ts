@@ -3,7 +3,7 @@ import { validateHeaderName, validateHeaderValue } from "node:http";
 import { encodeBody, isBinary } from "./payload.js";
 import { type Version, versionText } from "./preconditions.js";
 import type { Rejection } from "./rejection.js";
-import { ROUTE_HEADER } from "./replays.js";
+import { RESOURCE_HEADER, ROUTE_HEADER } from "./replays.js";
 
 /** The value that a handler returns. */
 export interface WriteResult {
@@ -45,8 +45,15 @@ export function versionHeaders(version: Version): Record<string, string> {
 }
 
 /** Replaces a response's version by that of a protected resource, which is `null` after its deletion. */
-export function withVersion(response: GuardResponse, version: number | null): GuardResponse {
-  const headers = response.headers.filter(([name]) => name !== "etag" && name !== "ringfence-version");
+export function withVersion(
+  response: GuardResponse,
+  version: number | null,
+  resource: string,
+): GuardResponse {
+  const headers = response.headers.filter(
+    ([name]) => !["etag", "ringfence-version", RESOURCE_HEADER].includes(name),
+  );
+  headers.push([RESOURCE_HEADER, resource]);
   if (version !== null) headers.push(["etag", `"${version}"`], ["ringfence-version", String(version)]);
   return { ...response, headers };
 }

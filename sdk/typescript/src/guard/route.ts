@@ -29,6 +29,8 @@ export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, 
   resource: string;
   /** The action that the grant must allow. */
   action: string;
+  /** Declares that the route creates a resource and chooses its ID, so callers state no version. Default: false. */
+  creates?: boolean;
   /**
    * Validates the body, and returns everything that determines the effect. It is a function, or a schema of a
    * library such as Zod, whose issues give `400 invalid_field`. Default: the body.
@@ -91,7 +93,7 @@ export interface EffectRouteOptions<Command, Context> extends CommonRouteOptions
 export interface ProtectedOptions {
   /** Lets the guard compare and return the version. The handler's statements through `pg` join its transaction. */
   protected: true;
-  /** Whether callers must state the version that they expect. Turn it off if the route chooses a new ID. Default: true. */
+  /** Whether callers must state the version that they expect. Default: true, unless the route `creates`. */
   versioned?: boolean;
   /**
    * Lets the handler commit transactions of its own. They become durable only with the guard's commit, so a handler
@@ -108,6 +110,14 @@ export interface PublishedRoute {
   path: string;
   /** The template of the resource ID. */
   resource: string;
+  /** The action that the grant must allow. */
+  action?: string;
+  /** Whether callers must state the version that they expect. */
+  versioned?: boolean;
+  /** Whether the route creates a resource and chooses its ID. */
+  creates?: boolean;
+  /** The path template of a GET route that returns the resource's version, if one is declared. */
+  read?: string;
   /** The party that resolves a conflict. */
   conflicts: string;
   /** The way and the time in which callers may retry. */
@@ -121,6 +131,7 @@ type Kind = "string" | "number" | "boolean" | "function" | "array of strings";
 const COMMON_KINDS: Record<keyof CommonRouteOptions<unknown, unknown>, Kind> = {
   resource: "string",
   action: "string",
+  creates: "boolean",
   command: "function",
   commandHeaders: "array of strings",
   query: "array of strings",
@@ -192,10 +203,24 @@ export function publish<Command, Context>(
     method,
     path: templateOf(path),
     resource,
+    action: options.action,
+    versioned: isVersioned(options),
+    creates: options.creates ?? false,
     conflicts,
     retry: { with: "the same Idempotency-Key", for_ms: retryForMs },
     command_headers: commandHeaders.map((name) => name.toLowerCase()),
   };
+}
+
+function isVersioned(options: {
+  creates?: boolean;
+  versioned?: boolean;
+  deadlineMs?: number;
+  version?: unknown;
+}): boolean {
+  // An external effect has a version only if the route or the database can read one.
+  if (options.deadlineMs !== undefined && !isProtected(options)) return Boolean(options.version);
+  return options.versioned ?? !options.creates;
 }
 
 function wrongKind(options: object, kinds: Record<string, Kind>): string | undefined {
@@ -230,6 +255,8 @@ function wrongValue<Command, Context>(options: CommonRouteOptions<Command, Conte
   if (!/^[\w.:-]{1,64}$/.test(action)) return "`action` needs 1 to 64 characters from `A-Z a-z 0-9 . _ : -`";
   if (!["reread", "human", "owner"].includes(conflicts)) return "`conflicts` must be reread, human or owner";
   if (!["reject", "include"].includes(unlisted)) return "`unlisted` must be reject or include";
+  if (options.creates && isVersioned(options))
+    return "a route that `creates` has no version to compare; remove `versioned` or `version`";
   if (options.form && options.rawBody) return "`form` and `rawBody` exclude each other; keep one";
   if (isProtected(options) && "version" in options)
     return "the database has the version of a protected route; remove `version`";
@@ -257,6 +284,34 @@ export function resourceOf(
   } catch (error) {
     throw new Rejection("invalid_resource", (error as RangeError).message);
   }
+}
+
+/** Returns `undefined` if the parameters give no valid resource ID. */
+export function validResourceOf(...call: Parameters<typeof resourceOf>): string | undefined {
+  try {
+    const resource = resourceOf(...call);
+    return isResourceId(resource) ? resource : undefined;
+  } catch (error) {
+    if (error instanceof Rejection) return undefined;
+    throw error;
+  }
+}
+
+/** Returns an expression that matches the requests of a path, with a named group for each parameter. */
+export function patternOf(path: string): RegExp {
+  const segments = path
+    .replace(/\/$/, "")
+    .split("/")
+    .map((segment) => {
+      if (segment.startsWith(":")) return `(?<${segment.slice(1)}>[^/]+)`;
+      if (segment.startsWith("*")) return `(?<${segment.slice(1)}>.+)`;
+      return segment.replace(/\W/g, "\\$&");
+    });
+  return new RegExp(`^${segments.join("/")}/?$`);
+}
+
+export function pathOf(url: string): string {
+  return url.replace(/^\w+:\/\/[^/]*|[?#].*/gs, "");
 }
 
 /** Returns the names in the braces of a template. */

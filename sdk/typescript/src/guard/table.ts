@@ -4,22 +4,16 @@ import type { Claim } from "./claim.js";
 import { readCommand } from "./command.js";
 import { interceptDrivers } from "./driver.js";
 import { performEffect } from "./effect.js";
-import { readEtag } from "./etags.js";
+import { matchReads, readEtag } from "./etags.js";
 import type { Guard } from "./guard.js";
 import type { RequestHeaders } from "./headers.js";
 import { HeldResponse } from "./held.js";
 import { GUARD_HEADER, lookupMethods } from "./lookup.js";
 import { arrivalOf } from "./recent.js";
-import { Rejection } from "./rejection.js";
+import { namingResource, rejectionResponse } from "./route-responses.js";
 import { routeId } from "./replays.js";
 import type { GuardRequest } from "./request.js";
-import {
-  type GuardResponse,
-  type HandlerResult,
-  type WriteResult,
-  asResult,
-  encodeRejection,
-} from "./response.js";
+import { type GuardResponse, type HandlerResult, type WriteResult, asResult } from "./response.js";
 import {
   type CommonRouteOptions,
   EFFECT_KINDS,
@@ -32,6 +26,8 @@ import {
   isProtected,
   publish,
   resourceOf,
+  templateOf,
+  validResourceOf,
 } from "./route.js";
 import { isSchema } from "./schema.js";
 import { SharedApprovals } from "./shared-approvals.js";
@@ -80,6 +76,7 @@ export class RouteTable<Context = void> {
   /** @internal */
   readonly guard: Guard;
   readonly #published: PublishedRoute[] = [];
+  readonly #reads: { path: string; resource: string }[] = [];
   readonly #approvals: SharedApprovals;
   readonly #endpoints = new Set<Endpoint<Context> | undefined>();
   #hasLookups = false;
@@ -111,7 +108,7 @@ export class RouteTable<Context = void> {
       );
     }
     return this.#endpoint(route, options, handler, {
-      rules: options,
+      rules: { ...options, versioned: route.versioned },
       change: { alone, idleTimeoutMs },
       execute: (attempt, command, context, respond) =>
         engine.execute(
@@ -134,7 +131,7 @@ export class RouteTable<Context = void> {
     const route = publish(method, path, options, EFFECT_KINDS, retentionMs);
     const { deadlineMs, lookUp, version } = options;
     return this.#endpoint(route, options, handler, {
-      rules: { ...options, versioned: options.versioned ?? Boolean(version) },
+      rules: { ...options, versioned: route.versioned },
       change: { effect: { deadlineMs, lookup: Boolean(lookUp) } },
       execute: async (attempt, command, context, respond) => {
         const claimed = await engine.execute(attempt, async (write) => {
@@ -191,15 +188,27 @@ export class RouteTable<Context = void> {
     return readEtag(this.guard.engine, resource);
   }
 
+  /** @internal Publishes a tagged GET route, and returns the function that recognizes its requests. */
+  addRead(path: string, resource: string): ReturnType<typeof matchReads> {
+    const match = matchReads(path, resource);
+    this.#reads.push({ path: templateOf(path), resource });
+    return match;
+  }
+
   /** Returns the discovery document, to serve as JSON at {@link DISCOVERY_PATH}. */
-  discovery(): { routes: PublishedRoute[] } {
-    return { routes: [...this.#published] };
+  discovery(): { routes: PublishedRoute[]; reads: { path: string; resource: string }[] } {
+    const routes = this.#published.map((route) => {
+      const paths = this.#reads.filter(({ resource }) => resource === route.resource).map(({ path }) => path);
+      const read = paths.includes(route.path) ? route.path : paths.sort((a, b) => a.length - b.length)[0];
+      return read === undefined ? route : { ...route, read };
+    });
+    return { routes, reads: [...this.#reads] };
   }
 
   /** Returns the `x-ringfence` declarations, to merge into the service's OpenAPI document. */
   openapi(): { paths: Record<string, Record<string, object>> } {
     const paths: Record<string, Record<string, object>> = {};
-    for (const { method, path, ...declaration } of this.#published) {
+    for (const { method, path, ...declaration } of this.discovery().routes) {
       (paths[path] ??= {})[method.toLowerCase()] = { "x-ringfence": declaration };
     }
     return { paths };
@@ -209,8 +218,8 @@ export class RouteTable<Context = void> {
   #withDefaults<Options extends Partial<ProtectedOptions> & { unlisted?: string; escape?: boolean }>(
     options: Options,
   ): Options {
-    const { unlisted = "include", escape = true, versioned = true } = options;
-    if (options.protected) return { ...options, unlisted, escape, versioned };
+    const { unlisted = "include", escape = true } = options;
+    if (options.protected) return { ...options, unlisted, escape };
     return this.guard.accounts.isShared ? { ...options, unlisted } : options;
   }
 
@@ -253,9 +262,9 @@ export class RouteTable<Context = void> {
           businessKey: options.businessKey?.(command, context),
           ...originOf(request, route.method),
         });
-        response = await pipeline.execute(attempt, command, context, respond);
+        response = namingResource(await pipeline.execute(attempt, command, context, respond), attempt, route);
       } catch (error) {
-        response = rejectionResponse(error, route);
+        response = rejectionResponse(error, route, () => validResourceOf(request.params, options));
       } finally {
         held?.release();
         // An error response of the application needs them too.
@@ -281,16 +290,4 @@ function originOf(
   const path = url.replace(/[?#].*/s, "");
   const values = [...Object.entries(params), ...hiddenParams].flatMap(([, value]) => value ?? []).map(String);
   return { method, route: path, routeId: routeId(method, path, values), arrivedAt: arrivalOf(response) };
-}
-
-/** Rethrows other errors, for the application's error handling. */
-function rejectionResponse(error: unknown, route: PublishedRoute): GuardResponse {
-  if (!(error instanceof Rejection)) {
-    // Express treats `undefined` and "route" as a request to try the next route, which may be unguarded.
-    throw error && typeof error === "object"
-      ? (error as Error)
-      : new Error(`a guarded route threw ${String(error)}`);
-  }
-  const isConflict = error.code === "stale_version" || error.code === "stale_fence";
-  return encodeRejection(error, isConflict ? { resolver: route.conflicts } : {});
 }

@@ -88,6 +88,15 @@ export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
   if (error === "stale_version") members.expected_etag = attempt?.expected?.etag;
   if (refusal.version != null) members.current_etag = `"${refusal.version}"`;
   if (refusal.resource) members.resource = refusal.resource;
+  // An approval of this command would not cover another row that the handler has changed.
+  if (
+    error === "approval_required" &&
+    attempt &&
+    (refusal.resource ?? attempt.resource) === attempt.resource
+  ) {
+    members.action = attempt.action;
+    members.command = attempt.command ?? null;
+  }
   if (error === "outcome_unknown") members.state = "unknown";
   if (error === "operation_in_progress") {
     members.state = "running";

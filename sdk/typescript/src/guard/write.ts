@@ -1,7 +1,7 @@
 /** The handler's view of an admitted write. */
 import type { ClientBase, QueryResultRow } from "pg";
 import type { Attempt } from "./attempt.js";
-import { type Version, missingVersion, versionText } from "./preconditions.js";
+import { type Version, MissingVersion, versionText } from "./preconditions.js";
 import type { EarlyRead } from "./recent.js";
 import { Rejection } from "./rejection.js";
 import type { Session } from "./session.js";
@@ -101,7 +101,7 @@ export class Write {
 
   /** @internal */
   mismatch(version: string | null): Rejection {
-    if (!this.#attempt.expected) return missingVersion();
+    if (!this.#attempt.expected) return new MissingVersion();
     if (this.creates && version === null) return new Rejection("not_found", "the resource does not exist");
     const { etag } = this.#attempt.expected;
     const currentEtag = version === null ? undefined : `"${version}"`;
