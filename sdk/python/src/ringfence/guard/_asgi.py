@@ -21,7 +21,9 @@ from ..errors import ConfigurationError
 from ._asgi_etags import tagging
 from ._asgi_lookups import AccountOf, Flatten, LookupMiddleware
 from ._database import resolved
+from ._discovery import ReadRoute, discovery_document
 from ._drivers import outage_response
+from ._etags import read_of
 from ._messages import (
     RECEIVED_AT,
     Request,
@@ -117,30 +119,38 @@ def to_native(response: Response) -> responses.Response:
     return native
 
 
-def endpoints(routes: Any, flatten: Flatten, prefix: str = "") -> Iterator[tuple[str, str, Endpoint, Any]]:
-    """Yield the method, path template, endpoint and framework's route of each guarded route."""
+def _templates(routes: Any, flatten: Flatten, prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield each of the framework's routes with its path template."""
     for route in flatten(routes):
         path = prefix + (getattr(route, "path", None) or "")
-        yield from endpoints(getattr(route, "routes", []), flatten, path)
+        yield from _templates(getattr(route, "routes", []), flatten, path)
+        yield re.sub(r":\w+}", "}", re.sub(r"{(\w+):path}", r"{*\1}", path)), route
+
+
+def endpoints(routes: Any, flatten: Flatten) -> Iterator[tuple[str, str, Endpoint, Any]]:
+    """Yield the method, path template, endpoint and framework's route of each guarded route."""
+    for template, route in _templates(routes, flatten):
         view = getattr(route, "endpoint", None)
-        template = re.sub(r":\w+}", "}", re.sub(r"{(\w+):path}", r"{*\1}", path))
         for method in sorted(getattr(route, "methods", None) or WRITE_METHODS):
             if endpoint := endpoint_of(getattr(view, method.lower(), view)):
                 yield method, template, endpoint, route
 
 
-def declarations(app: Starlette, flatten: Flatten) -> Iterator[tuple[str, str, Json]]:
-    for method, path, endpoint, _ in endpoints(app.routes, flatten):
-        yield method, path, endpoint.guard.describe(endpoint.route)
+def _reads(routes: Any, flatten: Flatten) -> Iterator[ReadRoute]:
+    for template, route in _templates(routes, flatten):
+        view, methods = getattr(route, "endpoint", None), getattr(route, "methods", None)
+        if (not methods or "GET" in methods) and (read := read_of(getattr(view, "get", view))):
+            yield ReadRoute(template, read.resource)
+
+
+def describe(app: Starlette, flatten: Flatten) -> Json:
+    writes = (each[:3] for each in endpoints(app.routes, flatten))
+    return discovery_document(writes, _reads(app.routes, flatten))
 
 
 def install(app: Starlette, flatten: Flatten, check: Check, lookup_account: AccountOf = account_of) -> None:
     async def discovery(_: requests.Request) -> responses.Response:
-        routes = [
-            {"method": method, "path": path, **declared}
-            for method, path, declared in declarations(app, flatten)
-        ]
-        return responses.JSONResponse({"routes": routes})
+        return responses.JSONResponse(describe(app, flatten))
 
     async def reject(_: requests.Request, rejection: Any) -> responses.Response:
         return to_native(problem_response(rejection))

@@ -10,9 +10,9 @@ from ._command import Command, business_key_of, conceal, resource_of
 from ._database import Database
 from ._keys import APPROVAL, GRANT, Keys, log
 from ._messages import Request
-from ._rejection import Json, Rejection
+from ._rejection import Json, MissingVersion, Rejection
 from ._replays import PAIRED_HEADER, ROUTE_HEADER, route_digest
-from ._route import Route
+from ._route import Route, placeholders
 
 _RECORD = """
     SELECT coalesce((SELECT jsonb_build_array(fingerprint, headers) FROM ringfence.operations
@@ -55,7 +55,15 @@ class Attempt:
         if not self.route.versioned:
             _headers.reject_preconditions(headers)
         elif self.expected is None and not self.preview:
-            raise _headers.missing_version()
+            raise MissingVersion(self._resource_if_valid())
+
+    def _resource_if_valid(self) -> str | None:
+        route, request = self.route, self.request
+        try:
+            command = Command(route, request).value if "command" in placeholders(route) else None
+            return resource_of(route, request, command)
+        except Rejection:
+            return None
 
     def _read_command(self) -> None:
         route, command = self.route, Command(self.route, self.request)

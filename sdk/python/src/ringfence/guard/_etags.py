@@ -37,11 +37,12 @@ class TaggedRead:
     def headers(self, params: Mapping[str, Any]) -> dict[str, str]:
         """Read the version. Without one, an agent cannot write, but a person can still read. Blocks."""
         try:
-            version = self.read_version(resource_id(self.resource.format_map(params)))
+            resource = resource_id(self.resource.format_map(params))
+            version = self.read_version(resource)
         except Exception as error:
             log.warning("failed to read the version of %s, so its read has no ETag: %r", self.resource, error)
             return {}
-        return {} if version is None else version_headers(version)
+        return {} if version is None else version_headers(version, resource)
 
 
 def read_of(view: object) -> TaggedRead | None:

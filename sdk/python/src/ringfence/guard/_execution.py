@@ -19,7 +19,7 @@ from ._database import Database, entered, resolved, run_blocking
 from ._drivers import is_disconnection, raised_rejection, transient_rejection
 from ._keys import log
 from ._lock_conflicts import raising_lock_conflicts
-from ._messages import Response, problem_response, split_status, version_headers
+from ._messages import RESOURCE_HEADER, Response, problem_response, split_status, version_headers
 from ._receipts import MAX_CHANGED_FIELDS, Receipts, claims_of_attempt
 from ._recent import RecentWrites, record_deletion
 from ._rejection import Json, Rejection, from_verdict
@@ -236,10 +236,33 @@ class Execution:
             self._services.warnings.check(self._attempt)
             return None
         if verdict["verdict"] != "done":
-            raise from_verdict(verdict)
+            raise self._rejection_for(verdict)
+
         response = stored_response(verdict, self._attempt.route_digest)
+        # The record of an earlier release names no resource, and may have the version of a created one.
+        if response.status < 400 and (route.versioned or not route.protected):
+            self._name_resource(response)
+        self._omit_collection(response)
         await self._add_receipt(db, "replayed", **result_fields(response, verdict["state"]))
         return with_outcome(response, verdict["outcome"])
+
+    def _rejection_for(self, verdict: Json) -> Rejection:
+        rejection, attempt = from_verdict(verdict), self._attempt
+        # A verdict names only another resource than the route's, which no approval of this command covers.
+        if rejection.code == "approval_required" and "resource" not in verdict:
+            rejection.problem.update(action=attempt.route.action, command=attempt.full_command)
+        return rejection
+
+    def _name_resource(self, response: Response) -> None:
+        route = self._attempt.route
+        # On a protected route, the database replaces this name with that of a created resource.
+        if route.protected or not route.creates:
+            response.headers.setdefault(RESOURCE_HEADER, self._attempt.resource)
+
+    def _omit_collection(self, response: Response) -> None:
+        """Name no resource after a create that made none, or several."""
+        if self._attempt.route.creates and "ringfence-version" not in response.headers:
+            response.headers.pop(RESOURCE_HEADER, None)
 
     def _adopt_comparison(self, verdict: Json) -> None:
         """Take the database's comparison of the version for the handler's."""
@@ -257,7 +280,10 @@ class Execution:
         if not attempt.route.protected:
             await self._check_own_version(response)
 
+        self._name_resource(response)
         await self._finish(response, write.changed_fields[:MAX_CHANGED_FIELDS])
+        self._omit_collection(response)
+
         is_deletion = attempt.request.method == "DELETE" and attempt.expected and write.version is None
         if is_deletion and not attempt.route.protected:
             await record_deletion(self._db, attempt)
@@ -343,6 +369,8 @@ class Execution:
             result = await _protection.conclude(db, document, stored, is_deferred, reference)
             if result["protected"]:
                 _protection.report_version(response, result["version"])
+            if created := result.get("created"):
+                response.headers[RESOURCE_HEADER] = created
             return bool(result["finished"])
 
         if is_deferred:

@@ -203,9 +203,12 @@ class Guard:
         return None if last is None else time.monotonic() - last
 
     def describe(self, route: Route) -> Json:
-        """Return the route's `x-ringfence` object."""
+        """Return the route's `x-ringfence` object, without `read`, which depends on the other routes."""
         return {
             "resource": route.resource,
+            "action": route.action,
+            "versioned": route.versioned,
+            "creates": route.creates,
             "conflicts": route.conflicts,
             "retry": {"with": "the same Idempotency-Key", "for_ms": self._retention_ms},
             "command_headers": [name.lower() for name in route.command_headers],

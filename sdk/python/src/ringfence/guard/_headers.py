@@ -41,11 +41,6 @@ class Expected:
         )
 
 
-def missing_version() -> Rejection:
-    detail = "the version is missing; send the resource's ETag in `If-Match`, or `If-None-Match: *` to create"
-    return Rejection("precondition_required", detail)
-
-
 def is_preview(headers: Mapping[str, str]) -> bool:
     value = headers.get("ringfence-preview", "false")
     # A misspelled preview must not become a write.

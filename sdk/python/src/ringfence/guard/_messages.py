@@ -11,12 +11,14 @@ from typing import IO, Any, NoReturn
 from urllib.parse import parse_qsl
 
 from ..errors import ConfigurationError
-from ._rejection import Json, Rejection
+from ..names import is_resource_id
+from ._rejection import Json, MissingVersion, Rejection
 
 _JSON_TYPE = re.compile(r"application/([^;]+\+)?json\s*(;|$)", re.IGNORECASE)
 _FORM_TYPE = re.compile(r"(application/x-www-form-urlencoded|multipart/form-data)\s*(;|$)", re.IGNORECASE)
 # The key in an ASGI scope or WSGI environment for the time at which the request arrived.
 RECEIVED_AT = "ringfence.received_at"
+RESOURCE_HEADER = "ringfence-resource"
 
 
 @dataclass
@@ -187,11 +189,17 @@ def problem_response(rejection: Rejection) -> Response:
     headers = {"content-type": "application/problem+json", "cache-control": "no-store"}
     if rejection.code == "unauthenticated":
         headers["www-authenticate"] = "Ringfence-Grant"
+    resource = str(problem.get("resource", ""))
+    is_about_version = rejection.code == "stale_version" or isinstance(rejection, MissingVersion)
+    # A handler's own rejection can have any value in `resource`.
+    if is_about_version and is_resource_id(resource):
+        headers[RESOURCE_HEADER] = resource
     if "retry_after_ms" in problem:
         headers["retry-after"] = str(math.ceil(problem["retry_after_ms"] / 1000))
     return Response(problem["status"], headers, json.dumps(problem).encode())
 
 
-def version_headers(version: int) -> dict[str, str]:
-    """Return the headers with which a read reports the resource's version."""
-    return {"etag": f'"{version}"', "ringfence-version": str(version), "cache-control": "no-transform"}
+def version_headers(version: int, resource: str | None = None) -> dict[str, str]:
+    """Return the headers with which a read reports a version. An agent's job also needs `resource`."""
+    headers = {"etag": f'"{version}"', "ringfence-version": str(version), "cache-control": "no-transform"}
+    return headers | {RESOURCE_HEADER: resource} if resource else headers

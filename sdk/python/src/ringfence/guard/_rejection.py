@@ -90,6 +90,14 @@ class Rejection(Error):
         super().__init__(detail, code=code, problem={k: v for k, v in problem.items() if v is not None})
 
 
+class MissingVersion(Rejection):
+    """The only 428 that a read of the resource resolves."""
+
+    def __init__(self, resource: str | None) -> None:
+        advice = "send the resource's ETag in `If-Match`, or `If-None-Match: *` to create"
+        super().__init__("precondition_required", f"the version is missing; {advice}", resource=resource)
+
+
 def from_verdict(verdict: Json) -> Rejection:
     """Describe a refusal by `ringfence.judge`."""
     if verdict.get("failover"):

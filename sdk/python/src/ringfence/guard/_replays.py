@@ -28,6 +28,7 @@ _STORED_HEADERS = {
     "link",
     "location",
     "preference-applied",
+    "ringfence-resource",
     "ringfence-version",
 }
 

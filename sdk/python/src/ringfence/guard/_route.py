@@ -26,6 +26,7 @@ class RouteOptions(TypedDict, total=False):
 
     conflicts: Conflicts
     versioned: bool
+    creates: bool
     previews: bool
     escape: bool
     alone: bool
@@ -54,6 +55,8 @@ class Route:
     """Who resolves a stale version or fence."""
     versioned: bool = True
     """Whether callers must send the version that they read. If not, the route rejects `If-Match`."""
+    creates: bool = False
+    """Whether the route creates a resource whose ID the server chooses. This implies `versioned=False`."""
     previews: bool = False
     """Whether to accept previews, which run the handler and roll it back. With `effect`, it does not run."""
     escape: bool = False
@@ -104,6 +107,8 @@ class Route:
         if self.idle_timeout is not None and not 0.001 <= seconds("idle_timeout", self.idle_timeout) <= 86400:
             raise ConfigurationError(f"invalid idle_timeout={self.idle_timeout!r}; use 1 ms to one day")
         placeholders(self)
+        if self.creates:
+            object.__setattr__(self, "versioned", False)
 
 
 def placeholders(route: Route) -> set[str]:

@@ -7,9 +7,8 @@ from ..errors import ConfigurationError
 from ._attempt import Attempt
 from ._claim import Claim
 from ._confinement import Confinement
-from ._headers import missing_version
 from ._recent import DELETED
-from ._rejection import Rejection
+from ._rejection import MissingVersion, Rejection
 
 
 class Write:
@@ -73,7 +72,7 @@ class Write:
         if self._attempt.expected:
             self._attempt.expected.check(current)
         elif self._attempt.route.versioned:
-            raise missing_version()
+            raise MissingVersion(self.resource)
         self.version_matched = True
 
     def next_version(self, current: int | None) -> int:

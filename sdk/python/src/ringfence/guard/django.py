@@ -19,12 +19,13 @@ from typing_extensions import Unpack
 from ..errors import ConfigurationError
 from . import _messages
 from ._connection import Connection, open_with_timeout
+from ._discovery import ReadRoute, discovery_document
 from ._django_database import Django, connection_of
 from ._django_etags import arrival_headers, read_version
 from ._django_messages import from_native, read_request, request_among, to_native
 from ._django_tests import support_tests
 from ._django_views import view_of
-from ._etags import TaggedRead
+from ._etags import TaggedRead, read_of
 from ._guard import Guard
 from ._keys import log
 from ._lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
@@ -263,13 +264,24 @@ def _endpoint(callback: Any, method: str) -> Endpoint | None:
 
 def _writes(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, str, Any, Any]]:
     """Yield each write method with each path template, and the view and URL callback that would serve it."""
+    for template, callback in _callbacks(resolver, prefix):
+        for method in WRITE_METHODS:
+            yield method, template, view_of(callback, method.lower()), callback
+
+
+def _reads(resolver: URLResolver) -> Iterator[ReadRoute]:
+    for template, callback in _callbacks(resolver, "/"):
+        if read := read_of(view_of(callback, "get")):
+            yield ReadRoute(template, read.resource)
+
+
+def _callbacks(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, Any]]:
     for entry in resolver.url_patterns:
         template = prefix + _template(entry.pattern)
         if isinstance(entry, URLResolver):
-            yield from _writes(entry, template)
-            continue
-        for method in WRITE_METHODS:
-            yield method, template, view_of(entry.callback, method.lower()), entry.callback
+            yield from _callbacks(entry, template)
+        else:
+            yield template, entry.callback
 
 
 def _template(pattern: Any) -> str:
@@ -284,11 +296,9 @@ def _template(pattern: Any) -> str:
 
 
 def _discovery_view(request: HttpRequest) -> HttpResponse:
-    found = _endpoints(get_resolver(getattr(request, "urlconf", None)), "/")
-    routes = [
-        {"method": method, "path": path, **each.guard.describe(each.route)} for method, path, each, _ in found
-    ]
-    return JsonResponse({"routes": routes})
+    resolver = get_resolver(getattr(request, "urlconf", None))
+    writes = (each[:3] for each in _endpoints(resolver, "/"))
+    return JsonResponse(discovery_document(writes, _reads(resolver)))
 
 
 discovery = path(DISCOVERY_PATH.removeprefix("/"), _discovery_view)

@@ -113,7 +113,8 @@ def install(app: fastapi.FastAPI) -> None:
 
     def openapi() -> Json:
         document = plain_openapi()
-        for method, path, declared in _asgi.declarations(app, _flatten):
+        for declared in _asgi.describe(app, _flatten)["routes"]:
+            method, path = declared.pop("method"), declared.pop("path")
             if operation := document["paths"].get(path.replace("{*", "{"), {}).get(method.lower()):
                 operation["x-ringfence"] = declared
         return document

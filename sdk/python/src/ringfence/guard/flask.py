@@ -14,6 +14,7 @@ from werkzeug.exceptions import HTTPException
 from werkzeug.routing import Rule
 
 from ..errors import ConfigurationError
+from ._discovery import ReadRoute, discovery_document
 from ._drivers import is_scoped_session, outage_response
 from ._etags import etag, read_of
 from ._flask_restful import represent
@@ -111,15 +112,8 @@ def install(app: flask.Flask) -> None:
                 db.rollback()
 
     def discovery() -> Json:
-        described = (
-            (method, rule, each.guard.describe(each.route)) for method, rule, each in _endpoints(app)
-        )
-        return {
-            "routes": [
-                {"method": method, "path": _template(rule), **declared}
-                for method, rule, declared in described
-            ]
-        }
+        writes = ((method, _template(rule), endpoint) for method, rule, endpoint in _endpoints(app))
+        return discovery_document(writes, _reads(app))
 
     app.add_url_rule(DISCOVERY_PATH, "ringfence_discovery", discovery)
     app.register_error_handler(Rejection, lambda rejection: _to_native(problem_response(rejection)))
@@ -248,6 +242,12 @@ def _endpoints(app: flask.Flask) -> Iterator[tuple[str, Rule, Endpoint]]:
         for method in sorted(set(WRITE_METHODS).intersection(rule.methods or WRITE_METHODS)):
             if endpoint := _endpoint(app, rule.endpoint, method):
                 yield method, rule, endpoint
+
+
+def _reads(app: flask.Flask) -> Iterator[ReadRoute]:
+    for rule in app.url_map.iter_rules():
+        if "GET" in (rule.methods or ["GET"]) and (read := read_of(_view(app, rule.endpoint, "GET"))):
+            yield ReadRoute(_template(rule), read.resource)
 
 
 def _endpoint(app: flask.Flask, name: Any, method: str) -> Endpoint | None:
