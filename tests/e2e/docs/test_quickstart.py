@@ -56,7 +56,8 @@ def test_examples_print_what_the_page_shows(clone, page):
 
 @pytest.mark.long
 def test_the_readme_works_with_three_nodes_and_a_new_virtual_environment(clone):
-    shutil.copytree(REPOSITORY / "sdk/python", clone.directory / "sdk/python")
+    for directory in ("sdk/python", "crates/guard/sql"):
+        shutil.copytree(REPOSITORY / directory, clone.directory / directory)
     settings = [f"{name}={value}" for name, value in os.environ.items() if name.startswith("PIP_")]
     export = shlex.join(["export", "PIP_DISABLE_PIP_VERSION_CHECK=1", *settings])
     assert_output(clone, README, f"{export}\n{start(clone, README).replace('python3', sys.executable)}")

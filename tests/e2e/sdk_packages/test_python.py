@@ -18,12 +18,10 @@ QUICKSTARTS = ["guides/python.md", "../sdk/python/README.md"]
 
 
 def build_wheel(source):
-    """Build the sdist from a copy of `sdk/python` alone, and the wheel from the sdist."""
-    alone, output = source.parent / "alone", source.parent / "dist"
-    shutil.move(source / "sdk/python", alone)
+    """Build the sdist, and from that alone the wheel."""
+    output = source.parent / "dist"
+    run(sys.executable, "-m", "build", "--no-isolation", "--outdir", output, cwd=source / "sdk/python")
     shutil.rmtree(source)
-    run(sys.executable, "-m", "build", "--no-isolation", "--outdir", output, cwd=alone)
-    shutil.rmtree(alone)
     [wheel] = output.glob("*-py3-none-any.whl")
     return wheel
 
@@ -54,17 +52,7 @@ def check(python, directory, cluster_dir, pages=QUICKSTARTS[:1]):
     assert_has_migrations(package)
 
 
-def test_sources_have_a_copy_of_the_migrations_and_no_symlink():
-    """After adding a migration, run `cp crates/guard/sql/* sdk/python/src/ringfence/guard/sql/`."""
-    package = REPOSITORY / "sdk/python"
-    assert [path for path in package.rglob("*") if path.is_symlink()] == []
-    assert_has_migrations(package / "src")
-
-
-@pytest.mark.long
-def test_wheel(source, tmp_path, cluster_dir, postgres):
-    python = install(tmp_path, f"{build_wheel(source)}[postgres]")
-    check(python, tmp_path, cluster_dir, QUICKSTARTS)
+def check_migrate(python, directory, postgres):
     migrate = (
         "import sys, psycopg, ringfence.guard\n"
         "ringfence.guard.migrate(sys.argv[1])\n"
@@ -72,7 +60,30 @@ def test_wheel(source, tmp_path, cluster_dir, postgres):
         "print(*connection.execute('SELECT max(step) FROM ringfence.migrations').fetchone())"
     )
     newest = max(int(file.name[:4]) for file in (REPOSITORY / "crates/guard/sql").iterdir())
-    assert int(run(python, "-c", migrate, postgres.create_database(), cwd=tmp_path)) == newest
+    assert int(run(python, "-c", migrate, postgres.create_database(), cwd=directory)) == newest
+
+
+def test_source_archive_carries_the_migrations(source, tmp_path):
+    # Git on Windows checks a symlink out as a text file.
+    assert [path for path in (source / "sdk/python").rglob("*") if path.is_symlink()] == []
+    shutil.unpack_archive(build_wheel(source), tmp_path / "wheel", "zip")
+    assert_has_migrations(tmp_path / "wheel/ringfence/guard/sql")
+
+
+@pytest.mark.long
+def test_wheel(source, tmp_path, cluster_dir, postgres):
+    python = install(tmp_path, f"{build_wheel(source)}[postgres]")
+    check(python, tmp_path, cluster_dir, QUICKSTARTS)
+    check_migrate(python, tmp_path, postgres)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("flags", [[], ["--editable"]], ids=["copied", "editable"])
+def test_checkout(source, tmp_path, postgres, flags):
+    python = install(tmp_path, *flags, f"{source}/sdk/python[postgres]")
+    if not flags:
+        shutil.rmtree(source)
+    check_migrate(python, tmp_path, postgres)
 
 
 @pytest.mark.long

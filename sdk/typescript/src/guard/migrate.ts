@@ -5,6 +5,7 @@ import { SCRIPTS } from "./scripts.js";
 
 /** A step raises the schema version only if older guards cannot use its result. */
 const MAX_SCHEMA_VERSION = 5;
+const AFTER_SCHEMA_DUMP = "0000_after_schema_dump.sql";
 const REPLICA_IDENTITY = "0001_tables_with_replication.sql";
 /** Needs the `CREATE` privilege on the database even if the schema exists. */
 const CREATE_SCHEMA = "CREATE SCHEMA IF NOT EXISTS ringfence;";
@@ -14,6 +15,7 @@ export async function migrate(pool: Pool): Promise<void> {
   await checkPool(pool);
   await inTransaction(pool, async (db) => {
     await db.query("SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'))");
+    await db.query(SCRIPTS[AFTER_SCHEMA_DUMP]!);
     const hasSchema = await evaluate(db, "EXISTS (SELECT FROM pg_namespace WHERE nspname = 'ringfence')");
     for (const file of await pendingFiles(db)) {
       const script = SCRIPTS[file]!;

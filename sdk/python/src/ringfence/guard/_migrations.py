@@ -2,6 +2,7 @@
 
 from contextlib import nullcontext
 from importlib.resources import files
+from pathlib import Path
 from typing import Any
 
 from ..errors import ConfigurationError
@@ -10,6 +11,7 @@ from ._owner_connection import Run, transaction_on
 
 # A step raises the version only if older guards cannot use its result.
 _MAX_SCHEMA_VERSION = 5
+_AFTER_SCHEMA_DUMP = "0000_after_schema_dump.sql"
 _REPLICA_IDENTITY = "0001_tables_with_replication.sql"
 # This needs the CREATE privilege on the database even if the schema exists.
 _CREATE_SCHEMA = b"CREATE SCHEMA IF NOT EXISTS ringfence;"
@@ -27,6 +29,7 @@ def migrate(database: Source | Any) -> None:
     is_source = isinstance(database, str) or callable(database)
     with connect(database) if is_source else nullcontext(database) as db, transaction_on(db) as run:
         run("SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'))")
+        run(_scripts()[_AFTER_SCHEMA_DUMP].decode())
         for script in _pending(run):
             text = script.replace(_CREATE_SCHEMA, _ENSURE_SCHEMA).decode()
             # asyncpg takes only one statement at a time.
@@ -49,12 +52,19 @@ def _pending(run: Run) -> list[bytes]:
             f"{_MAX_SCHEMA_VERSION}; upgrade the ringfence package"
         )
     applied = max(version, _highest(run, "ringfence.migrations", "step"))
-    scripts = sorted((files("ringfence.guard") / "sql").iterdir(), key=lambda file: file.name)
     return [
-        file.read_bytes()
-        for file in scripts
-        if int(file.name[:4]) > applied or (file.name == _REPLICA_IDENTITY and applied < _MAX_SCHEMA_VERSION)
+        script
+        for name, script in sorted(_scripts().items())
+        if int(name[:4]) > applied or (name == _REPLICA_IDENTITY and applied < _MAX_SCHEMA_VERSION)
     ]
+
+
+def _scripts() -> dict[str, bytes]:
+    directory = files("ringfence.guard") / "sql"
+    if not directory.is_dir():
+        # Only a built package has its own copy. This is a checkout, as in an editable installation.
+        directory = Path(__file__).resolve().parents[5] / "crates/guard/sql"
+    return {file.name: file.read_bytes() for file in directory.iterdir()}
 
 
 def _highest(run: Run, table: str, column: str) -> int:
