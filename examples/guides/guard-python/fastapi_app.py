@@ -16,7 +16,7 @@ DATABASE_URL = "postgresql+psycopg:///notes"
 engine = create_engine(DATABASE_URL)
 Base.metadata.create_all(engine)
 
-guard = Guard(DATABASE_URL)
+guard = Guard(DATABASE_URL, unguarded=[])
 app = FastAPI(lifespan=guard.lifespan)
 install(app)
 
@@ -37,7 +37,7 @@ Db = Annotated[Session, Depends(open_session)]
 def read(id: str, db: Db, response: Response) -> Content:
     if not (note := db.get(Note, id)):
         raise Rejection("not_found", "the note does not exist")
-    response.headers.update(version_headers(note.version))
+    response.headers.update(version_headers(note.version, f"note/{id}"))
     return Content(text=note.text)
 
 

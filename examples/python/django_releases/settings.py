@@ -10,6 +10,7 @@ DATABASES = {
 SECRET_KEY = secrets.token_hex()  # Required by Django, but this service signs nothing with it.
 ALLOWED_HOSTS = ["127.0.0.1", "localhost"]
 INSTALLED_APPS = ["django_releases"]
+MIDDLEWARE = ["ringfence.guard.django.LookupMiddleware"]
 ROOT_URLCONF = "django_releases.urls"
 LOGGING = {
     "version": 1,

@@ -40,7 +40,7 @@ def test_audit_reconcile_finds_the_receipt(cluster, releases, run, name, approve
 
     def stages():
         records = auditor.call("GET", f"/v1/audit?resource=release/{name}")["items"]
-        return [record["stage"] for record in records if "receipt" in record["event"]]
+        return [record["stage"] for record in records if "receipt" in record["event"] and record["key_hash"]]
 
     def reconcile():
         flags = ["--strict", "--resource", f"release/{name}", "--output", "json"]

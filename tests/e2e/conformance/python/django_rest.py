@@ -11,7 +11,7 @@ from rest_framework.response import Response
 from rest_framework.routers import SimpleRouter
 from rest_framework.viewsets import ViewSet
 from ringfence.guard import Write
-from ringfence.guard.django import guarded
+from ringfence.guard.django import discovery, guarded
 
 
 def save(request: Request, write: Write, id: str) -> Any:
@@ -49,5 +49,5 @@ def submit(request: Request, write: Write, id: str) -> Any:
 
 router = SimpleRouter(trailing_slash=False)
 router.register("v1/notes", Notes, "note")
-urlpatterns = [*router.urls, path("v1/notes/<id>/form", submit)]
+urlpatterns = [discovery, *router.urls, path("v1/notes/<id>/form", submit)]
 serve()

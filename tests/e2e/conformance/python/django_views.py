@@ -8,7 +8,7 @@ from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.urls import path
 from django.views import View
 from ringfence.guard import Write
-from ringfence.guard.django import guarded
+from ringfence.guard.django import discovery, guarded
 
 
 def save(request: HttpRequest, write: Write, id: str) -> Any:
@@ -36,6 +36,7 @@ class ChargesView(View):
 
 
 urlpatterns = [
+    discovery,
     path("v1/notes/<id>", NoteView.as_view()),
     path("v1/notes/<id>/form", guarded(guard, "note/{id}", "edit", methods=["POST"], form=True)(save)),
     path("v1/notes/<id>/charges", ChargesView.as_view()),

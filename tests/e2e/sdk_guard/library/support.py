@@ -29,11 +29,11 @@ _KEY = Ed25519PrivateKey.from_private_bytes(b"\x01" * 32)
 _fences = itertools.count(1)
 
 
-def grant_for(name: str, mode: str = "x", key_id: str = JWKS["keys"][0]["kid"]) -> str:
+def grant_for(name: str, mode: str = "x", key_id: str = JWKS["keys"][0]["kid"], scopes: Any = None) -> str:
     """Return a grant for `item/NAME` that is newer than all earlier ones."""
     fence, claims = next(_fences), claims_of(GRANTS["cases"][0]["grant"])
     claims |= {"fence": fence, "lease": f"lse_{fence:026}", "exp": int(time.time()) + 600}
-    claims["scopes"] = [{"s": f"item/{name}", "m": mode}]
+    claims["scopes"] = scopes or [{"s": f"item/{name}", "m": mode}]
     return jwt.encode(claims, _KEY, "EdDSA", {"kid": key_id, "typ": "ringfence-grant+jwt"})
 
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 import psycopg
 import pytest
 from ringfence import ConfigurationError
-from ringfence.guard import Route, migrate
+from ringfence.guard import Response, Route, migrate
 from sqlalchemy import event, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
@@ -113,15 +113,21 @@ def test_hooks_and_tasks_write_after_the_commit(note, second, engine):
 
 
 @pytest.mark.parametrize("versioned", [True, False])
-def test_a_retry_does_not_repeat_a_write_that_the_guard_cannot_see(note, second, versioned):
+def test_a_retry_does_not_repeat_a_write_that_the_guard_cannot_see(guard, note, second, versioned):
     def handler(write):
         write.db.execute("SELECT FROM notes")
         second.execute(f"DO $$ BEGIN {APPEND.format(id=note.id)}; END $$")
 
     headers = note.headers(versioned=versioned)
-    for _ in range(2):
-        response = note.write(headers, handler, versioned=versioned)
-        assert response.status == 500 and b"second connection" in response.body and note.text == "old!"
+    first, retry = (note.write(headers, handler, versioned=versioned) for _ in range(2))
+    new_key = note.write(note.headers(versioned=versioned), handler, versioned=versioned)
+    assert result(first) == result(retry) == result(new_key) == (409, "outcome_unknown")
+    assert b"second connection" in first.body and note.text == "old!"
+
+    [unknown] = (each for each in guard.unknown() if each.resource == note.resource)
+    guard.resolve(unknown, Response.json({}), evidence="the note has the change")
+    assert result(note.write(headers, handler, versioned=versioned)) == (200, "replayed")
+    assert result(note.write(note.headers())) == CREATED
 
 
 @pytest.mark.parametrize("query", ["INSERT INTO audit VALUES ('')", f"DO $$ BEGIN {APPEND}; END $$"])

@@ -104,3 +104,12 @@ def test_only_agents_wait_for_the_cluster(make_cluster, shared_dsn, note):
         cluster.start()
         wait_until("the guard follows the cluster without a request", lambda: guard.stream_age is not None)
         wait_until("the write passes", lambda: write(headers) == (200, "created"))
+
+
+def test_a_driver_without_a_needed_name_fails_the_startup_check(guard, engine, monkeypatch):
+    with engine.connect() as db:
+        guard.check(db)
+        monkeypatch.delattr(db.connection.driver_connection, "_num_transactions")
+        monkeypatch.setattr(psycopg.Connection, "rollback", lambda self: self.pgconn.exec_(b"ROLLBACK"))
+        with pytest.raises(ConfigurationError, match=r"psycopg lacks `Connection\._num_transactions`"):
+            guard.check(db)

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 from ringfence import ConfigurationError
-from ringfence.guard import ExternalEffect, Response
+from ringfence.guard import ExternalEffect, Response, Route
 
 from guard.support import CREATE, PREVIEW
 
@@ -158,3 +158,18 @@ def test_the_owner_chooses_how_long_a_handler_may_pause(note, engine, pause_s, t
     with engine.connect() as db:
         response = note.write(note.headers(), lambda _: time.sleep(pause_s), db=db, idle_timeout=timeout_s)
     assert response.status == status
+
+
+def test_a_nested_writes_rejection_is_its_own(note, make_note, guard):
+    def handler(write):
+        delete, route = (
+            f"DELETE FROM notes WHERE id = {foreign.id}",
+            Route("note/{id}", "edit", protected=True),
+        )
+        response = guard.execute(write.db, route, request, lambda _: write.db.execute(delete), commit=False)
+        assert result(response) == OUT_OF_SCOPE
+        write.db.execute(EDIT.format(id=note.id))
+
+    inner, foreign = make_note(), make_note()
+    request = inner.request(inner.headers())
+    assert result(note.write(note.headers(), handler)) == CREATED and foreign.text == "old"

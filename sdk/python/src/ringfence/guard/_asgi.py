@@ -20,6 +20,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from ..errors import ConfigurationError
 from ._asgi_etags import tagging
 from ._asgi_lookups import AccountOf, Flatten, LookupMiddleware
+from ._asgi_screening import Defer, ScreeningMiddleware
 from ._database import resolved
 from ._discovery import ReadRoute, discovery_document
 from ._drivers import outage_response
@@ -37,6 +38,7 @@ from ._messages import (
 )
 from ._rejection import Json, Rejection
 from ._route import DISCOVERY_PATH, WRITE_METHODS, require_parameters
+from ._screening import warn_unless_listed
 from ._sharing import account_from, is_read
 from ._startup import Endpoint, checking, endpoint_of
 
@@ -148,7 +150,13 @@ def describe(app: Starlette, flatten: Flatten) -> Json:
     return discovery_document(writes, _reads(app.routes, flatten))
 
 
-def install(app: Starlette, flatten: Flatten, check: Check, lookup_account: AccountOf = account_of) -> None:
+def install(
+    app: Starlette,
+    flatten: Flatten,
+    check: Check,
+    lookup_account: AccountOf = account_of,
+    defer: Defer | None = None,
+) -> None:
     async def discovery(_: requests.Request) -> responses.Response:
         return responses.JSONResponse(describe(app, flatten))
 
@@ -163,6 +171,16 @@ def install(app: Starlette, flatten: Flatten, check: Check, lookup_account: Acco
         Middleware(LookupMiddleware, owner=app, flatten=flatten, account_of=lookup_account)
     )
     app.user_middleware.append(Middleware(_report_outages))
+    app.user_middleware.append(
+        Middleware(
+            ScreeningMiddleware,
+            owner=app,
+            flatten=flatten,
+            endpoints=lambda: (endpoint for _, _, endpoint, _ in endpoints(app.routes, flatten)),
+            account_of=lookup_account,
+            defer=defer,
+        )
+    )
     _note_arrivals(app, flatten)
     _check_at_startup(app, flatten, check)
 
@@ -225,6 +243,7 @@ def _check_at_startup(app: Starlette, flatten: Flatten, check: Check) -> None:
                     if not any(hasattr(each, "host") for each in app.routes):
                         require_parameters(endpoint.route, path, re.findall(r"{\*?(\w+)}", path))
                     await check(endpoint, route, scope | {"state": dict(state or {})})
+            warn_unless_listed(endpoint for _, _, endpoint, _ in endpoints(app.routes, flatten))
             yield state
 
     app.router.lifespan_context = lifespan

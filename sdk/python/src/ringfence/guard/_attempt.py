@@ -54,7 +54,11 @@ class Attempt:
         self.expected = _headers.expected_version(headers)
         if not self.route.versioned:
             _headers.reject_preconditions(headers)
-        elif self.expected is None and not self.preview:
+            return
+
+        # A tool call learns the resource in this way, before its own ETag can hide an edit.
+        wants_resource = headers.get("want-ringfence-resource") == "true"
+        if (self.expected is None or wants_resource) and not self.preview:
             raise MissingVersion(self._resource_if_valid())
 
     def _resource_if_valid(self) -> str | None:
@@ -137,6 +141,7 @@ class Attempt:
             "expected_versions": self.expected and [str(version) for version in self.expected.versions],
             "preview": self.preview,
             "alone": self.route.alone,
+            "check_statements": True,
         }
         if self.request.account is not None:
             document["account"] = self.request.account

@@ -11,6 +11,7 @@ from ..errors import ConfigurationError
 
 _KEYWORD = re.compile(r"\b(abort|close|commit|end|prepare|rollback)\b", re.IGNORECASE)
 _ENDING = re.compile(r"(abort|commit|end|prepare transaction|rollback(?!( work| transaction)? to ))\b")
+_CONTROL = re.compile(r"\b(abort|commit|end|prepare|release|rollback|savepoint)\b", re.IGNORECASE)
 _TOKEN = re.compile(
     r"""--[^\r\n]* | /\*
     | [eE]'(?:[^'\\]|\\.|''|'[ \t]*[\r\n]\s*')*' | '[^']*' | "[^"]*" | (\$(?!\d)\w*\$).*?\1
@@ -62,6 +63,11 @@ class Confinement:
             self.closed_cursors |= statement == "close all"
             if self.closed_cursors and self.ended and not statement.startswith(("abort", "rollback")):
                 raise transaction_ended()
+
+
+def controls_transaction(query: str) -> bool:
+    """Whether a statement of `query` ends the transaction, or sets or ends a savepoint."""
+    return bool(_CONTROL.search(query)) and any(map(_CONTROL.match, _statements(query)))
 
 
 def written_tables(query: str) -> set[str]:

@@ -14,6 +14,10 @@ from typing import Any, TypeVar
 from ._confinement import Confinement
 
 T = TypeVar("T")
+ErrorListener = Callable[[Exception], None]
+
+# The start time, in microseconds, tells servers apart, even a replica from its primary.
+IDENTITY = "current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())"
 
 
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -70,6 +74,14 @@ class Database(ABC):
     @abstractmethod
     def absorbing_commits(self, confinement: Confinement) -> Any:
         """Return a context manager within which a commit sets the savepoint to which a rollback returns."""
+
+    @abstractmethod
+    async def require_patchable(self) -> None:
+        """Raise `ConfigurationError` if the driver lacks a name that the guard's patches need."""
+
+    def imitating_autocommit(self) -> AbstractContextManager[None]:
+        """Return a context manager within which a statement fails as it would in a person's request."""
+        return nullcontext()
 
     def holding_hooks(self) -> AbstractContextManager[None]:
         """Return a context manager within which after-commit hooks run only for the commit of a write."""

@@ -1,17 +1,18 @@
 """Writes through one of Django's database connections."""
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import psycopg
 from django.db import connections, transaction
 
 from ..errors import ConfigurationError
+from . import _django_patches, _psycopg_patches
 from ._confinement import Confinement
 from ._database import Database
-from ._django_commits import Savepoints
 from ._overrides import overridden
-from ._psycopg import is_idle, text_of
+from ._psycopg_patches import is_idle, text_of
 
 
 def connection_of(alias: str) -> Any:
@@ -27,14 +28,16 @@ def connection_of(alias: str) -> Any:
 
 
 class Django(Database):
-    def __init__(self, alias: str) -> None:
+    def __init__(self, alias: str, is_shared: bool = False) -> None:
         super().__init__(connection_of(alias))
+        # A view that serves only agents was written for the guard's transaction.
+        self._expects_autocommit = is_shared and not self.in_transaction()
 
     def in_transaction(self) -> bool:
         return bool(self.native.in_atomic_block or not self.native.settings_dict["AUTOCOMMIT"])
 
     def in_test_case(self) -> bool:
-        return any(getattr(block, "_from_testcase", False) for block in self.native.atomic_blocks)
+        return _django_patches.in_test_case(self.native)
 
     def atomic(self) -> Any:
         return transaction.atomic(self.native.alias)
@@ -47,7 +50,16 @@ class Django(Database):
         return self.native.execute_wrapper(check)
 
     def absorbing_commits(self, confinement: Confinement) -> Any:
-        return overridden(self.native, **Savepoints(self.native).attributes())
+        return overridden(self.native, **_django_patches.Savepoints(self.native).attributes())
+
+    def imitating_autocommit(self) -> AbstractContextManager[None]:
+        return (
+            _django_patches.imitating_autocommit(self.native) if self._expects_autocommit else nullcontext()
+        )
+
+    async def require_patchable(self) -> None:
+        _django_patches.require_patchable(self.native)
+        _psycopg_patches.require_patchable(self.native.connection)
 
     def on_commit(self, call: Callable[[], object]) -> None:
         if self.in_test_case():

@@ -14,6 +14,7 @@ from django.utils import translation
 
 from ._database import run_blocking
 from ._django_database import Django
+from ._django_router import route_reads
 from ._django_views import view_of
 from ._etags import ARRIVAL_VERSION, VERSION, TaggedRead, read_of
 from ._keys import log
@@ -43,6 +44,8 @@ def _read_on_arrival(environ: Json | None = None, scope: Json | None = None, **_
         with translation.override(translation.get_language_from_path(path) or settings.LANGUAGE_CODE):
             match = get_resolver().resolve(path)
         if read := read_of(view_of(match.func, "get")):
+            # Middleware may load the row before the view can tell that the reader is a person.
+            route_reads(is_agents=True)
             request[ARRIVAL_VERSION] = (read, match.kwargs, read.headers(match.kwargs))
 
 

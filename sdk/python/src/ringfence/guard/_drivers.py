@@ -4,12 +4,14 @@ import json
 import sys
 import traceback
 from collections.abc import Iterator
-from typing import Any
+from contextlib import AbstractContextManager
+from typing import Any, cast
 
 import psycopg
 
 from ..errors import ConfigurationError
-from ._database import Database
+from . import _psycopg_patches
+from ._database import Database, ErrorListener
 from ._keys import log
 from ._messages import Response, problem_response
 from ._psycopg import Psycopg
@@ -78,6 +80,25 @@ def adapt(native: object, is_async: bool) -> Database:
     if database.is_async != is_async:
         raise wrong_style(type(native), database.is_async)
     return database
+
+
+def watch_connections() -> None:
+    """Make the drivers report their statements to the current `Watch`."""
+    _psycopg_patches.watch_connections()
+    if "sqlalchemy" in sys.modules:
+        from . import _sqlalchemy_patches
+
+        _sqlalchemy_patches.watch_connections()
+
+
+def observing_errors(connection: object, listener: ErrorListener) -> AbstractContextManager[None]:
+    """Report each error on a driver's connection before the handler can catch it."""
+    if hasattr(connection, "pgconn"):  # A tracing library may have wrapped it.
+        return _psycopg_patches.observing_errors(cast(_psycopg_patches.Connection, connection), listener)
+
+    from ._sqlalchemy_patches import observing_asyncpg_errors
+
+    return observing_asyncpg_errors(connection, listener)
 
 
 def wrong_style(kind: type, is_async: bool) -> ConfigurationError:

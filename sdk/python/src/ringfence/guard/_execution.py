@@ -13,13 +13,13 @@ from .._time import seconds
 from ..errors import ConfigurationError
 from . import _protection
 from ._attempt import Attempt
+from ._caught_errors import owning_rejections, raising_caught_errors
 from ._confinement import transaction_ended
 from ._connection import Source, transact
 from ._database import Database, entered, resolved, run_blocking
-from ._drivers import is_disconnection, raised_rejection, transient_rejection
+from ._drivers import is_disconnection, raised_rejection, transient_rejection, watch_connections
 from ._keys import log
-from ._lock_conflicts import raising_lock_conflicts
-from ._messages import RESOURCE_HEADER, Response, problem_response, split_status, version_headers
+from ._messages import RESOURCE_HEADER, Response, split_status, version_headers
 from ._receipts import MAX_CHANGED_FIELDS, Receipts, claims_of_attempt
 from ._recent import RecentWrites, record_deletion
 from ._rejection import Json, Rejection, from_verdict
@@ -126,7 +126,7 @@ class Execution:
     async def run(self) -> Response:
         try:
             # If another handler has made this write, it is still a guarded one.
-            with watching(None):
+            with watching(None), owning_rejections(self):
                 return await (self._preview() if self._attempt.preview else self._run())
         except ErrorResponse as error:
             return error.response
@@ -326,7 +326,8 @@ class Execution:
                 await db.reload()
                 if route.protected and route.effect:
                     self._write.claim()
-                response = _as_response(await resolved(self._handler(self._write)))
+                with db.imitating_autocommit():
+                    response = _as_response(await resolved(self._handler(self._write)))
                 if response.status >= 400:
                     raise ErrorResponse(response)
         except psycopg.Rollback as error:  # psycopg's `transaction()` would swallow it.
@@ -335,14 +336,22 @@ class Execution:
 
     @asynccontextmanager
     async def _watching_connections(self) -> AsyncIterator[None]:
-        route = self._attempt.route
-        if not route.protected:
+        assert self._verdict
+        if not self._verdict.get("tracked"):
             yield
             return
 
-        watch = Watch(await self._db.driver_connection(), self._services.database_check)
+        route, connection = self._attempt.route, await self._db.driver_connection()
+        caught_errors = raising_caught_errors(connection, with_lock_conflicts=route.protected)
+        if not route.protected:
+            with caught_errors:
+                yield
+            return
+
+        watch_connections()
+        watch = Watch(connection, self._services.database_check.is_own)
         with watching(watch):
-            with raising_lock_conflicts(watch.connection):
+            with caught_errors:
                 yield
             # The claim of an effect already keeps a retry from repeating it.
             if not route.effect and not self._write._confinement.ended:
@@ -421,28 +430,19 @@ class Execution:
         await db.value(OBSERVE, self._attempt.grant)
         if self._may_have_applied():
             return
-        if isinstance(error, Rejection):
+        if isinstance(error, _protection.SuspectedBypass):
+            await self._record_unknown(db, error)
+        elif isinstance(error, Rejection):
             await self._add_details(db, error)
             await self._add_receipt(db, "rejected", status=error.status, error=error.code)
-            if isinstance(error, _protection.SuspectedBypass):
-                await self._store_rejection(db, problem_response(error))
         else:
             status = getattr(error, "status_code", None)
             await self._add_receipt(db, "rejected", status=status if isinstance(status, int) else None)
 
-    async def _store_rejection(self, db: Database, response: Response) -> None:
-        """Claim the key again after the rollback, whatever the version is now."""
-        document = self._document | {"compare": False}
-        verdict = json.loads(await db.value(_ENTER, document, fold(self._attempt.resource), None))
-        if verdict["verdict"] != "permitted":
-            return
-
-        if verdict.get("record_deferred"):
-            await db.value(_COMPLETE, document, *_stored(document, response), "failed", None, [])
-        else:
-            await finish(db, document, "failed", response)
-        if db.in_test_case():
-            await db.value(_protection.LEAVE)
+    async def _record_unknown(self, db: Database, error: Rejection) -> None:
+        log.warning("the outcome of a write is unknown: %s", error)
+        if await db.value(_protection.RECORD_UNKNOWN, self._document):
+            await self._add_receipt(db, "accepted", to_state="unknown", status=error.status, error=error.code)
 
     async def _add_details(self, db: Database, rejection: Rejection) -> None:
         attempt = self._attempt

@@ -17,8 +17,8 @@ from ._rejection import Json
 
 # These identify the caller or the attempt, or frame the message. A retry may change them.
 _TRANSPORT_HEADERS = re.compile(
-    r"ringfence-.*|idempotency-key|if-match|if-none-match|(proxy-)?authorization|x-request-id|trace(parent|state)"
-    r"|content-length|connection|accept-encoding"
+    r"(want-)?ringfence-.*|idempotency-key|if-match|if-none-match|(proxy-)?authorization|x-request-id"
+    r"|trace(parent|state)|content-length|connection|accept-encoding"
 )
 _CREDENTIAL_HEADERS = re.compile(r"auth|cookie|key|password|secret|signature|token")
 

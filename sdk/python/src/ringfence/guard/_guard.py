@@ -39,6 +39,7 @@ from ._revocations import Revocations
 from ._route import Route
 from ._setup import DatabaseCheck
 from ._starter import Starter
+from ._unguarded import UnguardedRoutes
 from ._write import Write
 
 _CLUSTER_TIMEOUT_S = 5
@@ -65,6 +66,8 @@ class Guard:
         agent: Shares the `protected` routes with people. It takes the framework's authenticated request, and
             returns the name of the calling agent's account, or `None` for a person. In FastAPI, it can be a
             dependency. The service then starts without the cluster, and agents get 503 until it is reached.
+        unguarded: The write routes that agents may use without the guard, such as `"POST /login"`. With this
+            list, even an empty one, the adapters refuse an agent's write to any other undeclared route.
     """
 
     def __init__(
@@ -82,11 +85,13 @@ class Guard:
         retention: Duration = timedelta(days=1),
         key_refresh: Duration = 300,
         agent: Callable[..., Any] | None = None,
+        unguarded: Sequence[str] | None = None,
     ) -> None:
         require_source(database)
         if agent is not None and not callable(agent):
             raise ConfigurationError("`agent` is not callable; pass a function that takes the request")
         self._agent = agent
+        self._unguarded = None if unguarded is None else UnguardedRoutes(unguarded)
         self._starter = Starter(self._start)
         self._readers = LinkPool(database)
         self._id = secrets.token_hex(16)

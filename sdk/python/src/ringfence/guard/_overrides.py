@@ -1,7 +1,24 @@
-"""Replaces attributes of one object, such as the `commit` method of a handler's session, for a while."""
+"""Replaces attributes of one object, such as the `commit` method of a handler's session, for a while.
+
+The patches themselves are in one module per library, such as `_psycopg_patches`.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+
+from ..errors import ConfigurationError
+from ._keys import log
+
+
+def require_names(library: str, target: object, *names: str) -> None:
+    """Fail if a library has dropped a name, because a patch of that name would silently check nothing."""
+    owner = getattr(target, "__name__", type(target).__name__)
+    if missing := [f"`{owner}.{name}`" for name in names if not hasattr(target, name)]:
+        raise ConfigurationError(
+            f"this version of {library} lacks {', '.join(missing)}, which the guard needs; "
+            f"upgrade ringfence, or install an earlier {library}"
+        )
+    log.debug("%s has the names that the guard needs in %s", library, owner)
 
 
 @contextmanager

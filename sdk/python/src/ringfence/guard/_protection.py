@@ -13,6 +13,7 @@ _CONCLUDE = """
     SELECT ringfence.conclude(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
         NULL, '[]', CAST(%s AS boolean), CAST(%s AS text), CAST(%s AS integer))::text"""
 RESUME = "SELECT ringfence.resume(CAST(%s AS jsonb), CAST(%s AS jsonb))"
+RECORD_UNKNOWN = "SELECT ringfence.record_unknown(CAST(%s AS jsonb))"
 LEAVE = "SELECT ringfence.leave()"
 _IS_UNCHANGED = """
     SELECT concat(current_setting('ringfence.subject_state', true),
@@ -20,14 +21,15 @@ _IS_UNCHANGED = """
 
 
 class SuspectedBypass(Rejection):
-    """Stored for the key, because a retry would repeat a write that has bypassed the transaction."""
+    """Leaves the outcome unknown, because a retry would repeat a write that has bypassed the transaction."""
 
     def __init__(self, resource: str) -> None:
         detail = (
             f"{resource} changed while its handler wrote nothing in the guard's transaction, so the handler "
-            f"may have used a second connection; read the resource, and make the handler {REMEDY}"
+            "may have used a second connection; check the resource, record the outcome with `Guard.resolve`, "
+            f"and make the handler {REMEDY}"
         )
-        super().__init__("internal", detail, applied="unknown")
+        super().__init__("outcome_unknown", detail, applied="unknown", resource=resource)
 
 
 async def wrote_nothing(db: Database, watch: Watch) -> bool:
@@ -43,7 +45,7 @@ def require_table(attempt: Attempt, verdict: Json) -> None:
     if not verdict.get("protected" if attempt.route.versioned else "tracked"):
         raise ConfigurationError(
             f"no protected table has the resource {attempt.resource}; call `ringfence.protect` in a "
-            "migration, and declare a route that creates resources with `versioned=False`"
+            "migration, and declare a route that creates resources with `creates=True`"
         )
 
 

@@ -81,6 +81,8 @@ def for_cluster(signed: str) -> Json:
     claims = json.loads(decode(signed.split(".")[1]))
     receipt = {name: claims.get(name) for name in _EXACT_FIELDS}
     receipt |= {name: _line(claims[name]) for name in _TEXT_FIELDS if claims.get(name)}
+    # The key itself never leaves the database. The journal finds a record by either form.
+    receipt["idempotency_key"] = claims.get("key_hash")
     receipt["operation"] = claims.get("approval")
     receipt["changed_fields"] = [_line(name) for name in claims["changed_fields"][:MAX_CHANGED_FIELDS]]
     return {name: value for name, value in receipt.items() if value is not None}

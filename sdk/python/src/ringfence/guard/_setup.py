@@ -4,10 +4,8 @@ import json
 
 from ..errors import ConfigurationError
 from ._connection import Source, transact
-from ._database import Database, entered
+from ._database import IDENTITY, Database, entered
 
-# The start time, in microseconds, tells servers apart, even a replica from its primary.
-IDENTITY = "current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())"
 _MARK = "SELECT set_config('ringfence.checking', 'on', true)"
 _PROBE = f"""
     SELECT jsonb_build_array(current_setting('ringfence.checking', true),
@@ -37,6 +35,7 @@ class DatabaseCheck:
         try:
             async with entered(db.atomic()):
                 await db.value(_MARK)
+                await db.require_patchable()
                 mark, isolation, name, identity, pid = json.loads(await db.value(_PROBE))
                 # A pooler makes up the process ID that it reports to its client.
                 if await db.backend_pid() not in (None, pid):

@@ -4,17 +4,17 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, event, inspect, text
+from sqlalchemy import Connection, inspect, text
 from sqlalchemy.exc import InvalidRequestError, UnboundExecutionError
 from sqlalchemy.orm import Session
 
 from ..errors import ConfigurationError
+from . import _psycopg_patches
 from ._confinement import Confinement
 from ._database import Database
 from ._overrides import overridden
-from ._psycopg import is_idle, text_of
 from ._rejection import Rejection
-from ._sqlalchemy_commits import Savepoints, holding_hooks
+from ._sqlalchemy_patches import Savepoints, confined, holding_hooks, require_patchable
 
 T = TypeVar("T")
 
@@ -34,20 +34,13 @@ class SqlAlchemy(Database):
     async def confined(self, confinement: Confinement) -> AsyncIterator[None]:
         connection = await self._sync(_connection)
         driver: Any = await self._sync(lambda _: connection.connection.driver_connection)
-
-        def check(_connection: object, _cursor: object, query: str, *_: object) -> None:
-            idle = is_idle(driver) if hasattr(driver, "pgconn") else not driver.is_in_transaction()
-            confinement.check(text_of(query, driver), idle)
-            if confinement.closed_cursors:
-                event.listen(connection, "commit", _reject_commit)
-
-        event.listen(connection, "before_cursor_execute", check)
-        try:
+        with confined(connection, driver, confinement):
             yield
-        finally:
-            event.remove(connection, "before_cursor_execute", check)
-            if confinement.closed_cursors and event.contains(connection, "commit", _reject_commit):
-                event.remove(connection, "commit", _reject_commit)
+
+    async def require_patchable(self) -> None:
+        await self._sync(require_patchable)
+        if driver := await self._sync(_psycopg_connection):
+            _psycopg_patches.require_patchable(driver)
 
     @asynccontextmanager
     async def absorbing_commits(self, confinement: Confinement) -> AsyncIterator[None]:
@@ -92,12 +85,6 @@ class SqlAlchemy(Database):
     async def _sync(self, call: Callable[[Any], T]) -> T:
         result: T = await self.native.run_sync(call) if self.is_async else call(self.native)
         return result
-
-
-def _reject_commit(connection: Connection) -> None:
-    """Make the server fail the commit. An exception here would leave its transaction open."""
-    declaration = "DECLARE ringfence_unfinished CURSOR WITH HOLD FOR SELECT ringfence.reject_commit()"
-    connection.connection.cursor().execute(declaration)
 
 
 def _connection(db: Session | Connection) -> Connection:

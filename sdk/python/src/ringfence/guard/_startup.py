@@ -18,7 +18,7 @@ from ._write import Write
 _ENDPOINT = "x_ringfence_endpoint"
 
 
-@dataclass
+@dataclass(eq=False)
 class Endpoint:
     """A decorated handler. `database` supplies its connection, in the adapter's own way."""
 
@@ -33,10 +33,14 @@ class Endpoint:
     def account_of(self, request: object) -> str | None:
         return account_from(self.guard._agent(request)) if self.guard._agent else None
 
+    @property
+    def is_shared(self) -> bool:
+        """Whether people can call the route too."""
+        return self.route.protected and self.guard._agent is not None
+
     def is_person(self, account: str | None, header_names: Iterable[str]) -> bool:
         """Whether the handler runs without the guard."""
-        is_shared = self.route.protected and self.guard._agent is not None
-        return is_shared and account is None and not has_guard_header(header_names)
+        return self.is_shared and account is None and not has_guard_header(header_names)
 
     def arguments(self, write: Write) -> tuple[Write, ...]:
         """Return what the guard adds to the handler's arguments."""

@@ -2,7 +2,7 @@
 
 import asyncio
 import functools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -10,35 +10,45 @@ from asgiref.sync import async_to_sync, iscoroutinefunction, sync_to_async
 from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, JsonResponse
-from django.urls import URLResolver, get_resolver, path
-from django.urls.converters import PathConverter
+from django.urls import get_resolver, path
 from django.utils.deprecation import MiddlewareMixin
-from django.utils.regex_helper import normalize
+from django.utils.module_loading import import_string
 from typing_extensions import Unpack
 
 from ..errors import ConfigurationError
 from . import _messages
 from ._connection import Connection, open_with_timeout
-from ._discovery import ReadRoute, discovery_document
+from ._discovery import discovery_document
 from ._django_database import Django, connection_of
 from ._django_etags import arrival_headers, read_version
 from ._django_messages import from_native, read_request, request_among, to_native
+from ._django_router import PrimaryRouter, has_primary_router, route_reads, warn_of_other_routers
+from ._django_screening import screen, screeners_of, screening_of
 from ._django_tests import support_tests
-from ._django_views import view_of
-from ._etags import TaggedRead, read_of
+from ._django_views import METHODS, endpoint_for, endpoints, is_rest_framework, reads_of, writes_of
+from ._etags import TaggedRead
 from ._guard import Guard
 from ._keys import log
 from ._lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
 from ._messages import Response
 from ._rejection import Rejection
 from ._route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
-from ._sharing import READ_METHODS
+from ._screening import require_screened, warn_unless_listed
+from ._sharing import READ_METHODS, has_guard_header
 from ._startup import Endpoint, answer_lookup, checking, endpoint_of
 from ._write import Write
 
-__all__ = ["LookupMiddleware", "connect", "discovery", "etag", "guarded", "problem_response", "start"]
+__all__ = [
+    "LookupMiddleware",
+    "PrimaryRouter",
+    "connect",
+    "discovery",
+    "etag",
+    "guarded",
+    "problem_response",
+    "start",
+]
 
-_METHODS = "x_ringfence_methods"
 _CONDITIONAL_GET = "django.middleware.http.ConditionalGetMiddleware"
 
 
@@ -85,14 +95,17 @@ def guarded(
                 return None
             if native.method not in allowed:
                 return HttpResponseNotAllowed(allowed)
+            route_reads(is_agents=True)
 
             def call(write: Write) -> Response:
                 # Django's async queries run in the thread that calls `async_to_sync`, so in its transaction.
                 run = async_to_sync(handler) if iscoroutinefunction(handler) else handler
                 return from_native(native, run(*args, *endpoint.arguments(write), **params))
 
-            db, request = Django(using), read_request(native, params, route.form)
+            db, request = Django(using, endpoint.is_shared), read_request(native, params, route.form)
             request.account = account
+            if native.resolver_match:  # A test can call the view without any middleware.
+                require_screened(guard, request, screening_of(native))
             return to_native(guard.execute(db, route, request, call, commit=not db.in_transaction()))
 
         def view(*args: Any, **params: Any) -> Any:
@@ -113,7 +126,7 @@ def guarded(
 
         wrapper: Any = async_view if iscoroutinefunction(handler) else view
         functools.update_wrapper(wrapper, handler)
-        vars(wrapper)[_METHODS] = allowed
+        vars(wrapper)[METHODS] = allowed
         endpoint.attach(wrapper)
         return wrapper  # type: ignore[no-any-return]
 
@@ -132,8 +145,10 @@ def etag(
     def headers_for(request: Any, params: dict[str, Any]) -> dict[str, str]:
         if request.method not in ("GET", "HEAD"):
             return {}
+        if has_primary_router():
+            route_reads(is_agents=has_guard_header(request.headers) or not _is_person(guard, request))
         # This middleware would send a browser 304 for a page on which only other rows have changed.
-        if _CONDITIONAL_GET in settings.MIDDLEWARE and guard._agent and guard._agent(request) is None:
+        if _CONDITIONAL_GET in settings.MIDDLEWARE and _is_person(guard, request):
             return {}
         return arrival_headers(request, read, params)
 
@@ -153,6 +168,15 @@ def etag(
     return decorate
 
 
+def _is_person(guard: Guard, request: object) -> bool:
+    try:
+        return guard._agent is not None and guard._agent(request) is None
+    except Exception as error:
+        # A public page must not fail because its reader has no credentials.
+        log.debug("a read is treated as an agent's, because `agent` raised %s", type(error).__name__)
+        return False
+
+
 def _tagged(response: HttpResponse, headers: dict[str, str]) -> HttpResponse:
     if response.status_code < 300:
         for name, value in headers.items():
@@ -161,30 +185,46 @@ def _tagged(response: HttpResponse, headers: dict[str, str]) -> HttpResponse:
 
 
 class LookupMiddleware(MiddlewareMixin):
-    """Answers the lookups of jobs for the guarded views. Put this last in `MIDDLEWARE`."""
+    """Answers the lookups of jobs, and enforces the guards' `unguarded`. Put this last in `MIDDLEWARE`."""
 
     def process_view(self, request: HttpRequest, callback: Any, *_: object) -> HttpResponse | None:
-        """Respond to a lookup instead of the view."""
+        """Respond to a lookup, or to an agent's write to an undeclared route, instead of the view."""
+        if request.method not in READ_METHODS:
+            screen(request, callback)
+            return _refusal_of(request)
         if request.method != "GET" or LOOKUP_HEADER not in request.headers:
             return None
         answer = answer_lookup(
             request.headers,
-            lambda method: _endpoint(callback, method),
+            lambda method: endpoint_for(callback, method),
             lambda endpoint: endpoint.account_of(_view_request(request, callback)),
         )
         return to_native(answer) if answer else None
 
     def process_response(self, request: HttpRequest, response: HttpResponse) -> HttpResponse:
         """Add `Ringfence-Guard` to the response of a write that a lookup can find."""
+        # Django REST framework has reported a refusal in the application's own format.
+        if refusal := _refusal_of(request):
+            return refusal
+
         match = request.resolver_match
-        if OUTCOME_HEADER in response and match and (endpoint := _endpoint(match.func, request.method or "")):
+        if (
+            OUTCOME_HEADER in response
+            and match
+            and (endpoint := endpoint_for(match.func, request.method or ""))
+        ):
             response.setdefault(GUARD_HEADER, endpoint.guard._id)
         return response
 
 
+def _refusal_of(request: HttpRequest) -> HttpResponse | None:
+    screening = screening_of(request)
+    return problem_response(screening.rejection) if screening and screening.rejection else None
+
+
 def _view_request(request: HttpRequest, callback: Any) -> object:
     """Return the request as the view would get it. Django REST framework's authenticates on first use."""
-    if not hasattr(getattr(callback, "cls", None), "initialize_request"):
+    if not is_rest_framework(callback):
         return request
     view = callback.cls(**callback.initkwargs)
     view.action_map = getattr(callback, "actions", {})
@@ -203,7 +243,7 @@ def start() -> None:
 
 
 def _start() -> None:
-    found = [(endpoint, callback) for _, _, endpoint, callback in _endpoints(get_resolver(), "/")]
+    found = [(endpoint, callback) for _, _, endpoint, callback in endpoints(get_resolver(), "/")]
     try:
         for endpoint, callback in found:
             with checking(endpoint):
@@ -215,15 +255,31 @@ def _start() -> None:
             # A server may fork next, and its workers must not share the connections of a pool.
             if connection.settings_dict["OPTIONS"].get("pool"):
                 getattr(connection, "close_pool", bool)()
-    _warn_of_unguarded_actions()
+
+    warn_of_other_routers()
+    warn_unless_listed(endpoint for endpoint, _ in found)
+    if screeners_of(get_resolver()):
+        _require_middleware()
+    else:
+        _warn_of_unguarded_actions()
+
     for endpoint, _ in found:
         endpoint.guard.start()
+
+
+def _require_middleware() -> None:
+    classes = (import_string(name) for name in settings.MIDDLEWARE)
+    if not any(isinstance(each, type) and issubclass(each, LookupMiddleware) for each in classes):
+        raise ConfigurationError(
+            "the guard has `unguarded`, but does not see the project's other views; "
+            'put "ringfence.guard.django.LookupMiddleware" last in MIDDLEWARE'
+        )
 
 
 def _warn_of_unguarded_actions() -> None:
     """A `ModelViewSet` inherits write actions, which are easy to overlook beside the guarded ones."""
     writes = [
-        each for each in _writes(get_resolver(), "/") if each[0].lower() in getattr(each[3], "actions", ())
+        each for each in writes_of(get_resolver(), "/") if each[0].lower() in getattr(each[3], "actions", ())
     ]
     guarded_classes = {callback.cls for _, _, view, callback in writes if endpoint_of(view)}
     for method, template, view, callback in writes:
@@ -250,55 +306,10 @@ def problem_response(rejection: Rejection) -> HttpResponse:
     return to_native(_messages.problem_response(rejection))
 
 
-def _endpoints(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, str, Endpoint, Any]]:
-    """Yield the method, path template, endpoint and URL callback of each guarded view."""
-    for method, template, _, callback in _writes(resolver, prefix):
-        if endpoint := _endpoint(callback, method):
-            yield method, template, endpoint, callback
-
-
-def _endpoint(callback: Any, method: str) -> Endpoint | None:
-    view = view_of(callback, method.lower())
-    return endpoint_of(view) if method in getattr(view, _METHODS, ()) else None
-
-
-def _writes(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, str, Any, Any]]:
-    """Yield each write method with each path template, and the view and URL callback that would serve it."""
-    for template, callback in _callbacks(resolver, prefix):
-        for method in WRITE_METHODS:
-            yield method, template, view_of(callback, method.lower()), callback
-
-
-def _reads(resolver: URLResolver) -> Iterator[ReadRoute]:
-    for template, callback in _callbacks(resolver, "/"):
-        if read := read_of(view_of(callback, "get")):
-            yield ReadRoute(template, read.resource)
-
-
-def _callbacks(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, Any]]:
-    for entry in resolver.url_patterns:
-        template = prefix + _template(entry.pattern)
-        if isinstance(entry, URLResolver):
-            yield from _callbacks(entry, template)
-        else:
-            yield template, entry.callback
-
-
-def _template(pattern: Any) -> str:
-    try:
-        text, names = normalize(pattern.regex.pattern)[-1]
-    except (NotImplementedError, ValueError):  # The expression cannot be reversed.
-        return str(pattern)
-    for name in names:
-        star = "*" if isinstance(pattern.converters.get(name), PathConverter) else ""
-        text = text.replace(f"%({name})s", f"{{{star}{name}}}")
-    return text
-
-
 def _discovery_view(request: HttpRequest) -> HttpResponse:
     resolver = get_resolver(getattr(request, "urlconf", None))
-    writes = (each[:3] for each in _endpoints(resolver, "/"))
-    return JsonResponse(discovery_document(writes, _reads(resolver)))
+    writes = (each[:3] for each in endpoints(resolver, "/"))
+    return JsonResponse(discovery_document(writes, reads_of(resolver)))
 
 
 discovery = path(DISCOVERY_PATH.removeprefix("/"), _discovery_view)

@@ -15,10 +15,11 @@ from fastapi.exception_handlers import request_validation_exception_handler
 from fastapi.exceptions import RequestValidationError
 from fastapi.routing import APIRoute, serialize_response
 from fastapi.utils import is_body_allowed_for_status_code
+from starlette.types import Scope
 from typing_extensions import Unpack
 
 from ..errors import ConfigurationError
-from . import _asgi, _fastapi_database, _fastapi_inputs
+from . import _asgi, _asgi_screening, _fastapi_database, _fastapi_inputs, _fastapi_patches
 from ._asgi_lookups import Flatten
 from ._database import resolved, run_blocking
 from ._etags import etag
@@ -26,6 +27,7 @@ from ._guard import Guard
 from ._messages import RECEIVED_AT, Response, problem_response
 from ._rejection import Json, Rejection
 from ._route import Route, RouteOptions
+from ._screening import SCREENING, Screening, require_screened
 from ._sharing import account_from
 from ._startup import Endpoint
 from ._write import Write
@@ -74,6 +76,7 @@ def guarded(
             route = form_route if own.takes_form else plain_route
             request = await _fastapi_inputs.read_request(exchange.request, own, arguments, route.form)
             request.account = account
+            require_screened(guard, request, exchange.request.scope.get(SCREENING))
 
             async def call(write: Write) -> Response:
                 added = {} if route.protected else {write_name: write}
@@ -103,12 +106,12 @@ def guarded(
 
 
 def install(app: fastapi.FastAPI) -> None:
-    """Add lookups, the discovery document, `x-ringfence` in OpenAPI, and the guard's error responses.
+    """Add lookups, discovery, `x-ringfence` in OpenAPI, the check of `unguarded`, and the guard's errors.
 
     When the application starts, it then checks the database of each guarded route. The validation errors of
     guarded routes get ringfence's error codes, unless the application has its own handler for them.
     """
-    _asgi.install(app, _flatten, _check, _lookup_account)
+    _asgi.install(app, _flatten, _check, _lookup_account, _screen_after_dependencies)
     plain_openapi = app.openapi
 
     def openapi() -> Json:
@@ -125,6 +128,9 @@ def install(app: fastapi.FastAPI) -> None:
 
 
 async def _check(endpoint: Endpoint, route: Any, scope: Any) -> None:
+    if endpoint.guard._unguarded and endpoint.guard._agent:
+        _fastapi_patches.wrap_dependencies()
+
     # A FastAPI application can also mount Starlette's routes.
     await (_fastapi_database.check if endpoint.database is None else _asgi.check_factory)(
         endpoint, route, scope
@@ -208,6 +214,32 @@ def _account_dependency(endpoint: Endpoint, agent: Callable[..., Any]) -> Callab
     untyped = (inspect.Parameter.empty, Any, "Any")
     is_plain = any(each.annotation in untyped and each.default is each.empty for each in parameters)
     return from_request if is_plain else from_dependency
+
+
+@functools.lru_cache(256)
+def _taking_account(endpoint: Endpoint) -> Callable[..., None]:
+    """Return a function whose parameter FastAPI fills with the caller's account."""
+    assert endpoint.guard._agent
+    dependency = _account_dependency(endpoint, endpoint.guard._agent)
+
+    def take(account: Annotated[str | None, fastapi.Depends(dependency)]) -> None:
+        pass
+
+    return take
+
+
+def _screen_after_dependencies(scope: Scope, screening: Screening) -> None:
+    async def screen(request: fastapi.Request, solve: _fastapi_patches.Solve) -> None:
+        async def account_of(endpoint: Endpoint) -> str | None:
+            arguments = await solve(_taking_account(endpoint))
+            return arguments["account"] if arguments else None
+
+        await _asgi_screening.ask(screening, request, account_of)
+        if screening.rejection:
+            # A mounted application may not handle a `Rejection`, so the middleware replaces this response.
+            raise fastapi.HTTPException(403)
+
+    _fastapi_patches.after_dependencies(scope, screen)
 
 
 async def _lookup_account(endpoint: Endpoint, request: fastapi.Request) -> str | None:

@@ -32,7 +32,8 @@ from ._messages import (
 )
 from ._rejection import Json, Rejection
 from ._route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
-from ._sharing import handlers_own, is_read
+from ._screening import SCREENING, Screening, require_screened, screeners_among, warn_unless_listed
+from ._sharing import READ_METHODS, handlers_own, is_read
 from ._startup import Endpoint, answer_lookup, checking, endpoint_of
 from ._write import Write
 
@@ -75,6 +76,7 @@ def guarded(
 
             request = _read_request(route.form)
             request.account = account
+            require_screened(guard, request, native.environ.get(SCREENING))
             try:
                 with _open(endpoint) as db:
                     return _to_native(guard.execute(db, route, request, call))
@@ -89,7 +91,7 @@ def guarded(
 
 
 def install(app: flask.Flask) -> None:
-    """Check each guarded view's database, serve lookups and discovery, and respond to a `Rejection`.
+    """Check the views' databases, serve lookups and discovery, enforce `unguarded`, and handle `Rejection`.
 
     Call this after registering the views and blueprints, so that an unsupported set-up stops the server.
     """
@@ -118,6 +120,41 @@ def install(app: flask.Flask) -> None:
     app.add_url_rule(DISCOVERY_PATH, "ringfence_discovery", discovery)
     app.register_error_handler(Rejection, lambda rejection: _to_native(problem_response(rejection)))
     _serve_lookups(app)
+
+    endpoints = [endpoint for _, _, endpoint in found]
+    warn_unless_listed(endpoints)
+    if screeners := screeners_among(endpoints):
+        _screen_writes(app, screeners)
+
+
+def _screen_writes(app: flask.Flask, screeners: list[Endpoint]) -> None:
+    """Wrap the dispatch, which follows the hooks that authenticate the request."""
+    plain_dispatch = app.dispatch_request
+
+    def status_of(error: Exception) -> int:
+        if isinstance(error, HTTPException):
+            return error.get_response().status_code
+        try:
+            # An extension's authentication errors have their own handlers.
+            return app.make_response(app.handle_user_exception(error)).status_code
+        except Exception:
+            return 500
+
+    def dispatch() -> Any:
+        request = flask.request
+        if request.method in READ_METHODS or request.endpoint is None:
+            return plain_dispatch()
+
+        # The decorator can also wrap a whole `MethodView`.
+        whole_view = endpoint_of(app.view_functions.get(request.endpoint))
+        declared = _endpoint(app, request.endpoint, request.method) or whole_view
+        headers = {name.lower(): value for name, value in request.headers}
+        screening = Screening(screeners, declared, request.method, request.path, headers)
+        request.environ[SCREENING] = screening
+        screening.ask(request, status_of)
+        return _to_native(problem_response(screening.rejection)) if screening.rejection else plain_dispatch()
+
+    app.dispatch_request = dispatch  # type: ignore[method-assign]
 
 
 def _serve_lookups(app: flask.Flask) -> None:

@@ -15,6 +15,7 @@ from ._etags import etag
 from ._guard import Guard
 from ._messages import Request, Response
 from ._route import Route, RouteOptions
+from ._screening import SCREENING, require_screened
 from ._sharing import handlers_own
 from ._startup import Endpoint
 from ._write import Write
@@ -23,7 +24,7 @@ __all__ = ["etag", "guarded", "install"]
 
 
 def install(app: Starlette) -> None:
-    """Serve lookups and the discovery document, respond to a `Rejection`, and check the set-up at startup."""
+    """Serve lookups and discovery, enforce `unguarded`, respond to a `Rejection`, and check the set-up."""
     _asgi.install(app, list, _asgi.check_factory)
 
 
@@ -70,6 +71,7 @@ def guarded(
 
             request = await _asgi.read_request(args[-1], route.form)
             request.account = account
+            require_screened(guard, request, args[-1].scope.get(SCREENING))
             if inspect.iscoroutinefunction(handler):
                 return _asgi.to_native(await execute_async(request, *args))
             return _asgi.to_native(await run_in_threadpool(execute, request, *args))

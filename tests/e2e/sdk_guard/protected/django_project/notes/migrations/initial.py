@@ -9,6 +9,14 @@ class Migration(migrations.Migration):
         migrations.CreateModel(
             "Note", [("id", models.AutoField(primary_key=True)), ("text", models.TextField())]
         ),
+        migrations.CreateModel(
+            "Tag",
+            [
+                ("id", models.AutoField(primary_key=True)),
+                ("name", models.TextField(unique=True)),
+                ("note", models.ForeignKey("notes.Note", models.CASCADE)),
+            ],
+        ),
         migrations.RunPython(lambda apps, editor: migrate(editor.connection)),
         migrations.RunSQL("SELECT ringfence.protect('notes_note', 'note/{id}')"),
     )

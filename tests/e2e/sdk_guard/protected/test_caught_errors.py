@@ -1,4 +1,4 @@
-"""An agent that loses a conflict over locks gets 503, even if its handler catches the error."""
+"""A lost conflict over locks, or a row outside the grant, fails a write whose handler catches the error."""
 
 import inspect
 
@@ -66,3 +66,10 @@ async def test_a_handler_keeps_its_own_errors(write, person):
     assert await write("LOCK notes NOWAIT") == (422, "own")
     assert await write("INSERT INTO notes (id) VALUES (-1), (-1)") == (422, "own")
     assert await write(UPDATE, protected=False) == (422, "own")
+
+
+async def test_a_caught_rejection_of_a_statement_is_the_response(write, make_note):
+    other = make_note()
+    for options in ({}, {"status": 200}, {"commits": False}, {"protected": False}):
+        assert await write(UPDATE.format(id=other.id), **options) == (403, "out_of_scope")
+    assert other.text == "old"

@@ -1,0 +1,1 @@
+"""The same traffic on each stack, with and without the guard."""
