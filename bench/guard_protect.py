@@ -5,14 +5,14 @@ import itertools
 import statistics
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import psycopg
 
 from guard.grants import COMPLETE
 from guard.support import migrations, value
 from harness import Postgres
-from protect.support import CONCLUDE, admit, request, version
+from protect.support import CONCLUDE, SCHEMA_0_1_5, admit, request, version
 
 from .sdk_guard import TABLES, Cost, cpu_ms, mean, measure, report, serve
 
@@ -27,12 +27,14 @@ LOCKS = "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid()"
 class Table:
     """A table in its own database. If it is not protected, the schema is that of migration 11."""
 
-    def __init__(self, postgres: Postgres, is_protected: bool, rows: int = ROWS) -> None:
+    def __init__(
+        self, postgres: Postgres, is_protected: bool, rows: int = ROWS, schema: str = migrations()
+    ) -> None:
         self.is_protected, self.ids = is_protected, itertools.cycle(range(1, rows + 1))
         self.database = psycopg.connect(postgres.create_database(), autocommit=True)
         self.database.execute(TABLES.format(rows=rows))
         self.database.execute(
-            migrations() + PROTECT if is_protected else migrations("000*") + migrations("001[01]*")
+            schema + PROTECT if is_protected else migrations("000*") + migrations("001[01]*")
         )
         self.version = version(self.database, "item/1") if is_protected else 1
 
@@ -65,13 +67,24 @@ class Table:
         return Cost(statistics.median(latencies_ms), *(each / WRITES_PER_TURN for each in used))
 
 
-def compare_sql(postgres: Postgres, write: Callable[[Table], None], rounds: int) -> list[list[Cost]]:
-    """Return each round's cost without and with `protect`, which take turns. An extra round warms up."""
-    plain, protected = Table(postgres, False), Table(postgres, True)
-    costs: dict[Table, list[Cost]] = {plain: [], protected: []}
-    with plain.database, protected.database:
+def compare_sql(
+    postgres: Postgres, write: Callable[[Table], None], rounds: int, *others: str
+) -> list[list[Cost]]:
+    """Return each round's cost without `protect`, with it, and with it in the schemas `others`.
+
+    The tables take turns. An extra round warms up.
+    """
+    tables = [
+        Table(postgres, False),
+        *(Table(postgres, True, schema=each) for each in (migrations(), *others)),
+    ]
+    costs: dict[Table, list[Cost]] = {table: [] for table in tables}
+    orders = itertools.cycle(itertools.permutations(tables))
+    with ExitStack() as connections:
+        for table in tables:
+            connections.enter_context(table.database)
         for _ in range(rounds + 1):
-            order = [plain, protected, protected, plain] * (TURNS_PER_ROUND // 2)
+            order = [*itertools.chain(*itertools.islice(orders, TURNS_PER_ROUND))]
             turns = [(table, table.turn(write)) for table in order]
             for table, means in costs.items():
                 means.append(mean([cost for each, cost in turns if each is table]))
@@ -97,11 +110,17 @@ def update_all(postgres: Postgres, is_protected: bool, rows: int) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=9, help="Rounds per comparison. Default: 9.")
-    rounds = parser.parse_args().rounds
+    parser.add_argument("--people", action="store_true", help="Measure only a person's transaction.")
+    arguments = parser.parse_args()
+    rounds = arguments.rounds
     with closing(Postgres(fsync=True)) as postgres:
         print("| Writer | Per write | Unprotected | Protected | Ratio (range of rounds) |")
         print("| --- | --- | --- | --- | --- |")
-        report("Person", *compare_sql(postgres, Table.write_as_person, rounds))
+        plain, current, released = compare_sql(postgres, Table.write_as_person, rounds, SCHEMA_0_1_5)
+        report("Person", plain, current)
+        report("Person, schema of 0.1.5", plain, released)
+        if arguments.people:
+            return
         report("Person, autocommit", *compare_sql(postgres, Table.write_in_autocommit, rounds))
         report("Agent, SQL alone", *compare_sql(postgres, Table.write_as_agent, rounds))
         report("Agent, FastAPI", *compare_routes(postgres, rounds))

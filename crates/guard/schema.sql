@@ -2266,8 +2266,11 @@ BEGIN
     IF subject <> resource THEN
         ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || subject, 0)) IS NULL;
         rejection := ringfence.lack_of_cover(attempt, subject);
-        IF rejection IS NOT NULL THEN
+        IF rejection IS NOT NULL AND (is_found OR expected->>0 IS NOT NULL) THEN
             RETURN rejection;
+        ELSIF rejection IS NOT NULL THEN
+            -- The write may still create the resource. If it changes a hidden row instead, `check_changes` rejects it.
+            subject := resource;
         END IF;
         total := ringfence.sum_changes(subject, tables.families);
     END IF;
@@ -2686,6 +2689,8 @@ BEGIN
     has_existed := CASE
         -- An external effect has happened by now, and has overwritten nothing.
         WHEN NOT is_changed AND attempt->>'deadline_ms' IS NOT NULL THEN false
+        -- The triggers spell the resource differently, so `check_changes` has checked it as another one.
+        WHEN present.stored_name <> subject THEN false
         -- The handler may have made the row visible, by setting its tenant.
         WHEN present.row_count > coalesce(added, 0) THEN true
         WHEN added IS NOT NULL THEN added <= 0

@@ -322,8 +322,10 @@ BEGIN
     IF subject <> resource THEN
         ignored := pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || subject, 0)) IS NULL;
         rejection := ringfence.lack_of_cover(attempt, subject);
-        IF rejection IS NOT NULL THEN
+        IF rejection IS NOT NULL AND (is_found OR expected->>0 IS NOT NULL) THEN
             RETURN rejection;
+        ELSIF rejection IS NOT NULL THEN
+            subject := resource;
         END IF;
         total := ringfence.sum_changes(subject, tables.families);
     END IF;
@@ -608,6 +610,7 @@ DECLARE
 BEGIN
     has_existed := CASE
         WHEN NOT is_changed AND attempt->>'deadline_ms' IS NOT NULL THEN false
+        WHEN present.stored_name <> subject THEN false
         WHEN present.row_count > coalesce(added, 0) THEN true
         WHEN added IS NOT NULL THEN added <= 0
         ELSE is_changed AND present.stored_name IS NOT NULL END;

@@ -9,7 +9,7 @@ from protect.support import TABLES
 
 from .support import attempt_for, migrations
 
-_, PROTECT, READ, TRIGGER, PROTECTED_WRITE, WRITE, PREVIEW, FOLLOW, FINISH_EFFECT = blocks(
+_, PROTECT, READ, _, TRIGGER, PROTECTED_WRITE, WRITE, PREVIEW, FOLLOW, FINISH_EFFECT = blocks(
     "guides/guard-postgres.md", "sql"
 )
 SKIP_VERSIONS, WATCH = blocks("guides/guard-production.md", "sql")

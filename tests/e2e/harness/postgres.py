@@ -15,6 +15,8 @@ from .wait import wait_until
 
 
 def _bin_dir() -> Path:
+    if chosen := os.environ.get("POSTGRES_BIN_DIR"):
+        return Path(chosen)
     # Debian keeps the server programs out of PATH.
     initdb = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None) or shutil.which("initdb")
     assert initdb, "PostgreSQL is not installed; install the `postgresql` package"
@@ -24,7 +26,7 @@ def _bin_dir() -> Path:
 class Postgres:
     """A running server. `bin_dir` contains its client programs."""
 
-    def __init__(self, fsync: bool = False) -> None:
+    def __init__(self, fsync: bool = False, wal_level: str = "replica") -> None:
         self.bin_dir = _bin_dir()
         self._directory = Path(tempfile.mkdtemp(prefix="ringfence-pg-"))
         options: dict[str, Any] = {"cwd": self._directory}
@@ -41,6 +43,7 @@ class Postgres:
             "-D",
             "data",
             f"--fsync={fsync}",
+            f"--wal_level={wal_level}",
             "-h",
             "",
             "-k",

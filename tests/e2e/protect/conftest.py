@@ -1,4 +1,4 @@
-"""The tests share one database, whose tables are created again for each."""
+"""The tests share one database, whose tables are created again for each. Its owner is not a superuser."""
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -8,9 +8,8 @@ import pytest
 
 from guard.support import migrations
 from harness import Postgres
-from sdk_guard.support import temporary_database
 
-from .support import PROTECT, TABLES
+from .support import PROTECT, TABLES, owned_database
 
 RESET = """
     SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables;
@@ -20,7 +19,7 @@ RESET = """
 
 @pytest.fixture(scope="package")
 def dsn(postgres: Postgres) -> Iterator[str]:
-    with temporary_database(postgres) as dsn:
+    with owned_database(postgres) as dsn:
         postgres.sql(dsn, migrations())
         yield dsn
 
@@ -35,6 +34,18 @@ def owner(dsn: str) -> Iterator[psycopg.Connection]:
 def connect(dsn: str, owner: psycopg.Connection, cleanup: ExitStack) -> Callable[[], psycopg.Connection]:
     owner.execute(RESET + TABLES + "SET CONSTRAINTS ALL IMMEDIATE;" + PROTECT)
     return lambda: cleanup.enter_context(psycopg.connect(dsn, autocommit=True))
+
+
+@pytest.fixture
+def superuser(dsn: str, cleanup: ExitStack) -> psycopg.Connection:
+    return cleanup.enter_context(psycopg.connect(dsn, user="postgres", autocommit=True))
+
+
+@pytest.fixture
+def empty(postgres: Postgres) -> Iterator[psycopg.Connection]:
+    """The owner's connection to a new database, without the guard's schema."""
+    with owned_database(postgres) as dsn, psycopg.connect(dsn, autocommit=True) as connection:
+        yield connection
 
 
 @pytest.fixture

@@ -9,7 +9,9 @@ import psycopg
 from psycopg.types.json import Jsonb
 
 from guard.grants import Grant
-from guard.support import Json, value
+from guard.support import Json, migrations, value
+from harness import Postgres
+from sdk_guard.support import temporary_database
 
 TABLES = """
     CREATE TABLE notes (id integer PRIMARY KEY, body text DEFAULT '', meta json DEFAULT '{}', last_seen date,
@@ -25,6 +27,39 @@ PROTECT = """
 CONCLUDE = """SELECT ringfence.conclude(%s, 200, '[["ETag", "own"], ["link", "a"]]', '', NULL, '[]',
     %s ? 'record_deferred')"""
 OK = "succeeded"
+SCHEMA_0_1_5 = migrations("000[1-9]*") + migrations("001[0-5]*")
+
+
+@contextmanager
+def owned_database(postgres: Postgres) -> Iterator[str]:
+    """Yield the DSN of a new database for its owner, who has no other privilege."""
+    setup = """
+        DO $$ BEGIN IF to_regrole('app_owner') IS NULL THEN CREATE ROLE app_owner LOGIN; END IF; END $$;
+        ALTER DATABASE :DBNAME OWNER TO app_owner; ALTER SCHEMA public OWNER TO app_owner"""
+    with temporary_database(postgres) as dsn:
+        postgres.sql(dsn, setup)
+        yield dsn.replace("user=postgres", "user=app_owner")
+
+
+def dsn_of(database: psycopg.Connection, user: str = "app_owner") -> str:
+    """Unlike `info.dsn`, this has no option that an older libpq rejects."""
+    return f"host={database.info.host} user={user} dbname={database.info.dbname}"
+
+
+def warnings_of(database: psycopg.Connection, script: str) -> str:
+    messages: list[str] = []
+    database.add_notice_handler(lambda notice: messages.append(str(notice.message_primary)))
+    database.execute(script)
+    return "\n".join(messages)
+
+
+def begin(database: psycopg.Connection, level: str, compacts: bool = True) -> None:
+    """Begin a transaction with an ID that `append_change` chooses for compaction, or does not."""
+    while True:
+        database.execute(f"BEGIN ISOLATION LEVEL {level}; SET LOCAL lock_timeout = '5s'")
+        if value(database, "SELECT hashint8(txid_current()) & 15 = 0") == compacts:
+            return
+        database.execute("ROLLBACK")
 
 
 def edit(row: int, table: str = "notes") -> str:

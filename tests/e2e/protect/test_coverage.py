@@ -121,6 +121,37 @@ def test_handler_cannot_catch_the_rejection(agent):
     assert result["outcome"] == "out_of_scope"
 
 
+@pytest.mark.parametrize("is_create_route", [False, True])
+def test_statement_outside_the_grant_fails_at_once(agent, is_create_route):
+    attempt = request(None, "notes", "note/1") if is_create_route else request(version(agent))
+    deletes = ["DELETE FROM notes WHERE id IN (1, 2)", "DELETE FROM comments", "TRUNCATE comments"]
+    with agent.transaction(force_rollback=True):
+        admit(agent, attempt | {"check_statements": True})
+        agent.execute("SET CONSTRAINTS comments_note_id_fkey IMMEDIATE; INSERT INTO comments VALUES (23, 2)")
+        agent.execute(edit(1))
+        for statement in (edit(2), *deletes):
+            with transaction(agent) as result:
+                agent.execute(statement)
+            assert result["outcome"] == "out_of_scope", statement
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        [CREATE, edit(9), "DELETE FROM comments WHERE id = 91"],
+        ["INSERT INTO comments VALUES (91, 9)", edit(91, "comments"), "INSERT INTO notes VALUES (9)"],
+        [CREATE, "DELETE FROM notes WHERE id = 9"],
+        ["WITH new AS (INSERT INTO notes VALUES (9) RETURNING id) SELECT touch() FROM new"],
+    ],
+)
+def test_statements_of_a_create_route_can_change_its_new_rows(agent, statements):
+    agent.execute(f"CREATE FUNCTION touch() RETURNS void LANGUAGE sql AS $$ {edit(9)} $$")
+    with guarded(agent, request(None, "notes", check_statements=True)) as result:
+        for statement in statements:
+            agent.execute(statement)
+    assert result["outcome"] == OK
+
+
 def test_change_that_was_rolled_back_does_not_count(agent):
     seen = version(agent)
     result = write(agent, request(seen), f"SAVEPOINT s; {edit(1)} {edit(2)} ROLLBACK TO s; {edit(1)}")

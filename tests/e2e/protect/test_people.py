@@ -8,20 +8,11 @@ import pytest
 from guard.grants import await_block
 from guard.support import value
 
-from .support import OK, edit, guarded, request, version, write
+from .support import OK, begin, edit, guarded, request, version, write
 
 LEVELS = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 RECORDS = "SELECT count(*) FROM ringfence.changes WHERE resource = 'note/1'"
 LOCKS = "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid()"
-
-
-def begin(database, level, compacts=True):
-    """Begin a transaction with an ID that `append_change` chooses for compaction, or does not."""
-    while True:
-        database.execute(f"BEGIN ISOLATION LEVEL {level}; SET LOCAL lock_timeout = '5s'")
-        if value(database, "SELECT hashint8(txid_current()) & 15 = 0") == compacts:
-            return
-        database.execute("ROLLBACK")
 
 
 def accumulate_records(database):
@@ -29,8 +20,9 @@ def accumulate_records(database):
     database.execute((edit(1) + edit(2)) * 20 + "COMMIT")
 
 
-def test_roles_need_no_further_privileges(agent, person):
-    agent.execute("""CREATE ROLE protect_clerk; CREATE ROLE protect_service;
+def test_roles_need_no_further_privileges(agent, person, superuser):
+    superuser.execute("CREATE ROLE protect_clerk ROLE app_owner; CREATE ROLE protect_service ROLE app_owner")
+    agent.execute("""
         GRANT ALL ON notes, comments TO protect_clerk, protect_service;
         GRANT USAGE ON SCHEMA ringfence TO protect_service;
         GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA ringfence TO protect_service;
@@ -78,7 +70,7 @@ def test_agent_is_the_victim_of_a_lock_cycle(agent, person, handler_s):
             waiting = pool.submit(person.execute, edit(1))
             await_block(agent, person.info.backend_pid)
             agent.execute(
-                "SELECT pg_sleep_until(waitstart + %s * interval '1 s') FROM pg_locks WHERE pid = %s",
+                "SELECT pg_sleep_until(query_start + %s * interval '1 s') FROM pg_stat_get_activity(%s)",
                 [handler_s, person.info.backend_pid],
             )
             agent.execute(edit(11, "comments"))
@@ -86,8 +78,9 @@ def test_agent_is_the_victim_of_a_lock_cycle(agent, person, handler_s):
     assert result["outcome"] == "busy"
 
 
-def test_slow_agent_continues_if_no_one_waits(agent):
-    agent.execute("SET deadlock_timeout = 100")
+def test_slow_agent_continues_if_no_one_waits(connect, superuser):
+    agent = superuser
+    agent.execute("SET deadlock_timeout = 100; SET ROLE app_owner")
     assert (
         write(agent, request(version(agent)), f"{edit(1)} SELECT pg_sleep(0.1); {edit(1)}")["outcome"] == OK
     )
@@ -126,7 +119,7 @@ def test_bulk_update_takes_linear_time(person, table, is_guarded):
         before_ns = int(usage.read_text().split()[0])
         begin(person, "READ COMMITTED")
         if is_guarded:
-            assert write(person, request(None, "note/**"), update)["outcome"] == OK
+            assert write(person, request(None, "note/**", check_statements=True), update)["outcome"] == OK
         else:
             person.execute(update)
         person.execute("COMMIT")

@@ -10,7 +10,7 @@ from guard.proxies import pgbouncer
 from guard.support import judge, migrations, value
 from sdk_guard.support import temporary_database
 
-from .support import OK, PROTECT, TABLES, edit, grant_for, request, version, write
+from .support import OK, PROTECT, TABLES, edit, grant_for, owned_database, request, version, write
 
 PARTITIONS = """
     CREATE TABLE events (note_id integer, day integer) PARTITION BY LIST (day);
@@ -78,7 +78,7 @@ def test_wider_key_rejects_no_open_session(person):
         "DROP TABLE late",
         "ALTER TABLE events DETACH PARTITION early",
         "CREATE TABLE more (note_id, day) AS SELECT 1, 3; ALTER TABLE events ATTACH PARTITION more DEFAULT",
-        f"ALTER TABLE notes DISABLE TRIGGER ALL; {edit(1)} ALTER TABLE notes ENABLE TRIGGER ALL",
+        f"ALTER TABLE notes DISABLE TRIGGER USER; {edit(1)} ALTER TABLE notes ENABLE TRIGGER USER",
     ],
 )
 def test_partitions_and_disabled_triggers_hide_no_change(agent, change):
@@ -92,7 +92,7 @@ def test_partitions_and_disabled_triggers_hide_no_change(agent, change):
 
 def test_dump_keeps_versions_and_checks(agent, postgres, dsn):
     seen = write(agent, request(version(agent)))["version"]
-    with temporary_database(postgres) as copy, psycopg.connect(copy, autocommit=True) as restored:
+    with owned_database(postgres) as copy, psycopg.connect(copy, autocommit=True) as restored:
         postgres.sql(copy, subprocess.check_output([postgres.bin_dir / "pg_dump", dsn], text=True))
         assert write(restored, request(seen), edit(2))["outcome"] == "out_of_scope"
         assert write(restored, request(seen))["version"] == seen + 1

@@ -40,9 +40,9 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
-def test_change_by_a_person_makes_the_version_stale(agent, person, change):
+def test_change_by_a_person_makes_the_version_stale(agent, person, superuser, change):
     seen = write(agent, request(version(agent)))["version"]
-    person.execute(change)
+    (superuser if change == CHANGES["replica role"] else person).execute(change)
     current = version(agent)
     assert current > seen
 
@@ -71,6 +71,56 @@ def test_write_advances_by_one_and_replays_its_version(agent):
     assert write(agent, attempt, edit(1) + edit(11, "comments"))["version"] == version(agent) == seen + 1
     headers = admit(agent, attempt)["headers"]
     assert dict(headers) == {"link": "a", "etag": f'"{seen + 1}"', "ringfence-version": str(seen + 1)}
+
+
+def test_replay_of_a_create_names_the_new_resource(agent):
+    attempt, conclude = (
+        request(None, "notes"),
+        CONCLUDE.replace('"link", "a"', '"Ringfence-Resource", "notes"'),
+    )
+    with agent.transaction():
+        verdict = admit(agent, attempt)
+        agent.execute("INSERT INTO notes VALUES (9)")
+        assert value(agent, conclude, attempt, verdict)["created"] == "note/9"
+    headers = admit(agent, attempt)["headers"]
+    assert [text for name, text in headers if name.lower() == "ringfence-resource"] == ["note/9"]
+
+
+def test_stale_write_is_not_asked_for_an_approval(agent, person):
+    attempt = request(version(agent))
+    attempt["grant"]["scopes"][0]["apr"] = ["put"]
+    assert write(agent, attempt)["outcome"] == "approval_required"
+    person.execute(edit(1))
+    assert write(agent, attempt)["outcome"] == "stale_version"
+
+
+def test_versions_settle_the_conflicts_of_optimistic_holders_of_a_collection(agent):
+    older, newer = (Grant("cluster", fence, {"note/**": "o"}).claims for fence in (1, 2))
+    seen = version(agent)
+    assert write(agent, request(seen, grant=newer))["outcome"] == OK
+    assert write(agent, request(seen, grant=older))["outcome"] == "stale_version"
+    assert write(agent, request(seen + 1, grant=older), edit(1) + edit(2))["outcome"] == OK
+    assert write(agent, request(None, "notes/1", grant=older))["outcome"] == "out_of_scope"
+    observe(agent, Grant("cluster", 3, {"note/3": "x"}))
+    assert write(agent, request(seen + 2, grant=newer))["outcome"] == "stale_fence"
+
+
+@pytest.mark.parametrize("admission", [None, admit, judge])
+def test_unknown_outcome_blocks_the_next_holder_until_it_is_resolved(agent, admission):
+    attempt, successor = request(version(agent)), Grant("cluster", 2, {"note/1": "x"})
+    record = "SELECT ringfence.record_unknown(%s)"
+    with agent.transaction():
+        if admission:
+            admission(agent, attempt)
+        else:
+            observe(agent, successor)
+        assert value(agent, record, attempt)
+
+    retry = attempt | {"grant": successor.claims}
+    assert judge(agent, retry) == judge(agent, retry | {"key": "other"}) == "outcome_unknown"
+    assert value(agent, "SELECT ringfence.free(%s)", attempt)
+    assert write(agent, retry)["outcome"] == OK
+    assert not value(agent, record, attempt) and judge(agent, retry) == "done"
 
 
 def test_only_a_resource_with_a_row_has_a_version(agent):

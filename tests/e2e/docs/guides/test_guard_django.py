@@ -28,4 +28,7 @@ def test_notes_service(guide):
     headers = BOT | {"If-Match": created.headers["etag"]}
     guide.write("PATCH", "/notes/2", "note/2", headers, port=8081, json={"text": "beans"})
     assert guide.sql("TABLE notes_note ORDER BY id") == "1|milk, tea\n2|beans"
+
+    guide.shell("python -m django migrate notes 0001")
+    assert guide.sql("SELECT count(*) FROM pg_trigger WHERE tgname ~ '^ringfence'") == "0"
     guide.unchecked -= set(MODULES)

@@ -38,6 +38,13 @@ export default function migrations() {
     }
   });
 
+  test("a schema without its rows is completed", async () => {
+    await migrate(pool);
+    await pool.query("TRUNCATE ringfence.schema_version, ringfence.migrations, ringfence.history");
+    await migrate(pool);
+    assert.equal((await pool.query("TABLE ringfence.history")).rowCount, 1);
+  });
+
   test("a role that owns only the schema can migrate", async () => {
     await pool.query("CREATE ROLE service LOGIN; CREATE SCHEMA ringfence AUTHORIZATION service");
     await migrate(postgres.connect({ database: "migrations", user: "service" }));
