@@ -7,6 +7,7 @@ import type { TakenLease } from "./lease/lease.js";
 import { takeovers } from "./once/takeover.js";
 import { rejectUnknown, type Scopes, writeSet } from "./options.js";
 import type { Run, Work } from "./run.js";
+import { declare } from "./strict/route.js";
 import { Worker } from "./strict/worker.js";
 import { checkDuration, now, sleep } from "./time.js";
 import type { Reply } from "./transport/call.js";
@@ -58,6 +59,11 @@ export interface TakeOptions extends Pick<LeaseOptions, "ttlMs" | "maxHoldMs" | 
    * need any. Default: the function and credentials of this attempt's last write to that origin, or the global `fetch`.
    */
   fetch?: typeof globalThis.fetch;
+  /**
+   * The names of the headers and query parameters that select a service's database, besides the usual ones such as
+   * `X-Tenant` and `region`. List a credential too if it selects one. Default: none.
+   */
+  routing?: readonly string[];
 }
 
 export async function assignJob(
@@ -130,7 +136,8 @@ export async function take<T>(
   options: TakeOptions,
   work: Work<TakenLease, T>,
 ): Promise<T> {
-  const { fetch, ...terms } = options;
+  const { fetch, routing, ...terms } = options;
+  const declared = declare(routing);
   const { body, sentAt } = await takeWhenFree(client, checkId(assignment), terms);
   const info = body.leases?.[0];
   // The response to a resend can come after the next takeover.
@@ -143,7 +150,7 @@ export async function take<T>(
     const lease = run.adopt({ body: { ...info, waited_ms: 0 }, sentAt }, body.name, options);
     const takeover = { client, run, lease, writeSet: info.write_set, isFinished: false };
     const job = () => takeovers.run(takeover, () => lease.during(() => work(lease)));
-    if (attempt) run.worker = new Worker(assignment, body.labels, lease, fetch);
+    if (attempt) run.worker = new Worker(assignment, body.labels, lease, { fetch, declared });
 
     const result = await (run.worker ? run.worker.run(job) : job());
     if (!run.worker) await finish(run, lease, assignment);
@@ -153,10 +160,17 @@ export async function take<T>(
 }
 
 export async function cancel(client: Client, assignment: string, options?: CallOptions): Promise<void> {
+  const [path, call] = [`/v1/runs/${checkId(assignment)}`, { ...options, body: { reason: "canceled" } }];
   try {
-    await client.request("POST", `/v1/runs/${checkId(assignment)}/end`, {
-      ...options,
-      body: { reason: "canceled" },
+    await client.request("POST", `${path}/end`, call).catch(async (error) => {
+      // Only a revocation cancels a job through an assignment that has expired.
+      if (!hasCode(error, "invalid_transition")) throw error;
+      const { state } = await client.request<RunInfo>("GET", path, options).catch((cause) => {
+        // The job can outlast the run of an earlier assignment.
+        if (hasCode(cause, "not_found")) return { state: "expired" };
+        throw cause;
+      });
+      if (state === "expired") await client.request("POST", `${path}/revoke`, call);
     });
   } catch (error) {
     if (!hasCode(error, "invalid_transition", "run_ended", "not_found")) throw error;
@@ -166,7 +180,15 @@ export async function cancel(client: Client, assignment: string, options?: CallO
 async function takeWhenFree(
   client: Client,
   assignment: string,
-  { ttlMs, maxHoldMs, stallMs, waitMs = 60_000, attempt, signal, ...rest }: Omit<TakeOptions, "fetch">,
+  {
+    ttlMs,
+    maxHoldMs,
+    stallMs,
+    waitMs = 60_000,
+    attempt,
+    signal,
+    ...rest
+  }: Omit<TakeOptions, "fetch" | "routing">,
 ): Promise<Reply<RunInfo & { token: string }>> {
   rejectUnknown(rest);
   const deadline = now() + checkDuration("waitMs", waitMs);

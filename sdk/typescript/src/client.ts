@@ -123,7 +123,7 @@ export class Client extends Api {
     return take(this, assignment, options, work);
   }
 
-  /** Frees a job's write set and fences out its worker. Does nothing if the job has ended. */
+  /** Frees a job's write set and fences out its worker. Does nothing if the job has finished. */
   cancelAssignment(assignment: string, options?: CallOptions): Promise<void> {
     return cancel(this, assignment, options);
   }

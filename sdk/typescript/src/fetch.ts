@@ -19,6 +19,7 @@ import {
 } from "./request/prepare.js";
 import { type Adapter, send } from "./request/send.js";
 import type { Run } from "./run.js";
+import { observers } from "./strict/observer.js";
 import { checkNotRefused } from "./strict/refusals.js";
 import { checkStepRun, noteRequest } from "./strict/step.js";
 import { checkDuration, now, sleep } from "./time.js";
@@ -29,6 +30,11 @@ export interface FetchOptions {
   fetch?: Fetch;
   /** After `lease.resume()`, the name under which later attempts see these writes. Default: none. */
   name?: string;
+  /**
+   * In a step, time to wait for an approver if a rule requires one. The write then throws `ApprovalPending`, and a
+   * denied one throws `ApprovalDenied`. Default: 0.
+   */
+  waitMs?: number;
 }
 
 /** The options of `gatewayFetch`. */
@@ -60,7 +66,7 @@ export interface GatewayOptions extends FetchOptions {
  */
 export function guardFetch(
   source: Lease | Attempt,
-  { fetch = globalThis.fetch, name, ...rest }: FetchOptions = {},
+  { fetch = globalThis.fetch, name, waitMs = 0, ...rest }: FetchOptions = {},
 ): Fetch {
   rejectUnknown(rest);
   const lease = source instanceof Attempt ? source.lease : source;
@@ -69,19 +75,26 @@ export function guardFetch(
   const worker = source instanceof Lease ? source.worker : undefined;
   const adapter: Adapter = {
     isGateway: false,
+    approvalWaitMs: checkDuration("waitMs", waitMs),
     fetch,
     name,
     lease,
     async send(request) {
       // A job records the write first, so the grant may have been renewed meanwhile.
       if (worker) request.init.headers.set("Ringfence-Grant", lease.grant);
-      return send(fetch, request);
+      const attempt = source instanceof Attempt ? source : worker?.runOnceAttempt;
+      return send(fetch, request, attempt?.rejections);
     },
   };
 
   return async (input, init) => {
     noteRequest();
-    if (READS.includes(methodOf(input, init))) return fetch(input, init);
+    const method = methodOf(input, init);
+    if (READS.includes(method)) {
+      const response = await fetch(input, init);
+      observers.getStore()?.onResponse(method, isRequest(input) ? input.url : String(input), response, false);
+      return response;
+    }
     init = withHeaders(init);
     const mayWrite = isWrite(input, init);
     if (mayWrite) checkStepRun(lease.run);
@@ -130,7 +143,9 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
     async send(request) {
       lease?.check();
       request.init.headers.set("Authorization", `Bearer ${run.token}`);
-      return sendUntil(now() + waitMs, fetch, request);
+      const response = await sendUntil(now() + waitMs, fetch, request);
+      observers.getStore()?.onResponse(request.init.method, request.url, response, true);
+      return response;
     },
   };
 

@@ -126,12 +126,22 @@ class Lease:
         body: object = None,
         headers: dict[str, str] | None = None,
         name: str | None = None,
+        wait_ms: int | None = None,
     ) -> Any:
         text, headers = None, headers or {}
         if body is not None:
             text, headers = json.dumps(body), {"Content-Type": "application/json", **headers}
         return _response(
-            self._call("send", via=via, method=method, url=url, body=text, headers=headers, name=name)
+            self._call(
+                "send",
+                via=via,
+                method=method,
+                url=url,
+                body=text,
+                headers=headers,
+                name=name,
+                wait_ms=wait_ms,
+            )
         )
 
     def resume(self) -> History:

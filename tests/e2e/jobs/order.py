@@ -17,14 +17,18 @@ from .shop import Shop
 class BaseOrder:
     send: Callable[..., Any]
 
-    def __init__(self, shop: Shop, client: ringfence.Client, strict: bool = True) -> None:
+    def __init__(
+        self, shop: Shop, client: ringfence.Client, strict: bool = True, scope: Callable[[str], Any] = str
+    ) -> None:
+        """`scope` makes the write set from the order's resource."""
         self.shop, self.client, self.name = shop, client, uuid4().hex
         self.resource, self.url = f"order/{self.name}", f"{shop.front.url}/orders/{self.name}"
+        self._write_set = scope(self.resource)
         self.assign(strict=strict)
 
     def assign(self, strict: bool = True, redo: bool = False) -> None:
         assign = self.client.assign_job if strict else self.client.assign
-        self.assignment = assign(self.name, self.resource, redo=redo)
+        self.assignment = assign(self.name, self._write_set, redo=redo)
 
     def write(self, lease: Any, action: str, text: str = "", method: str = "POST", **options: Any) -> int:
         """Make a write as the guide says, and return the ID of its row."""
@@ -59,15 +63,21 @@ class Order(BaseOrder):
     """An order whose worker is in a driver."""
 
     def __init__(
-        self, driver: Driver, tenant: Tenant, client: ringfence.Client, shop: Shop, strict: bool = True
+        self,
+        driver: Driver,
+        tenant: Tenant,
+        client: ringfence.Client,
+        shop: Shop,
+        strict: bool = True,
+        **options: Any,
     ) -> None:
-        super().__init__(shop, client, strict)
+        super().__init__(shop, client, strict, **options)
         self._driver, self._tenant = driver, tenant
 
-    def take(self, **options: Any) -> Lease:
+    def take(self, driver: Driver | None = None, **options: Any) -> Lease:
         defaults = {"url": self.client.urls[0], "ttl_ms": 60_000, "wait_ms": 0}
         token = self._tenant.orchestrator.token
-        return Lease(self._driver, assignment=self.assignment, token=token, **defaults | options)
+        return Lease(driver or self._driver, assignment=self.assignment, token=token, **defaults | options)
 
     def send(self, lease: Lease, action: str, text: str = "", method: str = "POST", **options: Any) -> Any:
         return lease.send(self.shop.via, method, f"{self.url}/{action}", {"text": text}, **options)

@@ -72,6 +72,9 @@ class Shop(ExitStack):
 
     def edit_note(self, client: ringfence.Client, name: str, text: str) -> None:
         """Change a note from outside the job."""
+        self.insert_note(name, text)
+
+    def insert_note(self, name: str, text: str) -> None:
         with self.pool.connection() as db:
             _insert(db, name, "note", {"text": text})
 

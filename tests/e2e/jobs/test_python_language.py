@@ -14,6 +14,7 @@ import pytest
 import ringfence
 from ringfence import OutcomeUnknown, StepError
 
+from harness import wait_until
 from harness.api import HTTP
 from harness.gateway import DROP
 from sdk_python.senders import LOST, NO_CERTIFICATES
@@ -71,7 +72,26 @@ def test_step_counts_as_running_before_the_cluster_knows_of_it(order, pool):
         with pytest.raises(ringfence.LeaseLost):
             lease.step(name, work)
     assert not function.called and order.client.get_job(order.assignment)["state"] == "reserved"
-    assert order.job["attention"]["cause"] == "repeated_name"
+    with pytest.raises(StepError, match="`a`"):
+        order.take().acquire().finish()
+    with order.take() as lease:
+        assert lease.step("a", lambda: 1) == 1
+
+
+@pytest.mark.matrix
+def test_cancel_reaches_a_job_through_an_expired_id(client):
+    first = client.assign_job("expiring", "order/expiring", expires_in=1)
+    wait_until("the assignment expires", lambda: client.get_job(first)["state"] == "expired")
+    second = client.assign_job("expiring", "order/expiring")
+    client.cancel_assignment(first)
+    with pytest.raises(ringfence.AssignmentCanceled):
+        client.take(second).acquire()
+
+
+@pytest.mark.parametrize("routing", ["X-Pool", ["X-Pool: b"], ["?pool"], [""]])
+def test_routing_must_list_names(client, routing):
+    with pytest.raises(ringfence.InvalidRequest, match="routing"):
+        client.take("run_" + "0" * 26, routing=routing)
 
 
 @guard_only

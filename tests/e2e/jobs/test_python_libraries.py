@@ -9,13 +9,14 @@ import pytest
 import requests
 import ringfence
 from ringfence import OutcomeUnknown, StepError, WriteRejected
-from ringfence._strict.route import Route, parts_of
+from ringfence._strict.route import Route, RoutingNames, parts_of
 from urllib3 import Retry
 
 from harness import REPOSITORY
 from harness.api import HTTP
 from harness.gateway import DROP, Reply
 from sdk_python.senders import LOST, NO_CERTIFICATES, SENDERS
+from sdk_python.support import approve
 
 from .driver import Crash
 from .marks import each_library, guard_in_ci, guard_only
@@ -163,8 +164,23 @@ def test_lookup_passes_the_services_authentication(shop, order, cleanup, library
         assert lease.resume().writes[0].outcome == "done"
 
 
+@guard_only
+@each_library
+def test_approved_write_is_resent_with_its_statement(tenant, approver, order, pool, library):
+    def ship():
+        auth = ringfence.GuardAuth(wait=60)
+        return SENDERS[library]("POST", f"{order.url}/ship", json={"text": "now"}, auth=auth).status_code
+
+    tenant.set_rules({"scope": order.resource, "approval": "per_operation"})
+    pool.submit(approve, approver)
+    with order.take() as lease:
+        assert lease.step("ship", ship) == 201
+    assert order.effects == ["ship now"]
+
+
 def test_routes_match_the_vectors():
     for case in json.loads((REPOSITORY / "sdk/vectors/lookup-routes.json").read_text())["cases"]:
         for request in (httpx.Request, lambda *args, **options: requests.Request(*args, **options).prepare()):
-            parts = parts_of(request("POST", case["url"], headers=case["headers"]))
-            assert Route.of(case["job"], parts) == Route.parse(case["route"])
+            names = RoutingNames(case["routing"])
+            parts = parts_of(request("POST", case["url"], headers=case["headers"]), names)
+            assert names.route_of(case["job"], parts) == Route.parse(case["route"])

@@ -1,15 +1,22 @@
 """A lookup reaches the database of its write, or else its absence proves nothing."""
 
+import re
+import subprocess
+import sys
 from contextlib import closing, suppress
 from dataclasses import replace
+from functools import partial
 
+import httpx
 import pytest
 import ringfence
 from ringfence import AlreadyWritten, OutcomeUnknown
 
+from harness import REPOSITORY
 from harness.gateway import DROP, MockUpstream, Reply
+from harness.selection import in_ci
 
-from .driver import Crash
+from .driver import Crash, Driver
 from .marks import guard_only
 from .shop import GuardedShop
 
@@ -19,9 +26,11 @@ SECRET = "secret-of-eu"
 ROUTES = {
     "header": ("", {"X-Tenant": "tenant-in-eu"}),
     "query": ("?region=in-eu", {}),
+    "declared header": ("", {"X-Pool": "pool-in-eu"}),
     "credential": ("", {"Authorization": f"Bearer {SECRET}"}),
     "query credential": (f"?token={SECRET}", {}),
 }
+DECLARED = ["x-pool", "Authorization", "token"]
 each_route = pytest.mark.parametrize("route", ROUTES)
 some_routes = pytest.mark.parametrize("route", ["header", "credential"])
 
@@ -32,8 +41,32 @@ def eu(postgres, tenant):
         yield shop
 
 
+@pytest.fixture(scope="module")
+def released_sdk(tmp_path_factory):
+    """The Python SDK of release 0.1.5, which recorded every header and query parameter."""
+    tree, paths = tmp_path_factory.mktemp("released"), ["sdk/python/src", "tests/e2e/jobs/drivers/python.py"]
+    archive = subprocess.check_output(["git", "archive", "9ea7dc6d", *paths], cwd=REPOSITORY)
+    subprocess.run(["tar", "x"], input=archive, cwd=tree, check=True)
+    command = ["env", f"PYTHONPATH={tree / paths[0]}", sys.executable, tree / paths[1]]
+    with closing(Driver(command, tree / "driver.log")) as driver:
+        yield driver
+
+
+@pytest.fixture
+def released_driver(released_sdk, order, relay):
+    """Each SDK has its own digest of a step's arguments, so a relay makes them equal."""
+
+    def with_equal_arguments(request):
+        body = re.sub(rb'("arguments": ?"(sha256:)?)\w{64}', rb"\g<1>" + b"0" * 64, request.body)
+        return forward(replace(request, body=body))
+
+    forward, relay.default = relay.default, with_equal_arguments
+    order.take = partial(order.take, url=relay.url)
+    return released_sdk
+
+
 class Router:
-    """Has its own origin, because a worker caches what it has learned about one."""
+    """Chooses one of two databases by a request's query or headers."""
 
     def __init__(self, server, order, eu):
         self.order, self.eu, self.faults = order, eu, []
@@ -51,6 +84,7 @@ class Router:
             for text in (
                 request.path,
                 request.headers.get("X-Tenant", ""),
+                request.headers.get("X-Pool", ""),
                 request.headers.get("Authorization", ""),
             )
         )
@@ -60,9 +94,9 @@ class Router:
     def ship(self, lease, query="", headers=None):
         return lease.step("ship", lambda: self.order.write(lease, f"ship{query}", headers=headers))
 
-    def fail_to_ship(self, fault, *route):
+    def fail_to_ship(self, fault, *route, **take):
         self.faults.append(fault)
-        with pytest.raises(OutcomeUnknown), self.order.take() as lease:
+        with pytest.raises(OutcomeUnknown), self.order.take(**take) as lease:
             self.ship(lease, *route)
 
     @property
@@ -72,6 +106,7 @@ class Router:
 
 @pytest.fixture
 def router(upstream, order, eu):
+    order.take = partial(order.take, routing=DECLARED)
     return Router(upstream, order, eu)
 
 
@@ -99,9 +134,9 @@ def test_unknown_write_is_settled_only_by_its_own_database(order, router, route,
     assert router.shipments == (0, 1)
 
 
-@pytest.mark.parametrize(("credential", "outcome"), [(SECRET, "not_done"), ("another-secret", "unknown")])
+@pytest.mark.parametrize(("credential", "outcome"), [(SECRET, "done"), ("another-secret", "unknown")])
 def test_workers_client_can_supply_the_credential(order, router, credential, outcome):
-    router.fail_to_ship("lost request", *ROUTES["credential"])
+    router.fail_to_ship("lost response", *ROUTES["credential"])
     order.take(headers={"Authorization": f"Bearer {credential}"})
     assert order.outcomes == [outcome]
 
@@ -131,32 +166,51 @@ def test_resumed_job_sees_its_routed_write(order, router):
     assert order.take().resume().writes[0].outcome == "done"
 
 
-@pytest.mark.parametrize("replicas", [1, 2])
-def test_one_database_needs_no_withheld_part(shop, order, router, upstream, replicas):
-    def balance(request):
-        reply = router.respond(request)
-        headers = {name: value for name, value in reply.headers.items() if name.lower() != "ringfence-guard"}
-        return replace(
-            reply, headers=headers | {"Ringfence-Guard": f"replica-{len(upstream.requests) % replicas}"}
-        )
-
-    upstream.default = balance
-    router.fail_to_ship("lost request", "?note=a-long-value", {"Authorization": "Bearer first"})
-    order.take()
-    assert order.outcomes == ["not_done"] and not (order.job["history"][0].get("route") or {}).get("withheld")
-
-
-@pytest.mark.parametrize("fault", ["lost request", "lost response"])
-def test_one_database_takes_a_retry_with_a_new_credential(order, router, fault):
+def test_new_declared_credential_is_accepted_if_its_database_has_the_write(order, router):
     router.needs_credential = True
-    router.fail_to_ship(fault, "", {"Authorization": "Bearer first"})
+    router.fail_to_ship("lost response", "", {"Authorization": "Bearer first"})
     with order.take() as lease:
         router.ship(lease, "", {"Authorization": "Bearer second"})
     assert router.shipments == (1, 0)
 
 
-def test_routes_are_compared_once_and_a_failure_does_not_stop_the_write(order, router, upstream, lease):
-    upstream.script(Reply(503))
-    for name in "abc":
-        lease.step(name, lambda: order.write(lease, "ship", headers={"Authorization": "Bearer first"}))
-    assert [each.method for each in upstream.requests] == ["GET", "POST", "GET", "GET", "POST", "POST"]
+def headers_of(attempt):
+    return {"Authorization": f"Bearer token-{attempt}", "X-Trace-Id": str(attempt)}
+
+
+@pytest.mark.parametrize("first_sdk", ["current", "0.1.5"])
+def test_retry_after_an_outage_can_have_a_new_token_and_trace_id(request, order, router, upstream, first_sdk):
+    router.needs_credential, upstream.default = True, Reply(503)
+    driver = request.getfixturevalue("released_driver" if first_sdk == "0.1.5" else "driver")
+    with pytest.raises(httpx.HTTPStatusError), order.take(driver=driver, routing=[]) as lease:
+        router.ship(lease, "?region=in-eu", headers_of(1))
+
+    upstream.default = router.respond
+    with order.take(routing=[]) as lease:
+        router.ship(lease, "?region=in-eu", headers_of(2))
+    assert router.shipments == (0, 1)
+
+
+@pytest.mark.parametrize("route", in_ci(ROUTES, "declared header"))
+def test_route_that_0_1_5_recorded_keeps_a_retry_from_another_database(order, router, released_driver, route):
+    router.fail_to_ship("lost response", *ROUTES[route], driver=released_driver)
+    with order.take() as lease:
+        with pytest.raises((OutcomeUnknown, AlreadyWritten)):
+            lease.step("ship", lambda: order.send(lease, "ship").status_code)
+        router.ship(lease, *ROUTES[route])
+    assert router.shipments == (0, 1)
+
+
+def test_single_use_token_reaches_its_write_and_only_routing_values_are_stored(shop, order, upstream):
+    unused = {"Bearer token-1"}
+
+    def spend_token(request):
+        if request.headers.get("Authorization") not in unused:
+            return Reply(401)
+        unused.clear()
+        return shop.forward(request)
+
+    upstream.default, order.url = spend_token, f"{upstream.url}/orders/{order.name}"
+    with order.take() as lease:
+        lease.step("pay", lambda: order.write(lease, "pay?cvv=123&shard=2", headers=headers_of(1)))
+    assert order.job["history"][0]["route"] == {"headers": [], "query": ["shard=2"], "withheld": []}

@@ -3,6 +3,7 @@
 from contextlib import suppress
 from unittest.mock import Mock
 
+import httpx
 import pytest
 import ringfence
 from ringfence import OutcomeUnknown, StepError
@@ -35,6 +36,27 @@ def test_repeated_name_outlasts_its_attempt(order):
     with order.take() as lease:
         order.step(lease, "stop")
     assert order.effects == ["stop", "start", "stop"]
+
+
+@pytest.mark.parametrize("has_recovered", [False, True])
+def test_repeated_name_after_a_failed_step_ends_only_its_attempt(shop, order, has_recovered):
+    shop.script_writes(shop.forward, Reply(429))
+    with pytest.raises(StepError, match="already called"), order.take() as lease:
+        order.step(lease, "reserve")
+        with pytest.raises(httpx.HTTPStatusError):
+            order.step(lease, "ship")
+        if has_recovered:
+            order.step(lease, "ship")
+        order.step(lease, "reserve")
+    assert bool(order.job.get("attention")) == has_recovered
+
+    with pytest.raises(StepError, match="twice" if has_recovered else "ship"), order.take() as lease:
+        order.step(lease, "reserve")
+    if not has_recovered:
+        with order.take() as lease:
+            order.step(lease, "reserve")
+            order.step(lease, "ship")
+    assert order.effects == ["reserve", "ship"]
 
 
 def test_name_can_be_used_again_after_a_failure_or_an_undo(order, lease):
@@ -143,6 +165,16 @@ def test_paused_job_can_be_canceled(client, order, lease):
     client.cancel_assignment(order.assignment)
     with pytest.raises(ringfence.AssignmentCanceled):
         order.assign()
+
+
+def test_first_id_cancels_a_job_that_has_continued_after_a_pause(client, order, lease):
+    first = order.assignment
+    lease.pause()
+    order.assign()
+    with pytest.raises(ringfence.LeaseLost), order.take() as lease:
+        client.cancel_assignment(first)
+        order.step(lease, "ship")
+    assert order.effects == []
 
 
 def test_job_pauses_only_once_its_writes_are_settled(shop, order):

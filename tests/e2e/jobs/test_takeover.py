@@ -10,6 +10,7 @@ import pytest
 import ringfence
 from ringfence import LeaseLost, StepError
 
+from approvals.tenant import Tenant
 from harness import wait_until
 from harness.gateway import DROP, Reply
 
@@ -17,6 +18,7 @@ from .driver import Driver
 from .marks import guard_only
 from .order import Order
 from .sdks import SDKS, needs
+from .shop import GuardedShop
 
 pytestmark = guard_only
 
@@ -36,6 +38,30 @@ def test_only_a_later_attempt_of_the_queue_replaces_the_holder(order):
     with pytest.raises(LeaseLost):
         order.step(first, "ship")
     assert (first.attempt, second.attempt, order.effects) == (1, 2, [])
+
+
+@pytest.mark.parametrize("subtree", [pytest.param(None, marks=pytest.mark.matrix), "order/**"])
+def test_late_write_of_a_replaced_attempt_is_rejected_under_optimistic_scopes(
+    cluster, driver, postgres, upstream, cleanup, kind, subtree
+):
+    # Other scenarios hold exclusive scopes in the collection.
+    tenant = Tenant(cluster)
+    client = cleanup.enter_context(ringfence.Client(cluster.urls, tenant.orchestrator.token, timeout=60))
+    shop = cleanup.enter_context(GuardedShop(postgres.create_database(), upstream, tenant))
+    order, other = (
+        Order(driver, tenant, client, shop, scope=lambda own: ringfence.Scope(subtree or own, "optimistic"))
+        for _ in range(2)
+    )
+
+    with other.take() as concurrent:
+        shop.front.script(DROP)
+        with pytest.raises(ringfence.OutcomeUnknown):
+            order.step(order.take(attempt=1), "ship")
+        with order.take(attempt=2) as lease:
+            shop.forward(shop.front.writes[0])
+            order.step(lease, "refund")
+        other.step(concurrent, "ship")
+    assert (order.effects, other.effects) == (["refund"], ["ship"])
 
 
 @pytest.mark.parametrize("finishes", [True, False])

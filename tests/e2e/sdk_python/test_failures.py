@@ -28,6 +28,23 @@ def test_leader_killed_while_holding_waiting_and_watching(cluster, connect, run,
 
 
 @three_nodes
+def test_holder_leaves_a_frozen_node_and_learns_of_its_revocation(cluster, connect, client, cleanup):
+    frozen, other = cluster.followers()
+    follower = connect(url=f"{frozen.url},{other.url}")
+    with follower.run() as run:
+        first, lease = (run.lease(scope, ttl=300).acquire() for scope in ("group/first", SCOPE))
+        client.revoke_lease(first.id, first.fence, "shows that the stream is open")
+        assert first.lost.wait(30)
+
+        cleanup.callback(os.kill, frozen.process.pid, signal.SIGCONT)
+        os.kill(frozen.process.pid, signal.SIGSTOP)
+        client.revoke_lease(lease.id, lease.fence, "test")
+        # Neither the next renewal nor the limit for a node without heartbeats comes this soon.
+        assert lease.lost.wait(20)
+        os.kill(frozen.process.pid, signal.SIGCONT)
+
+
+@three_nodes
 def test_leader_hangs_while_holding_and_waiting(cluster, connect, client, run, pool, cleanup):
     with connect().run() as other:
         with run.lease(SCOPE, ttl=10) as first:

@@ -29,6 +29,7 @@ from ._redirects import RedirectTrace, strip_on_redirect
 from ._resends import Resends
 from ._strict.context import RUNNING_STEPS, current_step, note_request, refuse_unnamed, step_of, unnamed
 from ._strict.exchanges import JobExchange, exchange_for
+from ._strict.observer import note_read
 from ._time import Duration, seconds
 from ._view import LeaseView
 
@@ -78,10 +79,14 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         source: The lease or attempt whose headers to add. Default: the attempt of the run-once function
             that sends the request, or the lease of the job.
         name: After `resume()`, a name for the adapter's writes, which later attempts see in the history.
+        wait: In a step, time to wait for an approver if a rule requires one. The write then raises
+            `ApprovalPending`, and a denied one raises `ApprovalDenied`.
     """
 
-    def __init__(self, source: LeaseView | Attempt | None = None, *, name: str | None = None) -> None:
-        self._source, self._name = source, name
+    def __init__(
+        self, source: LeaseView | Attempt | None = None, *, name: str | None = None, wait: Duration = 0
+    ) -> None:
+        self._source, self._name, self._wait_s = source, name, seconds("wait", wait)
         self._writes = CURRENT_WRITES.get()
 
     def _current_source(self) -> LeaseView | Attempt:
@@ -112,9 +117,14 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 
         step = step_of(lease.run) if is_write(request) else None
         if lease.run.job and is_write(request) and not isinstance(source, Attempt):
-            exchange: Exchange = exchange_for(lease.run.job, step, request, is_gateway=False, name=self._name)
+            exchange: Exchange = exchange_for(
+                lease.run.job, step, request, is_gateway=False, name=self._name, wait_s=self._wait_s
+            )
         else:
             exchange = Exchange(lease.run.keys, request, lease.hold.id)
+        attempt = source if isinstance(source, Attempt) else CURRENT.get(None)
+        if lease.run.job and is_write(request) and attempt:
+            exchange.rejections = attempt._rejections
         exchange.count_in(self._writes, lease.run.writes)
         return exchange
 
@@ -122,7 +132,7 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         """Add the headers to an httpx request."""
         note_request()
         if request.method in READS:
-            yield request
+            note_read(request, (yield request), is_gateway=False)
             return
         exchange = self._authorize(request)
         if isinstance(exchange, JobExchange) and _DEFERRED in request.extensions:
@@ -179,8 +189,14 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         note_request()
         if request.method not in READS:
             self._authorize(request).follow_prepared(request)
+        else:
+            request.register_hook("response", _note_prepared_read)
         request.register_hook("response", [resend_prepared, strip_on_redirect, settle_prepared])
         return request
+
+
+def _note_prepared_read(response: Any, **_: Any) -> None:
+    note_read(response.request, response, is_gateway=False)
 
 
 @contextmanager

@@ -4,6 +4,7 @@ import math
 import os
 import re
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Literal
 
@@ -17,6 +18,7 @@ from ._session import Call, Reply, Session, new_key
 from ._strict.context import current_step
 from ._strict.job import StrictJob
 from ._strict.lookup import Lookups
+from ._strict.route import RoutingNames
 from ._time import now
 from ._types import Json, present
 from .errors import (
@@ -75,12 +77,26 @@ async def raise_if_canceled(session: Session, job: str, error: Error) -> None:
 
 
 async def cancel(session: Session, assignment: str) -> None:
+    """Cancel a job, also if this assignment of it has expired."""
+    if await end(session, assignment):
+        return
+    # The job can outlast the run of an earlier assignment.
+    with suppress(NotFound):
+        if (await session.get(f"/v1/runs/{assignment}"))["state"] != "expired":
+            return
+    await end(session, assignment, "revoke")
+
+
+async def end(session: Session, assignment: str, verb: Literal["end", "revoke"] = "end") -> bool:
+    """Return whether the job was canceled. `end` spares an expired one, which may be assigned again."""
     try:
-        await session.post(f"/v1/runs/{_checked(assignment)}/end", {"reason": "canceled"}, new_key())
+        await session.post(f"/v1/runs/{_checked(assignment)}/{verb}", {"reason": "canceled"}, new_key())
     except Error as error:
         # The cluster has evicted the ended run, or it ended in another way.
         if not (isinstance(error, NotFound) or error.code == "invalid_transition"):
             raise
+        return False
+    return True
 
 
 def path_of(assignment: str) -> str:
@@ -104,11 +120,17 @@ class Takeover(LeaseState):
     _LOSS_ADVICE = "stop this attempt, because the job may have been canceled or taken by another worker"
 
     def __init__(
-        self, worker: Session, assignment: str, request: Json, queue_attempt: int | None, http: Any
+        self,
+        worker: Session,
+        assignment: str,
+        request: Json,
+        queue_attempt: int | None,
+        http: Any,
+        routing: RoutingNames,
     ) -> None:
         super().__init__(RunState(worker, {}), request, worker.blocking)
         self._path, self._queue_attempt = path_of(assignment), queue_attempt
-        self._lookups = Lookups(self, http)
+        self._lookups = Lookups(self, http, routing)
         self._name = ""
         self._outer: Takeover | None = None
         self._has_tried_to_pause = False

@@ -21,6 +21,7 @@ class Attempt:
     """`Lease.lost`, or in an `async` function, `AsyncLease.lost`."""
     statement: str | None = field(default=None, repr=False)
     """The signed approval statement, if the operation needed approval."""
+    _rejections: list[Any] = field(default_factory=list, init=False, repr=False, compare=False)
 
     @property
     def key(self) -> str:

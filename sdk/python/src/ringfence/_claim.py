@@ -59,14 +59,14 @@ async def _make_way(session: Session, intent: Intent, problem: Json, own_lease: 
         return False
     if operation["state"] == "queued" and not await has_caller(session, intent.slot, operation, own_lease):
         try:
-            operation = await _cancel_as_replaced(session, path)
+            operation = await cancel_as_replaced(session, path)
         except Error as error:
             if error.status not in (403, 409):
                 raise
     return bool(operation["state"] == "canceled")
 
 
-async def _cancel_as_replaced(session: Session, path: str) -> Json:
+async def cancel_as_replaced(session: Session, path: str) -> Json:
     try:
         return dict(await session.post(f"{path}/cancel", {"replaced": True}))
     except Error as error:

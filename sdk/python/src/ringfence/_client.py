@@ -19,6 +19,7 @@ from ._jobs import PlannedJob, Scheduler
 from ._once import RunsOnce
 from ._run import RunState
 from ._session import Nodes, Session
+from ._strict.route import RoutingNames
 from ._time import Duration, millis, seconds
 from ._tls import TlsFiles, tls_context
 from ._types import Json, WriteSet, entries, grant_field, present, strings
@@ -231,6 +232,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         wait: Duration = 60,
         attempt: int | None = None,
         http: Any = None,
+        routing: Sequence[str] = (),
     ) -> T:
         """Describe an attempt at a job. A `with` block takes it, and fences out any earlier worker.
 
@@ -250,6 +252,8 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             http: The client of httpx, httpx2 or requests for lookups, or a function from a URL to one. Pass
                 it if a service needs its own credentials or CA. Default: a plain client, with the credential
                 headers of this attempt's last write to that origin.
+            routing: The names of the headers and query parameters that select a service's database, besides
+                the usual ones such as `X-Tenant` and `region`. List a credential too if it selects one.
 
         Raises:
             AssignmentError: On entry, if the job is finished, expired, canceled or foreign.
@@ -260,7 +264,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             WriteLost: On exit, if a restore of a service's database has lost a write.
         """
         request = millis(ttl=seconds("ttl", ttl), max_hold=max_hold, stall=stall)
-        takeover = _assignment.Takeover(self._root, assignment, request, attempt, http)
+        takeover = _assignment.Takeover(self._root, assignment, request, attempt, http, RoutingNames(routing))
         return self._taken_class(takeover, seconds("wait", wait))
 
     @dual
@@ -270,7 +274,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
 
     @dual
     async def cancel_assignment(self, assignment: str) -> None:
-        """Free a job's write set and fence out its worker. It does nothing if the job has ended."""
+        """Free a job's write set and fence out its worker. It does nothing if the job has finished."""
         await _assignment.cancel(self._root, assignment)
 
     @dual

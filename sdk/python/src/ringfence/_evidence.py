@@ -72,7 +72,7 @@ class Evidence:
     def __exit__(self, *_: object) -> None:
         CURRENT_WRITES.reset(self._token)
 
-    def suggests_effect(self, error: BaseException) -> bool:
+    def suggests_effect(self, error: BaseException | None) -> bool:
         if self._own.may_have_effect() or self._of_run.may_have_effect(after=self._before):
             return True
         # An exception that the caller was already handling is in the chain too.

@@ -67,6 +67,8 @@ class Exchange:
         self._counters: tuple[Writes | None, ...] | None = None
         self._discount: Callable[[], None] = lambda: None
         self._was_sent = False
+        self.rejections: list[Any] | None = None
+        """For a run-once function in a job, collects the response if the write had no effect."""
 
     def count_in(self, *counters: Writes | None) -> None:
         """Count the request as a possible effect of the running run-once function, until it is rejected."""
@@ -129,7 +131,10 @@ class Exchange:
         # The response to a GET that follows a redirect says nothing about the write.
         if response.request.method == self._method:
             is_rejected = _is_rejection(response)
-            if is_rejected:
+            if self.rejections is not None and (is_rejected or evidence_in(response) == "spent"):
+                self.rejections.append(response)
+                self._discount()
+            elif is_rejected:
                 self._discount()
             if is_rejected or (self._is_gateway and is_gateway_read(response)):
                 self._keys.retract(self._overtaken)

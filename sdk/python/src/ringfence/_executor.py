@@ -7,7 +7,8 @@ from typing import Any, cast
 
 from ._attempt import CURRENT, Attempt
 from ._callers import LOCAL_CALLS
-from ._evidence import Evidence
+from ._claim import cancel_as_replaced
+from ._evidence import Evidence, count_write
 from ._frameworks import asks_for_another_call
 from ._hold import AsyncLostEvent
 from ._intent import Intent, unknown
@@ -15,14 +16,16 @@ from ._lease import RETRY_S, LeaseState
 from ._log import log
 from ._nesting import enclosing
 from ._records import History, Records
+from ._responses import evidence_in
 from ._results import NOT_STORED, result_of
 from ._run import run_of
 from ._session import Call, Session, is_transient, new_key
+from ._strict.context import current_step
 from ._time import now
 from ._types import Json, Operation
 from ._uninterrupted import uninterrupted
 from ._view import LeaseView
-from .errors import Error, Failed, InvalidRequest, NoEffect
+from .errors import Error, Failed, InvalidRequest, NoEffect, WriteRejected
 
 
 class Executor:
@@ -46,7 +49,7 @@ class Executor:
         self._path = f"/v1/operations/{operation['id']}"
         self._key = new_key()
         self._is_resumed = self._is_retry = operation["state"] == "unknown"
-        self._has_started = self._may_have_effect = False
+        self._has_started = self._may_have_effect = self._is_key_spent = False
 
     async def execute(self) -> Json | None:
         """Run the function and report its ending. Return `None` if another executor was first."""
@@ -120,21 +123,56 @@ class Executor:
             raise unknown(self._operation)
         lease.grant()
         lost = lease.hold.lost if session.blocking else AsyncLostEvent(lease.hold)
-        token = CURRENT.set(Attempt(cast(Operation, self._operation), LeaseView(lease), lost, statement))
+        attempt = Attempt(cast(Operation, self._operation), LeaseView(lease), lost, statement)
+        if (outer := CURRENT.get(None)) and outer.lease._state.run.job:
+            # This call is another effect of the function that encloses it.
+            count_write()
+        token = CURRENT.set(attempt)
         called_at, evidence = now(), Evidence(lease.run.writes)
         try:
             self._may_have_effect = True
             with evidence, enclosing(self._operation, lease):
                 value = await session.io.call(self._intent.function)
         except BaseException as error:
+            # An interruption can come in the middle of another effect.
+            if isinstance(error, Exception):
+                self._accept_rejection(attempt, evidence, error)
             return self._ending_of(error, called_at, evidence)
         finally:
             CURRENT.reset(token)
+
+        if self._accept_rejection(attempt, evidence, None):
+            raise self._rejection_error(attempt._rejections[-1])
         result, self.value = result_of(value, self._intent.result_hint)
         self.has_returned = True
         if result.get("reference") == NOT_STORED:
             log.warning("the result of %s cannot be replayed: %s", self._operation["id"], result["body"])
         return {"state": "succeeded", "result": result}
+
+    def _accept_rejection(self, attempt: Attempt, evidence: Evidence, error: Exception | None) -> bool:
+        """Return whether guards have rejected all writes of a job's function, which can then run again."""
+        job = self._lease.run.job
+        if not (job and attempt._rejections):
+            return False
+        if self._is_retry or evidence.suggests_effect(error):
+            job.debug("a write of %s was rejected, but it may have had another effect", self._operation["id"])
+            return False
+
+        response = attempt._rejections[-1]
+        job.debug("the write of %s was rejected with %d", self._operation["id"], response.status_code)
+        self._may_have_effect, self._is_key_spent = False, evidence_in(response) == "spent"
+        if step := current_step():
+            step.note_run_once_rejection(response)
+        return True
+
+    def _rejection_error(self, response: Any) -> WriteRejected:
+        error = WriteRejected(
+            f"the write of the run-once call {self._intent.name!r} was rejected with the status "
+            f"{response.status_code}; call it again, or catch WriteRejected if the job can do without it",
+            problem={"status": response.status_code},
+        )
+        error.response = response
+        return error
 
     async def _begin(self, _: Session) -> History:
         assert self._records
@@ -203,6 +241,11 @@ class Executor:
                 with suppress(Error):
                     self._records.begin(self._operation, self._key)
             raise
+
+        # The guard has stored a failure under this key. The slot's next operation has another.
+        if self._is_key_spent:
+            with suppress(Error):
+                await cancel_as_replaced(session, self._path)
 
     async def _finish(self, ending: Json) -> None:
         operation, deadline = self._operation, now() + self._options.wait_s

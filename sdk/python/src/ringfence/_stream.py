@@ -131,13 +131,14 @@ class Subscription:
     async def _connect(self, path: str) -> None:
         session = self._session
         session.nodes.on_close.add(self.close)
-        call = Call("GET", path, headers={"Last-Event-ID": self._after} if self._after else {})
+        position = {"Last-Event-ID": self._after} if self._after else {}
+        call = Call("GET", path, headers={"Ringfence-Heartbeats": "1", **position})
         request = session.build(call, self._node, min(session.nodes.timeout_s, ATTEMPT_TIMEOUT_S))
         response = await session.io.send(request, stream=True)
         if response.is_closed:
             raise response_error(response)
         # httpcore reads this again when the body starts.
-        request.extensions["timeout"]["read"] = SILENCE_S
+        request.extensions["timeout"]["read"] = _idle_timeout_s(response)
         self._response, self._chunks, self._buffer = response, session.io.chunks(response), bytearray()
 
     async def _read_message(self) -> tuple[list[Json], str | None]:
@@ -152,6 +153,12 @@ class Subscription:
             return json.loads(fields.get(b"data", b"[]")), fields.get(b"id", b"").decode().strip() or None
         except ValueError as cause:
             raise Error(f"invalid message in {self._path}: {cause}", code="invalid_response") from None
+
+
+def _idle_timeout_s(response: httpx.Response) -> float:
+    """Return the silence after which to leave a node. Only one that sends heartbeats states it."""
+    stated_ms = response.headers.get("Ringfence-Idle-Timeout-Ms", "")
+    return int(stated_ms) / 1000 if stated_ms.isdecimal() and int(stated_ms) else SILENCE_S
 
 
 class _Stream(Generic[T]):

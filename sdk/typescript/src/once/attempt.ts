@@ -1,4 +1,5 @@
 import type { Lease } from "../lease/lease.js";
+import type { Rejection } from "../request/send.js";
 import { quoteKey } from "../transport/wire.js";
 import type { Operation } from "../types.js";
 import { noteWrite } from "./invocation.js";
@@ -13,6 +14,8 @@ export class Attempt {
   readonly lease: Lease;
   /** Aborts when the lease is lost or the caller aborts. */
   readonly signal: AbortSignal;
+  /** In a job, the writes that guards have rejected. @internal */
+  readonly rejections?: Rejection[];
   readonly #statement?: string | null;
 
   /** @internal */
@@ -22,6 +25,7 @@ export class Attempt {
     this.lease = lease;
     this.signal = signal ? AbortSignal.any([lease.signal, signal]) : lease.signal;
     this.#statement = statement;
+    if (lease.run.worker) this.rejections = [];
   }
 
   /** Returns the grant, key, approval statement and `If-Match`. Throws `LeaseLost` after a loss. */

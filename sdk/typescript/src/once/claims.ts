@@ -103,24 +103,10 @@ export class Claims {
     if (operation.state !== "queued") return operation.state === "canceled";
     if (await hasCaller(this.api, operation, signal)) return false;
     try {
-      return (await this.#cancelAsReplaced(id)).state === "canceled";
+      return (await cancelAsReplaced(this.api, id, signal)).state === "canceled";
     } catch (error) {
       if (hasCode(error, "invalid_transition")) return false;
       throw error;
-    }
-  }
-
-  async #cancelAsReplaced(id: string): Promise<Operation> {
-    const { signal } = this.intent;
-    try {
-      return await this.api.request("POST", `/v1/operations/${id}/cancel`, {
-        body: { replaced: true },
-        signal,
-      });
-    } catch (error) {
-      if (!hasCode(error, "unknown_field")) throw error;
-      // The node is too old to record the reason.
-      return this.api.cancelOperation(id, { signal });
     }
   }
 
@@ -162,6 +148,17 @@ export class Claims {
 export async function findByKey(api: Api, key: string, signal?: AbortSignal): Promise<Operation | undefined> {
   for await (const operation of api.operations({ key }, { signal })) return operation;
   return undefined;
+}
+
+/** Cancels a queued operation, so that its slot continues under another key. */
+export async function cancelAsReplaced(api: Api, id: string, signal?: AbortSignal): Promise<Operation> {
+  try {
+    return await api.request("POST", `/v1/operations/${id}/cancel`, { body: { replaced: true }, signal });
+  } catch (error) {
+    if (!hasCode(error, "unknown_field")) throw error;
+    // The node is too old to record the reason.
+    return api.cancelOperation(id, { signal });
+  }
 }
 
 export function hasStarted({ state }: Operation): boolean {

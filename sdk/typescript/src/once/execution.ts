@@ -2,7 +2,7 @@ import type { Api } from "../api.js";
 import { Busy, hasCode, Stale, warn } from "../errors.js";
 import type { Lease } from "../lease/lease.js";
 import type { Run } from "../run.js";
-import { type BeforeClaim, checkStepRun } from "../strict/step.js";
+import { checkStepRun, type OnceHooks } from "../strict/step.js";
 import { now, sleep } from "../time.js";
 import type { Operation } from "../types.js";
 import { enter, leave } from "./callers.js";
@@ -35,15 +35,16 @@ export class Execution {
   static async run(handles: Context, intent: Intent): Promise<unknown> {
     const context = withinTakeover(handles, intent.request);
     checkStepRun(context.run);
-    const execute = (beforeClaim?: BeforeClaim) => Execution.#start(context, intent, beforeClaim);
+    const execute = (hooks?: OnceHooks) => Execution.#start(context, intent, hooks);
     return context.run?.worker?.once(intent.request.action, execute) ?? execute();
   }
 
-  static async #start(context: Context, intent: Intent, beforeClaim?: BeforeClaim): Promise<unknown> {
+  static async #start(context: Context, intent: Intent, hooks?: OnceHooks): Promise<unknown> {
     const api = context.run ?? context.client;
     const records = intent.store && (await Records.open(api, intent.store, intent));
     const key = records ? await records.key() : slotKey(intent.request.action, intent.slot);
-    const execution = new Execution(context, intent, api, new Claims(api, intent, key, beforeClaim), records);
+    const claims = new Claims(api, intent, key, hooks?.beforeClaim);
+    const execution = new Execution(context, intent, api, claims, records, hooks);
     return execution.#result().finally(() => leave(execution));
   }
 
@@ -53,6 +54,7 @@ export class Execution {
     private readonly api: Api,
     private readonly claims: Claims,
     private readonly records?: Records,
+    private readonly hooks?: OnceHooks,
   ) {
     this.#deadline = now() + intent.waitMs;
   }
@@ -117,7 +119,14 @@ export class Execution {
     }
     if (state === "awaiting_approval") return this.#awaitDecision(operation);
     return this.#withLease((run, lease) => {
-      const executor = (this.#executor = new Executor(this.context, this.intent, this.records, run, lease));
+      const executor = (this.#executor = new Executor(
+        this.context,
+        this.intent,
+        this.records,
+        run,
+        lease,
+        this.hooks,
+      ));
       return lease.during(() => executor.execute(operation));
     }, id);
   }

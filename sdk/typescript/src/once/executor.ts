@@ -1,9 +1,21 @@
 import { randomUUID } from "node:crypto";
-import { Failed, hasCode, messageOf, NoEffect, OutcomeUnknown, Unavailable, warn } from "../errors.js";
+import {
+  Failed,
+  hasCode,
+  messageOf,
+  NoEffect,
+  OutcomeUnknown,
+  Unavailable,
+  warn,
+  WriteRejected,
+} from "../errors.js";
 import type { Lease } from "../lease/lease.js";
+import type { Rejection } from "../request/send.js";
 import type { Run } from "../run.js";
+import type { OnceHooks } from "../strict/step.js";
 import type { Operation } from "../types.js";
 import { Attempt } from "./attempt.js";
+import { cancelAsReplaced } from "./claims.js";
 import type { Context, Intent } from "./intent.js";
 import { hasLostResponse, isInterrupt } from "./interrupts.js";
 import { type Invocation, invocations } from "./invocation.js";
@@ -29,6 +41,7 @@ export class Executor {
     private readonly records: Records | undefined,
     private readonly run: Run,
     private readonly lease: Lease,
+    private readonly hooks?: OnceHooks,
   ) {}
 
   /** Returns `undefined` if another caller advanced the operation while this one waited for the lease. */
@@ -116,6 +129,8 @@ export class Executor {
     this.invoked = true;
     const invocation: Invocation = { attempt, writes: 0, isRunning: true, caller: invocations.getStore() };
     this.#invocation = invocation;
+    // This call is another effect of the job's function that encloses it.
+    if (invocation.caller?.attempt.rejections) invocation.caller.writes++;
     try {
       value = await invocations.run(invocation, () => this.intent.work(attempt));
     } catch (error) {
@@ -123,6 +138,9 @@ export class Executor {
     } finally {
       Object.assign(invocation, { isRunning: false, caller: undefined });
     }
+
+    const rejection = await this.#acceptRejection(operation);
+    if (rejection) throw this.#rejectionError(rejection);
     const [outcome, result] = succeeded(operation, value, this.intent);
     await this.#record(operation, outcome);
     return result;
@@ -136,6 +154,7 @@ export class Executor {
       await this.#record(operation, outcome);
       return replay(operation, outcome, undefined);
     }
+    if (!hasLostResponse(error) && (await this.#acceptRejection(operation))) throw error;
     if (this.#hadNoEffect(error, isNested)) {
       await this.#undo(operation);
       if (typeof error === "object" && error !== null) raisedAt.set(error, ++raised);
@@ -146,6 +165,27 @@ export class Executor {
       ? "the function called interrupt(), which `noEffect` does not accept"
       : messageOf(error);
     throw unknown(operation, why, error);
+  }
+
+  /** If guards have rejected all writes of a job's function, lets it run again, and returns the last rejection. */
+  async #acceptRejection(operation: Operation): Promise<Rejection | undefined> {
+    const { attempt, writes } = this.#invocation!;
+    const rejection = attempt.rejections?.at(-1);
+    if (!rejection || writes > 0 || this.#isRetry) return undefined;
+
+    this.hooks?.onRejection(rejection);
+    await this.#undo(operation);
+    // If this fails, the next call gets the same rejection and tries again.
+    if (rejection.isKeySpent) await cancelAsReplaced(this.run, operation.id).catch(() => {});
+    return rejection;
+  }
+
+  #rejectionError({ response }: Rejection): WriteRejected {
+    const error = new WriteRejected(this.intent.slot, response);
+    error.message =
+      `the write of the run-once call "${this.intent.slot}" was rejected with the status ${response.status}; ` +
+      "call it again, or catch WriteRejected if the job can do without it";
+    return error;
   }
 
   #hadNoEffect(error: unknown, isNested: boolean): boolean {

@@ -12,12 +12,21 @@ export interface Adapter {
   fetch: Fetch;
   name?: string;
   lease?: Lease;
+  approvalWaitMs?: number;
   /** Adds the current grant or the credential, and sends the request. */
   send(request: Prepared): Promise<Response>;
 }
 
-/** Sends a request once. Throws `OutcomeUnknown` if a write gets no response. */
-export async function send(fetch: Fetch, request: Prepared): Promise<Response> {
+/** A write of a run-once function that had no effect. */
+export interface Rejection {
+  request: Prepared;
+  response: Response;
+  /** Whether the guard has stored the failure of another request under the function's key. */
+  isKeySpent: boolean;
+}
+
+/** Sends a request once, and adds it to `rejections` if it is one. Throws `OutcomeUnknown` if a write gets no response. */
+export async function send(fetch: Fetch, request: Prepared, rejections?: Rejection[]): Promise<Response> {
   const { url, init } = request;
   init.signal?.throwIfAborted();
   if (READS.includes(init.method)) return fetch(url, init);
@@ -25,7 +34,11 @@ export async function send(fetch: Fetch, request: Prepared): Promise<Response> {
   const retract = isWrite(url, init) ? noteWrite() : undefined;
   try {
     const response = await fetch(url, init);
-    if (retract && (await evidenceOf(response)) === "rejected") retract();
+    const evidence = retract && (await evidenceOf(response));
+    if (evidence === "rejected" || (evidence === "spent" && rejections)) {
+      retract!();
+      rejections?.push({ request, response: response.clone(), isKeySpent: evidence === "spent" });
+    }
     return response;
   } catch (cause) {
     const key = keyOf(request);

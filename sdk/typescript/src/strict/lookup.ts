@@ -3,11 +3,11 @@ import { isError, messageOf, Unavailable } from "../errors.js";
 import type { TakenLease } from "../lease/lease.js";
 import { debugJob } from "../log.js";
 import { problemOf } from "../request/evidence.js";
-import type { Fetch, Prepared } from "../request/prepare.js";
+import type { Fetch } from "../request/prepare.js";
 import { backoffMs, now, sleep } from "../time.js";
 import type { OperationState } from "../types.js";
 import { guardOf } from "./events.js";
-import { type Part, partsOf, split } from "./route.js";
+import { type Part, split } from "./route.js";
 
 const RETRY_FOR_MS = 3000;
 /** A guard first waits for any write of an earlier holder that is still open. */
@@ -35,23 +35,15 @@ export interface Access extends Pick<RequestInit, "dispatcher"> {
   parts: Part[];
 }
 
-export function accessOf(fetch: Fetch, { url, init }: Prepared): Access {
-  return { fetch, dispatcher: init.dispatcher, parts: partsOf(url, init.headers) };
-}
-
 /** Returns `undefined` if the service does not answer lookups. Throws `Unavailable` if it is unreachable. */
 export async function lookUp(
   lease: TakenLease,
   target: string,
   access: Access,
-  {
-    keys,
-    responses = false,
-    retryForMs = RETRY_FOR_MS,
-  }: { keys: string[]; responses?: boolean; retryForMs?: number },
+  { keys, responses = false }: { keys: string[]; responses?: boolean },
 ): Promise<LookupResult | undefined> {
   const [method, url] = target.split(" ") as [string, string];
-  const deadline = now() + retryForMs;
+  const deadline = now() + RETRY_FOR_MS;
 
   for (let failures = 0; ; failures++) {
     const timeout = new AbortController();

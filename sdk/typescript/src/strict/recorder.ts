@@ -2,7 +2,6 @@ import { AlreadyWritten, LeaseLost, OutcomeUnknown, STOP_ATTEMPT, Unavailable } 
 import { isRunOver } from "../lease/keeper.js";
 import type { TakenLease } from "../lease/lease.js";
 import { debugJob } from "../log.js";
-import type { Fetch } from "../request/prepare.js";
 import { now, sleep } from "../time.js";
 import type { AssignedJob, HistoryEntry } from "../types.js";
 import { addAdvice, type JobRecord, resolveCommand } from "./advice.js";
@@ -12,7 +11,7 @@ import { KnownEntries } from "./known.js";
 import type { Access, LookupResult } from "./lookup.js";
 import { storedResponses } from "./responses.js";
 import type { Route } from "./route.js";
-import { Routing } from "./routing.js";
+import { type LookupOptions, Routing } from "./routing.js";
 
 /** Time that a gateway gets to report a write that is in flight. */
 const REPORT_WAIT_MS = 15_000;
@@ -23,6 +22,7 @@ export class Recorder {
   readonly begins = new DeferredBegins();
   readonly attempt: number;
   readonly hasLevel12: boolean;
+  readonly hasGuardApprovals: boolean;
   readonly known: KnownEntries;
   readonly routing: Routing;
   #sequence = 0;
@@ -31,12 +31,13 @@ export class Recorder {
     private readonly assignment: string,
     readonly lease: TakenLease,
     labels: Record<string, string>,
-    fetch?: Fetch,
+    { fetch, declared }: LookupOptions,
   ) {
     this.attempt = Number(labels.strict_attempt);
     this.hasLevel12 = Number(labels.history_version) >= 2;
+    this.hasGuardApprovals = "guard_approvals" in labels;
     this.known = new KnownEntries(this.attempt === 1 && this.hasLevel12 && !labels.history_incomplete);
-    this.routing = new Routing(lease, this.hasLevel12, fetch);
+    this.routing = new Routing(lease, this.hasLevel12, declared, fetch);
   }
 
   async job(): Promise<AssignedJob> {
@@ -116,9 +117,9 @@ export class Recorder {
 
   /** Returns the route of a write to a guard, or throws if an earlier copy may be in another database. */
   async checkedRoute(target: string, access: Access, earlier?: HistoryEntry): Promise<Route | undefined> {
-    const route = await this.routing.routeOf(target, access);
+    const route = this.routing.routeOf(target, access);
     if (earlier?.target !== target || !mayBeWritten(earlier)) return route;
-    if (await this.routing.mayResend(earlier, access, route)) return route;
+    if (await this.routing.mayResend(earlier, access)) return route;
 
     const entry = await this.settleEntry(earlier);
     debugJob(this.lease, "write %d is %s on another route", entry.number, entry.outcome);

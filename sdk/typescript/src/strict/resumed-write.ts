@@ -2,7 +2,6 @@ import { type Evidence, evidenceOf, evidenceOfError, markUnsent } from "../reque
 import { keyOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
 import { findingOf, targetOf, warnIfUnguarded, type Write } from "./events.js";
-import { accessOf } from "./lookup.js";
 import type { Recorder } from "./recorder.js";
 import { checkNotRefused } from "./refusals.js";
 
@@ -25,7 +24,7 @@ export async function sendResumed(
     return checkNotRefused(request, await adapter.send(request));
   }
 
-  const [target, access] = [targetOf(request), accessOf(adapter.fetch, request)];
+  const [target, access] = [targetOf(request), recorder.routing.accessOfWrite(adapter.fetch, request)];
   const route = await recorder.checkedRoute(target, access, recorder.known.get(key)).catch(throwUnsent);
   const { entry } = await announce({ target, route });
   const report = async (evidence: Evidence, response?: Response) => {

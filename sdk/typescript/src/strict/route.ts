@@ -1,12 +1,14 @@
 /** The parts of a write by which a router can choose a database, and the form in which they are stored. */
 import { createHash } from "node:crypto";
+import { unescape } from "node:querystring";
+import { InvalidRequest } from "../errors.js";
 import type { HistoryEntry } from "../types.js";
 
-/** Leaves room for the guard's ID within the cluster's limit. */
 const MAX_ROUTE_BYTES = 2000;
-const MAX_SHORT_CHARS = 7;
-export const GUARD = "ringfence-guard";
+/** Stands for all parts of a route that is too long to store. */
+const OVERFLOW = "*";
 
+/** These describe the write itself, so a lookup does not repeat them. */
 const IGNORED_HEADER = RegExp(
   "^((accept|content|if|proxy|ringfence|sec|x-b3|x-datadog|x-stainless)-.*|accept|b3|baggage|cache-control" +
     "|connection|date|digest|expect|idempotency-key|keep-alive|pragma|prefer|range|repr-digest|sentry-trace" +
@@ -19,30 +21,51 @@ const CREDENTIAL_NAME = RegExp(
   "i",
 );
 const ROUTING_NAME = RegExp(
-  "^(\\?|x-)?(forwarded-)?(account|cell|cluster|customer|database|db|env|environment|host|namespace|org" +
+  "^(x-)?(forwarded-)?(account|cell|cluster|customer|database|db|env|environment|host|namespace|org" +
     "|organization|partition|project|realm|region|schema|shard|site|tenant|workspace|zone)([-_]?(id|name))?$",
   "i",
 );
 const PLAIN = /^[\w.:-]{0,64}$/;
-const QUERY_PAIR = /^([\w.-]{1,32})=([^=].*)$/;
+const NAME = /^[^\s?=&:,*]+$/;
 
 /** A header, or a query parameter as sent, whose name then starts with `?`. */
 export type Part = [name: string, value: string];
 export type Route = Required<NonNullable<HistoryEntry["route"]>>;
 
+/** The names that a worker has declared to select a database, in lower case. */
+export type Declared = readonly string[];
+
+export function declare(names: readonly string[] = []): Declared {
+  if (Array.isArray(names) && names.every((name) => typeof name === "string" && NAME.test(name)))
+    return names.map((name: string) => unescape(name).toLowerCase());
+  throw new InvalidRequest(
+    "invalid_field",
+    '`routing` must list names of headers or query parameters, as in ["X-Pool"]',
+  );
+}
+
+/** Returns the parts that select a database: the usual ones and the declared ones. */
+export function counted(parts: Part[], declared: Declared): Part[] {
+  return parts.filter(
+    (part) => part[0] === OVERFLOW || declared.includes(labelOf(part)) || ROUTING_NAME.test(labelOf(part)),
+  );
+}
+
 /** Returns the headers of a request by name, and then its query parameters in their order. */
-export function partsOf(url: string, headers: Headers): Part[] {
+export function partsOf(url: string, headers: Headers, declared: Declared = []): Part[] {
   const { host, search } = new URL(url);
-  const isPart = ([name, value]: Part) => !IGNORED_HEADER.test(name) && !(name === "host" && value === host);
+  const isPart = ([name, value]: Part) =>
+    (declared.includes(name) || !IGNORED_HEADER.test(name)) && !(name === "host" && value === host);
   return [...[...headers].filter(isPart), ...search.slice(1).split("&").filter(Boolean).map(queryPart)];
 }
 
-export function routeOf(job: string, parts: Part[]): Route {
+export function routeOf(job: string, all: Part[], declared: Declared = []): Route {
+  const parts = counted(all, declared);
   const stored = parts.filter(mayBeStored);
   const withheld = parts.filter((part) => !mayBeStored(part)).map((part) => digested(job, part));
   if ([...stored, ...withheld].flat().join("").length <= MAX_ROUTE_BYTES)
     return { ...split(stored), withheld };
-  return { headers: [], query: [], withheld: [digested(job, ["*", parts.flat().join("\n")])] };
+  return { headers: [], query: [], withheld: [digested(job, [OVERFLOW, parts.flat().join("\n")])] };
 }
 
 export function split(parts: Part[]): Omit<Route, "withheld"> {
@@ -57,21 +80,27 @@ export function storedParts(route: HistoryEntry["route"]): Part[] {
   return [...(route?.headers ?? []), ...(route?.query ?? []).map(queryPart)];
 }
 
-export function withheldParts(route: HistoryEntry["route"]): Part[] {
-  return route?.withheld?.filter(([name]) => name !== GUARD) ?? [];
+/** Returns the digests by which routes are compared. Release 0.1.5 also recorded other parts. */
+export function identityOf(job: string, route: HistoryEntry["route"], declared: Declared): Set<string> {
+  const stored = counted(storedParts(route), declared).map((part) => digested(job, part));
+  return new Set([...stored, ...counted(route?.withheld ?? [], declared)].map(String));
 }
 
 export function digested(job: string, [name, value]: Part): Part {
   return [name, createHash("sha256").update(`${job}\n${name}\n${value}`).digest("hex").slice(0, 8)];
 }
 
-function mayBeStored([name, value]: Part): boolean {
-  if (CREDENTIAL_NAME.test(name) || !PLAIN.test(value)) return false;
-  return value.length <= MAX_SHORT_CHARS || ROUTING_NAME.test(name);
+/** Returns the name by which a worker declares a part. */
+function labelOf([name, value]: Part): string {
+  return unescape(name.replace(/^\?/, "") || value).toLowerCase();
 }
 
-/** Text without a value may itself be a credential, so it must not become a name. */
+function mayBeStored(part: Part): boolean {
+  const isFlag = part[0] === "?";
+  return isFlag || (PLAIN.test(part[1]) && !CREDENTIAL_NAME.test(labelOf(part)));
+}
+
 function queryPart(pair: string): Part {
-  const match = QUERY_PAIR.exec(pair);
-  return match ? [`?${match[1]}`, match[2]!] : ["?", pair];
+  const at = pair.indexOf("=");
+  return at > 0 ? [`?${pair.slice(0, at)}`, pair.slice(at + 1)] : ["?", pair];
 }

@@ -1,30 +1,36 @@
 /** Sends each lookup to the database of its write, and knows when it cannot show that it has. */
 import { isDeepStrictEqual } from "node:util";
-import { Unavailable, warnOnce } from "../errors.js";
+import { warnOnce } from "../errors.js";
 import type { TakenLease } from "../lease/lease.js";
-import { debugJob } from "../log.js";
-import type { Fetch } from "../request/prepare.js";
-import { now } from "../time.js";
+import type { Fetch, Prepared } from "../request/prepare.js";
 import type { HistoryEntry } from "../types.js";
 import { type Access, lookUp, type LookupResult } from "./lookup.js";
-import { digested, GUARD, type Part, type Route, routeOf, storedParts, withheldParts } from "./route.js";
+import {
+  counted,
+  type Declared,
+  digested,
+  identityOf,
+  type Part,
+  partsOf,
+  type Route,
+  routeOf,
+  storedParts,
+} from "./route.js";
 
 const MAX_KEYS = 50;
-const MAX_COMPARISONS = 1000;
-const COMPARISON_LIFETIME_MS = 60_000;
-/** Each replica of a service has its own ID. In this order, two routes meet even if replicas take turns. */
-const TURNS = [0, 1, 1, 1, 0, 0, 1, 0] as const;
 const CREDENTIAL_HEADER = /^(?!\?).*(auth|cookie|key|secret|session|token)/;
-/** Stands for the parts that a write's own `fetch` or dispatcher may add unseen. */
-const HIDDEN: Part = ["(fetch)", "00000000"];
+/** Release 0.1.5 recorded the ID of a write's guard among the withheld parts. */
+const GUARD = "ringfence-guard";
 
-interface Comparison {
-  isSameDatabase: boolean;
-  /** A guard that the first of the two routes has reached. */
-  guard?: string;
+/** The options of `take` that concern lookups. */
+export interface LookupOptions {
+  fetch?: Fetch;
+  declared: Declared;
 }
 
-const comparisons = new Map<string, { result: Comparison; accesses: Access[]; expiresAt: number }>();
+interface Found extends LookupResult {
+  isSameDatabase: boolean;
+}
 
 /** The credentials of this attempt's writes are kept only here, in memory. */
 export class Routing {
@@ -34,86 +40,36 @@ export class Routing {
   constructor(
     private readonly lease: TakenLease,
     private readonly storesRoutes: boolean,
+    private readonly declared: Declared,
     private readonly fetch: Fetch = globalThis.fetch,
   ) {}
+
+  accessOfWrite(fetch: Fetch, { url, init }: Prepared): Access {
+    return { fetch, dispatcher: init.dispatcher, parts: partsOf(url, init.headers, this.declared) };
+  }
 
   noteWrite(key: string, access: Access): void {
     this.#sentByKey.set(key, access);
   }
 
   /** Returns the route to record for a write. */
-  async routeOf(target: string, access: Access): Promise<Route | undefined> {
+  routeOf(target: string, access: Access): Route | undefined {
     this.#latestByOrigin.set(originOf(target), access);
-    const isHidden = access.dispatcher || (access.fetch !== this.fetch && access.fetch !== globalThis.fetch);
-    if (!this.storesRoutes || (access.parts.length === 0 && !isHidden)) return undefined;
-
-    const route = routeOf(this.lease.job, access.parts);
-    if (isHidden) route.withheld.push(HIDDEN);
-    if (route.withheld.length === 0) return route;
-
-    const { isSameDatabase, guard } = await this.#compareOnce(target, [access, this.#storedAccess(route)]);
-    if (isSameDatabase) return storedParts(route).length > 0 ? { ...route, withheld: [] } : undefined;
-    // This still identifies the database after a credential has been replaced.
-    if (guard) route.withheld.push(digested(this.lease.job, [GUARD, guard]));
-    return route;
-  }
-
-  async #compareOnce(target: string, accesses: [Access, Access]): Promise<Comparison> {
-    const key = JSON.stringify([originOf(target), target.replace(/[^/]*\d[^/]*/g, "*"), accesses[0].parts]);
-    const cached = comparisons.get(key);
-    if (
-      cached &&
-      now() < cached.expiresAt &&
-      cached.accesses.every((each, at) => isSame(each, accesses[at]!))
-    )
-      return cached.result;
-
-    try {
-      const result = await this.#compare(target, accesses, { retryForMs: 0 });
-      if (comparisons.size >= MAX_COMPARISONS) comparisons.clear();
-      comparisons.set(key, { result, accesses, expiresAt: now() + COMPARISON_LIFETIME_MS });
-      return result;
-    } catch (error) {
-      if (!(error instanceof Unavailable)) throw error;
-      debugJob(this.lease, "the routes to %s cannot be compared now", target);
-      return { isSameDatabase: false };
-    }
-  }
-
-  async #compare(
-    target: string,
-    accesses: [Access, Access],
-    retries: { retryForMs?: number } = {},
-  ): Promise<Comparison> {
-    const guards: [string[], string[]] = [[], []];
-    for (const turn of TURNS) {
-      const guard = (await lookUp(this.lease, target, accesses[turn], { keys: [], ...retries }))?.guard;
-      if (!guard) break;
-      guards[turn].push(guard);
-      if (guards[1 - turn]!.includes(guard)) {
-        debugJob(this.lease, "both routes to %s reach one database", target);
-        return { isSameDatabase: true, guard };
-      }
-    }
-
-    debugJob(this.lease, "the routes to %s may reach different databases", target);
-    return { isSameDatabase: false, guard: guards[0][0] };
+    const hasRoute = this.storesRoutes && counted(access.parts, this.declared).length > 0;
+    return hasRoute ? routeOf(this.lease.job, access.parts, this.declared) : undefined;
   }
 
   /** Returns whether a request reaches the database in which the entry's key protects it. */
-  async mayResend(entry: HistoryEntry, access: Access, route?: Route): Promise<boolean> {
-    const [target, earlier] = [entry.target!, this.#accessOf(entry)];
-    if (isDeepStrictEqual(earlier?.parts, access.parts)) return true;
-    if (this.storesRoutes ? isSameRoute(entry.route, route) : !this.#sentByKey.has(entry.key)) return true;
+  async mayResend(entry: HistoryEntry, access: Access): Promise<boolean> {
+    if (this.#hasRouteOf(entry, access) || !(this.storesRoutes || this.#sentByKey.has(entry.key)))
+      return true;
 
     // A guard from before lookups can show nothing, and its service has always been sent such a retry.
-    const result = await lookUp(this.lease, target, access, { keys: [entry.key] });
+    const result = await lookUp(this.lease, entry.target!, access, { keys: [entry.key] });
     if (!result || result.records.has(entry.key) || this.#isGuardOf(entry, result)) return true;
-    if (!earlier) return false;
 
-    const { isSameDatabase, guard } = await this.#compare(target, [earlier, access]);
-    // An older SDK records no route, not even for a service that rejects a lookup without credentials.
-    return isSameDatabase || (!guard && earlier.parts.length === 0);
+    // Release 0.1.4 recorded no route, not even for a service that rejects a request without one.
+    return this.#recordedIdentity(entry).size === 0 && !(await this.find([entry], false));
   }
 
   /** Groups the writes that one lookup can cover. Those with the same guard are in one database. */
@@ -124,9 +80,7 @@ export class Routing {
       const { target, route, key, guard } = entry;
       if (!target || entry.operation || entry.resolution || entry.outcome === "lost") continue;
 
-      const isHidden = route?.withheld?.some(([name]) => name === HIDDEN[0]);
-      const group =
-        guard ?? JSON.stringify([target, route, isHidden ? key : this.#sentByKey.get(key)?.parts]);
+      const group = guard ?? JSON.stringify([target, route, this.#sentByKey.get(key)?.parts]);
       let batch = latest.get(group);
       if (!batch || batch.length === MAX_KEYS) batches.push((batch = []));
       latest.set(group, batch);
@@ -136,13 +90,13 @@ export class Routing {
   }
 
   /** Returns `undefined` if the service does not answer lookups. Throws `Unavailable` if it is unreachable. */
-  async find(batch: HistoryEntry[], responses: boolean): Promise<(LookupResult & Comparison) | undefined> {
+  async find(batch: HistoryEntry[], responses: boolean): Promise<Found | undefined> {
     const [last, keys] = [batch.at(-1)!, batch.map(({ key }) => key)];
     const exact = this.#accessOf(last);
     for (const access of this.#candidates(last, exact, responses)) {
       const result = await lookUp(this.lease, last.target!, access, { keys, responses });
-      const hasRoute = access === exact || withheldParts(last.route).length === 0;
-      if (result) return { ...result, isSameDatabase: hasRoute || this.#isGuardOf(last, result) };
+      if (result)
+        return { ...result, isSameDatabase: this.#hasRouteOf(last, access) || this.#isGuardOf(last, result) };
     }
 
     warnOnce(
@@ -160,7 +114,7 @@ export class Routing {
     const signed = { ...(latest ?? stored), parts: [...credentials, ...stored.parts] };
 
     // A guard shows a response only to the account that made the write.
-    const lacksAccount = responses && !this.#sentByKey.has(key) && withheldParts(route).length === 0;
+    const lacksAccount = responses && !this.#sentByKey.has(key) && this.#withheldParts(route).length === 0;
     const all = exact && !lacksAccount ? [exact, signed, stored] : [signed, stored];
     return all.filter((access, index) => !all.slice(0, index).some((earlier) => isSame(earlier, access)));
   }
@@ -170,7 +124,7 @@ export class Routing {
     const [sent, stored, withheld] = [
       this.#sentByKey.get(key),
       this.#storedAccess(route),
-      withheldParts(route),
+      this.#withheldParts(route),
     ];
     if (sent || withheld.length === 0) return sent ?? stored;
 
@@ -179,6 +133,23 @@ export class Routing {
     return revealed.length === withheld.length
       ? { ...latest!, parts: [...stored.parts, ...revealed] }
       : undefined;
+  }
+
+  #withheldParts(route: HistoryEntry["route"]): Part[] {
+    return counted(route?.withheld ?? [], this.declared);
+  }
+
+  #hasRouteOf(entry: HistoryEntry, access: Access): boolean {
+    return isDeepStrictEqual(this.#recordedIdentity(entry), this.#identity(access));
+  }
+
+  #recordedIdentity({ key, route }: HistoryEntry): Set<string> {
+    const sent = this.#sentByKey.get(key);
+    return sent ? this.#identity(sent) : identityOf(this.lease.job, route, this.declared);
+  }
+
+  #identity({ parts }: Access): Set<string> {
+    return identityOf(this.lease.job, routeOf(this.lease.job, parts, this.declared), this.declared);
   }
 
   #storedAccess(route: HistoryEntry["route"]): Access {
@@ -196,10 +167,6 @@ export class Routing {
 
 function isSame(a: Access, b: Access): boolean {
   return a.fetch === b.fetch && a.dispatcher === b.dispatcher && isDeepStrictEqual(a.parts, b.parts);
-}
-
-function isSameRoute(a: HistoryEntry["route"], b: HistoryEntry["route"]): boolean {
-  return [storedParts, withheldParts].every((partsIn) => isDeepStrictEqual(partsIn(a), partsIn(b)));
 }
 
 function originOf(target: string): string {

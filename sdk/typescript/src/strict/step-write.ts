@@ -4,17 +4,24 @@ import { findByKey } from "../once/claims.js";
 import { evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
+import { now } from "../time.js";
 import type { HistoryEntry } from "../types.js";
+import { claimFor, obtain, STATEMENT } from "./approval.js";
 import { type Finding, findingOf, targetOf, warnIfUnguarded, type Write } from "./events.js";
-import { type Access, accessOf } from "./lookup.js";
+import type { Access } from "./lookup.js";
+import type { Resend } from "./observer.js";
 import type { Recorder } from "./recorder.js";
 import { checkNotRefused } from "./refusals.js";
+
+const MAX_APPROVAL_ROUNDS = 8;
 
 /** Sends a step's requests under the key of its entry, and moves to a new entry if that key is spent. */
 export class StepWrite {
   /** An outcome that the cluster does not have yet. The step reports it with its end, which saves a request. */
   finding?: Finding;
   hasEnded = false;
+  /** Lets a tool call give the current request its version. */
+  resend?: Resend;
   /** Whether a request may have spent the key since the cluster returned the entry. */
   #isKeyUsed = false;
 
@@ -25,8 +32,40 @@ export class StepWrite {
     public entry?: HistoryEntry,
   ) {}
 
-  async toGuard(adapter: Adapter, request: Prepared, mayResend = true): Promise<Response> {
-    const access = accessOf(adapter.fetch, request);
+  /** Unless a write is approved, it goes to the guard again before each claim, so a stale one reaches no approver. */
+  async toGuard(adapter: Adapter, request: Prepared): Promise<Response> {
+    const [{ lease, hasGuardApprovals }, { headers, signal }] = [this.recorder, request.init];
+    const wait = { deadline: now() + (adapter.approvalWaitMs ?? 0), signal };
+    let roundsLeft = hasGuardApprovals && !headers.has(STATEMENT) ? MAX_APPROVAL_ROUNDS : 0;
+
+    for (;;) {
+      const response = await this.#sendToGuard(adapter, request);
+      const claim =
+        roundsLeft-- > 0 && this.finding?.kind === "rejected" && (await claimFor(request, response));
+      if (!claim) return response;
+
+      await this.#report();
+      const { kind, statement } = await obtain(lease, this.entry!.key, claim, wait).catch((error) => {
+        throw markUnsent(error);
+      });
+      debugJob(lease, "the request to approve write %d is %s", this.entry!.number, kind);
+
+      if (kind === "spent") await this.#spendKey();
+      if (kind === "approved") roundsLeft = 0;
+      if (statement) headers.set(STATEMENT, statement);
+    }
+  }
+
+  /** Gives up the key, unless an approved copy under it may still be on its way. */
+  async #spendKey(): Promise<void> {
+    const entry = await this.settle();
+    if (entry.outcome === "done") throw await this.recorder.alreadyWritten(entry);
+    if (entry.outcome !== "not_done") throw this.recorder.unknown(entry);
+    this.finding = findingOf(entry, "spent");
+  }
+
+  async #sendToGuard(adapter: Adapter, request: Prepared, mayResend = true): Promise<Response> {
+    const access = this.recorder.routing.accessOfWrite(adapter.fetch, request);
     await this.#announceRequest(targetOf(request), access).catch(async (error) => {
       // An earlier call of the step has written to another URL.
       throw hasCode(error, "fingerprint_conflict")
@@ -46,7 +85,7 @@ export class StepWrite {
     if (isSuccess(response)) return response;
     if (evidence === "done" || this.entry!.outcome === "done")
       throw await this.recorder.alreadyWritten(this.entry!);
-    return evidence === "spent" && mayResend ? this.toGuard(adapter, request, false) : response;
+    return evidence === "spent" && mayResend ? this.#sendToGuard(adapter, request, false) : response;
   }
 
   /** The cluster records a gateway's write itself, so that needs an event only to get a key. */
@@ -96,7 +135,13 @@ export class StepWrite {
     this.#checkRunning();
     this.#isKeyUsed = true;
     request.init.headers.set("Idempotency-Key", this.entry!.key);
-    return adapter.send(request);
+    const response = await adapter.send(request);
+    if (!(await this.resend?.(response))) return response;
+
+    await response.arrayBuffer();
+    // A rejection by the upstream, unlike one by a guard or the gateway itself, has spent the key.
+    if (response.headers.has("Ringfence-Operation")) await this.announce({});
+    return this.#send(adapter, request);
   }
 
   /** A late request would otherwise pass for one of the step's next call. */

@@ -1,13 +1,23 @@
 import { AsyncLocalStorage } from "node:async_hooks";
-import { AlreadyWritten, isError, RingfenceError, StepError, warn, WriteRejected } from "../errors.js";
+import {
+  AlreadyWritten,
+  ApprovalDenied,
+  ApprovalPending,
+  isError,
+  RingfenceError,
+  StepError,
+  warn,
+  WriteRejected,
+} from "../errors.js";
 import { debugJob } from "../log.js";
 import { type Evidence, evidenceOf, evidenceOfError, isSuccess } from "../request/evidence.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
-import type { Adapter } from "../request/send.js";
+import type { Adapter, Rejection } from "../request/send.js";
 import type { Run } from "../run.js";
 import type { HistoryEntry } from "../types.js";
 import { addAdvice, staleAdvice } from "./advice.js";
-import { type End, type HistoryUpdate, staleCondition, targetOf } from "./events.js";
+import { type Begin, type End, type HistoryUpdate, staleCondition, targetOf } from "./events.js";
+import { observers } from "./observer.js";
 import type { Recorder } from "./recorder.js";
 import { sendIfRead } from "./refusals.js";
 import { copyOf } from "./responses.js";
@@ -27,17 +37,22 @@ export function checkStepRun(run: Run | undefined): void {
 }
 
 export function noteRequest(): void {
-  const call = stepCalls.getStore();
-  if (call) call.hasMadeRequest = true;
+  for (const each of [stepCalls.getStore(), observers.getStore()]) if (each) each.hasMadeRequest = true;
 }
 
 /** Records the key of an operation before a run-once call claims it. */
 export type BeforeClaim = (key: string) => Promise<void>;
 
+/** The means by which a run-once call reports to its step. */
+export interface OnceHooks {
+  beforeClaim: BeforeClaim;
+  onRejection(rejection: Rejection): void;
+}
+
 /** How the outcome of a step's function is recorded. */
 export interface StepRules {
-  /** Returns the result as JSON text. */
-  encode: (value: unknown) => string;
+  /** Returns the result as JSON text. `isLookedUp` is whether only a lookup has confirmed the write. */
+  encode: (value: unknown, isLookedUp: boolean) => string;
   /** Returns whether an unguarded tool has failed without an effect. */
   noEffect?: (error: unknown) => boolean;
 }
@@ -64,6 +79,8 @@ export class StepCall {
   refusal?: StepError;
   /** The cluster's response to the end of the step. */
   ending?: HistoryUpdate;
+  /** Set by a tool call, whose function can have steps of its own. Returns the result as JSON text. */
+  runInner?: (begin: Begin, work: () => unknown, rules: StepRules) => Promise<string>;
   readonly #write: StepWrite;
   #hasWritten = false;
   #staleCondition?: string;
@@ -83,6 +100,16 @@ export class StepCall {
     return this.#write.hasEnded;
   }
 
+  get hasSentWrite(): boolean {
+    return this.#hasWritten || this.#failures.length > 0;
+  }
+
+  get #isUnconfirmed(): boolean {
+    // An unguarded tool is unknown without a target, until its own return confirms it.
+    const isUnknown = this.#write.entry?.outcome === "unknown" && this.#write.entry.target;
+    return !this.#hasWritten && Boolean(this.#failures.length > 0 || this.refusal || isUnknown);
+  }
+
   /** Runs the function, and returns its result as the cluster has stored it. */
   async run(work: () => unknown, { encode, noEffect }: StepRules): Promise<StepResult> {
     let hasReturned = false;
@@ -94,7 +121,7 @@ export class StepCall {
       this.#write.hasEnded = true;
 
       await this.#checkConfirmed();
-      const text = encode(value);
+      const text = encode(value, this.#isUnconfirmed);
       const entry = await this.#end({ result: text });
       if (!entry.is_finished) throw this.#unfinished(entry);
       return { text, entry, isReplay: false };
@@ -163,13 +190,20 @@ export class StepCall {
   }
 
   /** Makes a run-once call the step's write. */
-  once<T>(what: string, execute: (beforeClaim: BeforeClaim) => Promise<T>): Promise<T> {
-    return this.#inTurn(async () => {
+  once<T>(what: string, execute: (hooks: OnceHooks) => Promise<T>): Promise<T> {
+    return this.#inTurn(async (failure) => {
       const refusal = this.#refusalOf(what);
       if (refusal) throw refusal;
       this.#checkNoOtherUnknown();
 
-      const result = await execute((key) => this.#write.announce({ key }));
+      const result = await execute({
+        beforeClaim: (key) => this.#write.announce({ key }),
+        onRejection: ({ request, response }) => {
+          failure.response = response.clone();
+          this.#staleCondition = staleCondition(request, response);
+        },
+      });
+      this.#staleCondition = undefined;
       this.#hasWritten = true;
       return result;
     });
@@ -193,7 +227,8 @@ export class StepCall {
   #refusalOf(what: string, key?: string): StepError | undefined {
     const refuse = (why: string) =>
       new StepError("forbidden", `${what} was not sent, because the step "${this.name}" ${why}`);
-    if (this.#hasWritten) return refuse("has already made a write; give each write a step of its own");
+    const how = this.runInner ? ' inside the tool, as in `await lease.step("mail", id, sendMail)`' : "";
+    if (this.#hasWritten) return refuse(`has already made a write; give each write a step of its own${how}`);
     // The advice of `OutcomeUnknown` leads a caller to pass the step's key.
     if (key !== undefined && key !== this.#write.entry?.key)
       return refuse(
@@ -205,6 +240,7 @@ export class StepCall {
 
   async #send(adapter: Adapter, request: Prepared, failure: Failure): Promise<Response> {
     this.#checkNoOtherUnknown(targetOf(request));
+    this.#write.resend = observers.getStore()?.onWrite?.(request, adapter.isGateway);
     try {
       const response = await (adapter.isGateway
         ? this.#write.toGateway(adapter, request)
@@ -234,11 +270,9 @@ export class StepCall {
 
   /** `fetch` does not throw for an error status, so a function can easily return without having written. */
   async #checkConfirmed(): Promise<void> {
-    const last = this.#failures.at(-1);
-    // An unguarded tool is unknown without a target, until its own return confirms it.
-    const isUnknown = this.#write.entry?.outcome === "unknown" && this.#write.entry.target;
-    if (this.#hasWritten || (!last && !this.refusal && !isUnknown)) return;
+    if (!this.#isUnconfirmed) return;
 
+    const last = this.#failures.at(-1);
     const entry = await this.#write.settle();
     if (entry.outcome === "done") return;
     if (last?.error instanceof StepError) throw last.error;
@@ -247,6 +281,8 @@ export class StepCall {
     const mayArrive = !entry.operation && this.#failures.some(({ evidence }) => evidence === "unknown");
     if (mayArrive || entry.outcome === "unknown" || entry.outcome === "failed")
       throw this.recorder.unknown(entry, last?.error);
+    if (last?.request && (last.error instanceof ApprovalPending || last.error instanceof ApprovalDenied))
+      throw last.error;
     throw this.refusal ?? new WriteRejected(this.name, last?.response, { cause: last?.error });
   }
 

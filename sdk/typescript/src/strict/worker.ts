@@ -4,7 +4,7 @@ import type { StepOptions, TakenLease } from "../lease/lease.js";
 import { debugJob } from "../log.js";
 import type { Attempt } from "../once/attempt.js";
 import { enclosingAttempts } from "../once/invocation.js";
-import { type Fetch, labelOf, type Prepared } from "../request/prepare.js";
+import { labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
 import type { AssignedJob, HistoryEntry } from "../types.js";
 import { warnAboutSteps } from "./advice.js";
@@ -14,7 +14,8 @@ import { Recorder } from "./recorder.js";
 import { checkNotRefused, sendIfRead, unnamedWrite } from "./refusals.js";
 import { storedResponses } from "./responses.js";
 import { sendResumed } from "./resumed-write.js";
-import { type BeforeClaim, type StepCall, stepCalls, type StepResult, type StepRules } from "./step.js";
+import type { LookupOptions } from "./routing.js";
+import { type OnceHooks, type StepCall, stepCalls, type StepResult, type StepRules } from "./step.js";
 import { Steps } from "./steps.js";
 import { digestInput, parseResult, resultProblem, serializeResult } from "./values.js";
 
@@ -24,6 +25,8 @@ export class Worker {
   /** If set, a return of the job's code does not finish it, and this is the error's message. */
   finishRefusal?: string;
   isFinished = false;
+  /** Whether a write outside any step was refused. */
+  hasStrayWrite = false;
   readonly #recorder: Recorder;
   readonly #steps: Steps;
   /** The steps and resumed writes in progress, of which the cluster may not know yet. */
@@ -34,8 +37,8 @@ export class Worker {
   #isAdopting = false;
   #ending?: { verb: string; done: Promise<void> };
 
-  constructor(assignment: string, labels: Record<string, string>, lease: TakenLease, fetch?: Fetch) {
-    this.#recorder = new Recorder(assignment, lease, labels, fetch);
+  constructor(assignment: string, labels: Record<string, string>, lease: TakenLease, lookups: LookupOptions) {
+    this.#recorder = new Recorder(assignment, lease, labels, lookups);
     this.#steps = new Steps(this.#recorder);
     this.attempt = this.#recorder.attempt;
   }
@@ -154,9 +157,9 @@ export class Worker {
       undoes,
       rerunnable: (rerunnable && hasLevel12) || undefined,
     };
-    const result = await this.callStep(begin, checkedWork, {
-      encode: (value) => serializeResult(name, value, lease),
-    });
+    const rules = { encode: (value: unknown) => serializeResult(name, value, lease) };
+    if (this.#call?.runInner) return parseResult(await this.#call.runInner(begin, checkedWork, rules));
+    const result = await this.callStep(begin, checkedWork, rules);
     return result && parseResult(result.text);
   }
 
@@ -172,6 +175,7 @@ export class Worker {
 
   /** Keeps the step of an unsent write from finishing without one. If the context is lost, that can be any running step. */
   refuse(error: StepError): StepError {
+    this.hasStrayWrite ||= !this.#call;
     for (const call of this.#call ? [this.#call] : this.#steps.running) call.refusal = error;
     return error;
   }
@@ -218,7 +222,7 @@ export class Worker {
     });
   }
 
-  async once<T>(action: string, execute: (beforeClaim?: BeforeClaim) => Promise<T>): Promise<T> {
+  async once<T>(action: string, execute: (hooks?: OnceHooks) => Promise<T>): Promise<T> {
     const what = `the run-once call of ${action}`;
     if (this.#call) return this.#call.once(what, execute);
     if (!this.#isResumed) throw this.refuse(unnamedWrite(what));

@@ -1,6 +1,7 @@
+import type { Readable } from "node:stream";
 import { createParser } from "eventsource-parser";
 import { fromProblem, hasCode, messageOf, RingfenceError, Unavailable } from "../errors.js";
-import { backoffMs, now, sleep } from "../time.js";
+import { backoffMs, now, sleep, timerMs } from "../time.js";
 import type { Session } from "./session.js";
 import { checkHeader, locate, parseProblem } from "./wire.js";
 
@@ -92,7 +93,12 @@ async function* read<T>(
     ...locate(base, path),
     method: "GET",
     signal,
-    headers: { ...session.headers(path), accept: "text/event-stream", "last-event-id": after },
+    headers: {
+      ...session.headers(path),
+      accept: "text/event-stream",
+      "last-event-id": after,
+      "ringfence-heartbeats": "1",
+    },
     headersTimeout: OPEN_TIMEOUT_MS,
     bodyTimeout: SILENCE_MS,
   });
@@ -120,11 +126,30 @@ async function* read<T>(
       },
     });
     const decoder = new TextDecoder();
-    for await (const chunk of body) {
-      parser.feed(decoder.decode(chunk as Buffer, { stream: true }));
+    // Only a node that sends heartbeats states a limit.
+    const idleMs = Number(headers["ringfence-idle-timeout-ms"]);
+    for await (const chunk of chunksOf(body, idleMs > 0 ? idleMs : SILENCE_MS)) {
+      parser.feed(decoder.decode(chunk, { stream: true }));
       yield* batches.splice(0);
     }
   } finally {
     body.destroy();
+  }
+}
+
+/** Fails after `idleMs` without a byte. The time that the consumer takes for a chunk does not count. */
+async function* chunksOf(body: Readable, idleMs: number): AsyncGenerator<Buffer, void> {
+  const chunks = body[Symbol.asyncIterator]() as AsyncIterator<Buffer>;
+  for (;;) {
+    let isWaiting = true;
+    const giveUp = () => isWaiting && body.destroy(new Error(`the stream was silent for ${idleMs} ms`));
+    // After a blocked event loop, timers fire before the bytes that have arrived meanwhile are read.
+    const timer = setTimeout(() => setImmediate(giveUp), timerMs(idleMs)).unref();
+    const next = await chunks.next().finally(() => {
+      isWaiting = false;
+      clearTimeout(timer);
+    });
+    if (next.done) return;
+    yield next.value;
   }
 }

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { after, before, describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Cluster } from "../support/cluster.js";
+import { until } from "../support/wait.js";
 import { newRun, newScope, queued } from "./fixture.js";
 
 let cluster, token, client;
@@ -37,18 +38,27 @@ describe("failover", { timeout: 300_000 }, () => {
     assert.deepEqual(types, ["granted", "queued", "ended", "granted"]);
   });
 
-  it("moves a holder and a waiter off a frozen node", async (t) => {
+  it("moves a holder, a waiter and a stream off a frozen node", async (t) => {
     const [leader, scope] = [await cluster.leader(), newScope()];
     const node = cluster.nodes.find((each) => each !== leader);
     const holder = await (await newRun(t, preferring(node))).lease(scope, { ttlMs: 6000 });
     const waiting = (await newRun(t, preferring(node))).lease(scope, { waitMs: 120_000 });
     await queued(scope, 1, client);
+    const run = await newRun(t, preferring(node));
+    const [first, revoked] = await Promise.all([1, 2].map(() => run.lease(newScope(), { ttlMs: 300_000 })));
+    const revoke = async ({ id, fence, signal }) => {
+      await preferring(leader).revokeLease(id, fence, "test");
+      // Neither the next renewal nor the limit for a node without heartbeats comes this soon.
+      await until("the holder learns of the revocation", () => signal.aborted, 20_000);
+    };
+    await revoke(first);
 
     node.process.signal("SIGSTOP");
     t.after(() => node.process.signal("SIGCONT"));
-    await sleep(6000);
+    await Promise.all([sleep(6000), revoke(revoked)]);
     holder.check();
     await holder.release();
     assert.ok((await waiting).fence > holder.fence);
+    node.process.signal("SIGCONT");
   });
 });

@@ -3,8 +3,9 @@ import assert from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
 import { readFileSync } from "node:fs";
 import { describe, it } from "node:test";
-import { gatewayFetch, guardFetch, OutcomeUnknown, StepError, WriteRejected } from "ringfence";
-import { partsOf, routeOf } from "../../dist/strict/route.js";
+import { gatewayFetch, guardFetch, StepError, WriteRejected } from "ringfence";
+import { declare, partsOf, routeOf } from "../../dist/strict/route.js";
+import { until } from "../support/wait.js";
 import {
   client,
   creation,
@@ -103,10 +104,7 @@ describe("a step", { timeout: 120_000 }, () => {
       open();
       assert.equal(await running, 200);
     });
-    await assert.rejects(
-      job.take((lease) => lease.step("a", 1, assert.fail)),
-      misuse(/job resolve/),
-    );
+    assert.equal(await job.take((lease) => lease.step("a", 1, assert.fail)), 200);
   });
 
   it("must be awaited, waits for its own write, and cannot write after its end", async () => {
@@ -157,34 +155,34 @@ describe("a step", { timeout: 120_000 }, () => {
     });
   });
 
-  it("stays unknown if its own `fetch` has sent it to another database", async () => {
-    const job = await newJob();
-    const headers = { "Ringfence-Outcome": "lookup", "Ringfence-Guard": "other" };
-    const fetch = async (_, { method }) =>
-      method === "GET"
-        ? Response.json({ fenced: true, records: {} }, { headers })
-        : Promise.reject(new Error("lost"));
-    await assert.rejects(
-      job.take((lease, create) => lease.step("a", null, () => create("a", guardFetch(lease, { fetch })))),
-      OutcomeUnknown,
-    );
-    await assert.rejects(
-      job.take((lease, create) => lease.step("a", null, () => create("a"))),
-      OutcomeUnknown,
-    );
-    assert.equal(await job.has("a"), false);
+  it("needs a list of names as `routing`", async () => {
+    const { id } = await newJob();
+    for (const routing of ["X-Pool", ["X-Pool: b"], ["?pool"], [""]])
+      await assert.rejects(client.take(id, { routing }, assert.fail), { code: "invalid_field" });
   });
 
   it("records the routes of the shared vectors", () => {
     const { cases } = JSON.parse(
       readFileSync(new URL("../../../vectors/lookup-routes.json", import.meta.url)),
     );
-    for (const { job, url, headers, route } of cases)
-      assert.deepEqual(routeOf(job, partsOf(url, new Headers(headers))), route);
+    for (const { job, url, headers, routing, route } of cases)
+      assert.deepEqual(
+        routeOf(job, partsOf(url, new Headers(headers), declare(routing)), declare(routing)),
+        route,
+      );
   });
 });
 
 describe("assignJob", () => {
+  it("returns an ID that still cancels the job after it has expired", async () => {
+    const scope = newScope();
+    const first = await client.assignJob(scope, scope, { expiresInMs: 1000 });
+    await until("the assignment expires", async () => (await client.getJob(first)).state === "expired");
+    const second = await client.assignJob(scope, scope);
+    await client.cancelAssignment(first);
+    await assert.rejects(client.take(second, assert.fail), { name: "AssignmentCanceled" });
+  });
+
   it("creates the job of a strict assign, and has no option to turn that off", async () => {
     const scope = newScope();
     await assert.rejects(client.assignJob(scope, scope, { strict: false }), { code: "unknown_field" });

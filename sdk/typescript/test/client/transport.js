@@ -89,6 +89,24 @@ describe("transport", { concurrency: true, timeout: 120_000 }, () => {
     await assert.rejects((await clientOf(compacted, compacted)).watch(), { code: "revision_compacted" });
   });
 
+  it("leaves a stream only if its node has promised heartbeats and stops sending them", async () => {
+    const promise = { "Ringfence-Idle-Timeout-Ms": "1000" };
+    const firstEvents = async (headers, beats) => {
+      const slow = (request, response) => {
+        response.writeHead(200, { "Content-Type": "text/event-stream", ...headers }).flushHeaders();
+        const beat = () => beats && request.headers["ringfence-heartbeats"] && response.write(":\n\n");
+        const timers = [setInterval(beat, 50)];
+        if (beats || !headers)
+          timers.push(setTimeout(() => response.write('id: r1\ndata: ["first"]\n\n'), 1500));
+        response.on("close", () => timers.forEach(clearTimeout));
+      };
+      const client = await clientOf(slow, events('id: r1\ndata: ["second"]\n\n'));
+      for await (const batch of client.fences({ signal: AbortSignal.timeout(20_000) })) return batch.events;
+    };
+    const cases = [firstEvents(promise, false), firstEvents(promise, true), firstEvents(undefined, false)];
+    assert.deepEqual(await Promise.all(cases), [["second"], ["first"], ["first"]]);
+  });
+
   it("does not take a web page for a stream", async () => {
     const { url } = await keep(serve(text(200, "<html>")));
     await assert.rejects(cluster.connect({ url, token: "test", timeoutMs: 100 }).watch(), {

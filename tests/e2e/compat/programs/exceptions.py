@@ -25,9 +25,6 @@ REWORDED = "The error has the same class, with the wording that the SDKs now sha
 NAME_USED_TWICE = (
     "The test uses a step's name twice. That error now outlasts the attempt, as it can skip a write."
 )
-PROBES_ROUTE = (
-    "The mock counts requests, and lookups now precede a write with a credential to check its route."
-)
 
 # No correct program is affected: the test depends on an internal detail, or on how a mistake was reported.
 JUSTIFIED = [
@@ -246,11 +243,6 @@ JUSTIFIED = [
                 "twice in an earlier attempt",
                 NAME_USED_TWICE,
             ),
-            (
-                "a step > runs beside others with a shared adapter, and costs two requests",
-                '"query":["reason=secret"]',
-                "A short query parameter that is not named like a credential is stored, to route lookups.",
-            ),
         ]
     ),
     *(
@@ -259,26 +251,11 @@ JUSTIFIED = [
         )
         for test, *rest in [
             ("names_and_arguments_are_checked", "twice in an earlier attempt", NAME_USED_TWICE),
-            ("step_counts_as_running_before_the_cluster_knows_of_it", "both steps and `resume`", REWORDED),
         ]
     ),
     *(
         ExpectedFailure("0.1.4", "python-strict-other", f"sdk_python.strict.test_{test}", *rest)
         for test, *rest in [
-            *(
-                (
-                    f"lookups.test_lookup_passes_the_services_authentication[{http}-guard]",
-                    "DID NOT RAISE",
-                    PROBES_ROUTE,
-                )
-                for http in ("httpx2", "requests", "function")
-            ),
-            (
-                "lookups.test_credentials_of_a_write_reach_only_its_origin[guard]",
-                "[True, False, True, False]",
-                PROBES_ROUTE,
-            ),
-            ("resuming.test_history_settles_each_write[guard-httpx]", "201 >= 400", PROBES_ROUTE),
             (
                 "lookups.test_step_costs_three_events_and_lookups_are_batched[guard]",
                 "102 == (3 * 51)",

@@ -81,13 +81,14 @@ class Driver:
             wait=wait,
             attempt=command.get("attempt"),
             http=http,
+            routing=command.get("routing", ()),
         )
         self._leases[command["worker"]] = lease.acquire()
         return lease.attempt
 
     def _send(self, lease: ringfence.TakenLease, command: Command) -> httpx.Response:
         url, name = command["url"], command.get("name")
-        auth: httpx.Auth = ringfence.GuardAuth(lease, name=name)
+        auth: httpx.Auth = ringfence.GuardAuth(lease, name=name, wait=command.get("wait_ms", 0) / 1000)
         if command["via"] == "gateway":
             auth = ringfence.GatewayAuth(lease, url=url, name=name)
         return self._http.request(

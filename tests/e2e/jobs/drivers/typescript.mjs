@@ -18,13 +18,13 @@ function clientOf({ url, token }) {
 
 /** Keeps the callback of `take` running until a later command ends it. */
 function take(command) {
-  const { assignment, ttl_ms: ttlMs, wait_ms: waitMs, attempt, headers } = command;
+  const { assignment, ttl_ms: ttlMs, wait_ms: waitMs, attempt, headers, routing } = command;
   const signed =
     headers && ((url, init) => fetch(url, { ...init, headers: { ...headers, ...init.headers } }));
   return new Promise((taken, failed) => {
     const ended = clientOf(command).take(
       assignment,
-      { ttlMs, waitMs, attempt, fetch: signed },
+      { ttlMs, waitMs, attempt, routing, fetch: signed },
       (lease) =>
         new Promise((resolve) => {
           workers.set(command.worker, { lease, end: (result) => (resolve(result), ended) });
@@ -48,9 +48,11 @@ const COMMANDS = {
   pause: (_, { lease, end }) => end(lease.pause()),
   release: (_, { end }) => end(Promise.reject(new Crash())).catch(() => {}),
 
-  async send({ via, url, name, method, headers, body }, { lease }) {
+  async send({ via, url, name, method, headers, body, wait_ms: waitMs }, { lease }) {
     const send =
-      via === "guard" ? ringfence.guardFetch(lease, { name }) : ringfence.gatewayFetch(lease, { url, name });
+      via === "guard"
+        ? ringfence.guardFetch(lease, { name, waitMs })
+        : ringfence.gatewayFetch(lease, { url, name });
     return describeResponse(await send(url, { method, headers, body }));
   },
 

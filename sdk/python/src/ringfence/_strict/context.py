@@ -4,6 +4,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, NoReturn
 
 from ..errors import Error, StepError
+from .observer import OBSERVER
 
 if TYPE_CHECKING:
     from .._run import RunState
@@ -22,6 +23,8 @@ def current_step() -> "Step | None":
 def note_request() -> None:
     if step := current_step():
         step.has_made_request = True
+    if observer := OBSERVER.get():
+        observer.has_made_request = True
 
 
 def refuse(error: Error) -> NoReturn:
@@ -38,6 +41,8 @@ def refuse_unnamed(run: "RunState | None", error: Error) -> NoReturn:
     Such a thread lacks the step's context, and its exception does not reach the step.
     """
     if not current_step():
+        if run and run.job:
+            run.job.has_stray_write = True
         for step in RUNNING_STEPS.copy():
             if run is None or step.job.lease.run is run:
                 step.refusal = error

@@ -1,7 +1,7 @@
 """Saves a request for each new step, by sending its `begin` with its next event."""
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from ..errors import StepError
@@ -68,10 +68,10 @@ class DeferredBegins:
             self._may_defer = False
             return list(self.pending)
 
-    def stop(self, advice: str) -> None:
+    def stop(self, advice: str, running: Iterable[str] = ()) -> None:
         """Defer no further step, or raise with `advice` if one is still running."""
         with self._lock:
-            if names := list(self.pending):
+            if names := [*self.pending, *running]:
                 raise _running(names[0], advice)
             self._may_defer = False
 

@@ -15,18 +15,23 @@ from .._log import warn_once
 from .._redirects import trace_of
 from .._responses import deciding_response, evidence_in, field_of, guard_of, is_gateway_read, is_success
 from .._session import key_header, new_key
+from .._time import now
+from .._types import Json
 from ..errors import AlreadyWritten, Error, Forbidden, OutcomeUnknown, StepError, from_problem
+from .approval import STATEMENT, claim_for, obtain
 from .context import refuse, refuse_unnamed, unnamed
 from .job import StrictJob
 from .lookup import origin_of
+from .observer import OBSERVER, Resend, note_read
 from .records import Entry, Finding, FindingKind, Outcome, Write
 from .route import Route, parts_of
-from .step import UNRECORDED, Send, Step
+from .step import UNRECORDED, Send, Step, stale_condition
 
 # Marks the key of an httpx request as the SDK's, in case the caller sends that object again.
 _ISSUED = "ringfence_key"
 _MAX_DETAIL_CHARS = 1000
-_MAX_CONDITION_BYTES = 256
+# httpx counts resends as redirects, of which it allows 20.
+_MAX_APPROVAL_ROUNDS = 8
 # No step adopts a write whose key starts with this.
 _UNNAMED = "unnamed."
 
@@ -64,6 +69,7 @@ class JobExchange(Exchange):
             request.extensions[_ISSUED] = key
 
     async def receive(self, request: Any, response: Any) -> bool:
+        note_read(request, response, self._is_gateway)
         if self._is_gateway and "Ringfence-Error" in response.headers:
             await self._read(response)
             self._raise_refusal(response)
@@ -115,16 +121,18 @@ class _RecordedExchange(JobExchange):
     def _renew_grant(self, request: Any) -> None:
         if not self._is_gateway:
             request.headers["Ringfence-Grant"] = self._job.lease.required_grant()
-            self._job.routing.note_write(self._entry.key, self._target, parts_of(request))
+            routing = self._job.routing
+            routing.note_write(self._entry.key, self._target, parts_of(request, routing.names))
 
     async def _checked_route(self, entry: Entry | None) -> Route | None:
         """Return the route of a write to a guard, or raise if an earlier copy may be in another database."""
-        routing, parts = self._job.routing, parts_of(self._request)
+        routing = self._job.routing
+        parts = parts_of(self._request, routing.names)
         routing.note_credentials(self._target, parts)
-        route = await routing.route_of(self._session, self._target, parts)
+        route = routing.route_of(parts)
         if not (entry and entry.target == self._target and entry.outcome in ("done", "unknown")):
             return route
-        if await routing.may_resend(self._session, entry, parts, route):
+        if await routing.may_resend(self._session, entry, parts):
             return route
 
         [entry] = (await self._job.settle(self._session, only=entry.number)).history
@@ -211,17 +219,23 @@ class ResumedExchange(_RecordedExchange):
 class StepExchange(_RecordedExchange):
     """A request that is the write of a step, unless a gateway shows it to be a read."""
 
-    def __init__(self, step: Step, request: Any, is_gateway: bool) -> None:
+    def __init__(self, step: Step, request: Any, is_gateway: bool, wait_s: float = 0) -> None:
         super().__init__(step.job, request, is_gateway)
         self._step = step
         self._send: Send | None = None
+        self._resend: Resend | None = None
         self._has_new_key = self._is_redirect_after_success = False
+        may_ask = step.job.has_guard_approvals and not is_gateway and STATEMENT not in request.headers
+        self._approval_rounds_left = _MAX_APPROVAL_ROUNDS if may_ask else 0
+        self._approval_deadline = now() + wait_s
 
     async def start(self, request: Any) -> None:
         # The advice of `OutcomeUnknown` leads a caller to pass the step's key.
         has_own_key = self._has_own_key(request) and key_of(request) != self._step.entry.key
         # One URL of a gateway can serve both reads and writes, as with GraphQL.
         self._identity = identity_of(request) if self._is_gateway and not has_own_key else self._target
+        if observer := OBSERVER.get():
+            self._resend = observer.on_write(request, self._is_gateway)
         try:
             if has_own_key:
                 raise StepError(
@@ -295,13 +309,17 @@ class StepExchange(_RecordedExchange):
         response = deciding_response(request, response)
         if self._is_gateway and is_gateway_read(response):
             step.sends.pop(self._identity, None)
-            return False
+            return bool(self._resend and self._resend(request, response))
 
         # A truncated body counts as a lost response, so that the caller can send the request again.
         await self._read(response)
+        if self._resend and self._resend(request, response):
+            await self._prepare_resend(request, response, send)
+            return True
+
         kind = evidence_in(response)
         send.response, send.is_rejected = response, kind in ("rejected", "spent")
-        send.stale_condition = _stale_condition(request, response)
+        send.stale_condition = stale_condition(request, response)
         self._job.debug(
             "write %d got the status %d (%s)", self._entry.number, response.status_code, kind or "unknown"
         )
@@ -311,14 +329,53 @@ class StepExchange(_RecordedExchange):
             step.has_written, self._is_redirect_after_success = True, response.is_redirect
             return False
 
-        if not await self._is_key_spent(response, kind) or self._has_new_key:
+        if await self._is_key_spent(response, kind) and not self._has_new_key:
+            self._job.debug("the key of write %d is spent, so the step gets another", self._entry.number)
+            self._has_new_key = True
+            send.is_rejected, send.has_earlier_copy = True, False
+        elif self._approval_rounds_left and (claim := claim_for(request, response)):
+            await self._await_approval(request, send, claim)
+        else:
             return False
-        self._job.debug("the key of write %d is spent, so the step gets another", self._entry.number)
-        self._has_new_key = True
-        send.is_rejected, send.has_earlier_copy = True, False
+
         await self._announce()
         self._authorize(request)
         return True
+
+    async def _prepare_resend(self, request: Any, response: Any, send: Send) -> None:
+        """Continue a write to which a tool call has added its version."""
+        self._is_announced = True
+        # A rejection by the upstream, unlike one by a guard or the gateway itself, has spent the key.
+        if "Ringfence-Operation" in response.headers:
+            send.is_rejected = True
+            await self._announce()
+            self._authorize(request)
+
+    async def _await_approval(self, request: Any, send: Send, claim: Json) -> None:
+        """Prepare the next send of a write that needs approval.
+
+        Unless it is approved, it goes to the guard again first, so that a stale write reaches no approver.
+        """
+        step, session = self._step, self._session
+        self._approval_rounds_left -= 1
+        await step.report(session)
+        try:
+            decision = await obtain(self._job, session, self._entry.key, claim, self._approval_deadline)
+        except Error as error:
+            send.error = error
+            raise
+        self._job.debug("the request to approve write %d is %s", self._entry.number, decision.kind)
+
+        if decision.kind == "approved":
+            self._approval_rounds_left = 0
+            if decision.statement:
+                request.headers[STATEMENT] = decision.statement
+        elif decision.kind == "spent":
+            # An approved copy under this key may still be on its way.
+            entry = await step.settle(session)
+            if entry.outcome != "not_done":
+                await self._raise_earlier_write(entry)
+            step.finding = entry.finding("spent")
 
     async def _is_key_spent(self, response: Any, kind: str | None) -> bool:
         """Return whether the key belongs to a request without effect. Raise if that request has had one."""
@@ -352,25 +409,18 @@ class StepExchange(_RecordedExchange):
         return error
 
 
-def _stale_condition(request: Any, response: Any) -> str | None:
-    if response.status_code != 412 and response.headers.get("Ringfence-Error") != "stale_version":
-        return None
-    condition = str(request.headers.get("If-Match") or request.headers.get("Ringfence-If-Version", ""))
-    return condition if len(condition.encode()) <= _MAX_CONDITION_BYTES else _digest(condition)
-
-
 def _digest(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
 def exchange_for(
-    job: StrictJob, step: Step | None, request: Any, is_gateway: bool, name: str | None
+    job: StrictJob, step: Step | None, request: Any, is_gateway: bool, name: str | None, wait_s: float = 0
 ) -> JobExchange:
     is_mcp = "MCP-Protocol-Version" in request.headers or "Mcp-Session-Id" in request.headers
     if is_gateway and is_mcp and job.has_level_12 and not job.is_resumed:
         return McpExchange(job, request, is_gateway)
     if step:
-        return StepExchange(step, request, is_gateway)
+        return StepExchange(step, request, is_gateway, wait_s)
     if job.is_resumed and is_write(request):
         return ResumedExchange(job, request, is_gateway, name)
     if is_gateway:

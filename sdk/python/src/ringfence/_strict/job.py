@@ -37,10 +37,13 @@ class StrictJob:
     def __init__(self, lease: "Takeover", path: str, labels: dict[str, str], lookups: Lookups) -> None:
         self.lease, self.attempt = lease, int(labels["strict_attempt"])
         self.has_level_12 = int(labels.get("history_version", 1)) >= 2
+        self.has_guard_approvals = "guard_approvals" in labels
         self.routing = Routing(lease.job, lookups, self.has_level_12)
         self.is_resumed = self.is_adopting = False
         self.finish_refusal: str | None = None
         """If set, the job cannot finish, and this is the error's message."""
+        self.has_stray_write = False
+        """Whether a write outside any step was refused."""
         self.entries: dict[str, Entry] = {}
         """The entries as the cluster last returned them, by key."""
         self.calling: list[str] = []
@@ -195,7 +198,7 @@ class StrictJob:
         return error
 
     async def resume(self, session: Session) -> History:
-        self.begins.stop("a job uses either steps or `resume()`, so remove one of them")
+        self.begins.stop("a job uses either steps or `resume()`, so remove one of them", self.calling)
         # The takeover has settled the writes of earlier attempts, but not those of this one.
         if self.is_resumed:
             await self.settle(session)

@@ -18,7 +18,7 @@ from .._responses import field_of, guard_of
 from .._session import TLS_FAILURE, Session
 from .._time import now
 from ..errors import InvalidRequest, Unavailable
-from .route import Part, Parts, parts_of
+from .route import Parts, RoutingNames, parts_of
 
 PATIENCE_S = 3
 # The guard first waits for any open write of an earlier attempt.
@@ -39,15 +39,15 @@ class LookupResult(NamedTuple):
     is_fenced: bool
     """Whether the route is guarded, and now rejects the grants of earlier attempts."""
     guard: str | None
-    parts: frozenset[Part]
+    parts: Parts
     """The parts of the lookup as it was sent, after the caller's client has added or replaced any."""
 
 
 class Lookups:
     """`http` is the caller's client, a function from a URL to one, or `None`."""
 
-    def __init__(self, lease: LeaseState, http: Any) -> None:
-        self._lease, self.http = lease, http
+    def __init__(self, lease: LeaseState, http: Any, names: RoutingNames) -> None:
+        self._lease, self.http, self.names = lease, http, names
         if not (http is None or callable(http)):
             self._check_client(http)
 
@@ -59,19 +59,12 @@ class Lookups:
             )
 
     async def send(
-        self,
-        session: Session,
-        target: str,
-        parts: Parts,
-        keys: list[str],
-        responses: bool = False,
-        is_patient: bool = True,
+        self, session: Session, target: str, parts: Parts, keys: list[str], responses: bool = False
     ) -> LookupResult | None:
         """Return `None` if the service does not answer lookups. Raise `Unavailable` if it is unreachable."""
         method, _, url = target.partition(" ")
         lookup = json.dumps({"method": method, "keys": keys, "responses": responses})
-        deadline = now() + (PATIENCE_S if is_patient else 0)
-        response = await self._send_until(deadline, session, url, parts, lookup)
+        response = await self._send_until(now() + PATIENCE_S, session, url, parts, lookup)
         if response is None or not _is_lookup(response):
             return None
 
@@ -80,7 +73,7 @@ class Lookups:
             key: GuardRecord(*map(each.get, GuardRecord._fields)) for key, each in body["records"].items()
         }
         return LookupResult(
-            records, body["fenced"], guard_of(response), frozenset(parts_of(response.request))
+            records, body["fenced"], guard_of(response), parts_of(response.request, self.names)
         )
 
     async def _send_until(

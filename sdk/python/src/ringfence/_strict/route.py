@@ -2,17 +2,21 @@
 
 import hashlib
 import re
-from dataclasses import dataclass, replace
+from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Any, NamedTuple
+from urllib.parse import unquote
 
 import httpx
 
 from .._types import Json
+from ..errors import InvalidRequest
 
-# Leaves room for the guard's ID within the cluster's limit.
 MAX_ROUTE_BYTES = 2000
-GUARD = "ringfence-guard"
+# Stands for all parts of a route that is too long to store.
+_OVERFLOW = "*"
 
+# These describe the write itself, so a lookup does not repeat them.
 _IGNORED_HEADER = re.compile(
     r"(accept|content|if|proxy|ringfence|sec|x-b3|x-datadog|x-stainless)-.*|accept|b3|baggage|cache-control"
     r"|connection|date|digest|expect|idempotency-key|keep-alive|pragma|prefer|range|repr-digest|sentry-trace"
@@ -24,12 +28,11 @@ _CREDENTIAL_NAME = re.compile(
     r"|private|pw|secret|sess|sid|sig|ticket|token|xsrf"
 )
 _ROUTING_NAME = re.compile(
-    r"(\?|x-)?(forwarded-)?(account|cell|cluster|customer|database|db|env|environment|host|namespace|org"
+    r"(x-)?(forwarded-)?(account|cell|cluster|customer|database|db|env|environment|host|namespace|org"
     r"|organization|partition|project|realm|region|schema|shard|site|tenant|workspace|zone)([-_]?(id|name))?"
 )
 _PLAIN = re.compile(r"[\w.:-]{0,64}", re.ASCII)
-_QUERY_PAIR = re.compile(r"([\w.-]{1,32})=([^=].*)", re.ASCII)
-_MAX_SHORT_CHARS = 7
+_NAME = re.compile(r"[^\s?=&:,*]+")
 
 
 class Part(NamedTuple):
@@ -43,15 +46,18 @@ class Part(NamedTuple):
         return self.name.startswith("?")
 
     @property
+    def label(self) -> str:
+        """The name by which a worker declares the part."""
+        return unquote(self.name.removeprefix("?") or self.value).lower()
+
+    @property
     def pair(self) -> str:
         return self.value if self.name == "?" else f"{self.name[1:]}={self.value}"
 
     @property
     def may_be_stored(self) -> bool:
-        name = self.name.lower()
-        if _CREDENTIAL_NAME.search(name) or not _PLAIN.fullmatch(self.value):
-            return False
-        return len(self.value) <= _MAX_SHORT_CHARS or bool(_ROUTING_NAME.fullmatch(name))
+        is_flag = self.name == "?"
+        return is_flag or bool(_PLAIN.fullmatch(self.value) and not _CREDENTIAL_NAME.search(self.label))
 
     def digested(self, job: str) -> "Part":
         return Part(self.name, hashlib.sha256(f"{job}\n{self.name}\n{self.value}".encode()).hexdigest()[:8])
@@ -65,18 +71,7 @@ class Route:
     headers: Parts = ()
     query: tuple[str, ...] = ()
     withheld: Parts = ()
-    """The digests of the other parts, and of the ID of a guard that the route has reached."""
-
-    @classmethod
-    def of(cls, job: str, parts: Parts) -> "Route":
-        route = cls(
-            tuple(part for part in parts if part.may_be_stored and not part.is_query),
-            tuple(part.pair for part in parts if part.may_be_stored and part.is_query),
-            tuple(part.digested(job) for part in parts if not part.may_be_stored),
-        )
-        if sum(len(name + value) for name, value in route.stored + route.withheld) <= MAX_ROUTE_BYTES:
-            return route
-        return cls(withheld=(Part("*", "\n".join(text for part in parts for text in part)).digested(job),))
+    """The digests of the values that may be secret."""
 
     @classmethod
     def parse(cls, body: Json) -> "Route":
@@ -87,25 +82,52 @@ class Route:
     def stored(self) -> Parts:
         return (*self.headers, *map(_query_part, self.query))
 
-    def without_guard(self) -> "Route":
-        return replace(self, withheld=tuple(part for part in self.withheld if part.name != GUARD))
+
+class RoutingNames:
+    """The headers and query parameters that select a database: the usual ones and the declared ones."""
+
+    def __init__(self, declared: Iterable[str] = ()) -> None:
+        names = list(declared)
+        if isinstance(declared, str) or not all(isinstance(it, str) and _NAME.fullmatch(it) for it in names):
+            raise InvalidRequest('routing must list names of headers or query parameters, as in ["X-Pool"]')
+        self._declared = {unquote(name).lower() for name in names}
+
+    def counts(self, part: Part) -> bool:
+        label = part.label
+        return part.name == _OVERFLOW or label in self._declared or bool(_ROUTING_NAME.fullmatch(label))
+
+    def route_of(self, job: str, parts: Parts) -> Route:
+        parts = tuple(filter(self.counts, parts))
+        route = Route(
+            tuple(part for part in parts if part.may_be_stored and not part.is_query),
+            tuple(part.pair for part in parts if part.may_be_stored and part.is_query),
+            tuple(part.digested(job) for part in parts if not part.may_be_stored),
+        )
+        if sum(len(name + value) for name, value in route.stored + route.withheld) <= MAX_ROUTE_BYTES:
+            return route
+        whole = Part(_OVERFLOW, "\n".join(text for part in parts for text in part))
+        return Route(withheld=(whole.digested(job),))
+
+    def identity_of(self, job: str, route: Route) -> set[Part]:
+        """Return the digests by which routes are compared. Release 0.1.5 also recorded other parts."""
+        stored = (part.digested(job) for part in route.stored if self.counts(part))
+        return {*stored, *filter(self.counts, route.withheld)}
 
 
-def parts_of(request: Any) -> Parts:
+def parts_of(request: Any, names: RoutingNames) -> Parts:
     """Return the headers of a request by name, and then its query parameters in their order."""
     url = httpx.URL(str(request.url))
     headers = sorted(Part(_text(name).lower(), _text(value)) for name, value in request.headers.items())
-    own_host = Part("host", url.netloc.decode())
+    headers = [part for part in headers if part != Part("host", url.netloc.decode())]
     return (
-        *(part for part in headers if part != own_host and not _IGNORED_HEADER.fullmatch(part.name)),
+        *(part for part in headers if names.counts(part) or not _IGNORED_HEADER.fullmatch(part.name)),
         *(_query_part(pair) for pair in url.query.decode().split("&") if pair),
     )
 
 
 def _query_part(pair: str) -> Part:
-    # Text without a value may itself be a credential, so it must not become a name.
-    match = _QUERY_PAIR.fullmatch(pair)
-    return Part(f"?{match[1]}", match[2]) if match else Part("?", pair)
+    name, equals, value = pair.partition("=")
+    return Part(f"?{name}", value) if name and equals else Part("?", pair)
 
 
 def _text(value: str | bytes) -> str:

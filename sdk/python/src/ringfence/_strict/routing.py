@@ -2,24 +2,20 @@
 
 import re
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator
-from dataclasses import replace
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from .._log import log, warn_once
+from .._log import warn_once
 from .._session import Session
-from .._time import now
 from ..errors import Unavailable
 from .advice import resolve_command
 from .lookup import GuardRecord, LookupResult, Lookups, origin_of, url_of
 from .records import Entry
-from .route import GUARD, Part, Parts, Route
+from .route import Part, Parts, Route
 
 MAX_KEYS = 50
-MAX_COMPARISONS = 1000
-COMPARISON_LIFETIME_S = 60
-# Each replica of a service has its own ID. In this order, two routes meet even if replicas take turns.
-_TURNS = (0, 1, 1, 1, 0, 0, 1, 0)
+# Release 0.1.5 recorded the ID of a write's guard among the withheld parts.
+_GUARD = "ringfence-guard"
 _CREDENTIAL_HEADER = re.compile(r"(?!\?).*(auth|cookie|key|secret|session|token)")
 
 
@@ -32,21 +28,12 @@ class Found(NamedTuple):
     is_same_database: bool
 
 
-class _Comparison(NamedTuple):
-    is_same_database: bool
-    guard: str | None
-    """A guard that the first of the two routes has reached."""
-
-
-# The caller's client is kept too, so that no other object gets the ID by which the key names it.
-_comparisons: dict[Hashable, tuple[_Comparison, float, object]] = {}
-
-
 class Routing:
     """The credentials of this attempt's writes are kept only here, in memory."""
 
     def __init__(self, job: str, lookups: Lookups, stores_routes: bool) -> None:
         self._job, self._lookups, self._stores_routes = job, lookups, stores_routes
+        self.names = lookups.names
         self._sent: dict[str, Parts] = {}
         self._revealed: dict[tuple[str, Part], Part] = {}
         self._credentials: dict[str, Parts] = {}
@@ -60,70 +47,24 @@ class Routing:
         self._revealed.update({(origin, part.digested(self._job)): part for part in parts})
         self._credentials[origin] = tuple(part for part in parts if _CREDENTIAL_HEADER.match(part.name))
 
-    async def route_of(self, session: Session, target: str, parts: Parts) -> Route | None:
+    def route_of(self, parts: Parts) -> Route | None:
         """Return the route to record for a write."""
-        if not self._stores_routes:
-            return None
+        route = self.names.route_of(self._job, parts)
+        return route if self._stores_routes and route != Route() else None
 
-        route = Route.of(self._job, parts)
-        if route.withheld:
-            is_same, guard = await self._compare_once(session, target, parts, route.stored)
-            if is_same:
-                route = replace(route, withheld=())
-            elif guard:
-                # This still identifies the database after a credential has been replaced.
-                route = replace(route, withheld=(*route.withheld, Part(GUARD, guard).digested(self._job)))
-        return None if route == Route() else route
-
-    async def _compare_once(self, session: Session, target: str, parts: Parts, stored: Parts) -> _Comparison:
-        http, origin = self._lookups.http, origin_of(url_of(target))
-        key = (id(http), origin, re.sub(r"[^/]*\d[^/]*", "*", target), parts)
-        if (cached := _comparisons.get(key)) and now() < cached[1]:
-            return cached[0]
-
-        try:
-            comparison = await self._compare(session, target, parts, stored, is_patient=False)
-        except Unavailable:
-            log.debug("job %r: the routes to %s cannot be compared now", self._job, target)
-            return _Comparison(False, None)
-
-        if len(_comparisons) >= MAX_COMPARISONS:
-            _comparisons.clear()
-        _comparisons[key] = comparison, now() + COMPARISON_LIFETIME_S, http
-        return comparison
-
-    async def _compare(self, session: Session, target: str, *routes: Parts, is_patient: bool) -> _Comparison:
-        guards: tuple[set[str], set[str]] = set(), set()
-        for turn in _TURNS:
-            result = await self._lookups.send(session, target, routes[turn], [], is_patient=is_patient)
-            if not (result and result.guard and result.parts.issuperset(routes[turn])):
-                break
-            guards[turn].add(result.guard)
-            if result.guard in guards[1 - turn]:
-                log.debug("job %r: both routes to %s reach one database", self._job, target)
-                return _Comparison(True, result.guard)
-
-        log.debug("job %r: the routes to %s may reach different databases", self._job, target)
-        return _Comparison(False, next(iter(guards[0]), None))
-
-    async def may_resend(self, session: Session, entry: Entry, parts: Parts, route: Route | None) -> bool:
+    async def may_resend(self, session: Session, entry: Entry, parts: Parts) -> bool:
         """Return whether a request reaches the database in which the entry's key protects it."""
-        target, earlier = str(entry.target), self._parts_of(entry)
-        if parts == earlier or not (self._stores_routes or entry.key in self._sent):
-            return True
-        if self._stores_routes and _route_of(entry) == (route or Route()).without_guard():
+        recorded = self._recorded_identity(entry)
+        if recorded == self._identity(parts) or not (self._stores_routes or entry.key in self._sent):
             return True
 
         # A guard from before lookups can show nothing, and its service has always been sent such a retry.
-        result = await self._lookups.send(session, target, parts, [entry.key])
+        result = await self._lookups.send(session, str(entry.target), parts, [entry.key])
         if not result or entry.key in result.records or self._is_guard_of(entry, result):
             return True
-        if earlier is None:
-            return False
 
-        is_same, guard = await self._compare(session, target, earlier, parts, is_patient=True)
-        # An older SDK records no route, not even for a service that rejects a lookup without credentials.
-        return is_same or not (guard or earlier)
+        # Release 0.1.4 recorded no route, not even for a service that rejects a request without one.
+        return not (recorded or await self._find_batch(session, [entry], responses=False))
 
     async def find(self, session: Session, entries: Iterable[Entry], responses: bool) -> list[Found]:
         """Return the records of those writes whose service answers lookups."""
@@ -159,7 +100,7 @@ class Routing:
         last, keys = batch[-1], [each.key for each in batch]
         for parts in dict.fromkeys(self._candidates(last, responses)):
             if result := await self._lookups.send(session, str(last.target), parts, keys, responses):
-                is_same = self._is_guard_of(last, result) or self._has_route_of(last, result)
+                is_same = self._is_guard_of(last, result) or self._has_route_of(last, parts, result)
                 return [Found(each, result.records.get(each.key), result, is_same) for each in batch]
 
         warn_once(
@@ -184,22 +125,31 @@ class Routing:
         if entry.key in self._sent:
             return self._sent[entry.key]
         route = _route_of(entry)
-        revealed = [self._revealed.get((_origin_of(entry), part)) for part in route.withheld]
+        withheld = filter(self.names.counts, route.withheld)
+        revealed = [self._revealed.get((_origin_of(entry), part)) for part in withheld]
         return (*route.stored, *filter(None, revealed)) if all(revealed) else None
 
     def _is_guard_of(self, entry: Entry, result: LookupResult) -> bool:
         if not result.guard:
             return False
         withheld = entry.route.withheld if entry.route else ()
-        return result.guard == entry.guard or Part(GUARD, result.guard).digested(self._job) in withheld
+        return result.guard == entry.guard or Part(_GUARD, result.guard).digested(self._job) in withheld
 
-    def _has_route_of(self, entry: Entry, result: LookupResult) -> bool:
-        route, digests = _route_of(entry), {part.digested(self._job) for part in result.parts}
-        return result.parts.issuperset(route.stored) and digests.issuperset(route.withheld)
+    def _has_route_of(self, entry: Entry, parts: Parts, result: LookupResult) -> bool:
+        """The caller's client can supply a withheld value, or replace one that the lookup was given."""
+        return self._identity(parts) <= self._recorded_identity(entry) <= self._identity(result.parts)
+
+    def _recorded_identity(self, entry: Entry) -> set[Part]:
+        if entry.key in self._sent:
+            return self._identity(self._sent[entry.key])
+        return self.names.identity_of(self._job, _route_of(entry))
+
+    def _identity(self, parts: Parts) -> set[Part]:
+        return self.names.identity_of(self._job, self.names.route_of(self._job, parts))
 
 
 def _route_of(entry: Entry) -> Route:
-    return (entry.route or Route()).without_guard()
+    return entry.route or Route()
 
 
 def _origin_of(entry: Entry) -> str:

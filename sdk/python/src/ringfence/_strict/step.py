@@ -1,5 +1,6 @@
 """The one write of a running step, and what its requests have shown so far."""
 
+import hashlib
 import threading
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
@@ -10,11 +11,13 @@ from .._session import Session
 from ..errors import Error, OutcomeUnknown, StepError, WriteRejected
 from .context import unnamed
 from .job import StrictJob
+from .observer import StepRunner
 from .records import Entry, Finding, Write
 from .route import Route
 
 # Stands for the entry of a step whose `begin` is deferred, until the first response of the cluster.
 UNRECORDED = Entry(number=0, key="", outcome="not_done")
+_MAX_CONDITION_BYTES = 256
 
 
 @dataclass(eq=False)
@@ -28,6 +31,8 @@ class Send:
     response: Any = None
     stale_condition: str | None = None
     """The version that the request required, if it was rejected as stale."""
+    error: Error | None = None
+    """The reason that the request did not get the approval that it needs."""
 
     @property
     def may_take_effect(self) -> bool:
@@ -35,6 +40,14 @@ class Send:
 
     def stop(self) -> None:
         self.is_in_flight = lambda: False
+
+
+def stale_condition(request: Any, response: Any) -> str | None:
+    if response.status_code != 412 and response.headers.get("Ringfence-Error") != "stale_version":
+        return None
+    condition = str(request.headers.get("If-Match") or request.headers.get("Ringfence-If-Version", ""))
+    is_short = len(condition.encode()) <= _MAX_CONDITION_BYTES
+    return condition if is_short else hashlib.sha256(condition.encode()).hexdigest()
 
 
 class Step:
@@ -48,6 +61,8 @@ class Step:
         """The latest send of each request, in the order of sending."""
         self.finding: Finding | None = None
         """An outcome that the cluster does not have yet. The end of the step reports it."""
+        self.run_inner: StepRunner | None = None
+        """Set by a tool call, whose function can have steps of its own."""
         self._lock = threading.Lock()
 
     @property
@@ -67,9 +82,10 @@ class Step:
                 raise unnamed(f"the step {self.name!r} has ended, so this write was not sent")
             sends = list(self.sends.values())
             if self.has_written or any(each.is_in_flight() for each in sends):
+                how = ' inside the tool, as in `lease.step("mail", send_mail, id)`' if self.run_inner else ""
                 raise StepError(
                     f"the step {self.name!r} has already made a write, so {target} was not sent; give each "
-                    "write a step of its own"
+                    f"write a step of its own{how}"
                 )
             for send in sends:
                 if send.may_take_effect and send.target != target:
@@ -110,6 +126,10 @@ class Step:
             send.is_rejected = True
             send.stop()
 
+    def note_run_once_rejection(self, response: Any) -> None:
+        if send := self.latest:
+            send.response, send.stale_condition = response, stale_condition(response.request, response)
+
     def unknown(self, subject: str = "the write") -> OutcomeUnknown:
         return self.job.unknown(self.entry, f"{subject} of the step {self.name!r}")
 
@@ -124,6 +144,8 @@ class Step:
         is_rejected = send.is_rejected if send else entry.is_rejected
         if not (is_rejected and entry.outcome in ("not_done", "lost")):
             return self.refusal or self.unknown()
+        if send and send.error:
+            return send.error
 
         response, target = (send.response, send.target) if send else (None, entry.target or "its write")
         status = getattr(response, "status_code", None) if send else entry.status

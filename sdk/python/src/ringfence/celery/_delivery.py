@@ -1,7 +1,7 @@
 """Handles one delivery of a message that carries an assignment."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NoReturn
@@ -9,7 +9,9 @@ from typing import Any, NoReturn
 from celery import states
 from celery.exceptions import Ignore, Reject, Retry
 
+from .._assignment import end
 from .._client import Client
+from .._dual import block
 from .._handles import TakenLease
 from .._log import log
 from .._strictness import is_strict
@@ -44,6 +46,7 @@ class Delivery:
     assignment: str
     ttl_s: float
     http: Any
+    routing: Sequence[str]
     # An exception of the job's own code, which says nothing about this assignment whatever its type.
     _job_error: Exception | None = None
 
@@ -74,7 +77,7 @@ class Delivery:
 
     def cancel(self) -> None:
         with suppress(AssignmentError, Forbidden, InvalidRequest, NotFound):
-            self.client.cancel_assignment(self.assignment)
+            block(end(self.client._root, self.assignment))
 
     @property
     def _is_queued(self) -> bool:
@@ -82,7 +85,7 @@ class Delivery:
 
     def _take(self) -> TakenLease:
         if not self._is_queued:
-            return self.client.take(self.assignment, ttl=self.ttl_s, http=self.http)
+            return self.client.take(self.assignment, ttl=self.ttl_s, http=self.http, routing=self.routing)
 
         # Redis also redelivers a job that merely outlasts the visibility timeout. If each copy fenced out
         # the previous one, that job would never finish. For a strict job, the cluster prevents that.
@@ -91,7 +94,9 @@ class Delivery:
 
         # A copy waits in the queue, where it occupies no worker.
         attempt = self.task.request.retries + 1
-        return self.client.take(self.assignment, ttl=self.ttl_s, http=self.http, attempt=attempt, wait=0)
+        return self.client.take(
+            self.assignment, ttl=self.ttl_s, http=self.http, routing=self.routing, attempt=attempt, wait=0
+        )
 
     def _has_finished(self, lease: TakenLease) -> bool:
         """Find out whether a finish without a response took effect. No later delivery continues the chain."""

@@ -23,7 +23,13 @@ MAX_VISIBILITY_TIMEOUT_S = 300
 
 
 def assigned_task(
-    app: Celery, client: Client, *, ttl: Duration = 10, http: Any = None, **options: Any
+    app: Celery,
+    client: Client,
+    *,
+    ttl: Duration = 10,
+    http: Any = None,
+    routing: Sequence[str] = (),
+    **options: Any,
 ) -> "Callable[[Callable[Concatenate[TakenLease, P], T]], Task[Concatenate[str, P], T | None]]":
     """Define a task like `app.task`. Callers pass a job's ID first, and the function gets the job.
 
@@ -46,6 +52,7 @@ def assigned_task(
         client: A client with the worker's token.
         ttl: As for `Client.take`. Also the delay of a message that returns to the queue.
         http: As for `Client.take`.
+        routing: As for `Client.take`.
         options: The options of `app.task`, except `bind`. The task is `celery.current_task`.
     """
     if not isinstance(client, Client):
@@ -65,6 +72,7 @@ def assigned_task(
         "ringfence_ttl_s": seconds("ttl", ttl),
         # Options become class attributes, so a function would turn into a method.
         "ringfence_http": staticmethod(http) if callable(http) else http,
+        "ringfence_routing": routing,
     }
 
     def define(function: Callable[..., Any]) -> Any:
@@ -89,6 +97,7 @@ class AssignedTask:
     ringfence_client: Client
     ringfence_ttl_s: float
     ringfence_http: Any
+    ringfence_routing: Sequence[str]
 
     @classmethod
     def on_bound(cls, app: Celery) -> None:
@@ -96,7 +105,14 @@ class AssignedTask:
         cast(Any, super()).on_bound(app)
 
     def delivery_of(self, assignment: str) -> Delivery:
-        return Delivery(self, self.ringfence_client, assignment, self.ringfence_ttl_s, self.ringfence_http)
+        return Delivery(
+            self,
+            self.ringfence_client,
+            assignment,
+            self.ringfence_ttl_s,
+            self.ringfence_http,
+            self.ringfence_routing,
+        )
 
 
 def _check_visibility_timeout(conf: Any) -> None:

@@ -2,7 +2,7 @@
 
 import functools
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, ExitStack
 from typing import Any, Concatenate, ParamSpec, TypeVar, get_type_hints, overload
 
@@ -23,7 +23,7 @@ Function = Callable[..., Any]
 
 @overload
 def assigned(
-    client: AsyncClient, *, ttl: Duration = 10, http: Any = None
+    client: AsyncClient, *, ttl: Duration = 10, http: Any = None, routing: Sequence[str] = ()
 ) -> Callable[
     [Callable[Concatenate[AsyncTakenLease, P], Awaitable[T]]],
     Callable[Concatenate[str, P], Awaitable[T | None]],
@@ -32,12 +32,12 @@ def assigned(
 
 @overload
 def assigned(
-    client: Client, *, ttl: Duration = 10, http: Any = None
+    client: Client, *, ttl: Duration = 10, http: Any = None, routing: Sequence[str] = ()
 ) -> Callable[[Callable[Concatenate[TakenLease, P], T]], Callable[Concatenate[str, P], T | None]]: ...
 
 
 def assigned(
-    client: Client | AsyncClient, *, ttl: Duration = 10, http: Any = None
+    client: Client | AsyncClient, *, ttl: Duration = 10, http: Any = None, routing: Sequence[str] = ()
 ) -> Callable[[Function], Function]:
     """Make an activity take the job whose ID is its first argument, and pass the job in its place.
 
@@ -53,13 +53,14 @@ def assigned(
         client: A client with the worker's token: an `AsyncClient` for an `async def`, otherwise a `Client`.
         ttl: As for `Client.take`.
         http: As for `Client.take`.
+        routing: As for `Client.take`.
     """
 
     def decorate(function: Function) -> Function:
         _check(function, client)
         if isinstance(client, AsyncClient):
-            return _describe(_awaiting(function, client, ttl=ttl, http=http), function)
-        return _describe(_blocking(function, client, ttl=ttl, http=http), function)
+            return _describe(_awaiting(function, client, ttl=ttl, http=http, routing=routing), function)
+        return _describe(_blocking(function, client, ttl=ttl, http=http, routing=routing), function)
 
     return decorate
 

@@ -1,0 +1,81 @@
+"""The approval of a step's write to a guard.
+
+The worker only claims an operation under the step's key. The cluster starts that operation once it is
+approved, and ends it according to the step's events.
+"""
+
+import math
+import re
+from dataclasses import dataclass
+from typing import Any, Literal
+
+from .._api import wait_for_approval
+from .._lease import RETRY_S
+from .._responses import field_of
+from .._session import Session
+from .._time import now
+from .._types import Json, present
+from ..errors import ApprovalDenied, ApprovalPending, Error, Forbidden, Stale, Unauthorized
+from .job import StrictJob
+
+STATEMENT = "Ringfence-Approval"
+_ONE_VERSION = re.compile(r'(?:W/)?"?([^",*\s]+)"?')
+
+
+@dataclass(frozen=True)
+class Decision:
+    kind: Literal["approved", "outdated", "spent"]
+    """`outdated` is a request that ended undecided, and `spent` a key that cannot get this approval."""
+    statement: str | None = None
+
+
+def claim_for(request: Any, response: Any) -> Json | None:
+    """Return the operation that a guard wants approved, if its response describes one."""
+    if field_of(response, "error") != "approval_required" or not field_of(response, "action"):
+        return None
+    version = _ONE_VERSION.fullmatch(str(request.headers.get("If-Match", "")))
+    claim = {name: field_of(response, name) for name in ("resource", "action", "command")}
+    return claim | present(expected_version=version[1] if version else None)
+
+
+async def obtain(job: StrictJob, session: Session, key: str, claim: Json, deadline: float) -> Decision:
+    """Request an approval, or continue the key's request. Raise `ApprovalPending` or `ApprovalDenied`."""
+    try:
+        return await _claim_until_decided(job, session, key, claim, deadline)
+    except Error as error:
+        if error.code in ("fingerprint_conflict", "key_retired"):
+            return Decision("spent")
+        if isinstance(error, Stale):
+            return Decision("outdated")
+        if isinstance(error, Forbidden) and error.problem.get("field") == "policy":
+            message = f"{claim['action']} on {claim['resource']} was denied: {error.problem.get('detail')}"
+            raise ApprovalDenied(message) from error
+        if isinstance(error, Unauthorized) or error.code == "run_ended":
+            job.lease.raise_if_lost(error)
+        raise
+
+
+async def _claim_until_decided(
+    job: StrictJob, session: Session, key: str, claim: Json, deadline: float
+) -> Decision:
+    while True:
+        job.lease.grant()
+        operation = await session.post("/v1/operations", claim, key)
+        state, approval = operation["state"], operation.get("approval")
+        job.debug("the write needs the operation %s, which is %s", operation["id"], state)
+
+        if state in ("running", "unknown"):
+            # An operation has no approval if the policy has changed since the grant.
+            approved = await session.get(f"/v1/approvals/{approval}") if approval else {}
+            return Decision("approved", approved.get("statement"))
+
+        if state == "awaiting_approval" or operation.get("cancel_reason") == "approval_denied":
+            wait_s = None if deadline == math.inf else max(deadline - now(), 0)
+            await wait_for_approval(session, approval, wait_s)
+        elif state != "queued":
+            return Decision("spent")
+        elif now() < deadline:
+            await session.io.sleep(RETRY_S)
+        else:
+            message = f"{operation['id']} waits for another operation on its resource; call the step again"
+            raise ApprovalPending(message, problem={"approval": approval, "operation": operation["id"]})

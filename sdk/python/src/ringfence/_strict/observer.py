@@ -1,0 +1,42 @@
+"""The hooks through which an agent's tool call follows its own requests and steps."""
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, TypeVar
+
+if TYPE_CHECKING:
+    from .records import Begin
+
+T = TypeVar("T")
+Resend = Callable[[Any, Any], bool]
+"""Takes a write and its response. Returns whether it has changed the request, which must then be resent."""
+StepRunner = Callable[["Begin", Callable[[], Any], Callable[[Any], str]], Awaitable[str]]
+
+
+class Observer:
+    has_made_request = False
+
+    def on_read(self, request: Any, response: Any, is_gateway: bool) -> None:
+        """Take note of the response to a request that is not a step's write. Its body may be unread."""
+
+    def on_write(self, request: Any, is_gateway: bool) -> Resend | None:
+        """Prepare a step's write before it is recorded."""
+        return None
+
+
+OBSERVER: ContextVar[Observer | None] = ContextVar("ringfence_observer", default=None)
+
+
+def note_read(request: Any, response: Any, is_gateway: bool) -> None:
+    if observer := OBSERVER.get():
+        observer.on_read(request, response, is_gateway)
+
+
+@contextmanager
+def setting(variable: ContextVar[T], value: T) -> Iterator[None]:
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)

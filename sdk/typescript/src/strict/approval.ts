@@ -1,0 +1,106 @@
+/**
+ * The approval of a step's write to a guard.
+ *
+ * The worker only claims an operation under the step's key. The cluster starts that operation once it is approved, and
+ * ends it according to the step's events.
+ */
+import {
+  ApprovalDenied,
+  ApprovalPending,
+  Forbidden,
+  hasCode,
+  LeaseLost,
+  Stale,
+  STOP_ATTEMPT,
+} from "../errors.js";
+import { isRunOver } from "../lease/keeper.js";
+import type { TakenLease } from "../lease/lease.js";
+import { debugJob } from "../log.js";
+import { problemOf } from "../request/evidence.js";
+import type { Prepared } from "../request/prepare.js";
+import { now, sleep } from "../time.js";
+
+export const STATEMENT = "Ringfence-Approval";
+const ONE_VERSION = /^(?:W\/)?"?([^",*\s]+)"?$/;
+const RETRY_MS = 250;
+
+export interface Claim {
+  resource: string;
+  action: string;
+  command: unknown;
+  expected_version?: string;
+}
+
+interface Decision {
+  /** `outdated` is a request that ended undecided, and `spent` a key that cannot get this approval. */
+  kind: "approved" | "outdated" | "spent";
+  statement?: string | null;
+}
+
+interface Wait {
+  deadline: number;
+  signal?: AbortSignal;
+}
+
+/** Returns the operation that a guard wants approved, if its response describes one. */
+export async function claimFor({ init }: Prepared, response: Response): Promise<Claim | undefined> {
+  const { error, resource, action, command } = (await problemOf(response)) as Partial<
+    Claim & { error: string }
+  >;
+  if (error !== "approval_required" || !resource || !action) return undefined;
+  const version = ONE_VERSION.exec(init.headers.get("If-Match") ?? "")?.[1];
+  return { resource, action, command, expected_version: version };
+}
+
+/** Requests an approval, or continues the key's request. Throws `ApprovalPending` or `ApprovalDenied`. */
+export async function obtain(lease: TakenLease, key: string, claim: Claim, wait: Wait): Promise<Decision> {
+  try {
+    return await claimUntilDecided(lease, key, claim, wait);
+  } catch (error) {
+    if (hasCode(error, "fingerprint_conflict", "key_retired")) return { kind: "spent" };
+    if (error instanceof Stale) return { kind: "outdated" };
+    if (error instanceof Forbidden && error.problem?.field === "policy") {
+      const message = `${claim.action} on ${claim.resource} was denied: ${error.problem.detail}`;
+      throw new ApprovalDenied("approval_denied", message, { cause: error });
+    }
+    throw isRunOver(error) ? new LeaseLost(lease.id, "run_ended", STOP_ATTEMPT) : error;
+  }
+}
+
+async function claimUntilDecided(
+  lease: TakenLease,
+  key: string,
+  claim: Claim,
+  { deadline, signal }: Wait,
+): Promise<Decision> {
+  const { run } = lease;
+  for (;;) {
+    lease.check();
+    const { id, state, approval, cancel_reason } = await run.createOperation(key, claim, { signal });
+    debugJob(lease, "the write needs the operation %s, which is %s", id, state);
+
+    if (state === "running" || state === "unknown") {
+      // An operation has no approval if the policy has changed since the grant.
+      return {
+        kind: "approved",
+        statement: approval && (await run.getApproval(approval, { signal })).statement,
+      };
+    }
+
+    if (state === "awaiting_approval" || cancel_reason === "approval_denied") {
+      const decided = await run.waitForApproval(approval!, { waitMs: Math.max(0, deadline - now()), signal });
+      if (decided.state === "denied")
+        throw new ApprovalDenied("approval_denied", `${approval} was denied: ${decided.reason}`, {
+          operation: id,
+        });
+      if (decided.state !== "approved" && decided.state !== "consumed") return { kind: "outdated" };
+    } else if (state !== "queued") {
+      return { kind: "spent" };
+    } else if (now() < deadline) {
+      await sleep(RETRY_MS, signal);
+    } else {
+      const message = `${id} waits for another operation on its resource; call the step again`;
+      throw new ApprovalPending("approval_pending", message, { operation: id });
+    }
+  }
+}
