@@ -4,15 +4,18 @@ import { eq } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { integer, pgTable, text } from "drizzle-orm/pg-core";
 import express from "express";
+import type pg from "pg";
 import { guardRoutes } from "ringfence/express";
-import { guard } from "./db.js";
+import { guard, pool } from "./db.js";
 import { EDIT } from "./notes.js";
 
 const notes = pgTable("notes", { id: text().primaryKey(), version: integer().notNull(), text: text().notNull() });
-const db = drizzle(guard.pool);
+const open = (pool: pg.Pool) => drizzle(pool);
+const orm = open(pool);
 
 const app = express();
 guardRoutes(app, guard).put("/notes/:id", EDIT, async (write, { text }, req) => {
+  const db = guard.db(req, orm, open);
   const id = String(req.params.id);
   const [current] = await db.select().from(notes).where(eq(notes.id, id)).for("update");
   write.checkVersion(current?.version);

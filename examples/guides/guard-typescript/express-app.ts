@@ -3,7 +3,7 @@
 
 import express from "express";
 import { guardRoutes, versionHeaders } from "ringfence/express";
-import { guard } from "./db.js";
+import { guard, pool } from "./db.js";
 import { EDIT, saveNote } from "./notes.js";
 
 const app = express();
@@ -13,8 +13,8 @@ routes.put("/notes/:id", EDIT, (write, { text }, req) => saveNote(write, String(
 routes.post("/notes/:id/form", { ...EDIT, form: true }, (write, { text }, req) => saveNote(write, String(req.params.id), text));
 
 app.get("/notes/:id", async (req, res) => {
-  const [note] = (await guard.pool.query("SELECT version, text FROM notes WHERE id = $1", [req.params.id])).rows;
-  if (note) res.set(versionHeaders(note.version)).json({ text: note.text });
+  const [note] = (await pool.query("SELECT version, text FROM notes WHERE id = $1", [req.params.id])).rows;
+  if (note) res.set(versionHeaders(note.version, `note/${req.params.id}`)).json({ text: note.text });
   else res.sendStatus(404);
 });
 

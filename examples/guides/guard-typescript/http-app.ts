@@ -2,7 +2,7 @@
 // endpoint, and serves lookups and the list of guarded routes. The endpoint's second argument goes to the handler.
 
 import { createServer } from "node:http";
-import { DISCOVERY_PATH, RouteTable, sendResponse } from "ringfence/guard";
+import { DISCOVERY_PATH, RouteTable, encodeRejection, sendResponse } from "ringfence/guard";
 import { guard } from "./db.js";
 import { EDIT, saveNote } from "./notes.js";
 
@@ -17,7 +17,10 @@ createServer(async (req, res) => {
   const { url = "", headers, method } = req;
   if (url === DISCOVERY_PATH) return res.setHeader("content-type", "application/json").end(JSON.stringify(table.discovery()));
   const id = idOf(url);
-  if (method !== "PUT" || !id) return res.writeHead(404).end();
+  if (method !== "PUT" || !id) {
+    const rejection = table.checkUndeclared(req, { id: "" });
+    return rejection ? sendResponse(res, encodeRejection(rejection)) : res.writeHead(404).end();
+  }
   try {
     sendResponse(res, await putNote({ url, headers, params: { id }, body: req }, { id }));
   } catch (error) {

@@ -4,13 +4,13 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { after, test } from "node:test";
 import { Client } from "ringfence";
-import { guard } from "./db.js";
+import { guard, pool } from "./db.js";
 import { server } from "./express-app.js";
 
 after(async () => {
   server.close();
   await guard.close();
-  await guard.pool.end();
+  await pool.end();
 });
 
 async function put(id: string, grant: string, precondition: Record<string, string>): Promise<number> {

@@ -54,11 +54,16 @@ ACCEPTED_0_1_4 = {
         for member in members
     },
 }
+ACCEPTED_0_1_5: dict[str, str] = {
+    "versionHeaders: *": "It has a new optional parameter.",
+    "RouteTable: now required: *reads*": "The discovery document has a new member.",
+}
 ACCEPTED = {
-    "0.1.1": ACCEPTED_0_1_1 | ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4,
-    "0.1.2": ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4,
-    "0.1.3": ACCEPTED_0_1_3 | ACCEPTED_0_1_4,
-    "0.1.4": ACCEPTED_0_1_4,
+    "0.1.1": ACCEPTED_0_1_1 | ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
+    "0.1.2": ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
+    "0.1.3": ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
+    "0.1.4": ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
+    "0.1.5": ACCEPTED_0_1_5,
 }
 
 

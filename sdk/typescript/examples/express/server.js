@@ -18,7 +18,7 @@ await pool.query(TABLE);
 await migrate(pool);
 
 const app = express();
-const routes = guardRoutes(app, await Guard.connect({ pool }));
+const routes = guardRoutes(app, await Guard.connect({ pool, unguarded: [] }));
 
 routes.put(
   "/v1/releases/:id",
@@ -34,7 +34,7 @@ app.get("/v1/releases/:id", async ({ params: { id } }, res) => {
   // PostgreSQL text cannot contain NUL.
   const [release] = id.includes("\0") ? [] : (await pool.query(READ, [id])).rows;
   if (!release) return sendRejection(res, new Rejection("not_found", "release not found"));
-  res.set(versionHeaders(release.version)).json({ artifact: release.artifact });
+  res.set(versionHeaders(release.version, `release/${id}`)).json({ artifact: release.artifact });
 });
 
 const server = app.listen(Number(process.env.PORT ?? 8080), "127.0.0.1", (error) => {

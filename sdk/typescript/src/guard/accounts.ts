@@ -11,8 +11,21 @@ export class Accounts {
   }
 
   isPerson(headers: RequestHeaders, request: unknown): boolean {
-    if (!this.isShared || Object.keys(headers).some((name) => /^ringfence-/i.test(name))) return false;
+    if (!this.isShared || hasGuardHeader(headers)) return false;
     return this.#nameOf(request) === undefined;
+  }
+
+  /** Returns whether a request that may not have authenticated has shown itself to be an agent's. */
+  isKnownAgent(headers: RequestHeaders, request: unknown): boolean {
+    if (hasGuardHeader(headers)) return true;
+    let account;
+    try {
+      account = this.agent?.(request);
+    } catch {
+      // The function is synchronous, so this is not an outage, but a missing user or an invalid token.
+      return false;
+    }
+    return this.#validate(account) !== undefined;
   }
 
   /** Returns the account that owns a write's key. Callers without one would get each other's responses. */
@@ -37,7 +50,10 @@ export class Accounts {
   }
 
   #nameOf(request: unknown): string | undefined {
-    const account = this.agent?.(request);
+    return this.#validate(this.agent?.(request));
+  }
+
+  #validate(account: unknown): string | undefined {
     if (account == null) return undefined;
     if (typeof account === "string" && account !== "") return account;
 
@@ -47,4 +63,8 @@ export class Accounts {
       "`agent` must synchronously return the name of the agent's account, or `undefined` for other callers",
     );
   }
+}
+
+function hasGuardHeader(headers: RequestHeaders): boolean {
+  return Object.keys(headers).some((name) => /^ringfence-/i.test(name));
 }

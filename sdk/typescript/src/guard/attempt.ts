@@ -51,6 +51,8 @@ export interface Change {
   alone?: boolean;
   /** The application's name for the caller. */
   account?: string;
+  /** The framework's request. */
+  request?: unknown;
   /** Set if the database compares the version. */
   protection?: { commits?: boolean };
   idleTimeoutMs?: number;
@@ -103,7 +105,9 @@ export async function authenticate(
       "`Idempotency-Key` is missing; generate one key per operation and reuse it on retries",
     );
   }
-  if (versioned && !expected && !preview) throw new MissingVersion();
+  // With this header, an agent's job asks for the resource's name, so that it can choose the version itself.
+  const wantsResource = header(headers, "Want-Ringfence-Resource") === "true" && expected?.etag !== undefined;
+  if (versioned && (!expected || wantsResource) && !preview) throw new MissingVersion();
   if (!versioned && hasPrecondition(headers)) {
     throw new Rejection(
       "invalid_precondition",

@@ -61,7 +61,7 @@ export async function checkPool(pool: Pool): Promise<void> {
   if (!hasMethods(client, "query", "release", "on", "off")) {
     throw new TypeError(
       "`pool` must be a `pg.Pool`, not a single client, another driver or an ORM; create one with " +
-        "`new pg.Pool(…)`, and give `guard.pool` to Drizzle or Prisma",
+        "`new pg.Pool(…)`, and use Drizzle or Prisma through `guard.db`",
     );
   }
 }
@@ -158,7 +158,7 @@ export function isFailedNowait(error: unknown): boolean {
 }
 
 /** The checks of protected tables raise their verdict, because they can run as late as the commit. */
-function raisedRefusal(error: unknown): Refusal | undefined {
+export function raisedRefusal(error: unknown): Refusal | undefined {
   if (!/^RF(403|409|412|503)$/.test(sqlState(error))) return undefined;
   const { detail, cause } = error as WrappedError;
   const refusal = parseJson(detail ?? cause?.detail ?? "") as Refusal | undefined;

@@ -19,12 +19,14 @@ import { queueReceipt, rejected } from "./receipts.js";
 import { RecentWrites } from "./recent.js";
 import { OperationRecord, observe, observeIncarnation } from "./records.js";
 import { Rejection } from "./rejection.js";
+import { RequestDatabases } from "./request-databases.js";
 import type { GuardResponse } from "./response.js";
 
 const DEFAULT_POOL_SIZE = 10;
 
 export class Engine {
   readonly routed: RoutedPool;
+  readonly databases: RequestDatabases;
   readonly recent: RecentWrites;
   readonly pending = new PendingEvents();
   readonly #queues: ResourceQueues;
@@ -37,6 +39,7 @@ export class Engine {
     readonly report: Report,
   ) {
     this.routed = new RoutedPool(pool);
+    this.databases = new RequestDatabases(pool, settings.prepare !== undefined);
     this.recent = new RecentWrites(settings.clock);
     // A wrapped pool may have no options.
     this.#queues = new ResourceQueues(Math.ceil((pool.options?.max || DEFAULT_POOL_SIZE) / 2));

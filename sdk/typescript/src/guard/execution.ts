@@ -1,12 +1,11 @@
 /** One attempt within its transaction: admission, the handler, the stored response and the receipt. */
 import type { KeyObject } from "node:crypto";
-import type { ClientBase, Pool } from "pg";
+import type { ClientBase } from "pg";
 import type { Attempt } from "./attempt.js";
 import { Batch } from "./batch.js";
 import { type Commit, asRejection, evaluate } from "./database.js";
 import type { PendingEvents } from "./fences.js";
-import { Join } from "./join.js";
-import type { RoutedPool } from "./pool.js";
+import { type HandlerServices, runHandler } from "./handler.js";
 import { type Decision, queueReceipt, receiptStep, rejected } from "./receipts.js";
 import type { RecentWrites } from "./recent.js";
 import { type Ending, OperationRecord, type RecordSettings, observe } from "./records.js";
@@ -38,18 +37,28 @@ export type Outcome = { response: GuardResponse; stored?: true } | { error: unkn
 
 export interface Settings extends RecordSettings {
   receiptKey?: KeyObject;
+  redirect: boolean;
+  prepare?: (db: ClientBase, request: unknown) => unknown;
 }
 
-interface Services {
-  settings: Settings;
-  pool: Pool;
-  routed: RoutedPool;
+interface Services extends HandlerServices {
   recent: RecentWrites;
   pending: PendingEvents;
   warnOnce(message: string): void;
 }
 
 type Completion = Ending & { response: GuardResponse };
+
+const ESCAPED =
+  "the handler sent no statement to the guard's transaction, so its changes, if any, were not checked; " +
+  "it must take its database from `guard.db`, with the request that it was given";
+
+/** The handler has succeeded without the transaction, so it may have written past it. */
+class EscapedWrite extends Rejection {
+  constructor() {
+    super("internal", ESCAPED);
+  }
+}
 
 export class Execution {
   readonly #record: OperationRecord;
@@ -69,11 +78,13 @@ export class Execution {
     this.#record = new OperationRecord(db, attempt, services.settings);
     this.#hasHelper = !commit;
     this.#session = new Session(db, attempt.protection);
+    this.#session.isPrepared = this.#hasHelper || services.settings.prepare !== undefined;
     this.#write = new Write(this.#session, attempt);
   }
 
   /** Commits, leaves the transaction ready to commit, or throws. For an effect, `handler` checks the version. */
   async run(handler: Handler): Promise<Outcome> {
+    await this.services.settings.prepare?.(this.db, this.attempt.request);
     if (this.attempt.preview) return this.#preview(handler);
     if (this.#hasHelper && this.attempt.versioned) {
       // A transaction gets its ID with its first row lock, such as that of the helper's `FOR UPDATE`.
@@ -98,6 +109,7 @@ export class Execution {
     } catch (error) {
       if (this.commit?.mayHaveRun) throw error;
       await this.db.query("ROLLBACK TO ringfence_write");
+      if (error instanceof EscapedWrite) return this.#leaveUnknown();
       if (error instanceof FinalRejection) {
         return this.#finish({ state: "failed", response: encodeRejection(await this.#describe(error)) });
       }
@@ -134,19 +146,34 @@ export class Execution {
     if (this.#hasHelper || this.attempt.alone) setImmediate(() => (session.mayHaveRead = true));
     if (this.#hasHelper) session.protectClient();
 
-    const { protection, effect } = this.attempt;
-    const join = protection && !effect ? new Join(session, this.services.pool, this.committed) : undefined;
-    const complete = async (): Promise<Completion> => {
-      const result = await handler(this.#write);
-      return { state: "succeeded", response: await encodeResult(result), changed: changedFields(result) };
+    // For an external effect, this is only the version check. The route's handler runs after the claim.
+    const route: Partial<Attempt> = this.attempt.effect ? {} : this.attempt;
+    const completion = await runHandler<Completion>(
+      this.services,
+      session,
+      route,
+      this.committed,
+      async () => {
+        const result = await handler(this.#write);
+        return { state: "succeeded", response: await encodeResult(result), changed: changedFields(result) };
+      },
+    );
+    if (completion.response.status < 400) this.#checkSuccess();
+    return completion;
+  }
+
+  /** After a failure, a job would send the write again under a new key. */
+  async #leaveUnknown(): Promise<Outcome> {
+    const { resource, action } = this.attempt;
+    this.services.warnOnce(
+      `a write with the action \`${action}\` has an unknown outcome, because ${ESCAPED}`,
+    );
+    await this.#record.recordUnknown();
+    await this.#receipt({ stage: "accepted", state: "unknown", status: 409, error: "outcome_unknown" });
+    const detail = `the service's owner must resolve this write, because ${ESCAPED}`;
+    return {
+      error: new Rejection("outcome_unknown", detail, { resource, state: "unknown", applied: "unknown" }),
     };
-    try {
-      const completion = await this.services.routed.run(session, () => join?.run(complete) ?? complete());
-      if (completion.response.status < 400) this.#checkSuccess(join);
-      return completion;
-    } finally {
-      session.end();
-    }
   }
 
   /** An effect outlasts the resource's lock, and its claim blocks only the exact ID. */
@@ -176,9 +203,9 @@ export class Execution {
     );
   }
 
-  #checkSuccess(join: Join | undefined): void {
-    this.#session.check();
-    join?.checkJoined();
+  #checkSuccess(): void {
+    if (this.attempt.protection && !this.attempt.effect && !this.#session.hasQueries)
+      throw new EscapedWrite();
     if (this.attempt.versioned && !this.attempt.protection && !this.#write.versionChecked) {
       throw new Error(
         "the handler did not check the version; call `write.fencedUpdate` or `write.checkVersion`, " +

@@ -22,7 +22,7 @@ interface Layer {
   route?: Route;
 }
 
-interface Route {
+export interface Route {
   stack: { method?: string; handle: Handler }[];
   methods: Record<string, boolean>;
 }
@@ -71,7 +71,11 @@ export function routeOuterLookups(req: Request): Router[] {
   return routers;
 }
 
-function routerOf(app: Application): Router | undefined {
+export function isGuarded(route: Route): boolean {
+  return guarded.has(route);
+}
+
+export function routerOf(app: Application): Router | undefined {
   if ("stack" in app) return app as Router;
   // In Express 4, reading `router` throws.
   return app.lazyrouter ? app._router : app.router;

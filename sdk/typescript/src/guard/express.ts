@@ -16,6 +16,7 @@ import {
 import { answerLookups, routeLookups, routeOuterLookups } from "./express-lookups.js";
 import { hiddenParameters } from "./express-mounts.js";
 import { runOrdinary, tagReads } from "./express-protected.js";
+import { checkUndeclared, declareRoute } from "./express-undeclared.js";
 import type { Guard } from "./guard.js";
 import { sendResponse } from "./held.js";
 import type { Rejection } from "./rejection.js";
@@ -74,6 +75,7 @@ export function guardRoutes(app: IRouter, guard: Guard): GuardedRoutes {
   const routes = new GuardedRoutes(app, table, "", app);
   app.get(DISCOVERY_PATH, (_req, res) => void res.json(table.discovery()));
   routeLookups(app);
+  if (guard.undeclared.isEnabled) checkUndeclared(app, guard.undeclared);
   return routes;
 }
 
@@ -202,6 +204,7 @@ class GuardedRoutes {
         .then((response) => sendResponse(res, response))
         .catch(next);
     });
+    declareRoute(this.root, method, joinPaths(this.prefix, path));
     answerLookups(this.router, this.table.guard.lookups);
   }
 

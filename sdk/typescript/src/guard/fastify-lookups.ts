@@ -3,6 +3,7 @@ import { unescape } from "node:querystring";
 import type { FastifyInstance, FastifyRequest } from "fastify";
 import { send } from "./fastify-reply.js";
 import { type Lookups, lookupMethods } from "./lookup.js";
+import { rootOf } from "./patches/fastify.js";
 import type { Method } from "./route.js";
 
 const PARAMETER = /:(\w+)|\*$/g;
@@ -22,11 +23,9 @@ export class LookupRouter {
   readonly #listings = new Map<Method, string>();
 
   static of(app: FastifyInstance): LookupRouter {
-    // The instance of a plugin inherits from that of its parent.
-    const parent = Object.getPrototypeOf(app) as FastifyInstance | null;
-    if (parent && "addHook" in parent) return LookupRouter.of(parent);
-    if (!routers.has(app)) routers.set(app, new LookupRouter(app));
-    return routers.get(app)!;
+    const root = rootOf(app);
+    if (!routers.has(root)) routers.set(root, new LookupRouter(root));
+    return routers.get(root)!;
   }
 
   private constructor(private readonly root: FastifyInstance) {

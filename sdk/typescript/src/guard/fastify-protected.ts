@@ -1,5 +1,6 @@
 /** Ordinary Fastify handlers on protected tables. */
 import type { FastifyInstance, FastifyReply, FastifyRequest } from "fastify";
+import { prependHook } from "./patches/fastify.js";
 import type { RouteTable } from "./table.js";
 
 /** Runs a handler until it has both returned and responded. The reply must be held. */
@@ -29,6 +30,7 @@ export function tagReads(
     if (resource) versions.set(request, await table.etag(resource));
   };
 
+  // An earlier hook may load the row.
   void app.after(() => prependHook(app, read));
   app.addHook("onSend", (request, reply, _payload, done) => {
     for (const [name, value] of Object.entries(versions.get(request) ?? {})) {
@@ -36,17 +38,4 @@ export function tagReads(
     }
     done();
   });
-}
-
-/** Fastify has no public way to run a hook before the earlier ones, which may load the row. */
-function prependHook(app: object, hook: unknown): void {
-  internal<{ onRequest: unknown[] }>(app, "fastify.hooks").onRequest.unshift(hook);
-  for (const child of internal<object[]>(app, "fastify.children")) prependHook(child, hook);
-}
-
-function internal<T>(app: object, name: string): T {
-  const symbol = Object.getOwnPropertySymbols(app).find(({ description }) => description === name);
-  if (!symbol)
-    throw new TypeError("`etag` does not support this version of Fastify; upgrade the ringfence package");
-  return Reflect.get(app, symbol) as T;
 }

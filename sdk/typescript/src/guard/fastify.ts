@@ -7,6 +7,7 @@ import { LookupRouter } from "./fastify-lookups.js";
 import { runOrdinary, tagReads } from "./fastify-protected.js";
 import { HeldReply, send } from "./fastify-reply.js";
 import { describeRequest, useParser } from "./fastify-request.js";
+import { DECLARED, checkUndeclared } from "./fastify-undeclared.js";
 import type { Guard } from "./guard.js";
 import { Rejection } from "./rejection.js";
 import { type HandlerResult, encodeRejection } from "./response.js";
@@ -72,6 +73,7 @@ export function guardRoutes(app: FastifyInstance, guard: Guard): FastifyRoutes {
   const table = new RouteTable<FastifyGuardedRequest>(guard);
   const routes = new FastifyRoutes(app, table);
   app.get(DISCOVERY_PATH, () => table.discovery());
+  if (guard.undeclared.isEnabled) checkUndeclared(app, guard.undeclared);
   return routes;
 }
 
@@ -229,6 +231,7 @@ class FastifyRoutes {
       });
       scope.route({
         ...route,
+        config: { ...route.config, [DECLARED]: true },
         method,
         url,
         handler: (request, reply) => {

@@ -1,5 +1,5 @@
 /** The guard of one tenant in one PostgreSQL database. */
-import type { Pool } from "pg";
+import type { ClientBase, Pool } from "pg";
 import { logError } from "../log.js";
 import { Accounts } from "./accounts.js";
 import { evaluate, inTransaction } from "./database.js";
@@ -14,6 +14,7 @@ import { observe } from "./records.js";
 import type { Rejection } from "./rejection.js";
 import type { HandlerResult } from "./response.js";
 import { checkDatabase } from "./setup.js";
+import { UndeclaredRoutes } from "./undeclared.js";
 import { type UnknownOperation, listUnknown, resolveUnknown } from "./unknown.js";
 import type { Verifier } from "./verifier.js";
 
@@ -24,8 +25,8 @@ export class Guard {
   /** How long responses are replayed. */
   readonly retentionMs: number;
   /**
-   * The pool to give to Drizzle, Prisma or your own queries. In a guarded handler, its statements run in the
-   * write's transaction, and its transactions are savepoints. Elsewhere it is the pool of `Guard.connect`.
+   * The pool of `Guard.connect`, except that a statement in the asynchronous context of a guarded handler runs in
+   * the write's transaction. For handlers, it is superseded by {@link Guard.db}.
    */
   readonly pool: Pool;
   /** @internal */
@@ -36,6 +37,8 @@ export class Guard {
   readonly accounts: Accounts;
   /** @internal */
   readonly lookups: Lookups;
+  /** @internal */
+  readonly undeclared: UndeclaredRoutes;
   readonly #pool: Pool;
   readonly #settings: Settings;
 
@@ -55,6 +58,7 @@ export class Guard {
     this.pool = this.engine.routed.view;
     this.link = new Link(this.engine, options, tenant);
     this.accounts = new Accounts(options.agent);
+    this.undeclared = new UndeclaredRoutes(options.unguarded, this.accounts);
     this.lookups = new Lookups(this.engine, this.link, this.accounts);
     this.tenant = tenant;
     this.retentionMs = this.#settings.retentionMs;
@@ -69,6 +73,28 @@ export class Guard {
     const guard = new Guard(options, defaultIsolation);
     await (options.agent ? guard.link.connectInBackground() : guard.link.connect());
     return guard;
+  }
+
+  /**
+   * Returns the database for a handler: the guard's transaction during an agent's write, and otherwise `usual`.
+   *
+   * @param request - The request that the handler was given, or Hono's context.
+   * @param usual - The application's pool or client of `pg`. A single client needs the option `prepare`.
+   * @throws Rejection if an agent is writing to a route that is neither guarded nor listed in `unguarded`.
+   */
+  db<Db extends Pool | ClientBase>(request: object, usual: Db): Db;
+  /**
+   * Does the same for an ORM.
+   *
+   * @param request - The request that the handler was given, or Hono's context.
+   * @param usual - The application's client, such as that of Prisma or Drizzle.
+   * @param open - Creates such a client on a pool. It is called once for each write of an agent.
+   */
+  db<Db extends object>(request: object, usual: Db, open: (pool: Pool) => Db): Db;
+  db(request: object, usual: object, open?: (pool: Pool) => object): object {
+    const { databases } = this.engine;
+    if (!databases.isBound(request)) this.undeclared.checkAgain(request);
+    return databases.of(request, usual, open);
   }
 
   /** The ID of the cluster whose grants are accepted. It is empty until the guard has reached the cluster. */
@@ -130,7 +156,7 @@ export class Guard {
     );
   }
 
-  /** Lists the external effects whose outcome is unknown, earliest deadline first, also those of adopted clusters. */
+  /** Lists the operations whose outcome is unknown, earliest deadline first, also those of adopted clusters. */
   async unknown(limit = 100): Promise<UnknownOperation[]> {
     return listUnknown(this.engine, this.#realm, limit);
   }

@@ -13,7 +13,7 @@ interface LookupRoute {
 }
 
 /** The result of a Hono router: the matching handlers in order, and then the values of their parameters. */
-type Matches = [[[handler: object, route: { method: string }], params: unknown][], ...unknown[]];
+export type Matches = [[[handler: object, route: { method: string }], params: unknown][], ...unknown[]];
 
 const guarded = new WeakMap<object, LookupRoute>();
 const apps = new WeakSet<object>();
@@ -44,20 +44,31 @@ export function routeLookups<E extends Env>(app: Hono<E>): void {
     });
     if (methods.length === 0) return fetch(request, ...rest);
 
-    // Hono matches before it runs or awaits anything, so no other request sees this router.
-    const { router } = app;
     const match = (method: string, path: string) => {
-      app.router = router;
-      const chains = methods.map((each) => lookupChain(router.match(each, path)));
-      return chains.find(Boolean) ?? router.match(method, path);
+      const chains = methods.map((each) => lookupChain(app.router.match(each, path)));
+      return chains.find(Boolean) ?? app.router.match(method, path);
     };
-    app.router = { match } as typeof router;
-    try {
-      return fetch(request, ...rest);
-    } finally {
-      app.router = router;
-    }
+    return withMatcher(app, match, () => fetch(request, ...rest));
   };
+}
+
+/** Routes one request with `match`. Hono matches before it runs or awaits anything, so no other request is affected. */
+export function withMatcher<E extends Env, T>(
+  app: Hono<E>,
+  match: (method: string, path: string) => Matches,
+  fetch: () => T,
+): T {
+  const { router } = app;
+  const matchOnce: typeof match = (method, path) => {
+    app.router = router;
+    return match(method, path);
+  };
+  app.router = { match: matchOnce } as typeof router;
+  try {
+    return fetch();
+  } finally {
+    app.router = router;
+  }
 }
 
 function lookupChain([handlers, ...values]: Matches): Matches | undefined {
@@ -75,7 +86,7 @@ function lookupChain([handlers, ...values]: Matches): Matches | undefined {
 }
 
 /** `app.route` wraps the handlers of an application that has its own error handler. */
-function routeOf(handler: object): LookupRoute | undefined {
+export function routeOf(handler: object): LookupRoute | undefined {
   const { __COMPOSED_HANDLER: inner } = handler as { __COMPOSED_HANDLER?: object };
   return inner ? routeOf(inner) : guarded.get(handler);
 }

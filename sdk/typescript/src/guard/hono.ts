@@ -3,10 +3,12 @@ import { ServerResponse } from "node:http";
 import type { Context, Env, Handler, Hono, MiddlewareHandler } from "hono";
 import { type BodyOptions, type RequestBody, readBytes } from "./body.js";
 import type { Claim } from "./claim.js";
+import { warnAboutSetup } from "./diagnostics.js";
 import type { Guard } from "./guard.js";
 import { PASSED_ON, addedHeaders, merge } from "./held.js";
 import { tagReads } from "./hono-etags.js";
 import { answerLookups, hasLookups, routeLookups } from "./hono-lookups.js";
+import { checkUndeclared, isServed } from "./hono-undeclared.js";
 import type { Rejection } from "./rejection.js";
 import type { GuardRequest } from "./request.js";
 import { type GuardResponse, type HandlerResult, encodeRejection } from "./response.js";
@@ -21,6 +23,7 @@ import {
   wildcardOf,
 } from "./route.js";
 import { DISCOVERY_PATH, type EffectHandler, type Endpoint, RouteTable, type WriteHandler } from "./table.js";
+import { NOT_SERVED } from "./undeclared.js";
 import type { Write } from "./write.js";
 
 export * from "./index.js";
@@ -56,6 +59,7 @@ export function guardRoutes<E extends Env>(app: Hono<E>, guard: Guard): HonoRout
   const routes = new HonoRoutes(app, table, "", app);
   app.get(DISCOVERY_PATH, (c) => c.json(table.discovery()));
   routeLookups(app);
+  if (guard.undeclared.isEnabled) checkUndeclared(app, guard.undeclared, sendRejection);
   return routes;
 }
 
@@ -168,6 +172,7 @@ class HonoRoutes<E extends Env> {
     checkParameterNames(this.#fullPath(path));
     const wildcard = wildcardOf(path);
     const serve: MiddlewareHandler = async (c, next) => {
+      if (this.table.guard.undeclared.isEnabled && !isServed(this.root)) warnAboutSetup(NOT_SERVED);
       const context = c as Context<E, Path>;
       if (isProtected(options) && this.table.isPerson(c.req.header(), context)) {
         return (handler as MiddlewareHandler)(c, next);

@@ -1,6 +1,6 @@
 /** The guard's configuration. */
 import { type KeyObject, generateKeyPairSync } from "node:crypto";
-import type { Pool } from "pg";
+import type { ClientBase, Pool } from "pg";
 import type { Client } from "../client.js";
 import type { Settings } from "./execution.js";
 import type { KeySet } from "./keys.js";
@@ -20,6 +20,21 @@ export interface GuardOptions extends Partial<RecordSettings> {
    * Declare the parameter with the type of your framework's request. Default: every caller is an agent.
    */
   agent?(this: void, request: unknown): string | null | undefined;
+  /**
+   * The write routes that agents may use without the guard, such as `POST /login` or `POST /hooks/{name}`. With a
+   * list, even an empty one, an agent's write to any other undeclared route gets 403. Default: all, with a warning.
+   */
+  unguarded?: string[];
+  /**
+   * Whether protected routes patch `pg` to redirect their handlers' statements, which is superseded. Set it to
+   * false once every such handler takes its database from {@link Guard.db}. Default: true, with a warning.
+   */
+  redirect?: boolean;
+  /**
+   * Runs first in the transaction of an agent's write, before the guard reads a row. Use it for local settings,
+   * such as a tenant. It also runs for rejections and replays, so it must not write.
+   */
+  prepare?(this: void, db: ClientBase, request: unknown): unknown;
   /** Saved keys. They pin the cluster, and let the service start while it is unreachable. */
   jwks?: KeySet;
   /** The tenant whose grants are accepted. Default: `default`. */
@@ -40,6 +55,9 @@ const OPTION_NAMES: Record<keyof GuardOptions, true> = {
   pool: true,
   client: true,
   agent: true,
+  unguarded: true,
+  redirect: true,
+  prepare: true,
   jwks: true,
   tenant: true,
   follow: true,
@@ -64,11 +82,15 @@ export function resolveSettings(
     leewayMs = 5000,
     keyRefreshMs = 60_000,
   } = options;
-  const { follow = hasToken, receipts = hasToken, receiptKey, clock } = options;
+  const { follow = hasToken, receipts = hasToken, receiptKey, clock, redirect = true, prepare } = options;
   checkNames(options, OPTION_NAMES);
   if (options.agent !== undefined && typeof options.agent !== "function") {
     throw new TypeError("`agent` must be a function that returns the name of the calling agent's account");
   }
+  if (prepare !== undefined && typeof prepare !== "function") {
+    throw new TypeError("`prepare` must be a function that takes the transaction's client and the request");
+  }
+  if (typeof redirect !== "boolean") throw new TypeError("`redirect` must be true or false");
   checkRange("retentionMs", retentionMs, 1);
   checkRange("maxResponseBytes", maxResponseBytes, 0);
   checkRange("leewayMs", leewayMs ?? 0, 0);
@@ -82,7 +104,17 @@ export function resolveSettings(
     );
   }
   const key = receipts ? (receiptKey ?? generateKeyPairSync("ed25519").privateKey) : undefined;
-  return { retentionMs, maxResponseBytes, leewayMs, keyRefreshMs, follow, clock, receiptKey: key };
+  return {
+    retentionMs,
+    maxResponseBytes,
+    leewayMs,
+    keyRefreshMs,
+    follow,
+    clock,
+    redirect,
+    prepare,
+    receiptKey: key,
+  };
 }
 
 /** In plain JavaScript, a misspelled option would silently disable a protection. */

@@ -1,6 +1,7 @@
 /** A view of a pool that sends a handler's statements to the handler's transaction. */
 import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
 import type { Pool, PoolClient } from "pg";
+import { patchPrisma, withOwnBatches } from "./patches/prisma.js";
 import type { Session } from "./session.js";
 
 type Method = (...parameters: unknown[]) => unknown;
@@ -11,24 +12,21 @@ export class RoutedPool {
   readonly view: Pool;
 
   constructor(private readonly pool: Pool) {
-    this.view = new Proxy(this.pool, {
-      get: (pool, name): unknown => {
-        if (name === "query") return this.#query;
-        if (name === "connect") return this.#connect;
-        return Reflect.get(pool, name);
-      },
-      // A library that has its own copy of `pg` takes the pool for settings, and would connect by itself.
-      ownKeys: () => {
-        throw new TypeError(
-          "`guard.pool` was copied instead of used as a pool, so its statements would not be guarded; " +
-            "check with `npm ls pg` that only one version is installed, and run `npm dedupe`",
-        );
+    let isPrismaPatched = false;
+    this.view = poolView(pool, {
+      query: this.#query,
+      connect: this.#connect,
+      // Prisma's adapter reads this when it is created. An application that does not use the view gets no patch.
+      get options() {
+        if (!isPrismaPatched) patchPrisma();
+        isPrismaPatched = true;
+        return pool.options;
       },
     });
   }
 
   run<T>(session: Session, work: () => Promise<T>): Promise<T> {
-    return this.#sessions.run(session, work);
+    return this.#sessions.run(session, () => withOwnBatches(work));
   }
 
   readonly #query: Method = (...parameters) => {
@@ -41,6 +39,26 @@ export class RoutedPool {
     if (!client) return (this.pool.connect as Method).call(this.pool, inContext(callback));
     return deliverClient(client, callback);
   };
+}
+
+/** Returns a view of an object in which some members are replaced. */
+export function overlay<T extends object>(target: T, members: object, traps?: ProxyHandler<T>): T {
+  return new Proxy(target, {
+    ...traps,
+    get: (_, name): unknown => Reflect.get(Object.hasOwn(members, name) ? members : target, name),
+  });
+}
+
+export function poolView(pool: Pool, members: object): Pool {
+  return overlay(pool, members, {
+    // A library that has its own copy of `pg` takes the pool for settings, and would connect by itself.
+    ownKeys: () => {
+      throw new TypeError(
+        "the pool from `guard.db` or `guard.pool` was copied instead of used as a pool, so its statements would " +
+          "not be guarded; check with `npm ls pg` that only one version is installed, and run `npm dedupe`",
+      );
+    },
+  });
 }
 
 /** Completes a call of `pool.connect`, which takes a callback or returns a promise. */

@@ -4,7 +4,7 @@ import { Batch } from "./batch.js";
 import type { Claim } from "./claim.js";
 import { inTransaction } from "./database.js";
 import type { Engine } from "./engine.js";
-import { Join } from "./join.js";
+import { runHandler } from "./handler.js";
 import { queueReceipt } from "./receipts.js";
 import { OperationRecord } from "./records.js";
 import { type GuardResponse, type WriteResult, encodeResult } from "./response.js";
@@ -13,24 +13,24 @@ import type { Permit } from "./verdict.js";
 
 /** Returns the recorded response. An error does not show whether the handler has called its provider. */
 export async function performProtected(
-  { pool, settings, routed }: Engine,
+  engine: Engine,
   attempt: Attempt,
   permit: Permit,
   claim: Claim,
   perform: (claim: Claim) => Promise<WriteResult>,
 ): Promise<GuardResponse> {
+  const { pool, settings } = engine;
   const recorded = inTransaction(pool, async (db) => {
+    await settings.prepare?.(db, attempt.request);
     const record = new OperationRecord(db, attempt, settings, permit);
     await record.resume();
 
     const session = new Session(db, attempt.protection);
-    const result = await routed
-      .run(session, () =>
-        new Join(session, pool, committed).run(async () => encodeResult(await perform(claim))),
-      )
-      .finally(() => session.end());
+    session.isPrepared = settings.prepare !== undefined;
+    const { response: result } = await runHandler(engine, session, attempt, committed, async () => ({
+      response: await encodeResult(await perform(claim)),
+    }));
     if (result.status >= 400) throw new Error(`the handler responded with status ${result.status}`);
-    session.check();
 
     const ending = { state: "succeeded", reference: claim.reference?.toString() } as const;
     await new Batch([record.roleReset()]).run(db);

@@ -4,6 +4,7 @@ import { AsyncResource } from "node:async_hooks";
 export type Query =
   | string
   | { text?: string; cursor?: { text?: string }; submit?: unknown; callback?: unknown; types?: unknown };
+export type Send = (...parameters: unknown[]) => unknown;
 type Callback = (error: unknown, result?: unknown) => void;
 
 export function textOf(query: Query): string {
@@ -34,6 +35,32 @@ export function withConventions(
     (error) => process.nextTick(callback, error),
   );
   return undefined;
+}
+
+/** Makes a call, and shows its error to `onError` before the caller gets it. */
+export function watchingErrors(
+  parameters: unknown[],
+  send: Send,
+  onError: (error: unknown) => void,
+): unknown {
+  const query = parameters[0] as Query;
+  if (isSubmittable(query)) {
+    // The driver reports an error to the query object, and not to its caller.
+    const handleError: Send = query.handleError.bind(query);
+    query.handleError = (error, ...rest: unknown[]) => {
+      onError(error);
+      handleError(error, ...rest);
+    };
+    return send(...parameters);
+  }
+  return withConventions(parameters, async (...call) => {
+    try {
+      return await send(...call);
+    } catch (error) {
+      onError(error);
+      throw error;
+    }
+  });
 }
 
 function isCallback(value: unknown): value is Callback {

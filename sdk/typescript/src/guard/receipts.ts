@@ -172,6 +172,7 @@ function forCluster(signed: string): object {
   const claims = claimsOf(parseToken(TOKEN_TYPE, signed));
   const receipt: Record<string, unknown> = {
     operation: claims.approval ?? undefined,
+    idempotency_key: claims.key_hash ?? undefined,
     changed_fields: (claims.changed_fields as unknown[]).slice(0, MAX_CHANGED_FIELDS).map(shorten),
   };
   for (const name of EXACT_CLAIMS) receipt[name] = claims[name] ?? undefined;

@@ -179,6 +179,11 @@ export class OperationRecord {
     ];
   }
 
+  /** Ends an admitted write without an outcome, which blocks its key and its resource until it is resolved. */
+  recordUnknown(): Promise<boolean> {
+    return evaluate(this.db, "ringfence.record_unknown($1)", [this.#argument()]);
+  }
+
   free(): Promise<boolean> {
     if (this.isDeferred) return evaluate(this.db, "ringfence.abandon()");
     return evaluate(this.db, "ringfence.free($1, $2)", [this.#argument(), this.permit?.begun]);
@@ -239,6 +244,7 @@ export class OperationRecord {
       account: this.attempt.account,
       // Other routes compare a version column of their own.
       compare: this.attempt.protection && true,
+      check_statements: true,
       expected_versions: this.#expectedVersions(),
       leeway_ms: this.settings.leewayMs,
       retention_ms: this.settings.retentionMs,

@@ -38,10 +38,11 @@ const RESULT_MEMBERS = ["status", "body", "headers", "cookies", "version", "chan
 const FRAMING_HEADERS = ["content-length", "transfer-encoding"];
 const MAX_CHANGED_FIELDS = 64;
 
-/** Returns the headers of a response that represents one version of a resource. */
-export function versionHeaders(version: Version): Record<string, string> {
+/** Returns the headers of a response that represents one version of a resource. An agent's job needs its ID too. */
+export function versionHeaders(version: Version, resource?: string): Record<string, string> {
   const text = versionText(version);
-  return { etag: `"${text}"`, "ringfence-version": text, "cache-control": "no-transform" };
+  const headers = { etag: `"${text}"`, "ringfence-version": text, "cache-control": "no-transform" };
+  return resource === undefined ? headers : { ...headers, [RESOURCE_HEADER]: resource };
 }
 
 /** Replaces a response's version by that of a protected resource, which is `null` after its deletion. */

@@ -18,7 +18,7 @@ const MAX_DEADLINE_MS = 2 ** 31 - 1;
 
 /** These headers can differ between the attempts of one operation, so they are never part of its command. */
 export const PROTOCOL_HEADER =
-  /^(ringfence-.*|idempotency-key|if-(none-)?match|x-request-id|trace(parent|state)|content-length|connection|host)$/i;
+  /^((want-)?ringfence-.*|idempotency-key|if-(none-)?match|x-request-id|trace(parent|state)|content-length|connection|host)$/i;
 
 /** The methods of guarded routes. */
 export type Method = "PUT" | "PATCH" | "POST" | "DELETE";
@@ -91,7 +91,7 @@ export interface EffectRouteOptions<Command, Context> extends CommonRouteOptions
 
 /** The further options of a route whose tables are protected with the SQL function `ringfence.protect`. */
 export interface ProtectedOptions {
-  /** Lets the guard compare and return the version. The handler's statements through `pg` join its transaction. */
+  /** Lets the guard compare and return the version. The handler takes its database from {@link Guard.db}. */
   protected: true;
   /** Whether callers must state the version that they expect. Default: true, unless the route `creates`. */
   versioned?: boolean;

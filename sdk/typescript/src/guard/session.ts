@@ -1,8 +1,11 @@
 /** The guard's transaction as a handler sees it: it can nest transactions, but cannot end the guard's. */
 import type { ClientBase, PoolClient, QueryResult } from "pg";
-import { withoutInterception } from "./driver.js";
+import { asRejection, isFailedNowait, raisedRefusal } from "./database.js";
 import { override } from "./held.js";
-import { type Query, isSubmittable, textOf, withConventions } from "./queries.js";
+import { withoutInterception } from "./patches/pg.js";
+import { overlay } from "./pool.js";
+import { type Query, isSubmittable, textOf, watchingErrors, withConventions } from "./queries.js";
+import type { Rejection } from "./rejection.js";
 import { type Control, controlOf, endsTransaction } from "./statements.js";
 
 type Method = (...parameters: unknown[]) => unknown;
@@ -30,10 +33,14 @@ export class Session {
   hasRead = false;
   /** Whether the application may have read the version under a lock, in a way that the session cannot see. */
   mayHaveRead = false;
+  /** Whether the application has had the chance to give the transaction settings before the handler. */
+  isPrepared = false;
   #restoreClient: (() => void) | undefined;
   #ended = false;
   /** A misuse fails the write even if the handler catches the error. */
   #misuse: Error | undefined;
+  /** So does a statement that the database rejects for the guard, and on a protected route, a lock conflict. */
+  #rejection: Rejection | undefined;
   /** The clients with an open transaction. Transactions that overlap share one savepoint. */
   readonly #open = new Set<object>();
   /** Whether the savepoint covers more than the statements of one transaction. */
@@ -53,8 +60,7 @@ export class Session {
   /** Returns a client that has its own nested transaction, as each client of a pool would. */
   client(): PoolClient {
     const owner = {};
-    const overrides: Record<string | symbol, unknown> = {
-      __proto__: null,
+    return overlay(this.db as PoolClient, {
       query: (query: Query, ...rest: unknown[]) => this.#query(owner, query, rest),
       release: () => {
         if (this.#open.has(owner) && !this.#ended) this.#rollBack(owner).catch(() => undefined);
@@ -62,9 +68,6 @@ export class Session {
       end: () => {
         throw this.fail(ENDS_TRANSACTION);
       },
-    };
-    return new Proxy(this.db as PoolClient, {
-      get: (target, name): unknown => overrides[name] ?? Reflect.get(target, name),
     });
   }
 
@@ -77,7 +80,9 @@ export class Session {
     if (typeof send !== "function" || !(own?.configurable ?? Object.isExtensible(db))) return;
     this.#restoreClient = override(db, {
       query: (query: Query, ...rest: unknown[]) => {
-        if (!endsTransaction(textOf(query))) return (send as Method).call(db, query, ...rest);
+        if (!endsTransaction(textOf(query))) {
+          return watchingErrors([query, ...rest], (send as Method).bind(db), this.#noteError);
+        }
         this.fail(ENDS_TRANSACTION);
         return this.#query(db, query, rest);
       },
@@ -90,6 +95,15 @@ export class Session {
     if (this.#open.size > 0)
       throw new Error("the handler left a transaction open; await it before returning");
   }
+
+  checkRejection(): void {
+    if (this.#rejection) throw this.#rejection;
+  }
+
+  readonly #noteError = (error: unknown): void => {
+    const isBinding = this.protection ? !isFailedNowait(error) : raisedRefusal(error) !== undefined;
+    if (isBinding) this.#rejection ??= asRejection(error);
+  };
 
   checkMisuse(): void {
     if (this.#misuse) throw this.#misuse;
@@ -178,9 +192,9 @@ export class Session {
 
   /** Sends a query without checks. As in `pg`, the result for a cursor is the cursor itself. */
   send(query: Query, rest: unknown[] = []): Promise<unknown> {
-    return withoutInterception(
-      () => (this.db.query as Method).call(this.db, query, ...rest) as Promise<unknown>,
-    );
+    const send: Method = (...call) =>
+      withoutInterception(() => (this.db.query as Method).apply(this.db, call));
+    return watchingErrors([query, ...rest], send, this.#noteError) as Promise<unknown>;
   }
 
   /** Fails the write, and returns the error. */

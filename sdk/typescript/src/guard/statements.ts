@@ -19,6 +19,8 @@ const MAX_WORDS = 10;
 const ENDING = /^(commit|end|abort|prepare transaction|rollback(?!( work| transaction)? to ))\b/;
 const SESSION_SETTING =
   /^set (session )?(?!(local|session|transaction|constraints|characteristics|authorization)\b)/;
+const SETTING_CALL =
+  /^\s*(reset\s+[\w."]+|select\s+set_config\([^()]*\)(\s*,\s*set_config\([^()]*\))*)[\s;]*$/i;
 const RULES: [RegExp, Control][] = [
   [
     /^(begin( work| transaction)?|start transaction)( isolation level read committed| read write| not deferrable)*$/,
@@ -53,6 +55,11 @@ export function asLocalSettings(sql: string): string | undefined {
       `${text.slice(0, set!.index)}SET LOCAL ${text.slice((/^session$/i.test(second![0]) ? third! : second!).index)}`,
     sql,
   );
+}
+
+/** Returns whether a query is a `RESET`, or consists only of calls of `set_config`. */
+export function isSettingCall(sql: string): boolean {
+  return SETTING_CALL.test(sql);
 }
 
 /** Returns the first words of each statement in lowercase, without comments. */

@@ -2,7 +2,6 @@
 import { type Attempt, type Change, type HeaderRules, authenticate, buildAttempt } from "./attempt.js";
 import type { Claim } from "./claim.js";
 import { readCommand } from "./command.js";
-import { interceptDrivers } from "./driver.js";
 import { performEffect } from "./effect.js";
 import { matchReads, readEtag } from "./etags.js";
 import type { Guard } from "./guard.js";
@@ -10,6 +9,8 @@ import type { RequestHeaders } from "./headers.js";
 import { HeldResponse } from "./held.js";
 import { GUARD_HEADER, lookupMethods } from "./lookup.js";
 import { arrivalOf } from "./recent.js";
+import { installRedirection } from "./redirect.js";
+import type { Rejection } from "./rejection.js";
 import { namingResource, rejectionResponse } from "./route-responses.js";
 import { routeId } from "./replays.js";
 import type { GuardRequest } from "./request.js";
@@ -183,6 +184,14 @@ export class RouteTable<Context = void> {
     return this.guard.accounts.isPerson(headers, context);
   }
 
+  /** Applies the option `unguarded` to an authenticated request for any other route, and returns its rejection, if any. */
+  checkUndeclared(
+    request: { method?: string; url?: string; headers: RequestHeaders },
+    context: Context,
+  ): Rejection | undefined {
+    return this.guard.undeclared.check(request, context);
+  }
+
   /** Returns the headers with a protected resource's version, if it exists. Await them before you read its rows. */
   etag(resource: string): Promise<Record<string, string>> {
     return readEtag(this.guard.engine, resource);
@@ -233,7 +242,7 @@ export class RouteTable<Context = void> {
       throw new TypeError(`${route.method} ${route.path}: the handler is missing; pass it after the options`);
     }
     const protection = isProtected(options) ? options : undefined;
-    if (protection) interceptDrivers(this.guard.engine.pool);
+    if (protection && this.guard.engine.settings.redirect) installRedirection(this.guard.engine.pool);
     this.#published.push(route);
     this.#approvals.add(route, options);
     const hasShortForms = typeof options.command === "function" && !isSchema(options.command);
@@ -254,6 +263,7 @@ export class RouteTable<Context = void> {
           idleTimeoutMs: pipeline.change.idleTimeoutMs,
           protection,
           account,
+          request: context,
           resource: resourceOf(request.params, options),
           action: options.action,
           command: identity,

@@ -13,7 +13,7 @@ export type Statement = readonly [sql: string, values?: unknown[]];
 /** An admitted write. It is valid until the handler returns or throws. */
 export class Write {
   /**
-   * The client of the write's transaction. Send every statement through it or through `guard.pool`.
+   * The client of the write's transaction. Send every statement through it or through `guard.db`.
    * `BEGIN`, `COMMIT` and `ROLLBACK` act on a savepoint, and an attempt to end the transaction fails the write.
    */
   readonly db: ClientBase;

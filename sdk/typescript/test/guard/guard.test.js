@@ -4,6 +4,7 @@ import { migrate } from "ringfence/guard";
 import batches from "./suites/batches.js";
 import bodies from "./suites/bodies.js";
 import cluster from "./suites/cluster.js";
+import databases from "./suites/databases.js";
 import effects from "./suites/effects.js";
 import history from "./suites/history.js";
 import inputs from "./suites/inputs.js";
@@ -18,11 +19,13 @@ import outages from "./suites/outages.js";
 import parameters from "./suites/parameters.js";
 import protectedTables from "./suites/protected-tables.js";
 import replays from "./suites/replays.js";
+import resources from "./suites/resources.js";
 import responses from "./suites/responses.js";
 import routes from "./suites/routes.js";
 import sharing from "./suites/sharing.js";
 import startup from "./suites/startup.js";
 import transactions from "./suites/transactions.js";
+import undeclared from "./suites/undeclared.js";
 import vectors from "./suites/vectors.js";
 import versions from "./suites/versions.js";
 import { postgres } from "./support/postgres.js";
@@ -55,7 +58,10 @@ describe("guard", { timeout: 300_000 }, () => {
     outages,
     protectedTables,
     joins,
+    databases,
     sharing,
+    undeclared,
+    resources,
   ];
   for (const suite of [vectors, ...requests, startup, keys, migrations, cluster]) describe(suite.name, suite);
 });

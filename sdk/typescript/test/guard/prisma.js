@@ -68,9 +68,15 @@ describe("Prisma", { timeout: 300_000 }, () => {
   });
 
   test("concurrent handlers each read their own uncommitted row", async (t) => {
+    // The handlers resume in the same tick, in which Prisma would combine their reads.
+    let arrivals = 0;
+    let resume;
+    const together = new Promise((resolve) => (resume = resolve));
     const { send } = await service(t, async (prisma, _, write) => {
       const id = idOf(write);
       await prisma.note.create({ data: { id, version: 1, text: id } });
+      if (++arrivals === 5) resume();
+      await together;
       return { body: (await prisma.note.findUnique({ where: { id } }))?.text };
     });
     const ids = Array.from({ length: 20 }, (_, index) => `concurrent-${index}`);

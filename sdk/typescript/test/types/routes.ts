@@ -1,7 +1,8 @@
 /** Compiled by `npm run lint`. `Parameters` must describe an ordinary route, and calls must infer both kinds. */
 import type { Env } from "hono";
+import type { Pool } from "pg";
 
-import type { GuardedRoutes } from "../../src/guard/express.js";
+import type { Guard, GuardedRoutes } from "../../src/guard/express.js";
 import type { FastifyRoutes } from "../../src/guard/fastify.js";
 import type { HonoRoutes } from "../../src/guard/hono.js";
 
@@ -41,4 +42,10 @@ export function hono(routes: HonoRoutes<Env>, effect: Parameters<typeof routes.e
 
   routes.effect("POST", "/", effect, (claim) => ({ body: claim.inDoubt }));
   routes.effect("POST", "/", { ...effect, protected: true }, (c) => c.json(c.req.path));
+}
+
+export function database(guard: Guard, pool: Pool, open: (pool: Pool) => { note: number }): [Pool, number] {
+  // @ts-expect-error An ORM needs the function that creates its client.
+  guard.db({}, open(pool));
+  return [guard.db({}, pool), guard.db({}, open(pool), open).note];
 }

@@ -263,6 +263,13 @@ JUSTIFIED = [
             ),
         ]
     ),
+    ExpectedFailure(
+        "0.1.5",
+        "typescript-guard",
+        "guard > joins > a handler that uses only another database fails, and does not run again",
+        "409 outcome_unknown",
+        "A write that may have escaped is now unknown. After the stored 500, a job repeated it.",
+    ),
 ]
 
 # A correct program of the release no longer works. Fix the SDK, and then remove the entry.

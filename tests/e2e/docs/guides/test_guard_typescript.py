@@ -10,7 +10,7 @@ from . import runs
 CREATE = {"If-None-Match": "*"}
 
 
-@runs("migration.ts", "handlers.ts", "app.ts")
+@runs("migration.ts", "setup.ts", "handlers.ts", "app.ts")
 def test_existing_handlers_on_a_protected_table(guide):
     agent = {"Authorization": "Bearer bot-token"}
     guide.run("migration.ts", output="")
@@ -23,9 +23,10 @@ def test_existing_handlers_on_a_protected_table(guide):
     etag = guide.write("POST", "/notes", "notes/new", agent, json={"text": "milk"}).headers["etag"]
     guide.write("PUT", "/notes/1", "note/1", agent | {"If-Match": etag}, json={"text": "tea"})
     assert guide.sql("SELECT text FROM notes") == "tea"
+    assert HTTP.delete(f"{guide.url()}/notes/1", headers=agent).status_code == 403
 
 
-@runs("migration.ts", "handlers.ts", "app.ts", "app-test.ts")
+@runs("migration.ts", "setup.ts", "handlers.ts", "app.ts", "app-test.ts")
 def test_local_grants_need_no_cluster(guide):
     del guide.env["RINGFENCE_DIR"]
     guide.env["RINGFENCE_URL"] = guide.url(8081)
@@ -48,6 +49,7 @@ def test_express(guide):
     create_and_update(guide)
     guide.write("POST", "/notes/a/form", "note/a", {"If-Match": '"2"'}, data={"text": "más"})
     read = guide.get("/notes/a")
+    assert read.headers["ringfence-resource"] == "note/a"
     assert (read.headers["etag"], read.json()) == ('"3"', {"text": "más"})
 
 

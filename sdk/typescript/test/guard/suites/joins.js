@@ -83,6 +83,35 @@ export default function joins() {
     assert.deepEqual([(await client.query(show)).rows, (await pool.query(show)).rows], [own, before]);
   });
 
+  test("a client's statements never have the tenant of another request", async (t) => {
+    const set = (db, tenant) => db.query("SELECT set_config($1, $2, false)", ["shop.tenant", tenant]);
+    const show = async (db) =>
+      (await db.query("SELECT current_setting('shop.tenant', true) AS name")).rows[0].name;
+    const [pool, client, plain] = [await newPool(t, { max: 1 }), await newClient(t), await newClient(t)];
+    const { agent, etag } = await serveNotes(t, {
+      pool,
+      async work() {
+        const seen = [await show(client), await show(plain)];
+        await set(client, "changed");
+        await client.query("BEGIN").then(() => client.query("ROLLBACK"));
+        return [...seen, await show(client), await show(plain), await show(client)];
+      },
+    });
+    await Promise.all([set(pool, "other"), set(client, "own")]);
+    assert.deepEqual((await agent(await etag())).json, ["own", "", "changed", "", "changed"]);
+    assert.deepEqual([await show(pool), await show(client)], ["other", "changed"]);
+  });
+
+  test("a client keeps a tenant that only stored functions name", async (t) => {
+    const [pool, client] = [await newPool(t), await newClient(t)];
+    await client.query(`DO $$ BEGIN EXECUTE format('
+      CREATE FUNCTION enter() RETURNS text LANGUAGE sql AS $f$ SELECT set_config(%1$L, ''own'', false) $f$;
+      CREATE FUNCTION tenant() RETURNS text LANGUAGE sql AS $f$ SELECT current_setting(%1$L, true) $f$', 'stored.tenant');
+      END $$; SELECT enter()`);
+    const work = async () => (await client.query("SELECT tenant()")).rows[0];
+    assert.deepEqual((await attempt(t, work, { pool })).json, { tenant: "own" });
+  });
+
   test("a client with another role or an open transaction fails the write", async (t) => {
     const client = await newClient(t);
     const work = (id) => client.query(UPDATE, [id, "b"]).catch(() => {});
@@ -92,7 +121,7 @@ export default function joins() {
     assert.match((await attempt(t, work)).json.detail, /began before/);
   });
 
-  test("a handler that uses only another database fails, and does not run again", async (t) => {
+  test("a handler that uses only another database has an unknown outcome, and does not run again", async (t) => {
     const names = [];
     const work = async () =>
       void names.push((await postgres.pool.query("SELECT current_database() AS name")).rows[0].name);
@@ -100,7 +129,7 @@ export default function joins() {
     const headers = { ...(await etag()), ...newKey() };
     assert.deepEqual(
       [(await agent(headers)).result, (await agent(headers)).result, names],
-      ["500 internal", "500 internal", ["postgres"]],
+      ["409 outcome_unknown", "409 outcome_unknown", ["postgres"]],
     );
   });
 

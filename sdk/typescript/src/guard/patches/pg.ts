@@ -1,14 +1,20 @@
 /**
- * The interception of `pg`, through which a protected route's handler reaches the guard's transaction. It is at the
- * level of the driver's classes, because ORMs such as Sequelize keep their clients in pools of their own.
+ * The interception of `pg`, which only a guard with `redirect` installs. It is at the level of the driver's classes,
+ * because ORMs such as Sequelize keep their clients in pools of their own.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { ClientBase, Pool, PoolClient } from "pg";
-import { deliverClient, inContext } from "./pool.js";
+import { debugGuard, warnAboutSetup } from "../diagnostics.js";
+import { deliverClient, inContext } from "../pool.js";
+import type { Send } from "../queries.js";
+import { noteSettingNames } from "../setting-names.js";
+import { loadedModules, ownerOf } from "./modules.js";
 
 type Method = (this: never, ...parameters: unknown[]) => unknown;
 type Prototype = Record<string, Method>;
 type Driver = Partial<Record<"Client" | "Pool", { prototype: object }>>;
+
+const REQUIRED_METHODS = { Pool: ["connect", "newClient"], Client: ["connect", "query", "getTypeParser"] };
 
 /** The receiver of one handler's calls. */
 export interface Interceptor {
@@ -20,10 +26,12 @@ export interface Interceptor {
   afterCommit(hook: () => unknown): void;
 }
 
-export type Send = (...parameters: unknown[]) => unknown;
-
 const interceptors = new AsyncLocalStorage<Interceptor | undefined>();
 const patched = new WeakSet<object>();
+
+export function currentInterceptor(): Interceptor | undefined {
+  return interceptors.getStore();
+}
 
 export function intercepting<T>(interceptor: Interceptor, work: () => T): T {
   return interceptors.run(interceptor, work);
@@ -34,23 +42,25 @@ export function withoutInterception<T>(work: () => T): T {
 }
 
 /** Prepares the pool's copy of `pg`, and every other one that is loaded, because an ORM can bring its own. */
-export function interceptDrivers(pool: Pool): void {
-  patchPool(pool);
-  patchClient((pool as Driver).Client?.prototype);
+export function patchPg(pool: Pool): void {
   for (const driver of loadedModules<Driver>("pg/lib/index.js")) {
+    checkDriver(driver);
     patchPool(driver.Pool?.prototype);
     patchClient(driver.Client?.prototype);
   }
-  for (const { prototype } of loadedModules<{ prototype?: object }>("sequelize/lib/transaction.js")) {
-    patchTransaction(prototype);
-  }
+  patchPool(pool);
+  patchClient((pool as Driver).Client?.prototype);
 }
 
-/** A bundle may have no module cache. */
-function loadedModules<Exports>(file: string): Exports[] {
-  return Object.entries(require.cache ?? {})
-    .filter(([path]) => path.replaceAll("\\", "/").endsWith(`/${file}`))
-    .map(([, module]) => module?.exports as Exports);
+function checkDriver(driver: Driver): void {
+  for (const name of ["Pool", "Client"] as const) {
+    const missing = REQUIRED_METHODS[name].find((method) => !ownerOf(driver[name]?.prototype, method));
+    if (!missing) continue;
+    warnAboutSetup(
+      `a loaded version of pg has no \`${name}.${missing}\`, so the guard cannot redirect its statements ` +
+        "reliably; use `guard.db` in the handlers, and set `redirect: false`",
+    );
+  }
 }
 
 // Callbacks are bound for every caller. Otherwise, the handler that releases a connection would pass its context
@@ -73,29 +83,19 @@ function patchClient(instance: object | undefined): void {
 
   wrap(prototype, "connect", (_, parameters, connect) => connect(...parameters));
   wrap(prototype, "query", (client: ClientBase, parameters, send) => {
+    noteSettingNames(parameters);
     const interceptor = interceptors.getStore();
     return interceptor ? interceptor.query(client, parameters, send) : send(...parameters);
   });
 }
 
-/** Sequelize would run its hooks after the handler's own commit, which only releases a savepoint. */
-function patchTransaction(instance: object | undefined): void {
-  const prototype = claimPrototype(instance, "afterCommit");
-  if (!prototype) return;
-
-  wrap(prototype, "afterCommit", (transaction, [hook], afterCommit) => {
-    const interceptor = interceptors.getStore();
-    if (!interceptor || typeof hook !== "function") return afterCommit(hook);
-    return afterCommit(() => interceptor.afterCommit(() => hook.call(transaction, transaction)));
-  });
-}
-
 /** Returns the prototype that defines a method, unless an earlier call has returned it. */
 function claimPrototype(object: object | null | undefined, method: string): Prototype | undefined {
-  if (!object || patched.has(object)) return undefined;
-  if (!Object.hasOwn(object, method)) return claimPrototype(Object.getPrototypeOf(object) as object, method);
-  patched.add(object);
-  return object as Prototype;
+  const prototype = ownerOf(object, method);
+  if (!prototype || patched.has(prototype)) return undefined;
+  patched.add(prototype);
+  debugGuard("patched pg's `%s`", prototype.constructor.name);
+  return prototype as Prototype;
 }
 
 /** The original method runs outside the handler's context, and its callback in that of the caller. */

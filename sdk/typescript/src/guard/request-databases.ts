@@ -1,0 +1,137 @@
+/** The database that a handler takes from its request. The handle itself selects the connection, in any context. */
+import type { ClientBase, Pool, PoolClient } from "pg";
+import { debugGuard } from "./diagnostics.js";
+import { overlay, poolView } from "./pool.js";
+import { type Send, withConventions } from "./queries.js";
+
+export const ROLLED_BACK =
+  "the guarded write was not committed, so the tasks of its handler cannot use the database";
+const NEEDS_OPEN =
+  "`guard.db` got neither a pool nor a client of `pg`; for an ORM, also pass a function that creates its " +
+  "client on a given pool";
+const NEEDS_PREPARE =
+  "`guard.db` got a single connection, whose settings, such as a tenant, an agent's transaction does not " +
+  "have; set them in the guard's option `prepare`, or pass the pool";
+const SETTINGS_ENDED =
+  "the guarded write and its settings have ended; call `guard.db` again once the response has finished";
+
+export type Open = (pool: Pool) => object;
+
+/** The handles of one guarded handler. */
+class Binding {
+  readonly handles = new Map<object, object>();
+  state: "open" | "ended" | "committed" = "open";
+
+  constructor(
+    private readonly connect: () => PoolClient,
+    private readonly committed: Promise<boolean>,
+  ) {}
+
+  client(usual: ClientBase): PoolClient {
+    const client = this.connect();
+    return overlay(client, {
+      query: this.#query(() => client, usual),
+      // The application has taken `usual` from its pool, and may return it through this handle.
+      release: (error?: Error) => {
+        client.release();
+        (usual as PoolClient).release(error);
+      },
+    });
+  }
+
+  /** `later` serves the statements that follow the commit. */
+  pool(model: Pool, later: Pool | undefined): Pool {
+    const connect = async () =>
+      this.state === "open" ? this.connect() : (await this.#afterCommit(later)).connect();
+    const view: Pool = poolView(model, {
+      query: this.#query(this.connect, later),
+      connect: (callback?: Send) => {
+        if (!callback) return connect();
+        connect().then((client) => callback(undefined, client, () => client.release()), callback);
+      },
+      // An ORM's client lasts for one request, so it must neither stay on the real pool nor close it.
+      on: () => view,
+      end: () => Promise.resolve(),
+    });
+    return view;
+  }
+
+  end(): void {
+    this.state = "ended";
+    void this.committed.then((isCommitted) => {
+      if (isCommitted) this.state = "committed";
+    });
+    // Prisma keeps its query compiler outside the JavaScript heap.
+    for (const handle of this.handles.values() as Iterable<{ $disconnect?(): Promise<void> }>) {
+      handle
+        .$disconnect?.()
+        .catch((error) => debugGuard("failed to free a request's Prisma client: %s", error));
+    }
+  }
+
+  #query(client: () => PoolClient, later: Pool | ClientBase | undefined): Send {
+    return (...parameters) => {
+      if (this.state === "open") return (client().query as Send)(...parameters);
+      return withConventions(parameters, async (...call) =>
+        ((await this.#afterCommit(later)).query as Send)(...call),
+      );
+    };
+  }
+
+  /** A task that outlives a committed handler is a writer like any other. */
+  async #afterCommit<Db>(later: Db | undefined): Promise<Db> {
+    if (!(await this.committed)) throw new Error(ROLLED_BACK);
+    if (!later) throw new Error(SETTINGS_ENDED);
+    debugGuard("a statement follows its request's commit, and is not checked");
+    return later;
+  }
+}
+
+export class RequestDatabases {
+  readonly #bindings = new WeakMap<object, Binding>();
+
+  constructor(
+    private readonly pool: Pool,
+    private readonly hasPrepare: boolean,
+  ) {}
+
+  /** Gives a request the guard's transaction, until the returned function is called. */
+  bind(request: unknown, connect: () => PoolClient, committed: Promise<boolean>): () => void {
+    const binding = new Binding(connect, committed);
+    if (request && typeof request === "object") this.#bindings.set(request, binding);
+    return () => binding.end();
+  }
+
+  isBound(request: object): boolean {
+    return this.#bindings.has(request);
+  }
+
+  of(request: object, usual: object, open: Open | undefined): object {
+    // Mistakes also fail for people, so that they show before the first agent arrives.
+    if (!request || typeof request !== "object" || !usual) {
+      throw new TypeError("`guard.db` needs the handler's request, and the application's usual client");
+    }
+    if (!open && typeof (usual as Partial<Pool>).connect !== "function") throw new TypeError(NEEDS_OPEN);
+    // Drizzle has its driver in `$client`.
+    const isConnection = "escapeLiteral" in ((usual as { $client?: object }).$client ?? usual);
+    if (isConnection && !this.hasPrepare) throw new TypeError(NEEDS_PREPARE);
+
+    const binding = this.#bindings.get(request);
+    if (!binding || binding.state === "committed") return usual;
+
+    let handle = binding.handles.get(usual);
+    if (handle) return handle;
+    debugGuard("a handler takes the guard's transaction from its request");
+    if (open) handle = open(binding.pool(this.pool, this.hasPrepare ? undefined : this.pool));
+    else if (isConnection) handle = binding.client(usual as ClientBase);
+    else handle = binding.pool(this.pool, usual as Pool);
+
+    if (handle === usual) {
+      throw new TypeError(
+        "the function given to `guard.db` returned the usual client; create one on its `pool`",
+      );
+    }
+    binding.handles.set(usual, handle);
+    return handle;
+  }
+}

@@ -1,0 +1,119 @@
+// Agents' writes to the routes that are not guarded.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import express from "express";
+import express4 from "express4";
+import { Guard } from "ringfence/guard";
+import { EXPRESS, FRAMEWORKS } from "../support/frameworks.js";
+import { EDIT } from "../support/notes.js";
+import { postgres } from "../support/postgres.js";
+import { Issuer, PREVIEW, listen } from "../support/service.js";
+
+const BOT = { "x-user": "bot" };
+
+function authenticate(request) {
+  const name = request.headers ? request.headers["x-user"] : request.req.header("x-user");
+  if (name) request.user = { name };
+}
+
+/** `shared` authenticates all later routes, `route` adds one with its own middleware, and `mount` a catch-all. */
+const STYLES = {
+  Express: {
+    shared: (app) => app.use((req, _res, next) => (authenticate(req), next())),
+    route: (app, path, before, work) =>
+      app.post(
+        path,
+        (req, _res, next) => (before(req), next()),
+        (req, res) => res.json(work(req)),
+      ),
+    mount: (app, work) => app.use("/mounted", (req, res) => res.json(work(req))),
+  },
+  Fastify: {
+    shared: (app) =>
+      app.addHook(
+        "onRequest",
+        async (request) => /^\/(notes|mounted)/.test(request.url) && authenticate(request),
+      ),
+    route: (app, path, before, work) =>
+      app.post(path, { preHandler: async (request) => before(request) }, work),
+    mount: (app, work) => app.register(async (plugin) => plugin.all("/*", work), { prefix: "/mounted" }),
+  },
+  Hono: {
+    shared: (app) => app.use((c, next) => (authenticate(c), next())),
+    route: (app, path, before, work) =>
+      app.post(
+        path,
+        (c, next) => (before(c), next()),
+        (c) => c.json(work(c)),
+      ),
+    mount: (app, work) => app.use("/mounted/*", async (c) => c.json(work(c))),
+  },
+};
+
+async function connect(t, unguarded) {
+  // This throws for a request that has not authenticated.
+  const agent = ({ user }) => (user.name === "bot" ? user.name : undefined);
+  const guard = await Guard.connect({ pool: postgres.pool, jwks: new Issuer().jwks, agent, unguarded });
+  t.after(() => guard.close());
+  return guard;
+}
+
+/** Returns a function that sends a request, and returns "ran" if a handler did, and otherwise the status. */
+async function serve(t, framework, unguarded) {
+  const guard = await connect(t, unguarded);
+  const { shared, route, mount } = STYLES[framework.name];
+  let hasRun;
+  const work = () => ({ hasRun: (hasRun = true) });
+
+  const app = framework.create();
+  for (const path of ["/early", "/notes/archive"]) route(app, path, authenticate, work);
+  const routes = framework.guardRoutes(app, guard);
+  for (const path of ["/login", "/hooks/:name", "/hooks/:name/delete"]) route(app, path, authenticate, work);
+  route(
+    app,
+    "/inside",
+    () => {},
+    (request) => (authenticate(request), guard.db(request, postgres.pool), work()),
+  );
+  shared(app);
+  mount(app, work);
+  routes.post("/notes/:id", EDIT, work);
+
+  const url = await listen(t, app, framework);
+  return async (path, headers, method = "POST") => {
+    hasRun = false;
+    const { status } = await fetch(url + path, { method, headers });
+    return hasRun ? "ran" : status;
+  };
+}
+
+export default function undeclared() {
+  for (const framework of [...FRAMEWORKS, { ...EXPRESS, create: express4, title: "Express 4" }]) {
+    test(`${framework.title ?? framework.name}: an agent writes only to guarded and listed routes`, async (t) => {
+      const send = await serve(t, framework, ["POST /login", "POST /hooks/{name}"]);
+      for (const path of ["/early", "/early?/login", "/notes/archive", "/hooks/a/delete", "/mounted/a"]) {
+        const results = [];
+        for (const headers of [BOT, PREVIEW, { "x-user": "ann" }, {}])
+          results.push(await send(path, headers));
+        assert.deepEqual(results, [403, 403, "ran", "ran"], path);
+      }
+      assert.notEqual(await send("/inside", BOT), "ran");
+      assert.equal(await send("/inside", { "x-user": "ann" }), "ran");
+      assert.equal(await send("/mounted/a", BOT, "GET"), "ran");
+      assert.equal(await send("/notes/1", BOT), 428);
+      assert.deepEqual([await send("/login", BOT), await send("/hooks/a?b", BOT)], ["ran", "ran"]);
+      assert.equal(await send("/login", PREVIEW), 400);
+
+      assert.equal(await (await serve(t, framework, []))("/login", BOT), 403);
+      assert.equal(await (await serve(t, framework, undefined))("/early", BOT), "ran");
+    });
+  }
+
+  test("a list that cannot be applied fails at startup", async (t) => {
+    for (const list of ["POST /login", ["/login"], ["post /login"], ["POST /a/*"], ["POST /{*a}/b"]]) {
+      await assert.rejects(connect(t, list), /`unguarded`/);
+    }
+    const guard = await connect(t, ["POST /", "PUT /files/{*path}", "POST /hooks/:name"]);
+    assert.throws(() => EXPRESS.guardRoutes(express.Router(), guard), /the one that you serve/);
+  });
+}
