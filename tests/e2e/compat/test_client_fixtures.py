@@ -81,6 +81,7 @@ def test_a_sled_guard_keeps_its_fences_and_keys(recent, expected, release, clean
     SLED.assert_stale(service, current)
 
 
+@matrix_since("0.1.0")
 def test_receipts_in_an_old_outbox_are_delivered(cluster, make_service, postgres, release):
     target, db, auditor = TARGETS["postgres"], postgres.create_database(), cluster.role("auditor")
     postgres.sql(db, release.read_bytes("guard.sql.xz").decode())
@@ -94,6 +95,7 @@ def test_receipts_in_an_old_outbox_are_delivered(cluster, make_service, postgres
     wait_until("the audit journal has the receipts", delivered)
 
 
+@matrix_since("0.1.0")
 def test_credentials_grants_and_statements_are_accepted(cluster, make_service, postgres, release):
     signed = release.read_json("signed-tokens.json")
     Api(cluster.urls, signed["credential"]).acquire("app/new")
@@ -104,6 +106,7 @@ def test_credentials_grants_and_statements_are_accepted(cluster, make_service, p
     assert_statement_admits_write(service, signed["key"], grant, statement)
 
 
+@matrix_since("0.1.0")
 def test_mcp_resumes_from_its_intent_store(cluster, expected, binaries, tmp_path, release):
     responses = json.loads((release.unpack("notebook.tar.xz", tmp_path) / "responses.json").read_text())
     run = Api(cluster.urls, expected["tokens"]["default"]["holder"])

@@ -145,7 +145,7 @@ def test_a_redacted_audit_export_verifies_and_decrypts(binaries, tmp_path, relea
 @pytest.mark.parametrize(
     ("release", "source"),
     [
-        *((release, "backup") for release in RELEASES),
+        *first_in_ci(*((release, "backup") for release in reversed(RELEASES))),
         *first_in_ci(*((release, "data-directory") for release in reversed(RELEASES))),
     ],
     ids=str,

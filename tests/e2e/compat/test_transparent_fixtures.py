@@ -15,6 +15,7 @@ from .transparent.owners import Owners
 from .transparent.protections import Protections
 from .transparent.undos import Undos
 from .transparent.upstreams import TOOLS, Upstreams
+from .transparent.waiting_jobs import WaitingJobs
 
 
 @pytest.fixture
@@ -49,6 +50,13 @@ def test_assignments_bases_budgets_locks_and_sessions_still_take_effect(resume, 
 @matrix_since("0.1.4")
 def test_strict_jobs_keep_their_histories_and_continue(resume, release):
     resume(StrictJobs, release.read_json("jobs.json.xz"))
+
+
+@pytest.mark.matrix
+@matrix_since("0.1.5")
+@at_both_levels
+def test_paused_and_stuck_jobs_continue(resume, release):
+    resume(WaitingJobs, release.read_json("waiting-jobs.json.xz"))
 
 
 @matrix_since("0.1.4")

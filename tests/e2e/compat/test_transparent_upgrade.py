@@ -21,9 +21,10 @@ from .transparent.owners import Owners
 from .transparent.protections import Protections
 from .transparent.undos import Undos
 from .transparent.upstreams import Upstreams
+from .transparent.waiting_jobs import WaitingJobs
 
 # The feature level that each kind of history needs.
-KINDS = {History: 9, Protections: 10, StrictJobs: 11, Undos: 11, Owners: 11}
+KINDS = {History: 9, Protections: 10, StrictJobs: 11, Undos: 11, Owners: 11, WaitingJobs: 12}
 
 
 class LongExec:

@@ -2,14 +2,16 @@
 
 import hashlib
 import json
+import os
 import re
 
 import pytest
 
+from gateway.credentials.plugin import token_of
 from harness import Api, reserve_port, wait_until
 from harness.api import HTTP
 
-from .releases import matrix_since
+from .releases import matrix_since, only
 from .state import assert_preserved
 
 
@@ -33,15 +35,18 @@ def replace_ports(directory):
     return f"http://127.0.0.1:{ports[str(node['api'])]}"
 
 
-def relocate(old_root, root, upstream_url):
-    """Make the files look as if the release had written them in `root`."""
+def relocate(old_root, root, url_pattern, url):
+    """Make the files look as if the release had written them in `root`, for an upstream at `url`."""
     old, new = (
         hashlib.sha256(f"{each}/project/gateway.toml".encode()).hexdigest()[:16] for each in (old_root, root)
     )
-    stores, config = root / "state/ringfence/gateways", root / "project/gateway.toml"
-    (stores / old).rename(stores / new)
-    text = config.read_text().replace(old_root, str(root)).replace(old, new)
-    config.write_text(re.sub(r"http://(\w+)\.test", rf"{upstream_url}/\1", text))
+    stores = root / "state/ringfence/gateways"
+    store = (stores / old).rename(stores / new)
+    for copies in store.glob("*.files"):
+        os.renames(f"{copies}{old_root}", f"{copies}{root}")
+    for file in (root / "project/gateway.toml", *store.glob("*.secret")):
+        text = file.read_text().replace(old_root, str(root)).replace(old, new)
+        file.write_text(re.sub(url_pattern, url, text))
 
 
 def test_up_resumes_its_cluster(start_up, binaries, tmp_path, release):
@@ -59,7 +64,7 @@ def test_up_resumes_its_cluster(start_up, binaries, tmp_path, release):
 def test_up_serves_added_upstreams_and_installs_each_policy_once(start_up, shop, tmp_path, release):
     added = json.loads((release.unpack("gateway-add.tar.xz", tmp_path) / "added.json").read_text())
     directory = tmp_path / "project/ringfence-data"
-    relocate(added["root"], tmp_path, shop.url)
+    relocate(added["root"], tmp_path, r"http://(\w+)\.test", rf"{shop.url}/\1")
     urls = [replace_ports(directory)]
 
     start_up(cwd=directory.parent, env={"XDG_STATE_HOME": str(tmp_path / "state")})
@@ -74,3 +79,25 @@ def test_up_serves_added_upstreams_and_installs_each_policy_once(start_up, shop,
     assert shop.requests[-1].headers["authorization"] == f"Bearer {added['secrets']['stripe']}"
     rules = Api(urls, tokens["admin"]).call("GET", "/v1/policies")["rules"]
     assert {rule["scope"].split("/")[0] for rule in rules} == {"stripe"}
+
+
+# Later releases store only some variables.
+@only("0.1.5")
+def test_stored_programs_keep_their_whole_environment(start_up, binaries, shop, tmp_path, release):
+    added = json.loads((release.unpack("gateway-programs.tar.xz", tmp_path) / "added.json").read_text())
+    relocate(added["root"], tmp_path, re.escape(added["url"]), shop.url)
+    directory = tmp_path / "project/ringfence-data"
+    (tmp_path / "project/.env").write_text("edited")
+    env = dict.fromkeys(("AWS_PROFILE", "OWN_ACCOUNT", "OWN_ROLE"), "owner")
+    env |= {"XDG_STATE_HOME": str(tmp_path / "state"), "RINGFENCE_DIR": str(directory)}
+
+    start_up("--nodes", 1, "--port", 0, cwd=directory.parent, env=env)
+    gateway = (directory / "gateway.url").read_text().strip()
+    run = json.loads(binaries.cli("run", "create", "agent", "--output", "json", env=env).stdout)
+    for path in ("/aws/bucket/key", "/kubernetes/version"):
+        Api([gateway], run["token"]).call("GET", path)
+        assert (shop.requests[-1].path, token_of(shop.requests[-1])) == (path, added["token"])
+
+    findings = binaries.cli("doctor", env=env, check=False).stdout
+    for name in ("aws", "kubernetes"):
+        assert re.search(f"`{name}`.*whole environment", findings), findings

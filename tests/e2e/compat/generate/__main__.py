@@ -8,7 +8,20 @@ from pathlib import Path
 from harness import Binaries
 
 from ..clock import WRITTEN_AT_S, backdated
-from . import added, api, compressed, membership, node, peers, settings, transparent, up
+from . import (
+    added,
+    api,
+    archived_jobs,
+    compressed,
+    credentials,
+    membership,
+    node,
+    peers,
+    protected,
+    settings,
+    transparent,
+    up,
+)
 from .build import Build
 
 GROUPS = {
@@ -17,8 +30,11 @@ GROUPS = {
     "membership": membership.write,
     "compressed": compressed.write,
     "settling": transparent.write_settling,
+    "archived-jobs": archived_jobs.write,
+    "protected": protected.write,
     "up": up.write,
     "added": added.write,
+    "credentials": credentials.write,
     "settings": settings.write,
     "api": api.write,
 }

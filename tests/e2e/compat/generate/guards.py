@@ -16,6 +16,10 @@ from .files import pack, write_bytes, write_json
 UNPORTABLE = re.compile(rb"^(\\(un)?restrict |SET transaction_timeout|-- Dumped ).*\n", re.MULTILINE)
 
 
+def dump(postgres: Postgres, dsn: str) -> bytes:
+    return UNPORTABLE.sub(b"", subprocess.check_output([postgres.bin_dir / "pg_dump", "--no-owner", dsn]))
+
+
 def write(cluster: Cluster, workload: Workload, output: Path) -> None:
     def start(store: str, db: str | Path, *args: str) -> Service:
         return Service(TARGETS[store].example, cluster.directory, cluster.binaries, cluster.urls, db).start(
@@ -45,8 +49,7 @@ def write(cluster: Cluster, workload: Workload, output: Path) -> None:
         admin.call("DELETE", f"/v1/tokens/{token['id']}")
         writes["postgres"] = populate(TARGETS["postgres"], service)
         writes["version_floor"] = int(postgres.sql(dsn, "SELECT ringfence.skip_versions()"))
-        dump = subprocess.check_output([postgres.bin_dir / "pg_dump", "--no-owner", dsn])
-    write_bytes(output / "guard.sql.xz", UNPORTABLE.sub(b"", dump))
+        write_bytes(output / "guard.sql.xz", dump(postgres, dsn))
 
     sled = SledService(cluster, cluster.directory / "sled", workload.tokens["target"])
     writes["sled"] = populate(SLED, sled.start())

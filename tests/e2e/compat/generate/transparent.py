@@ -12,6 +12,7 @@ from ..transparent.owners import Owners
 from ..transparent.protections import Protections
 from ..transparent.undos import Undos
 from ..transparent.upstreams import Upstreams
+from ..transparent.waiting_jobs import WaitingJobs
 from ..workload import Json
 from .build import Build
 from .files import pack_node, write_json
@@ -22,6 +23,7 @@ KINDS: dict[str, type[Actors]] = {
     "jobs": StrictJobs,
     "undos": Undos,
     "owners": Owners,
+    "waiting-jobs": WaitingJobs,
 }
 
 

@@ -44,17 +44,18 @@ GUIDES = "tests/e2e/docs/guides"
 TYPESCRIPT = "sdk/typescript/test"
 # Each keyword selects one to three of the conformance services.
 ADAPTERS = "django fastapi_sql fastapi python express prisma fastify typescript"
+JOB_MODULES = "test_property test_clients test_python test_routes test_steps test_stale test_takeover"
 
 
-def _split(name: str, directory: str, patterns: str, keywords: str, since: str = "0.1.1") -> list[Suite]:
+def _split(name: str, directory: str, patterns: str, keywords: str, **releases: str) -> list[Suite]:
     """Return a suite for each keyword, and one for the remaining tests. Each test is in exactly one."""
     suites = []
     earlier: list[str] = []
     for keyword in keywords.split():
         expression = " and ".join([*earlier, keyword])
-        suites.append(Suite(f"{name}-{keyword}", directory, patterns, expression, since))
+        suites.append(Suite(f"{name}-{keyword}", directory, patterns, expression, **releases))
         earlier.append(f"not {keyword}")
-    return [*suites, Suite(f"{name}-other", directory, patterns, " and ".join(earlier), since)]
+    return [*suites, Suite(f"{name}-other", directory, patterns, " and ".join(earlier), **releases)]
 
 
 SUITES = [
@@ -66,7 +67,13 @@ SUITES = [
     Suite("python-assignments", CLIENT, "test_assignments.py test_redeliveries.py", since="0.1.3"),
     Suite("python-retries", CLIENT, "test_retries.py", since="0.1.3"),
     Suite("python-uploads", CLIENT, "test_uploads.py", since="0.1.4"),
-    *_split("python-strict", CLIENT, "strict/test_*.py", "test_property test_steps", since="0.1.4"),
+    *_split(
+        "python-strict", CLIENT, "strict/test_*.py", "test_property test_steps", since="0.1.4", until="0.1.4"
+    ),
+    *_split("jobs", "tests/e2e/jobs", "test_*.py", JOB_MODULES, since="0.1.5"),
+    *_split("agent-jobs", "tests/e2e/agent_jobs", "test_*.py", "test_rule test_adapters", since="0.1.5"),
+    Suite("sql-protect", "tests/e2e/protect", "test_*.py", since="0.1.5"),
+    *_split("python-protected", GUARD, "protected/test_*.py", "django", since="0.1.5"),
     Suite("python-guard", GUARD, "library/test_*.py"),
     Suite("python-pytest", EXAMPLES, "test_pytest_plugin.py"),
     Suite("python-frameworks", EXAMPLES, "test_frameworks.py", since="0.1.2"),

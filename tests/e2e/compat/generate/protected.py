@@ -1,0 +1,51 @@
+"""Writes a database with protected tables, which people and an agent have changed."""
+
+from contextlib import closing
+from pathlib import Path
+
+import psycopg
+
+from harness import Postgres
+from protect import support
+from protect.support import edit, request, version
+
+from .build import Build
+from .files import write_bytes, write_json
+from .guards import dump
+
+OTHER_TABLES = """
+    CREATE TABLE files (bucket text, path text, body text DEFAULT '', PRIMARY KEY (bucket, path));
+    INSERT INTO files VALUES ('site', 'größer'), ('site', 'docs/a.md');
+    SELECT ringfence.protect('files', 'file/{bucket}/{path}');
+
+    CREATE TABLE events (id integer PRIMARY KEY, body text DEFAULT '') PARTITION BY RANGE (id);
+    CREATE TABLE early_events PARTITION OF events FOR VALUES FROM (0) TO (100);
+    SELECT ringfence.protect('events', 'event/{id}');
+    INSERT INTO events VALUES (1);
+
+    CREATE TABLE drafts (id integer PRIMARY KEY);
+    SELECT ringfence.protect('drafts', 'draft/{id}');
+    INSERT INTO drafts VALUES (1);"""
+
+
+def write(build: Build, _scratch: Path, output: Path) -> None:
+    with closing(Postgres()) as postgres:
+        dsn, migrations = postgres.create_database(), sorted(build.source.glob("crates/guard/sql/*.sql"))
+        postgres.sql(dsn, "".join(file.read_text() for file in migrations))
+        postgres.sql(dsn, support.TABLES + support.PROTECT + OTHER_TABLES)
+
+        with psycopg.connect(dsn, autocommit=True) as db:
+            attempt = request(version(db), account="first")
+            assert support.write(db, attempt)["outcome"] == support.OK
+            for statement in (edit(2), edit(3), edit(11, "comments"), edit(1, "events")):
+                db.execute(statement)
+
+            retired = {resource: version(db, resource) for resource in ("note/3", "draft/1")}
+            db.execute("DELETE FROM notes WHERE id = 3")
+            db.execute("SELECT ringfence.unprotect('drafts')")
+            resources = ("note/1", "note/2", "event/1", "file/site/gr~c3~b6~c3~9fer")
+            versions = {resource: version(db, resource) for resource in resources}
+            assert all(versions.values()) and all(retired.values()), (versions, retired)
+
+        write_bytes(output / "protected.sql.xz", dump(postgres, dsn))
+    write_json(output / "protected.json", {"attempt": attempt, "versions": versions, "retired": retired})

@@ -1,0 +1,74 @@
+"""The paused, stuck and archived jobs of each release carry over, and get the current rules."""
+
+import json
+import shutil
+
+import pytest
+
+from harness import Api
+
+from .clock import SOON_AFTER_S, backdated
+from .levels import wait_level_raised
+from .releases import matrix_since
+from .transparent.upstreams import Upstreams
+from .transparent.waiting_jobs import PAUSED, WaitingJobs
+
+pytestmark = matrix_since("0.1.5")
+each_location = pytest.mark.parametrize("location", ["archived", "recent"])
+
+
+@pytest.fixture
+def cluster(unpack_node):
+    cluster = unpack_node("archived-jobs.tar.xz")
+    cluster.nodes[0].env |= backdated(SOON_AFTER_S)
+    return cluster
+
+
+@pytest.fixture
+def records(cluster):
+    return json.loads((cluster.directory / "jobs.json").read_text())
+
+
+def assert_canceled(orchestrator, job):
+    assert orchestrator.call("GET", f"/v1/assignments/{job['id']}")["state"] == "canceled"
+    assert job["id"] not in [each["id"] for each in orchestrator.items("/v1/assignments", state="paused")]
+
+    body = {"job": job["job"], "strict": True, "write_set": [{"scope": "docs/a", "mode": "exclusive"}]}
+    refused = orchestrator.send("POST", "/v1/assignments", body)
+    assert refused.is_client_error and "canceled" in refused.json()["detail"], refused.text
+    redone = orchestrator.call("POST", "/v1/assignments", body | {"redo": True})["id"]
+    history = orchestrator.call("GET", f"/v1/assignments/{redone}")["history"]
+    assert [entry["key"] for entry in history] == [entry["key"] for entry in job["history"]]
+    orchestrator.call("POST", f"/v1/runs/{redone}/end", {"reason": "canceled"})
+
+
+def test_jobs_in_the_archive_and_in_memory_are_listed_and_continue(cluster, records, release, cleanup):
+    wait_level_raised(cluster.start())
+    upstreams = Upstreams(cluster, cleanup)
+    gateway = upstreams.gateway("gateway", release.read_json("transparent-writes.json.xz")["config"]).start()
+    for record in records.values():
+        WaitingJobs(cluster, gateway, upstreams, record).resume()
+
+
+@pytest.mark.matrix
+@each_location
+def test_the_first_id_of_a_continued_job_cancels_it(cluster, records, location):
+    wait_level_raised(cluster.start())
+    record = records[location]
+    orchestrator = Api(cluster.urls, record["tokens"]["orchestrator"])
+    orchestrator.call("POST", f"/v1/runs/{record['continued_ids'][0]}/end", {"reason": "canceled"})
+    assert_canceled(orchestrator, record["jobs"]["continued"])
+
+
+@pytest.mark.matrix
+@each_location
+def test_a_restore_cancels_paused_jobs(cluster, records, location):
+    node, backup = cluster.nodes[0], cluster.directory / "cluster.backup"
+    shutil.rmtree(node.data_dir)
+    options = ["--config", node.write_config(), "--keep-tokens"]
+    cluster.binaries.cli("cluster", "restore", backup, *options, env=node.env)
+    wait_level_raised(cluster.start())
+
+    orchestrator = Api(cluster.urls, records[location]["tokens"]["orchestrator"])
+    for job in sorted(PAUSED):
+        assert_canceled(orchestrator, records[location]["jobs"][job])

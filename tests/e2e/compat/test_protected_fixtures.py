@@ -1,0 +1,68 @@
+"""The tables that a release has protected stay protected after `migrate`, without another `protect`."""
+
+import time
+
+import psycopg
+import pytest
+from ringfence.guard import migrate
+
+from guard.support import judge
+from protect.support import OK, edit, request, version, write
+
+from .releases import matrix_since
+
+pytestmark = matrix_since("0.1.5")
+
+
+@pytest.fixture
+def written(release):
+    return release.read_json("protected.json")
+
+
+@pytest.fixture
+def db(postgres, release):
+    dsn = postgres.create_database()
+    postgres.sql(dsn, release.read_bytes("protected.sql.xz").decode())
+    # A guard replays a response only within its retention period.
+    postgres.sql(dsn, f"UPDATE ringfence.operations SET ended_unix_ms = {int(time.time() * 1000)}")
+    migrate(dsn)
+    with psycopg.connect(dsn, autocommit=True) as db:
+        yield db
+
+
+def test_versions_keys_and_checks_are_kept(db, written):
+    versions = written["versions"]
+    db.execute("UPDATE notes SET last_seen = '2024-01-02'")
+    assert {resource: version(db, resource) for resource in versions} == versions
+    assert judge(db, written["attempt"]) == "done"
+    assert judge(db, written["attempt"] | {"account": "second"}) == "fingerprint_conflict"
+
+    assert write(db, request(versions["note/1"]), edit(2))["sqlstate"] == "RF403"
+    assert write(db, request(versions["note/1"]))["outcome"] == OK
+    for resource, statement in {"note/2": edit(21, "comments"), "event/1": edit(1, "events")}.items():
+        db.execute(statement)
+        assert write(db, request(versions[resource], resource), statement)["outcome"] == "stale_version"
+        assert write(db, request(version(db, resource), resource), statement)["outcome"] == OK
+
+
+@pytest.mark.matrix
+def test_deleted_and_unprotected_rows_repeat_no_version(db, written):
+    db.execute("INSERT INTO notes VALUES (3)")
+    db.execute("SELECT ringfence.protect('drafts', 'draft/{id}')")
+    for resource, last in written["retired"].items():
+        assert version(db, resource) > last, resource
+
+
+@pytest.mark.matrix
+def test_a_create_does_not_overwrite_a_row_with_a_slash_in_its_key(db):
+    resource, handler = "file/site/docs/a.md", "UPDATE files SET body = 'new' WHERE path = 'docs/a.md'"
+    assert write(db, request(None, resource), handler)["outcome"] == "stale_version"
+    assert write(db, request(version(db, resource), resource), handler)["outcome"] == OK
+
+
+@pytest.mark.matrix
+def test_unprotect_removes_the_triggers_of_the_release(db):
+    triggers = "SELECT tgname FROM pg_trigger WHERE tgrelid = 'files'::regclass"
+    assert db.execute(triggers).fetchall()
+    db.execute("SELECT ringfence.unprotect('files')")
+    assert not db.execute(triggers).fetchall()
