@@ -270,6 +270,37 @@ JUSTIFIED = [
         "409 outcome_unknown",
         "A write that may have escaped is now unknown. After the stored 500, a job repeated it.",
     ),
+    *(
+        ExpectedFailure(
+            release,
+            "python-guard",
+            "sdk_guard.library.test_setup.test_service_starts_if_its_database_cannot_be_checked_yet",
+            "_screening.py",
+            "The test expects an empty log, but a guard without `unguarded` now warns.",
+        )
+        for release in ("0.1.2", "0.1.3", "0.1.4", "0.1.5")
+    ),
+    *(
+        ExpectedFailure(
+            release,
+            "python-guard",
+            "sdk_guard.library.test_replays.test_replayed_headers_match_the_vectors",
+            "ringfence-resource",
+            "The test allows no further header, but a replay now names its resource.",
+        )
+        for release in ("0.1.3", "0.1.4", "0.1.5")
+    ),
+    *(
+        ExpectedFailure(
+            "0.1.5",
+            "python-protected-other",
+            "sdk_guard.protected.test_second_connections."
+            f"test_a_retry_does_not_repeat_a_write_that_the_guard_cannot_see[{versioned}]",
+            "409 == 500",
+            "A write that may have escaped is now unknown. After the stored 500, a job repeated it.",
+        )
+        for versioned in (True, False)
+    ),
 ]
 
 # A correct program of the release no longer works. Fix the SDK, and then remove the entry.

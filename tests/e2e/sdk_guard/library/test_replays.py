@@ -23,7 +23,7 @@ def test_replayed_headers_match_the_vectors(guard, db, name):
         request, response = request_for(name, {}), Response(200, dict(case["headers"]))
         guard.execute(db, ROUTE, request, lambda write, response=response: response)
         headers = guard.execute(db, ROUTE, request, pytest.fail).headers
-        for added in ("ringfence-outcome", "ringfence-retry", "idempotency-replayed"):
+        for added in ("ringfence-outcome", "ringfence-resource", "ringfence-retry", "idempotency-replayed"):
             del headers[added]
         assert headers == dict(case["replayed"])
 
