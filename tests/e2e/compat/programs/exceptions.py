@@ -224,12 +224,15 @@ JUSTIFIED = [
         "is not its immediate retry",
         "After another write, an equal one may be a new action, which the replay swallowed. It needs a key.",
     ),
-    ExpectedFailure(
-        "0.1.4",
-        "readmes",
-        "additions.test_readmes.test_quickstart[.-python]",
-        "name 'client' is not defined",
-        "The README shows an excerpt of examples/takeover.py, and not a complete program.",
+    *(
+        ExpectedFailure(
+            release,
+            "readmes",
+            "additions.test_readmes.test_quickstart[.-python]",
+            "name 'client' is not defined",
+            "The README shows an excerpt of examples/takeover.py, and not a complete program.",
+        )
+        for release in ("0.1.4", "0.1.5")
     ),
     *(
         ExpectedFailure("0.1.4", "typescript-client", *entry)
