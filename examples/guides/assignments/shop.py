@@ -1,4 +1,4 @@
-"""A guarded shop that lists the actions on each order, and declines an order's first payment.
+"""A guarded shop that stores carts and the actions on each order, and declines an order's first payment.
 
 pip install './sdk/python[postgres,fastapi]' uvicorn
 createdb orders
@@ -15,7 +15,8 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 DATABASE_URL = "postgresql:///orders"
-guard = Guard(DATABASE_URL)
+SELECT_CART = "SELECT items, version FROM carts WHERE id = %(cart)s"
+guard = Guard(DATABASE_URL, unguarded=[])
 declined: set[str] = set()
 
 
@@ -44,10 +45,34 @@ def act(request: Request, write: Write) -> Response:
     return JSONResponse({"id": rows.fetchone()[0]}, 201)
 
 
+def read_cart(request: Request) -> Response:
+    with connect() as db:
+        row = db.execute(SELECT_CART, request.path_params).fetchone()
+    return JSONResponse(row[0], headers={"ETag": f'"{row[1]}"'}) if row else Response(status_code=404)
+
+
+@guarded(guard, "carts/{cart}", "update", database=connect)
+def save_cart(request: Request, write: Write) -> Response:
+    row = write.db.execute(SELECT_CART, request.path_params).fetchone()
+    version = write.next_version(row[1] if row else None)
+    write.db.execute(
+        "INSERT INTO carts VALUES (%s, %s, %s)"
+        " ON CONFLICT (id) DO UPDATE SET items = excluded.items, version = excluded.version",
+        [request.path_params["cart"], write.command, version],
+    )
+    return Response(status_code=204)
+
+
 with connect() as setup:
+    setup.execute("CREATE TABLE IF NOT EXISTS carts (id text PRIMARY KEY, items text[], version bigint)")
     setup.execute("CREATE TABLE IF NOT EXISTS actions (id serial, order_id text, action text)")
 
-routes = [Route("/orders/{order}", read), Route("/orders/{order}/{action}", act, methods=["POST"])]
+routes = [
+    Route("/orders/{order}", read),
+    Route("/orders/{order}/{action}", act, methods=["POST"]),
+    Route("/carts/{cart}", read_cart),
+    Route("/carts/{cart}", save_cart, methods=["PUT"]),
+]
 app = Starlette(routes=routes, lifespan=guard.lifespan)
 install(app)
 uvicorn.run(app, host="127.0.0.1", port=8080)

@@ -31,9 +31,9 @@ def test_worker_has_at_most_15_lines(page_programs):
     assert len(page_programs["worker.py"].code.splitlines()) <= 15
 
 
-@runs("shop.py", "worker.py", "undo.py", "review.py", "reword.py", "fallback.py")
+@runs("shop.py", "worker.py", "undo.py", "review.py", "reword.py", "fallback.py", "redraft.py")
 def test_retries_and_redo(guide):
-    _first_job, _setup, *scripts, redo = (block for block in blocks(PAGE, "sh") if "cargo run" not in block)
+    _first_job, _setup, *scripts, redo = blocks(PAGE, "sh")
     _first_job, worker, _fallback, undo, _redraft, *reviews = blocks(PAGE, "text")
     guide.serve("shop.py")
     for name, script, output in zip(
@@ -43,6 +43,7 @@ def test_retries_and_redo(guide):
         guide.run(name, command=script, output=output.rstrip())
     guide.run("reword.py")
     guide.run("fallback.py")
+    guide.run("redraft.py")
 
     # A restore removes a write together with the guard's record of it.
     key = json.loads(guide.shell("ringfence job show ship-7 --output json"))["history"][-1]["key"]
@@ -51,9 +52,3 @@ def test_retries_and_redo(guide):
     )
     guide.run("worker.py", command=redo, output="")
     assert guide.get("/orders/7").json() == ["reserve", "pay", "ship"]
-
-
-@runs("redraft.py")
-def test_stale_draft(guide):
-    guide.example("groups", port=8081)
-    guide.run("redraft.py")
