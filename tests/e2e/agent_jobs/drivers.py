@@ -3,15 +3,20 @@
 A tool's body is a list of operations, and its result is that of the last one.
 """
 
+import asyncio
 import itertools
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from typing import Any
 from uuid import uuid4
 
+import httpx
+import requests
 import ringfence
 from ringfence._dual import block
+from ringfence.agents import is_refusal
 from ringfence.agents._calls import Call, Framework
 from ringfence.agents._rule import Roles, Rule
 
@@ -54,8 +59,12 @@ class Python:
                 error = "Error" if outcome.is_error else None
                 return {"text": str(outcome.value), "receipts": list(outcome.receipts), "error": error}
             case "finish":
-                held = block(rule.finish(True, lambda call: call.tool in command["dismiss"]))
-                return {"calls": [asdict(call) for call in held]}
+                names = command["dismiss"]
+                dismiss = is_refusal if "refusals" in names else lambda call: call.tool in names
+                held = block(rule.finish(True, dismiss))
+                return {"calls": list(map(asdict, held)), "dismissed": list(map(asdict, rule.dismissed))}
+            case "unwrapped":
+                self._do(lease, command["body"])
             case "check":
                 rule.check()
             case "pause":
@@ -64,12 +73,35 @@ class Python:
                 lease.__exit__(None)
         return {}
 
+    def _send(self, lease: ringfence.TakenLease, op: Json) -> Any:
+        options = {"method": op["method"], "url": op["url"], "json": op.get("json")}
+        if op.get("via") == "guard":
+            options["auth"] = ringfence.GuardAuth(lease)
+        elif op.get("via") or op["url"].startswith(self._shop.front.url):
+            options["auth"] = ringfence.GatewayAuth(lease, url=op["url"])
+        if "etag" in op:
+            options["headers"] = {"If-Match": self._send(lease, op["etag"]).headers["ETag"]}
+
+        async def send_async() -> Any:
+            async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
+                return await client.request(**options)
+
+        if op.get("client") == "requests":
+            with requests.Session() as session:
+                session.trust_env = False
+                return session.request(**options)
+        return asyncio.run(send_async()) if op.get("client") else HTTP.request(**options)
+
     def _do(self, lease: ringfence.TakenLease, op: Json) -> Any:
         if "url" in op:
-            gateway = self._shop.front.url
-            auth = ringfence.GatewayAuth(lease, url=gateway) if op["url"].startswith(gateway) else None
-            response = HTTP.request(op["method"], op["url"], json=op.get("json"), auth=auth)
-            return (response if op.get("unchecked") else response.raise_for_status()).text
+            response = self._send(lease, op)
+            if not op.get("unchecked"):
+                response.raise_for_status()
+            return response.text
+        if "step" in op:
+            with suppress(*[httpx.HTTPError] if op.get("caught") else []):
+                return lease.step(op["step"], lambda: self._do(lease, op["effect"]))
+            return "ignored"
         if "once" in op:
             pay = lease.once(f"order/{lease.job}/card", "pay", slot=lease.job, no_effect=())
             return pay(lambda words: self._do(lease, op["effect"]))(op["once"])
@@ -88,6 +120,7 @@ class Result:
     error: str | None = None
     receipts: list[str] = field(default_factory=list)
     calls: list[Json] = field(default_factory=list)
+    dismissed: list[Json] = field(default_factory=list)
 
     @property
     def is_held(self) -> bool:

@@ -49,6 +49,7 @@ class Shop(ExitStack):
     """Workers reach the gateway through `front`, where a test can lose a response."""
 
     def start(self, cluster: Cluster, directory: Path) -> "Shop":
+        self.cluster = cluster
         self.orders: dict[str, Order] = {}
         self.front, self.upstream = (self.enter_context(closing(MockUpstream())) for _ in range(2))
         self.front.default, self.upstream.default = self._forward, self._serve
@@ -99,8 +100,9 @@ class Shop(ExitStack):
 class Order:
     """One job and its data. Each fault applies to one write."""
 
-    def __init__(self, shop: Shop) -> None:
+    def __init__(self, shop: Shop, scope: str = "order/{}/**") -> None:
         self.shop, self.name = shop, uuid4().hex
+        self._job, self._scope = self.name, scope.format(self.name)
         self.url = f"{shop.front.url}/{self.name}"
         self.rows: list[str] = []
         self.note = "new"
@@ -111,7 +113,12 @@ class Order:
         self.assign()
 
     def assign(self) -> None:
-        self.assignment = self.shop.client.assign_job(self.name, f"order/{self.name}/**")
+        self.assignment = self.shop.client.assign_job(self._job, self._scope)
+
+    def assign_next(self) -> None:
+        """Assign another job on the same data, as for the next turn of a chat."""
+        self._job = uuid4().hex
+        self.assign()
 
     @property
     def etag(self) -> str:
@@ -127,6 +134,8 @@ class Order:
             return self._replies[key]
         if request.headers.get("If-Match", self.etag) != self.etag:
             return Reply(412)
+        if status := {"invalid": 422, "missing": 404}.get(request.json().get("action")):
+            return Reply(status)
 
         if request.method == "PUT":
             self.note = request.json()["text"]

@@ -1,15 +1,19 @@
 """Features of single frameworks. Each test imports its own, so that collecting them takes no time."""
 
 import asyncio
+import importlib
 import sys
 import threading
 from contextlib import suppress
+from uuid import uuid4
 
 import pytest
 import ringfence
-from ringfence.agents import Unfinished
+from ringfence._log import warn_once
+from ringfence.agents import ToolCall, Unfinished, is_refusal
 
-from .shop import OFFLINE
+from .runs import Workers
+from .shop import OFFLINE, throttle
 
 pytestmark = pytest.mark.matrix
 
@@ -178,3 +182,151 @@ def test_openai_wraps_the_mcp_tools_behind_a_handoff(lease, shop, order, fails):
     asyncio.run(run())
     outcomes = [entry["outcome"] for entry in shop.client.get_job(order.assignment)["history"]]
     assert outcomes == ["done", "unknown" if fails else "done"]
+
+
+def openai_model(*replies):
+    from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
+
+    items = (
+        function_call(each, {}, call_id=uuid4().hex) if each else assistant_message("done")
+        for each in replies
+    )
+    return ScriptedModel([ModelStep([item]) for item in items])
+
+
+def pay():
+    """Pay."""
+    return {"paid": 7}
+
+
+@pytest.mark.parametrize("framework", ["langgraph", "openai"])
+@pytest.mark.parametrize("is_given", [True, False])
+def test_a_tool_that_has_run_without_the_wrapper_is_noticed(lease, order, caplog, framework, is_given):
+    warn_once.cache_clear()
+    job = importlib.import_module(f"ringfence.agents.{framework}").AgentJob(lease)
+    if framework == "langgraph":
+        from langgraph.prebuilt import ToolNode
+
+        job.tool_node([pay] if is_given else [])
+        result = graph_of(ToolNode([pay])).invoke(reply_with("pay"))
+    else:
+        from agents import Agent, Runner, function_tool
+
+        agent = Agent("shop", model=openai_model("pay", ""), tools=[function_tool(pay)])
+        job.wrap(agent if is_given else Agent("other"))
+        result = asyncio.run(Runner.run(agent, "Pay."))
+
+    with suppress(ringfence.StepError):
+        job.finish(result)
+    assert order.is_finished == ("without a receipt" in caplog.text) == (not is_given)
+
+
+def test_langgraph_accepts_results_from_before_the_run(lease, order):
+    from langchain_core.messages import HumanMessage, ToolMessage
+    from ringfence.agents.langgraph import AgentJob
+
+    job, earlier = (
+        AgentJob(lease),
+        [ToolMessage("paid", name="pay", tool_call_id="old"), HumanMessage("Again.")],
+    )
+    job.finish(graph_of(job.tool_node([pay])).invoke({"messages": earlier + reply_with("pay")["messages"]}))
+    assert order.is_finished
+
+
+@pytest.mark.parametrize("behavior", ["first", "named", "function"])
+def test_openai_continues_with_the_last_agent_and_returns_no_receipt(shop, order, behavior):
+    from agents import Agent, Runner, ToolsToFinalOutputResult, function_tool
+    from ringfence.agents.openai import AgentJob
+
+    stop = {
+        "first": "stop_on_first_tool",
+        "named": {"stop_at_tool_names": ["pay"]},
+        "function": lambda _, results: ToolsToFinalOutputResult(True, {"paid": results[0].output["paid"]}),
+    }[behavior]
+    billing = Agent(
+        "billing", model=openai_model("pay", "pay"), tools=[function_tool(pay)], tool_use_behavior=stop
+    )
+    agent, items = Agent("triage", model=openai_model("transfer_to_billing"), handoffs=[billing]), []
+    for _ in range(2):
+        with shop.client.take(order.assignment, ttl=60) as lease:
+            job = AgentJob(lease)
+            result = asyncio.run(Runner.run(job.wrap(agent), [*items, {"role": "user", "content": "Pay."}]))
+            job.finish(result)
+        assert result.final_output == str(pay())
+        assert len(shop.client.get_job(order.assignment)["history"]) == 1
+        agent, items = result.last_agent, result.to_input_list()
+        order.assign_next()
+
+
+def test_openai_refuses_a_release_that_has_changed_a_private_name(lease, monkeypatch):
+    from agents import Agent
+    from ringfence.agents.openai import AgentJob
+
+    monkeypatch.setattr("agents.tool._SYNC_FUNCTION_TOOL_MARKER", "renamed")
+    with pytest.raises(ringfence.ConfigurationError, match="synchronous tool"):
+        AgentJob(lease).wrap(Agent("shop"))
+
+
+@pytest.mark.parametrize("is_sync", [False, True])
+@pytest.mark.parametrize("is_deferred", [False, True])
+def test_pydantic_ai_finishes_only_after_a_whole_stream(lease, order, is_sync, is_deferred):
+    from pydantic_ai import Agent, DeferredToolRequests, Tool
+    from pydantic_ai.models.test import TestModel
+    from ringfence.agents.pydantic_ai import AgentJob
+
+    job, tools = AgentJob(lease), [Tool(pay, requires_approval=is_deferred)]
+    agent = Agent(
+        TestModel(), tools=tools, output_type=[str, DeferredToolRequests], capabilities=[job.capability]
+    )
+
+    async def stream():
+        async with agent.run_stream("Pay.") as result:
+            with pytest.raises(Unfinished):
+                job.finish(result)
+            await result.get_output()
+        return result
+
+    def stream_sync():
+        with agent.run_stream_sync("Pay.") as result:
+            with pytest.raises(Unfinished):
+                job.finish(result)
+            result.get_output()
+        return result
+
+    with suppress(Unfinished):
+        job.finish(stream_sync() if is_sync else asyncio.run(stream()))
+    assert order.is_finished != is_deferred
+
+
+@pytest.mark.parametrize("cause", ["arguments", "throttled", "timeout"])
+def test_pydantic_ais_retry_is_a_refusal_only_before_a_write(lease, shop, order, cause):
+    from pydantic_ai import Agent, ModelRetry, Tool
+    from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
+    from pydantic_ai.models.function import FunctionModel
+    from ringfence.agents.pydantic_ai import AgentJob
+
+    from harness.api import HTTP
+
+    async def pay():
+        if cause == "throttled":
+            order.service_faults = [throttle]
+            HTTP.post(f"{order.url}/rows", json={}, auth=ringfence.GatewayAuth(lease, url=shop.front.url))
+        elif cause == "timeout":
+            await asyncio.Future()
+        raise ModelRetry("Try something else.")
+
+    replies = iter([ToolCallPart("pay"), TextPart("done")])
+    tool = Tool(pay, timeout=0.01 if cause == "timeout" else None)
+    agent = Agent(FunctionModel(lambda *_: ModelResponse([next(replies)])), tools=[tool])
+    job = AgentJob(lease, guarded=True)
+    result = asyncio.run(agent.run("Pay.", capabilities=[job.capability]))
+    with suppress(Unfinished):
+        job.finish(result, dismiss=is_refusal)
+    assert order.is_finished == (job.dismissed == [ToolCall("pay", "{}", "")]) == (cause == "arguments")
+
+
+def test_the_ai_sdk_does_not_finish_with_the_original_tools(shop, order):
+    replies = iter([[{"name": "sql", "args": {}}], []])
+    with Workers(shop, "ai") as workers:
+        workers.model = lambda calls, results: next(replies)
+        assert workers.attempt(order, bypassed=True) == "StepError"

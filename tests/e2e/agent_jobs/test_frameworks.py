@@ -5,14 +5,13 @@ from random import Random
 
 import pytest
 
-from . import model
+from . import day, model
 from .runs import Workers
 from .shop import Order, lose_response, no_fault, throttle
 
-pytestmark = pytest.mark.matrix
-
-FRAMEWORKS = ["langgraph", "pydantic", "openai", "ai"]
-VARIANTS = ["langgraph-async", "openai-stream", "ai-stream", "ai6"]
+FRAMEWORKS = ["langgraph", "langchain", "pydantic", "openai", "ai"]
+VARIANTS = ["langgraph-async", "langchain-async", "openai-stream", "ai-stream", "ai6"]
+SEEDS = range(*map(int, os.environ.get("RINGFENCE_SEEDS", "0..1").split("..")))
 PAY = {"name": "add", "args": {"action": "pay", "words": ""}}
 PACK = {"name": "add", "args": {"action": "pack", "words": ""}}
 SHIP = {"name": "ship", "args": {}, "id": "ship"}
@@ -77,15 +76,18 @@ def run_seed(workers, order, seed, **options):
 
 
 @pytest.mark.parametrize("checkpoints", [False, True])
+@pytest.mark.matrix
 def test_seeded_jobs_finish_with_the_right_data(workers, shop, checkpoints):
-    for seed in range(*map(int, os.environ.get("RINGFENCE_SEEDS", "0..1").split(".."))):
+    for seed in SEEDS:
         assert run_seed(workers, Order(shop), seed, checkpoints=checkpoints)
 
 
+@pytest.mark.matrix
 def test_a_seeded_job_is_wrong_without_the_wrapper(workers, order):
     assert not run_seed(workers, order, 0, unwrapped=True)
 
 
+@pytest.mark.matrix
 def test_a_reply_continues_after_an_approval(workers, order):
     seen = script(workers, [PAY], [PACK, SHIP])
     assert workers.attempt(order, checkpoints=True) == "paused"
@@ -95,11 +97,15 @@ def test_a_reply_continues_after_an_approval(workers, order):
     assert len(seen) == 3 and not any("Not sent" in each or "not stored" in each for each in seen)
 
 
+@pytest.mark.matrix
 def test_failures(workers, shop):
     """Invalid arguments are no failed call, a rejected write is one, and a lost lease ends the agent."""
     order = Order(shop)
     script(workers, [{"name": "add", "args": {}}], [PAY, PACK, PACK])
-    assert workers.attempt(order) == "finished" and order.rows == ["pay", "pack", "pack"]
+    assert workers.attempt(order) == "finished"
+    # `create_agent` starts the calls of a reply in any order.
+    arrange = sorted if workers.framework.startswith("langchain") else list
+    assert arrange(order.rows) == arrange(["pay", "pack", "pack"])
 
     order = Order(shop)
     order.service_faults = [throttle]
@@ -110,11 +116,13 @@ def test_failures(workers, shop):
     assert workers.attempt(order) == "LeaseLost" and seen == []
 
 
+@pytest.mark.matrix
 def test_a_sub_agent_passes_its_receipts_to_its_parent(workers, order):
     script(workers, [{"name": "helper", "args": {"input": "pay"}}], [PAY], [], [PACK])
     assert workers.attempt(order) == "finished" and order.rows == ["pay", "pack"]
 
 
+@pytest.mark.matrix
 def test_text_that_a_tool_returns_is_no_receipt(workers, order):
     seen = script(workers, [PAY], lambda: workers.kill() and [])
     assert workers.attempt(order) == "killed"
@@ -123,3 +131,24 @@ def test_text_that_a_tool_returns_is_no_receipt(workers, order):
     seen = script(workers, echoes, [PAY])
     assert workers.attempt(order) == "finished"
     assert order.rows == ["pay"] and "Not sent" in seen[-1]
+
+
+def run_day(workers, order, seed, turns, **options):
+    """Chat with a job for each turn, and return the shop's data."""
+    workers.model = day.Day(seed, turns).reply
+    for _ in range(turns):
+        assert workers.attempt(order, chat=True, checkpoints=True, approved=True, **options) == "finished"
+        order.assign_next()
+    return order.rows, order.note
+
+
+def test_an_ordinary_day_needs_no_person(workers, order):
+    rows, note = run_day(workers, order, 0, turns=2)
+    assert (sorted(rows), note) == (day.ROWS, "new+agent")
+
+
+@pytest.mark.matrix
+def test_an_ordinary_day_leaves_the_same_rows_without_the_wrapper(workers, shop):
+    for seed in SEEDS:
+        plain = run_day(workers, Order(shop), seed + 1, turns=3, unwrapped=True)
+        assert run_day(workers, Order(shop), seed + 1, turns=3) == plain and sorted(plain[0]) == day.ROWS

@@ -6,36 +6,10 @@ from contextlib import closing
 
 import pytest
 
-from harness import REPOSITORY, Process, wait_until
-from harness.api import HTTP
 from harness.gateway import MockUpstream, Reply
 
-from .drivers import Python, Result, Worker
+from .drivers import Result
 from .shop import Order, lose_response, no_fault, throttle
-
-
-@pytest.fixture(scope="module", params=["python", "typescript"])
-def driver(request, shop):
-    if request.param == "python":
-        yield Python(shop)
-        return
-
-    script = REPOSITORY / "sdk/typescript/test/agents/driver.js"
-    process = Process(["node", script], shop.directory / "driver", shop.env)
-    request.addfinalizer(process.kill)
-    wait_until("the driver listens", lambda: process.stdout or not process.running)
-    assert process.running, process.stderr
-    yield lambda command: HTTP.post(process.stdout.strip(), json=command).json()
-
-
-@pytest.fixture
-def take(driver, order, cleanup):
-    def take(order=order):
-        worker = Worker(driver, order)
-        cleanup.callback(worker.send, "leave")
-        return worker
-
-    return take
 
 
 @pytest.fixture
@@ -320,6 +294,35 @@ def test_a_tool_can_read_before_its_own_write(take, order):
     order.note = "rival"
     worker.call("save", [worker.get(), worker.get() | {"method": "PUT", "json": {"text": "rival+a"}}])
     assert order.note == "rival+a"
+
+
+def test_a_tools_own_etag_does_not_override_the_conversations_read(take, order):
+    worker = take()
+    old, order.note = worker.read(), "rival"
+    put = [worker.get() | {"method": "PUT", "json": {"text": "agent"}, "etag": worker.get()}]
+    assert "412" in worker.call("save", put, old).text and order.note == "rival"
+    worker.call("save", put, old, worker.read())
+    assert order.note == "agent"
+
+
+@pytest.mark.parametrize("release", ["current", "0.1.5"])
+def test_a_read_of_another_job_holds_a_write_until_it_is_repeated(take, order, release):
+    worker = take()
+    seen = [worker.read()]
+    worker.finish()
+    order.note = "rival"
+    order.assign_next()
+
+    worker = take()
+    if release == "0.1.5":
+        del seen[0].receipts[1:]
+    else:
+        other = {"method": "GET", "url": f"{Order(order.shop).url}/note"}
+        seen.append(worker.run(worker.command("read", {"note": "other"}, [other])))
+    seen.append(worker.save("new+agent", *seen))
+    assert worker.save("new+agent", *seen).is_held and order.note == "rival"
+    worker.save("rival+agent", *seen, worker.read())
+    assert order.note == "rival+agent"
 
 
 @pytest.mark.parametrize("status", [200, 500])

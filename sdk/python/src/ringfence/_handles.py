@@ -127,7 +127,8 @@ class TakenLease(BaseTakenLease, Lease):
 
         The function can read and call a model. It writes with `GuardAuth`, with `GatewayAuth` or by calling a
         run-once function. Those find the step in a context variable, so a thread that the function starts
-        needs `contextvars.copy_context`. Steps can run concurrently, but cannot be nested.
+        needs `contextvars.copy_context`. Steps can run concurrently, but cannot be nested. An agent's tool
+        can call a step for each of its writes.
 
         After an exception or a crash, the step runs again under the same idempotency key. If its first
         request took effect and the new one differs, the request raises `AlreadyWritten` with the first

@@ -21,10 +21,11 @@ export interface Message {
 }
 
 export class Replies {
-  /** The wrapped tools. Only their successful results have receipts. */
-  readonly tools = new Set<string>();
   /** The calls of one reply share an array of messages. */
   readonly #fresh = new WeakMap<Message[], { reply: string; length: number; calls: number }>();
+
+  /** Only the successful results of the wrapped `tools` have receipts. */
+  constructor(private readonly tools: ReadonlySet<string>) {}
 
   locate(messages: Message[], toolCallId: string): Omit<CallRequest, "tool" | "input"> {
     const approved = this.#approved(messages, toolCallId);

@@ -2,10 +2,10 @@
 import { InvalidRequest, messageOf } from "../errors.js";
 import type { TakenLease } from "../lease/lease.js";
 import { type Message, type ModelOutput, Replies, withReceipt } from "./ai-messages.js";
-import type { ToolCall } from "./calls.js";
+import type { FailedCall, ToolCall } from "./calls.js";
 import { type AgentJobOptions, Rule } from "./rule.js";
 
-export { type ToolCall, Unfinished } from "./calls.js";
+export { type FailedCall, isRefusal, type ToolCall, Unfinished } from "./calls.js";
 export type { AgentJobOptions } from "./rule.js";
 
 /** The result of a wrapped tool. It keeps its receipt in stored model messages and UI messages. */
@@ -27,8 +27,8 @@ export type WrappedTool<Tool> = Tool extends { execute?: (...args: infer Args) =
 
 /** The options of `AgentJob.finish`. */
 export interface FinishOptions {
-  /** Returns whether the job can do without a failed call. Default: it cannot. */
-  dismiss?: (call: ToolCall) => boolean;
+  /** Returns whether the job can do without a failed call, as `isRefusal` does. Default: it cannot. */
+  dismiss?: (call: FailedCall) => boolean;
 }
 
 interface ExecuteOptions {
@@ -45,11 +45,17 @@ interface AiTool {
 /** A job whose writes are the tool calls of an agent. Only `finish` finishes it. */
 export class AgentJob {
   readonly #rule: Rule;
-  readonly #replies = new Replies();
+  readonly #replies: Replies;
 
   /** Takes charge of the job of a lease from `take`. */
   constructor(lease: TakenLease, options: AgentJobOptions = {}) {
     this.#rule = new Rule(lease, options);
+    this.#replies = new Replies(this.#rule.tools);
+  }
+
+  /** The failed calls of all attempts that `finish` has dismissed. */
+  get dismissed(): readonly FailedCall[] {
+    return this.#rule.dismissed;
   }
 
   /** Returns copies of the tools whose calls belong to this job. A tool without `execute` must be in `reads`. */
@@ -65,15 +71,20 @@ export class AgentJob {
    * has held, and has not sent later with the same arguments.
    *
    * Throws `Unfinished` if the model has not given its final reply, or if a failed call is open. Throws
-   * `OutcomeUnknown` if a write may have taken effect, which cannot be dismissed.
+   * `OutcomeUnknown` if a write may have taken effect, which cannot be dismissed, and `StepError` if a tool has run
+   * without the wrapper.
    */
   async finish(
     result: { readonly steps: readonly object[] | PromiseLike<readonly object[]> },
     { dismiss }: FinishOptions = {},
   ): Promise<ToolCall[]> {
     this.#rule.check();
-    const last = (await result.steps).at(-1) as Step | undefined;
-    return this.#rule.finish(last !== undefined && isFinal(last), dismiss);
+    const steps = (await result.steps) as Step[];
+    const bypassed = steps
+      .flatMap(({ content }) => content)
+      .filter(({ type, output }) => type === "tool-result" && !output?.ringfenceReceipt)
+      .map(({ toolName }) => toolName!);
+    return this.#rule.finish(steps.length > 0 && isFinal(steps.at(-1)!), dismiss, bypassed);
   }
 
   #wrap(name: string, tool: AiTool): object {
@@ -83,7 +94,7 @@ export class AgentJob {
       throw new InvalidRequest("invalid_field", `${problem}; list it in \`reads\` if it does not write`);
     }
 
-    this.#replies.tools.add(name);
+    this.#rule.tools.add(name);
     return {
       ...tool,
       outputSchema: undefined,
@@ -117,7 +128,7 @@ export class AgentJob {
 
 interface Step {
   finishReason: string;
-  content: { type: string; providerExecuted?: boolean }[];
+  content: { type: string; providerExecuted?: boolean; toolName?: string; output?: ToolResult | null }[];
 }
 
 /** Some providers report `stop` for a reply with tool calls. */

@@ -14,13 +14,31 @@ export interface ToolCall {
   readonly conversation: string;
 }
 
+/** A writing call that has failed. */
+export interface FailedCall extends ToolCall {
+  /** The HTTP status with which its write was rejected, if it has one. */
+  readonly status?: number;
+  /** Whether the write awaited an approver when the call last ran, or a person or a rule has denied it. */
+  readonly approval?: "pending" | "denied";
+  /** @internal */
+  readonly isRefused?: boolean;
+}
+
+/**
+ * Returns whether a call of a guarded tool was definitely refused, and has had no effect. Pass this to `finish` as
+ * `dismiss`. It accepts the service's own 400, 404, 410 and 422, an invalid command and a denial.
+ */
+export function isRefusal(call: FailedCall): boolean {
+  return call.isRefused === true;
+}
+
 /** An agent's job cannot finish yet. The worker still holds it, so the agent can continue. */
 export class Unfinished extends RingfenceError {
   /** The failed calls that are open. Empty if the agent's run has not ended. */
-  readonly calls: readonly ToolCall[];
+  readonly calls: readonly FailedCall[];
 
   /** @internal */
-  constructor(message: string, calls: readonly ToolCall[] = []) {
+  constructor(message: string, calls: readonly FailedCall[] = []) {
     super("job_unfinished", message);
     this.calls = calls;
   }
@@ -40,7 +58,7 @@ export interface Call extends ToolCall {
   id: string;
   reply: string;
   digest: string;
-  receipts: ReadonlySet<string>;
+  receipts: readonly string[];
 }
 
 /** The result of a call: the tool's output, or a notice of the rule in its place. */
@@ -60,7 +78,7 @@ export function callOf({ tool, input, position, ...request }: CallRequest, paren
     id: `${reply}#${position}`,
     reply,
     digest: digestOf([tool, input]),
-    receipts: new Set(request.receipts),
+    receipts: request.receipts,
   };
 }
 

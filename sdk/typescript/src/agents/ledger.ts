@@ -1,12 +1,21 @@
 /** The rule's decisions, from a job's history and a conversation's receipts. This module does no I/O. */
 import type { HistoryEntry } from "../types.js";
-import { type Call, shortHash, type ToolCall } from "./calls.js";
+import { type Call, type FailedCall, shortHash, summaryOf, type ToolCall } from "./calls.js";
+import { type Failure, isFinal } from "./failures.js";
+import { type Label, parseLabel } from "./label.js";
+import { tag } from "./versions.js";
 
 type Window = [start: number, end: number];
 
-export function writeReceipt(job: string, entry: HistoryEntry): string {
+export function writeReceipt(job: string, entry: HistoryEntry, parts: HistoryEntry[] = []): string {
+  const progress = entry.is_finished ? [] : parts.map(({ outcome }) => outcome);
   // The order changes when a step runs again, so that an earlier receipt does not cover the new write.
-  return `w${shortHash(job, entry.name, entry.order, entry.outcome)}`;
+  return `w${shortHash(job, entry.name, entry.order, entry.outcome, ...progress)}`;
+}
+
+export function hasWritten({ resolution, outcome }: HistoryEntry): boolean {
+  // A failed MCP tool or SSH command may have done part of its work.
+  return resolution ? resolution === "done" : outcome === "done" || outcome === "failed";
 }
 
 export function readReceipt(job: string, call: Call, window: Window): string {
@@ -16,7 +25,7 @@ export function readReceipt(job: string, call: Call, window: Window): string {
 /** Returns the windows of the reads in the call's own conversation, oldest first. */
 export function readWindows(job: string, call: Call): Window[] {
   const prefix = `r${shortHash(job, call.conversation)}-`;
-  return [...call.receipts]
+  return [...new Set(call.receipts)]
     .filter((receipt) => receipt.startsWith(prefix))
     .map((receipt) => receipt.split("-").slice(1).map(Number) as Window)
     .sort((a, b) => a[0] - b[0]);
@@ -34,38 +43,69 @@ export interface CallRecord extends ToolCall {
   hasSucceeded: boolean;
   /** Whether the call has attempted a recorded write, and has then failed or crashed. */
   isCutOff: boolean;
+  label: Label;
+  /** The steps that the tool has named. */
+  parts: Map<string, HistoryEntry>;
+  entries: HistoryEntry[];
+  failure: Failure;
+  isStale: boolean;
+  isRefused: boolean;
+  /** Whether the call can run again without repeating a write. Its named steps are replayed. */
+  mayContinue: boolean;
+  /** Digests of what the call has tried to write. */
+  subjects: string[];
 }
 
-function recordOf(job: string, entry: HistoryEntry): CallRecord {
+function recordOf(job: string, entry: HistoryEntry, parts: HistoryEntry[]): CallRecord {
   const { name, reply, ...call } = entry.tool!;
-  const { outcome } = entry;
+  const [step, label, entries] = [entry.name!, parseLabel(reply), [...parts, entry]];
   const hasAttempted = Boolean(entry.target || entry.is_stale || entry.is_rejected);
+  const status = entries.find((each) => each.status && each.outcome !== "done")?.status ?? undefined;
+  const failure = label.failure ?? { kind: "other", status, subjects: [] };
+  const targets = entries.map((each) => each.resource ?? each.target).filter(Boolean);
   return {
     ...call,
     tool: name,
     entry,
-    step: entry.name!,
-    callId: reply,
+    step,
+    callId: label.callId,
     reply: reply.split("#")[0]!,
     order: entry.order ?? 0,
-    receipt: writeReceipt(job, entry),
-    // A failed MCP tool or SSH command may have done part of its work.
-    hasWritten: entry.resolution ? entry.resolution === "done" : outcome === "done" || outcome === "failed",
+    receipt: writeReceipt(job, entry, parts),
+    hasWritten: entries.some(hasWritten),
     hasSucceeded: entry.is_finished
-      ? outcome !== "lost"
-      : outcome === "done" && !entry.is_rejected && !entry.resolution,
+      ? entries.every(({ outcome }) => outcome !== "lost")
+      : entry.outcome === "done" && !entry.is_rejected && !entry.resolution && parts.length === 0,
     isCutOff: hasAttempted && !entry.is_finished && !entry.resolution,
+    label,
+    parts: new Map(parts.map((part) => [part.name!.slice(step.length + 1), part])),
+    entries,
+    failure,
+    isStale: failure.kind === "stale" || entries.some((each) => each.is_stale),
+    isRefused: isFinal(failure) && entries.every(({ outcome }) => outcome === "not_done"),
+    mayContinue: !hasWritten(entry) || (parts.length > 0 && !entry.is_finished),
+    subjects: [...failure.subjects, ...targets.map((each) => tag(each))],
   };
 }
 
-function closes(later: CallRecord, failed: CallRecord): boolean {
-  if (!later.hasSucceeded || later.order <= failed.order) return false;
-  if (later.entry.arguments === failed.entry.arguments) return true;
+export function failedCallOf(record: CallRecord): FailedCall {
+  const { kind, status } = record.failure;
+  const approval = kind === "pending" || kind === "denied" ? kind : undefined;
+  return { ...summaryOf(record), status, approval, isRefused: record.isRefused };
+}
 
-  // After a 412, the model must read again, so its next write has other arguments.
-  const resource = failed.entry.resource ?? failed.entry.target;
-  if (!failed.entry.is_stale || !resource || !later.hasWritten) return false;
-  return later.tool === failed.tool && [later.entry.resource, later.entry.target].includes(resource);
+function closes(later: CallRecord, failed: CallRecord): boolean {
+  if (later.order <= failed.order) return false;
+  // A half-done call is completed only by its own steps.
+  if (later.hasSucceeded && later.entry.arguments === failed.entry.arguments)
+    return !(failed.parts.size > 0 && failed.hasWritten && failed.mayContinue);
+  if (!failed.isStale || failed.hasWritten || later.tool !== failed.tool) return false;
+
+  // After a 412, the model must read again, so its next write has other arguments. If that one is refused or awaits
+  // approval, it stays open in place of the stale one.
+  const isRedone =
+    (later.hasSucceeded && later.hasWritten) || later.isRefused || later.failure.kind === "pending";
+  return isRedone && later.subjects.some((each) => failed.subjects.includes(each));
 }
 
 /** The writing calls of a job, in the order in which they last ran. A conversation includes its sub-agents. */
@@ -80,13 +120,17 @@ export class Ledger {
   ) {
     this.unknown = history.filter((entry) => entry.outcome === "unknown" && !entry.resolution);
 
-    const ordered = history
-      .filter((entry) => entry.tool)
-      .map((entry) => recordOf(job, entry))
-      .sort((a, b) => a.order - b.order);
+    const ordered = history.filter((entry) => entry.tool).sort((a, b) => (a.order ?? 0) - (b.order ?? 0));
     // A step gets a further entry when a rejection has spent its key.
-    const current = new Map(ordered.map((record) => [record.step, record]));
-    this.records = ordered.filter((record) => current.get(record.step) === record);
+    const current = new Map(ordered.map((entry) => [entry.name, entry]));
+
+    const [calls, parts] = [[] as HistoryEntry[], new Map<string, HistoryEntry[]>()];
+    for (const entry of ordered.filter((each) => current.get(each.name) === each)) {
+      const { partOf } = parseLabel(entry.tool!.reply);
+      if (partOf) parts.set(partOf, [...(parts.get(partOf) ?? []), entry]);
+      else calls.push(entry);
+    }
+    this.records = calls.map((entry) => recordOf(job, entry, parts.get(shortHash(entry.name)) ?? []));
   }
 
   writes(conversation: string): CallRecord[] {
@@ -99,10 +143,10 @@ export class Ledger {
       .filter((failed) => !this.records.some((later) => closes(later, failed)));
   }
 
-  /** Returns the open calls that are neither stale nor partly done, and are a model's own. */
+  /** Returns the open calls that are a model's own, and that the same arguments can complete. */
   repeatableCalls(conversation: string): CallRecord[] {
     return this.openCalls(conversation).filter(
-      (each) => each.reply && !each.hasWritten && !each.entry.is_stale,
+      (each) => each.reply && each.mayContinue && !each.isStale && !each.isRefused,
     );
   }
 
@@ -117,7 +161,7 @@ export class Ledger {
 
     // Equal calls in one reply are separate writes.
     const open = this.openCalls(call.conversation);
-    return open.find((each) => isEqual(each) && each.reply !== call.reply && !each.hasWritten);
+    return open.find((each) => isEqual(each) && each.reply !== call.reply && each.mayContinue);
   }
 
   /** If a provider repeats its IDs, the last call of "stop, start, stop" can look exactly like the first. */
@@ -131,7 +175,7 @@ export class Ledger {
     let others = this.writes(call.conversation).filter((each) => each.reply !== call.reply);
     // The sub-agents of one reply work side by side, and continue after an interrupt.
     if (isDelegation) others = others.filter((each) => !each.reply.startsWith(`${call.reply}/`));
-    return latest(others, call.conversation).every((each) => call.receipts.has(each.receipt));
+    return latest(others, call.conversation).every((each) => call.receipts.includes(each.receipt));
   }
 
   /**
@@ -144,7 +188,7 @@ export class Ledger {
         tool === call.tool &&
         entry.called_in !== this.attempt &&
         reply !== call.reply &&
-        !call.receipts.has(receipt),
+        !call.receipts.includes(receipt),
     );
   }
 }

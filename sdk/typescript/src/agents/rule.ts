@@ -1,6 +1,6 @@
 /** The rule: a tool call may write only if its conversation has seen the job's latest writes. */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { Conflict, LeaseLost, OutcomeUnknown, StepError, WriteLost } from "../errors.js";
+import { Conflict, LeaseLost, OutcomeUnknown, StepError, warnOnce, WriteLost } from "../errors.js";
 import type { TakenLease } from "../lease/lease.js";
 import { debugJob } from "../log.js";
 import { rejectUnknown } from "../options.js";
@@ -11,19 +11,23 @@ import {
   type Call,
   callOf,
   type CallRequest,
+  type FailedCall,
   type Outcome,
   summaryOf,
   type ToolCall,
   Unfinished,
 } from "./calls.js";
-import { type CallRecord, latest, Ledger, readReceipt, readWindows } from "./ledger.js";
+import { type CallRecord, failedCallOf, latest, Ledger, readReceipt, readWindows } from "./ledger.js";
+import { Reads } from "./reads.js";
 import { causes, hadNoEffect, Notice, Steps } from "./steps.js";
 import * as texts from "./texts.js";
 import { Turns } from "./turns.js";
+import { Versions } from "./versions.js";
 
 const MAX_HOLD_FAILURES = 10;
 const MAX_HOLD_RESULTS = 20;
 const MAX_HOLD_WINDOWS = 20;
+const MAX_HOLD_RESOURCES = 20;
 const FATAL = [LeaseLost, StepError, WriteLost];
 
 /** The options of `AgentJob`. */
@@ -45,7 +49,10 @@ interface Frame {
   call: Call;
   work: () => unknown;
   signal?: AbortSignal;
+  versions: Versions;
   receipts: Set<string>;
+  /** The receipts of the sub-agent's calls, in their order. */
+  results: string[];
 }
 
 const frames = new AsyncLocalStorage<Frame>();
@@ -53,11 +60,15 @@ const frames = new AsyncLocalStorage<Frame>();
 /** The tool calls of one attempt at a job. */
 export class Rule {
   readonly reads: Set<string>;
+  /** The names of the tools that the program has given to the wrapper. */
+  readonly tools = new Set<string>();
+  dismissed: FailedCall[] = [];
   readonly #delegates: Set<string>;
   readonly #guarded: boolean | Set<string>;
   readonly #lease: TakenLease;
   readonly #worker: Worker;
   readonly #steps: Steps;
+  readonly #reads: Reads;
   readonly #turns = new Turns();
   readonly #frames = new Set<Frame>();
   readonly #held = new Map<string, Call>();
@@ -73,7 +84,8 @@ export class Rule {
     this.#guarded = typeof guarded === "boolean" ? guarded : new Set(guarded);
     this.#lease = lease;
     this.#worker = lease.strictWorker("AgentJob");
-    this.#steps = new Steps(this.#worker, lease.job);
+    this.#steps = new Steps(this.#worker, lease);
+    this.#reads = new Reads(this.#worker, lease.job, this.#turns, this.reads);
 
     this.#worker.requireLevel12("wrapping an agent");
     if (this.#worker.finishRefusal)
@@ -99,13 +111,10 @@ export class Rule {
   /** Runs, replays or holds a call. A tool's own error passes through. */
   async call(request: CallRequest, work: () => unknown, signal?: AbortSignal): Promise<Outcome> {
     const parent = frames.getStore()?.rule === this ? frames.getStore() : undefined;
-    const frame: Frame = {
-      rule: this,
-      call: callOf(request, parent?.call),
-      work,
-      signal,
-      receipts: new Set(),
-    };
+    const call = callOf(request, parent?.call);
+    // A sub-agent's task can build on what its parent has read.
+    const versions = this.#reads.versions(call, parent?.versions.report());
+    const frame: Frame = { rule: this, call, work, signal, versions, receipts: new Set(), results: [] };
     this.#frames.add(frame);
     try {
       this.check();
@@ -117,6 +126,7 @@ export class Rule {
 
       const outcome = await frames.run(frame, () => this.#dispatch(frame));
       for (const receipt of [...request.receipts, ...outcome.receipts]) parent?.receipts.add(receipt);
+      parent?.results.push(...outcome.receipts);
       return outcome;
     } catch (error) {
       const errors = [...causes(error), ...causes(this.#lease.signal.reason)];
@@ -129,7 +139,7 @@ export class Rule {
 
   async #dispatch(frame: Frame): Promise<Outcome> {
     const { call } = frame;
-    if (this.reads.has(call.tool)) return this.#read(frame);
+    if (this.reads.has(call.tool)) return this.#reads.run(call, frame.versions, frame.work);
     if (this.#delegates.has(call.tool)) return this.#delegate(frame);
 
     this.#unrecorded.add(call);
@@ -138,27 +148,13 @@ export class Rule {
     return outcome;
   }
 
-  async #read({ call, work }: Frame): Promise<Outcome> {
-    const { output, receipt, peers } = await this.#turns.take(async ({ peers }) => {
-      const start = await this.#worker.mark();
-      const output = await work();
-      return {
-        output,
-        peers,
-        receipt: readReceipt(this.#lease.job, call, [start, await this.#worker.mark()]),
-      };
-    }, call.reply);
-
-    // The window also covers the reads of overlapping calls, which the model sees only if those succeed.
-    const successes = await Promise.all(peers.map((peer) => peer.hasSucceeded));
-    return { output, receipts: successes.includes(false) ? [] : [receipt] };
-  }
-
-  async #delegate({ call, work, receipts }: Frame): Promise<Outcome> {
+  async #delegate({ call, work, versions, receipts, results }: Frame): Promise<Outcome> {
     // A sub-agent needs only its own receipts, so it would repeat a write that another agent has made.
     const hold = await this.#turns.take(async () => {
       const ledger = await this.#ledger();
-      return ledger.hasSeenWrites(call, { isDelegation: true }) ? undefined : this.#hold(ledger, call);
+      return ledger.hasSeenWrites(call, { isDelegation: true })
+        ? this.#holdForReads(call)
+        : this.#hold(ledger, call);
     });
     if (hold) return hold;
 
@@ -169,7 +165,12 @@ export class Rule {
     const conversation = `${call.conversation}${call.tool}/`;
     const writes = (await this.#ledger({ settle: false })).writes(conversation);
     const hasSeen = latest(writes, conversation).every((each) => receipts.has(each.receipt));
-    return { output, receipts: hasSeen ? latest(writes, call.conversation).map((each) => each.receipt) : [] };
+    const written = hasSeen ? latest(writes, call.conversation).map((each) => each.receipt) : [];
+    const inherited = versions.report();
+    const reads = new Versions([...inherited, ...results])
+      .report()
+      .filter((each) => !inherited.includes(each));
+    return { output, receipts: [...written, ...reads] };
   }
 
   async #write(frame: Frame): Promise<Outcome> {
@@ -190,16 +191,23 @@ export class Rule {
     }
 
     for (const entry of ledger.unknown) {
-      const isResend = entry === record?.entry && entry.target;
+      const isResend = record?.entries.includes(entry) && entry.target;
       if (!isResend) throw this.#block(ledger, entry, call);
     }
 
     if (!ledger.hasSeenWrites(call) || (!record && ledger.rewordsUnseenFailure(call)))
       return this.#hold(ledger, call);
+    const hold = this.#holdForReads(call);
+    if (hold) return hold;
+
+    // The conversation does not have the receipts of this reply's earlier calls yet.
+    for (const sibling of ledger.writes(call.conversation))
+      if (sibling.reply === call.reply && sibling.entry.is_finished)
+        frame.versions.apply((await this.#steps.stored(sibling)).advances ?? []);
     return this.#send(frame, record);
   }
 
-  async #send({ call, work, signal }: Frame, record?: CallRecord): Promise<Outcome> {
+  async #send({ call, work, signal, versions }: Frame, record?: CallRecord): Promise<Outcome> {
     signal?.throwIfAborted();
     const start = () => {
       this.#withoutEffect.delete(call.id);
@@ -210,7 +218,7 @@ export class Rule {
     };
 
     try {
-      return await this.#steps.run(call, record, start, this.#isGuarded(call));
+      return await this.#steps.run(call, record, start, this.#isGuarded(call), versions);
     } catch (error) {
       if (hadNoEffect(error)) this.#withoutEffect.add(call.id);
       const repetition = await this.#closeRepetition(call, error);
@@ -219,7 +227,8 @@ export class Rule {
       if (causes(error).some((cause) => cause instanceof StepError)) await this.#keepOpen(call);
 
       // If a resend has not settled the write, the model can do nothing more about it.
-      const [unknown] = record?.entry.outcome === "unknown" ? (await this.#ledger()).unknown : [];
+      const isResend = record?.entries.some(({ outcome }) => outcome === "unknown");
+      const [unknown] = isResend ? (await this.#ledger()).unknown : [];
       if (unknown) throw (this.#fatal ??= this.#unknown(unknown));
       throw error;
     }
@@ -236,7 +245,7 @@ export class Rule {
     if (!first) return undefined;
     const notice = new Notice(`${texts.SLOT_USED}\n- ${texts.describe(first)}`);
     this.#held.set(call.digest, call);
-    return this.#steps.run(call, ledger.recordOf(call), () => notice, true);
+    return this.#steps.run(call, ledger.recordOf(call), () => notice, true, new Versions());
   }
 
   /** The outcome of a recorded write does not show what else an unguarded tool has done, or omitted. */
@@ -263,7 +272,7 @@ export class Rule {
   }
 
   #block(ledger: Ledger, entry: HistoryEntry, call: Call): Error {
-    const unknown = ledger.records.find((each) => each.entry === entry);
+    const unknown = ledger.records.find((each) => each.entries.includes(entry));
     if (!unknown || !entry.target) return (this.#fatal ??= this.#unknown(entry));
 
     debugJob(this.#lease, "the unknown write of %s blocks a call of %s", entry.name, call.tool);
@@ -272,12 +281,20 @@ export class Rule {
     return new Error(texts.blocked(unknown, call.conversation));
   }
 
+  #holdForReads(call: Call): Outcome | undefined {
+    const tools = this.#reads.toRepeat(call);
+    if (tools.length === 0) return undefined;
+    debugJob(this.#lease, "holding a call of %s, whose conversation has read in another job", call.tool);
+    this.#held.set(call.digest, call);
+    return { notice: texts.reread(tools), receipts: [] };
+  }
+
   async #hold(ledger: Ledger, call: Call): Promise<Outcome> {
     const { job } = this.#lease;
     debugJob(this.#lease, "holding a call of %s, whose conversation lacks receipts", call.tool);
     this.#held.set(call.digest, call);
 
-    const isSeen = (each: CallRecord) => call.receipts.has(each.receipt);
+    const isSeen = (each: CallRecord) => call.receipts.includes(each.receipt);
     const writes = ledger.writes(call.conversation);
     const unseen = writes.every(isSeen) ? [] : writes.slice(writes.findIndex((each) => !isSeen(each)));
     const failures = ledger
@@ -289,7 +306,8 @@ export class Rule {
     const receipts = [...latest(writes, call.conversation), ...failures].map((each) => each.receipt);
     // A conversation that keeps only its last results would otherwise lose its reads to the hold.
     const windows = readWindows(job, call).slice(-MAX_HOLD_WINDOWS);
-    return { notice, receipts: [...receipts, ...windows.map((window) => readReceipt(job, call, window))] };
+    receipts.push(...windows.map((window) => readReceipt(job, call, window)));
+    return { notice, receipts: [...receipts, ...this.#reads.versions(call).report(MAX_HOLD_RESOURCES)] };
   }
 
   async #ledger({ settle = true } = {}): Promise<Ledger> {
@@ -306,8 +324,30 @@ export class Rule {
     );
   }
 
-  async finish(hasEnded: boolean, dismiss?: (call: ToolCall) => boolean): Promise<ToolCall[]> {
+  #checkWrapped(bypassed: string[]): void {
+    const stop = (problem: string) =>
+      (this.#fatal ??= new StepError(
+        "invalid_transition",
+        `${problem}; give the agent the wrapped tools, and check that no helper rebuilds them`,
+      ));
+    if (this.#worker.hasStrayWrite)
+      throw stop("the job cannot finish, because a write outside a step was not sent");
+
+    for (const tool of bypassed.filter((each) => !this.reads.has(each) && !this.#delegates.has(each))) {
+      const problem = `the tool "${tool}" has a result without a receipt, so the job has not recorded its call`;
+      if (this.tools.has(tool)) throw stop(problem);
+      warnOnce(problem, "wrap it, or list it in `reads` if it does not write");
+    }
+  }
+
+  /** `bypassed` names the tools that have a successful result without a receipt in the last run. */
+  async finish(
+    hasEnded: boolean,
+    dismiss?: (call: FailedCall) => boolean,
+    bypassed: string[] = [],
+  ): Promise<ToolCall[]> {
     this.check();
+    this.#checkWrapped(bypassed);
     if (this.#frames.size > 0 || !hasEnded)
       throw new Unfinished(
         "the agent's run has not ended; continue it, or call `lease.pause()` if it waits for a person",
@@ -318,19 +358,27 @@ export class Rule {
     if (failure) throw failure;
     if (ledger.unknown[0]) throw this.#unknown(ledger.unknown[0]);
 
+    const failed = [...ledger.openCalls().map(failedCallOf), ...[...this.#unrecorded].map(summaryOf)];
     // The promise of an `async` function must not dismiss every call.
-    const calls = [...ledger.openCalls(), ...this.#unrecorded]
-      .map(summaryOf)
-      .filter((call) => dismiss?.(call) !== true);
-    if (calls.length > 0)
-      throw new Unfinished(
-        `the job has failed calls of ${[...new Set(calls.map(({ tool }) => tool))].sort().join(", ")}; have the ` +
-          "agent read again and redo a change that was stale, and repeat any other call with the same " +
-          "arguments, or pass `dismiss` if the job can do without them",
-        calls,
-      );
+    const calls = failed.filter((call) => dismiss?.(call) !== true);
+    if (calls.length > 0) throw new Unfinished(unfinishedMessage(calls), calls);
 
     await this.#worker.finish();
+    this.dismissed = failed;
     return [...this.#held.values()].map(summaryOf);
   }
+}
+
+function unfinishedMessage(calls: FailedCall[]): string {
+  const problem = `the job has failed calls of ${[...new Set(calls.map(({ tool }) => tool))].sort().join(", ")}`;
+  if (calls.some(({ approval }) => approval === "pending"))
+    return (
+      `${problem}, and one awaits approval; call \`lease.pause()\`, and after the decision assign the ` +
+      "job again and have the agent repeat that call"
+    );
+  return (
+    `${problem}; have the agent read again and redo a change that was stale, and repeat any other call ` +
+    "with the same arguments, or pass `dismiss: isRefusal` if the job can do without the calls that were " +
+    "definitely refused"
+  );
 }

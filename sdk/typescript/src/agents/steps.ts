@@ -1,22 +1,37 @@
 /** Runs a writing call as a step, and stores and replays its result. */
-import { AlreadyWritten, NoEffect, OutcomeUnknown, StepError, WriteRejected } from "../errors.js";
+import {
+  AlreadyWritten,
+  ApprovalDenied,
+  ApprovalPending,
+  NoEffect,
+  OutcomeUnknown,
+  StepError,
+  WriteRejected,
+} from "../errors.js";
+import type { TakenLease } from "../lease/lease.js";
+import { debugJob } from "../log.js";
 import { decodeResult, encodeResult } from "../once/values.js";
+import type { Begin } from "../strict/events.js";
+import { observers } from "../strict/observer.js";
+import { stepCalls } from "../strict/step.js";
 import type { Worker } from "../strict/worker.js";
+import type { HistoryEntry } from "../types.js";
 import { type Call, digestOf, type Outcome, shorten, shortHash } from "./calls.js";
-import { type CallRecord, readWindows, writeReceipt } from "./ledger.js";
-import { NO_RESULT, REJECTED, UNCONFIRMED } from "./texts.js";
+import { type Failure, REFUSING_STATUSES } from "./failures.js";
+import { formatLabel } from "./label.js";
+import { type CallRecord, Ledger, readWindows, writeReceipt } from "./ledger.js";
+import { Incomplete, Parts } from "./parts.js";
+import { Writing } from "./requests.js";
+import { MAX_EXCERPT_BYTES, parseStored, type Stored } from "./stored.js";
+import { DENIED, incomplete, LOOKED_UP, NO_RESULT, PENDING, REJECTED, UNCONFIRMED } from "./texts.js";
+import type { Versions } from "./versions.js";
 
-const MAX_EXCERPT_BYTES = 300;
 const MAX_ERROR_BYTES = 4000;
 const MAX_WINDOWS = 1000;
+const MAX_SUBJECTS = 4;
+const UNWRITTEN = [WriteRejected, OutcomeUnknown, ApprovalPending, ApprovalDenied, Incomplete];
 
 type Result = Omit<Outcome, "receipts">;
-
-interface Stored {
-  /** Its name tells the wrapper's stored results from one that a person has given to `job resolve`. */
-  ringfence_excerpt: string;
-  value?: unknown;
-}
 
 /** A text of the rule with which a step finishes in place of an output. */
 export class Notice {
@@ -34,10 +49,27 @@ export function hadNoEffect(error: unknown): boolean {
   return causes(error).some((each) => each instanceof NoEffect);
 }
 
+function failureOf(error: unknown, writing: Writing): Failure | undefined {
+  const failure = writing.failed?.failure;
+  const cause = causes(error).find(
+    (each) => each instanceof ApprovalPending || each instanceof ApprovalDenied,
+  );
+  if (!cause) return failure;
+  return { subjects: [], ...failure, kind: cause instanceof ApprovalPending ? "pending" : "denied" };
+}
+
+/** Classifies a call that has sent no write through the SDK's adapters. */
+function unobservedFailure({ failure, entries }: CallRecord, earlier?: CallRecord): Failure | undefined {
+  const isAdopted = entries.some((each) => each.is_rejected && each.operation);
+  if (isAdopted && REFUSING_STATUSES.includes(failure.status!)) return { ...failure, kind: "refused" };
+  // A write that was throttled, for example, is still owed.
+  return earlier?.isRefused ? undefined : earlier?.label.failure;
+}
+
 export class Steps {
   constructor(
     readonly worker: Worker,
-    readonly job: string,
+    readonly lease: TakenLease,
   ) {}
 
   async run(
@@ -45,41 +77,91 @@ export class Steps {
     record: CallRecord | undefined,
     work: () => unknown,
     isGuarded: boolean,
+    versions: Versions,
   ): Promise<Outcome> {
+    // A conversation that repeats an open call can have copied arguments that build on an older read.
+    const pin = record?.label.pin.length && !record.isStale ? record.label.pin : versions.pin();
+    const reply = formatLabel({ callId: call.id, pin });
     const begin = {
       step: record?.step ?? `${shorten(call.tool, 64)}-${shortHash(call.id, call.digest)}`,
       arguments: call.digest,
-      tool: { name: call.tool, conversation: call.conversation, reply: call.id, arguments: call.arguments },
-      reads: readWindows(this.job, call).slice(-MAX_WINDOWS),
+      tool: { name: call.tool, conversation: call.conversation, reply, arguments: call.arguments },
+      reads: readWindows(this.lease.job, call).slice(-MAX_WINDOWS),
       unguarded: !isGuarded,
     };
+    const writing = new Writing(call.tool, versions, pin);
+    const parts = new Parts(this.worker, begin, writing, record);
 
     let returned: Result | undefined;
-    try {
-      const step = await this.worker.callStep(
-        begin,
-        async () => (returned = await resultOf(work, isGuarded)),
-        {
-          encode: () => this.#encode(returned!),
-          noEffect: hadNoEffect,
-        },
-      );
-      return { ...(returned ?? decode(step!.text)), receipts: [writeReceipt(this.job, step!.entry)] };
-    } catch (error) {
-      // The tool has handled the failure, and its text may have the service's reason.
-      if (!returned || !(error instanceof WriteRejected || error instanceof OutcomeUnknown)) throw error;
-      if (error instanceof OutcomeUnknown) throw new Error(UNCONFIRMED, { cause: error });
-      throw new Error(REJECTED + this.#describe(returned.output, MAX_ERROR_BYTES), { cause: error });
+    const observedWork = async () => {
+      const step = stepCalls.getStore()!;
+      step.runInner = (...inner) => parts.run(step, ...inner);
+      returned = await observers.run(writing, () => resultOf(work, isGuarded)).finally(() => parts.join());
+      parts.checkComplete();
+    };
+    const encode = (_: unknown, isLookedUp: boolean) =>
+      this.#encode(returned!, writing.advances, isLookedUp || parts.isLookedUp);
+
+    const step = await this.worker
+      .callStep(begin, observedWork, { encode, noEffect: hadNoEffect })
+      .catch(async (error: unknown) => {
+        if (error instanceof StepError) throw error;
+        if (isGuarded) await this.#labelFailure(call, record, failureOf(error, writing));
+        const text = this.#explain(error, writing, returned);
+        throw text ? new Error(text, { cause: error }) : error;
+      });
+
+    const stored = parseStored(step!.text);
+    const result = returned && !stored.is_looked_up ? returned : await this.#decode(stored, step!.entry);
+    return { ...result, receipts: [writeReceipt(this.lease.job, step!.entry), ...(stored.advances ?? [])] };
+  }
+
+  /** Returns the text that the model gets in place of an error. */
+  #explain(error: unknown, writing: Writing, returned?: Result): string | undefined {
+    if (returned && !UNWRITTEN.some((kind) => error instanceof kind)) return undefined;
+    if (returned && error instanceof OutcomeUnknown) return UNCONFIRMED;
+    if (writing.failed?.advice) return writing.failed.advice;
+
+    const kind = failureOf(error, writing)?.kind;
+    if (kind === "pending" || kind === "denied") {
+      const verdict = kind === "pending" ? PENDING : DENIED;
+      if (returned || !(error instanceof Error) || writing.failed?.isGateway === false) return verdict;
+      // A program may look for this error of its own tool in order to pause.
+      Reflect.set(error, "message", `${error.message}\n${verdict}`);
     }
+
+    // The tool has handled the failure, and its text may have the service's reason.
+    const start = error instanceof Incomplete ? incomplete(error.message) : REJECTED;
+    return returned && start + this.#describe(returned.output, MAX_ERROR_BYTES);
+  }
+
+  /** Stores why a call has failed. If the worker stops first, the call is merely open. */
+  async #labelFailure(call: Call, earlier?: CallRecord, observed?: Failure): Promise<void> {
+    const { history } = await this.worker.read();
+    const record = new Ledger(this.lease.job, this.worker.attempt, history).recordOf(call);
+    if (!record || record.entry.is_finished || record.entry.outcome !== "not_done") return;
+    const failure = observed ?? unobservedFailure(record, earlier);
+    if (!failure) return;
+
+    // Beginning the step again clears the cluster's own record of the rejection.
+    const kind = record.isStale && failure.kind === "other" ? "stale" : failure.kind;
+    const subjects = [...new Set([...failure.subjects, ...record.subjects])].slice(0, MAX_SUBJECTS);
+    const reply = formatLabel({ ...record.label, failure: { ...failure, kind, subjects } });
+    debugJob(this.lease, "the call %s has failed (%s, status %s)", record.step, kind, failure.status);
+    await this.#recordOpen({
+      step: record.step,
+      arguments: call.digest,
+      tool: { ...record.entry.tool!, reply },
+    });
   }
 
   /** Adds a failed step for the rest of a call. It belongs to no reply, and no call has its digest. */
-  async recordFailure({ step, entry }: CallRecord): Promise<void> {
-    const begin = {
-      step: `${step}-rest`,
-      arguments: digestOf(step),
-      tool: { ...entry.tool!, reply: "#rest" },
-    };
+  recordFailure({ step, entry }: CallRecord): Promise<void> {
+    const tool = { ...entry.tool!, reply: "#rest" };
+    return this.#recordOpen({ step: `${step}-rest`, arguments: digestOf(step), tool });
+  }
+
+  async #recordOpen(begin: Begin): Promise<void> {
     try {
       await this.worker.callStep(begin, () => Promise.reject(new NoEffect()), { encode: String });
     } catch (error) {
@@ -88,25 +170,29 @@ export class Steps {
   }
 
   async replay(record: CallRecord): Promise<Outcome> {
-    return { ...decode(await this.#stored(record)), receipts: [record.receipt] };
+    const stored = await this.stored(record);
+    const result = await this.#decode(stored, record.entry);
+    return { ...result, receipts: [record.receipt, ...(stored.advances ?? [])] };
   }
 
   /** Returns the start of each step's result, or else of the response to its write. */
   async excerpts(writes: CallRecord[]): Promise<Map<string, string>> {
-    const unfinished = writes.map(({ entry }) => entry).filter((entry) => !entry.is_finished);
-    const responses = await this.worker.responses(unfinished);
-
     const excerpts = new Map<string, string>();
-    for (const write of writes) {
-      const response = responses.get(write.entry.number);
-      if (write.entry.is_finished)
-        excerpts.set(write.step, parse(await this.#stored(write)).ringfence_excerpt);
-      else if (response) excerpts.set(write.step, shorten(await response.text(), MAX_EXCERPT_BYTES));
+    for (const write of writes.filter(({ entry }) => entry.is_finished)) {
+      const stored = await this.stored(write);
+      if (!stored.is_looked_up) excerpts.set(write.step, stored.ringfence_excerpt);
+    }
+
+    const others = writes.filter(({ step }) => !excerpts.has(step));
+    const responses = await this.worker.responses(others.map(({ entry }) => entry));
+    for (const { step, entry } of others) {
+      const response = responses.get(entry.number);
+      if (response) excerpts.set(step, shorten(await response.text(), MAX_EXCERPT_BYTES));
     }
     return excerpts;
   }
 
-  async #stored({ step, entry }: CallRecord): Promise<string> {
+  async stored({ step, entry }: CallRecord): Promise<Stored> {
     const refuse = () => {
       throw new StepError(
         "invalid_transition",
@@ -114,7 +200,7 @@ export class Steps {
       );
     };
     const begin = { step, arguments: entry.arguments!, tool: entry.tool! };
-    return (await this.worker.callStep(begin, refuse, { encode: refuse }))!.text;
+    return parseStored((await this.worker.callStep(begin, refuse, { encode: refuse }))!.text);
   }
 
   #describe(output: unknown, limitBytes: number): string {
@@ -128,8 +214,12 @@ export class Steps {
   }
 
   /** Never fails, because a step without a stored result could run again. */
-  #encode({ output, notice }: Result): string {
-    const stored: Stored = { ringfence_excerpt: this.#describe(output, MAX_EXCERPT_BYTES) };
+  #encode({ output, notice }: Result, advances: string[], isLookedUp: boolean): string {
+    const stored: Stored = { ringfence_excerpt: "", advances, is_looked_up: isLookedUp };
+    // The tool's own text would make the model repeat a write that is done.
+    if (isLookedUp) return JSON.stringify(stored);
+
+    stored.ringfence_excerpt = this.#describe(output, MAX_EXCERPT_BYTES);
     try {
       const text = JSON.stringify({ ...stored, value: encodeResult(output).body });
       if (!notice && !this.worker.resultProblem(text)) return text;
@@ -137,6 +227,18 @@ export class Steps {
       // The excerpt stands for the value.
     }
     return JSON.stringify(stored);
+  }
+
+  async #decode(stored: Stored, entry: HistoryEntry): Promise<Result> {
+    if (stored.is_looked_up) {
+      const text = await (await this.worker.responses([entry])).get(entry.number)?.text();
+      return {
+        notice: text ? `${LOOKED_UP} The service responded: ${shorten(text, MAX_ERROR_BYTES)}` : LOOKED_UP,
+      };
+    }
+    return "value" in stored
+      ? { output: decodeResult(stored.value) }
+      : withoutResult(stored.ringfence_excerpt);
   }
 }
 
@@ -148,18 +250,6 @@ async function resultOf(work: () => unknown, isGuarded: boolean): Promise<Result
     if (error instanceof AlreadyWritten && isGuarded) return withoutResult();
     throw error;
   }
-}
-
-function parse(text: string): Stored {
-  const value = JSON.parse(text) as unknown;
-  if (value === null) return { ringfence_excerpt: "" };
-  if (typeof value === "object" && "ringfence_excerpt" in value) return value as Stored;
-  return { ringfence_excerpt: shorten(text, MAX_EXCERPT_BYTES), value };
-}
-
-function decode(text: string): Result {
-  const stored = parse(text);
-  return "value" in stored ? { output: decodeResult(stored.value) } : withoutResult(stored.ringfence_excerpt);
 }
 
 function withoutResult(excerpt?: string): Result {

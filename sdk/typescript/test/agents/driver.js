@@ -1,7 +1,8 @@
 // Runs the rule for the scenarios in tests/e2e/agent_jobs, whose drivers.py has the same driver for Python.
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
-import { Client, gatewayFetch, NoEffect } from "ringfence";
+import { Client, gatewayFetch, guardFetch, NoEffect } from "ringfence";
+import { isRefusal } from "ringfence/ai";
 import { Rule } from "../../dist/agents/rule.js";
 
 const client = new Client();
@@ -18,12 +19,25 @@ function take({ worker, assignment, attempt, roles }) {
   });
 }
 
+async function send(lease, { method, url, json, via, etag }) {
+  const headers = { "Content-Type": "application/json" };
+  if (etag) headers["If-Match"] = (await send(lease, etag)).headers.get("ETag");
+  const init = { method, headers, body: JSON.stringify(json) };
+
+  if (via === "guard") return guardFetch(lease)(url, init);
+  const isGateway = via || url.startsWith(process.env.RINGFENCE_GATEWAY_URL);
+  return (isGateway ? gatewayFetch(lease, { url }) : fetch)(url, init);
+}
+
 async function perform(lease, op) {
   if (op.url) {
-    const send = op.url.startsWith(process.env.RINGFENCE_GATEWAY_URL) ? gatewayFetch(lease) : fetch;
-    const response = await send(op.url, { method: op.method, body: JSON.stringify(op.json) });
+    const response = await send(lease, op);
     if (!response.ok && !op.unchecked) throw new Error(`status ${response.status}`);
     return response.text();
+  }
+  if (op.step) {
+    const step = lease.step(op.step, null, () => perform(lease, op.effect));
+    return op.caught ? step.catch(() => "ignored") : step;
   }
   if (op.once) {
     const options = { resource: `order/${lease.job}/card`, action: "pay", slot: lease.job };
@@ -45,8 +59,13 @@ const OPERATIONS = {
     return { text: notice ?? String(output), receipts };
   },
   finish: async ({ dismiss }, { rule }) => ({
-    calls: await rule.finish(true, ({ tool }) => dismiss.includes(tool)),
+    calls: await rule.finish(
+      true,
+      dismiss.includes("refusals") ? isRefusal : ({ tool }) => dismiss.includes(tool),
+    ),
+    dismissed: rule.dismissed,
   }),
+  unwrapped: ({ body }, { lease }) => perform(lease, body),
   check: (_, { rule }) => rule.check(),
   pause: (_, { lease }) => lease.pause(),
   leave(_, { leave, left }) {

@@ -1,7 +1,7 @@
 // The AI SDK's worker for tests/e2e/agent_jobs/test_frameworks.py. It prints the outcome of one attempt.
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { Client, gatewayFetch } from "ringfence";
-import { AgentJob, Unfinished } from "ringfence/ai";
+import { AgentJob, isRefusal, Unfinished } from "ringfence/ai";
 import { z } from "zod";
 
 const [framework, isStreaming] = process.argv.slice(2);
@@ -36,6 +36,7 @@ const model = ai.wrapLanguageModel({
 function toolsOf(lease, job) {
   async function send(method, path, body) {
     const response = await gatewayFetch(lease)(`${task.url}/${path}`, { method, body: JSON.stringify(body) });
+    if (!response.ok && body?.words === "return") return `status ${response.status}`;
     if (!response.ok) throw new Error(`status ${response.status}`);
     return response.text();
   }
@@ -56,10 +57,16 @@ function toolsOf(lease, job) {
       if (fails) throw new Error(text);
       return JSON.parse(text);
     }),
+    close: tool({}, async () => {
+      const add = (action) => send("POST", "rows", { action });
+      for (const action of ["close", "mail"]) await (job ? lease.step(action, action, add) : add(action));
+      return "closed";
+    }),
+    sql: tool({}, () => "written"),
     helper: tool({}, async () => (await generate(tools, [{ role: "user", content: "go" }])).text),
   };
   const tools = job ? job.wrap(plain) : plain;
-  return tools;
+  return task.bypassed ? plain : tools;
 }
 
 function keep(messages) {
@@ -95,6 +102,7 @@ async function run(tools) {
   const messages = existsSync(task.store)
     ? JSON.parse(readFileSync(task.store))
     : [{ role: "user", content: "go" }];
+  if (task.chat) messages.push({ role: "user", content: "go on" });
   approve(messages);
   for (;;) {
     const result = await generate(tools, messages);
@@ -111,7 +119,7 @@ async function finish(lease) {
 
   const job = new AgentJob(lease, { reads: ["read", "echo"], delegates: ["helper"], guarded: true });
   try {
-    await job.finish(await run(toolsOf(lease, job)));
+    await job.finish(await run(toolsOf(lease, job)), { dismiss: task.chat ? isRefusal : undefined });
     return true;
   } catch (error) {
     if (error instanceof Unfinished && error.calls.length === 0) return false;

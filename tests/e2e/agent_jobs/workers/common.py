@@ -7,7 +7,7 @@ from typing import Any
 
 import httpx
 import ringfence
-from ringfence.agents import Unfinished
+from ringfence.agents import Unfinished, is_refusal
 
 HTTP = httpx.Client(trust_env=False, timeout=60)
 
@@ -23,6 +23,9 @@ class Task:
     checkpoints: bool = False
     approved: bool = False
     unwrapped: bool = False
+    chat: bool = False
+    """Whether to add a message to the stored conversation, and to dismiss refusals."""
+    lease: ringfence.TakenLease | None = None
     auth: httpx.Auth | None = None
 
     def ask(self, calls: list[tuple[str, Any]], results: list[str]) -> Any:
@@ -38,9 +41,11 @@ class Task:
 
     def _send(self, method: str, path: str, **body: str) -> str:
         response = HTTP.request(method, f"{self.url}/{path}", json=body or None, auth=self.auth)
-        if not response.is_success:
-            raise RuntimeError(f"status {response.status_code}")
-        return response.text
+        if response.is_success:
+            return response.text
+        if body.get("words") == "return":
+            return f"status {response.status_code}"
+        raise RuntimeError(f"status {response.status_code}")
 
     def add(self, action: str, words: str) -> str:
         """Add a row."""
@@ -49,6 +54,15 @@ class Task:
     def ship(self) -> str:
         """Ship the order."""
         return self.add("ship", "")
+
+    def close(self) -> str:
+        """Close the order, and send its mail."""
+        for action in ("close", "mail"):
+            if self.lease:
+                self.lease.step(action, self.add, action, "")
+            else:
+                self.add(action, "")
+        return "closed"
 
     def read(self) -> str:
         """Read the note."""
@@ -66,7 +80,7 @@ class Task:
 
     @property
     def tools(self) -> list[Callable[..., str]]:
-        return [self.add, self.read, self.save, self.echo]
+        return [self.add, self.read, self.save, self.echo, self.close]
 
 
 def work(task: Task, agent_job: Any, run: Callable[[Task, Any], Any]) -> str:
@@ -77,17 +91,18 @@ def work(task: Task, agent_job: Any, run: Callable[[Task, Any], Any]) -> str:
             run(task, None)
             is_waiting = not task.approved
         else:
+            task.lease = lease
             job = agent_job(lease, reads=["read", "echo"], delegates=["helper"], guarded=True)
-            is_waiting = not _finish(job, run(task, job))
+            is_waiting = not _finish(job, run(task, job), task.chat)
 
         if is_waiting:
             lease.pause()
     return "paused" if is_waiting else "finished"
 
 
-def _finish(job: Any, result: Any) -> bool:
+def _finish(job: Any, result: Any, dismisses: bool) -> bool:
     try:
-        job.finish(result)
+        job.finish(result, dismiss=is_refusal if dismisses else None)
     except Unfinished as error:
         if error.calls:
             raise

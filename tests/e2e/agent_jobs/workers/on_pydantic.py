@@ -46,11 +46,13 @@ def run(task: Task, job: AgentJob[Any] | None) -> Any:
         capabilities=[ErrorsToModel(), Checkpoints(task), *([job.capability] if job else [])],
     )
     history = ModelMessagesTypeAdapter.validate_json(task.load() or "[]")
-    result = agent.run_sync(None if history else "go", message_history=history)
+    result = agent.run_sync(None if history and not task.chat else "go", message_history=history)
     while task.approved and isinstance(result.output, DeferredToolRequests):
         history = ModelMessagesTypeAdapter.validate_json(result.all_messages_json())
         approvals = DeferredToolResults(
             approvals={call.tool_call_id: True for call in result.output.approvals}
         )
         result = agent.run_sync(message_history=history, deferred_tool_results=approvals)
+    if task.chat:
+        task.keep(result.all_messages_json().decode())
     return result

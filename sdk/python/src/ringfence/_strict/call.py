@@ -42,7 +42,9 @@ async def run_step(
     begin = Begin(name, values.arguments, undoes, is_rerunnable and job.has_level_12)
     encode = functools.partial(values.encode, problem_of=job.result_problem)
     if (outer := current_step()) and outer.job is job and outer.run_inner:
-        return values.decode(await outer.run_inner(begin, functools.partial(function, *args, **kwargs), encode))
+        return values.decode(
+            await outer.run_inner(begin, functools.partial(function, *args, **kwargs), encode)
+        )
 
     call = _StepCall(job, job.session(job.lease.blocking), begin, encode)
     result = await call.run(functools.partial(function, *args, **kwargs))

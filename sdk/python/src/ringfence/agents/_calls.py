@@ -3,9 +3,9 @@
 import hashlib
 import json
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass, field
 from functools import cached_property
-from typing import Any
+from typing import Any, Literal
 
 from ..errors import Error, StepError
 
@@ -27,11 +27,40 @@ class ToolCall:
     conversation: str
 
 
+@dataclass(frozen=True, eq=False)
+class FailedCall(ToolCall):
+    """A writing call that has failed. It equals the `ToolCall` with the same three attributes.
+
+    Attributes:
+        status: The HTTP status with which its write was rejected, if it has one.
+        approval: `pending` if the write awaited an approver when the call last ran, and `denied` if a person
+            or a rule has denied it.
+    """
+
+    status: int | None = None
+    approval: Literal["pending", "denied"] | None = None
+    _is_refusal: bool = field(default=False, repr=False)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ToolCall) and astuple(self)[:3] == astuple(other)[:3]
+
+    __hash__ = ToolCall.__hash__
+
+
+def is_refusal(call: FailedCall) -> bool:
+    """Return whether a call of a guarded tool was definitely refused, and has had no effect.
+
+    Pass this to `finish` as `dismiss`. It accepts the service's own 400, 404, 410 and 422, an invalid
+    command, a denial, and Pydantic AI's `ModelRetry` before any write.
+    """
+    return call._is_refusal
+
+
 class Unfinished(Error):
     """An agent's job cannot finish yet. The worker still holds it, so the agent can continue."""
 
     code = "job_unfinished"
-    calls: Sequence[ToolCall] = ()
+    calls: Sequence[FailedCall] = ()
     """The failed calls that are open. Empty if the agent's run has not ended."""
 
 
@@ -76,6 +105,8 @@ class Framework:
     decode: Callable[[Any], Any] = lambda stored: stored
     describe: Callable[[Any], str] = str
     interrupts: tuple[type[BaseException], ...] = ()
+    rejects_arguments: Callable[[BaseException], bool] = lambda error: False
+    """Whether an exception is a tool's request that the model correct its arguments."""
 
 
 class ErrorResult(Exception):

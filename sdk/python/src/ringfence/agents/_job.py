@@ -1,16 +1,16 @@
 """The public interface that all adapters share."""
 
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Callable, Collection, Coroutine, Iterable
 from typing import Any, ClassVar, Generic, TypeVar, overload
 
 from .._dual import block
 from .._handles import AsyncTakenLease, TakenLease
 from ..errors import InvalidRequest
-from ._calls import Framework, ToolCall
+from ._calls import FailedCall, Framework, ToolCall
 from ._rule import Roles, Rule
 
 L = TypeVar("L", TakenLease, AsyncTakenLease)
-Dismiss = Callable[[ToolCall], bool]
+Dismiss = Callable[[FailedCall], bool]
 
 
 class BaseAgentJob(Generic[L]):
@@ -42,6 +42,15 @@ class BaseAgentJob(Generic[L]):
     def _has_ended(self, result: Any) -> bool:
         raise NotImplementedError
 
+    def _bypassed(self, result: Any) -> Iterable[str]:
+        """Return the tools that have a successful result without a receipt in this run."""
+        raise NotImplementedError
+
+    @property
+    def dismissed(self) -> list[FailedCall]:
+        """The failed calls of all attempts that `finish` has dismissed."""
+        return self._rule.dismissed
+
     @overload
     def finish(
         self: "BaseAgentJob[TakenLease]", result: object, *, dismiss: Dismiss | None = None
@@ -55,7 +64,8 @@ class BaseAgentJob(Generic[L]):
 
         Args:
             result: The result of the framework's last run, which shows whether it only stopped for a person.
-            dismiss: A function that returns whether the job can do without a failed call.
+            dismiss: A function that returns whether the job can do without a failed call, such as
+                `is_refusal`.
 
         Returns:
             The calls that this attempt has held, and has not sent later with the same arguments.
@@ -63,6 +73,7 @@ class BaseAgentJob(Generic[L]):
         Raises:
             Unfinished: The run has not ended, or a failed call is open.
             OutcomeUnknown: A write may have taken effect. It cannot be dismissed.
+            StepError: A tool has run without the wrapper.
         """
-        finishing = self._rule.finish(self._has_ended(result), dismiss)
+        finishing = self._rule.finish(self._has_ended(result), dismiss, self._bypassed(result))
         return block(finishing) if self._is_blocking else finishing

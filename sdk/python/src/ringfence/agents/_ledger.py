@@ -1,15 +1,26 @@
 """The rule's decisions, from a job's history and a conversation's receipts. This module does no I/O."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from .._strict.records import Entry
-from ._calls import Call, ToolCall, short_hash
+from ._calls import Call, FailedCall, ToolCall, short_hash
+from ._failures import DENIED, PENDING, STALE, Failure
+from ._label import Label
+from ._versions import tag
 
 
-def write_receipt(job: str, entry: Entry) -> str:
+def write_receipt(job: str, entry: Entry, parts: Iterable[Entry] = ()) -> str:
     # The order changes when a step runs again, so that an earlier receipt does not cover the new write.
-    return "w" + short_hash(job, entry.name, entry.order, entry.outcome)
+    progress = [] if entry.is_finished else [each.outcome for each in parts]
+    return "w" + short_hash(job, entry.name, entry.order, entry.outcome, *progress)
+
+
+def has_written(entry: Entry) -> bool:
+    if entry.resolution:
+        return entry.resolution == "done"
+    # A failed MCP tool or SSH command may have done part of its work.
+    return entry.outcome in ("done", "failed")
 
 
 def read_receipt(job: str, conversation: str, start: int, end: int) -> str:
@@ -30,8 +41,54 @@ class Record:
     entry: Entry
     step: str
     call: ToolCall
-    call_id: str
+    label: Label
     receipt: str
+    parts: Mapping[str, Entry]
+    """The steps that the tool has named."""
+
+    @property
+    def entries(self) -> list[Entry]:
+        return [*self.parts.values(), self.entry]
+
+    @property
+    def call_id(self) -> str:
+        return self.label.call_id
+
+    @property
+    def failure(self) -> Failure:
+        statuses = (each.status for each in self.entries if each.status and each.outcome != "done")
+        return self.label.failure or Failure(status=next(statuses, None))
+
+    @property
+    def is_stale(self) -> bool:
+        return self.failure.kind == STALE or any(each.is_stale for each in self.entries)
+
+    @property
+    def is_refused(self) -> bool:
+        return self.failure.is_final and all(each.outcome == "not_done" for each in self.entries)
+
+    @property
+    def may_continue(self) -> bool:
+        """Whether the call can run again without repeating a write. Its named steps are replayed."""
+        return not has_written(self.entry) or bool(self.parts and not self.entry.is_finished)
+
+    @property
+    def subjects(self) -> set[str]:
+        """Digests of what the call has tried to write."""
+        names = (each.resource or each.target for each in self.entries)
+        return {*self.failure.subjects, *(tag(name) for name in names if name)}
+
+    @property
+    def failed_call(self) -> FailedCall:
+        call, failure = self.call, self.failure
+        return FailedCall(
+            call.tool,
+            call.arguments,
+            call.conversation,
+            failure.status,
+            "pending" if failure.kind == PENDING else "denied" if failure.kind == DENIED else None,
+            self.is_refused,
+        )
 
     @property
     def reply(self) -> str:
@@ -43,17 +100,14 @@ class Record:
 
     @property
     def has_written(self) -> bool:
-        if self.entry.resolution:
-            return self.entry.resolution == "done"
-        # A failed MCP tool or SSH command may have done part of its work.
-        return self.entry.outcome in ("done", "failed")
+        return any(map(has_written, self.entries))
 
     @property
     def has_succeeded(self) -> bool:
         entry = self.entry
         if entry.is_finished:
-            return entry.outcome != "lost"
-        return entry.outcome == "done" and not (entry.is_rejected or entry.resolution)
+            return all(each.outcome != "lost" for each in self.entries)
+        return entry.outcome == "done" and not (entry.is_rejected or entry.resolution or self.parts)
 
     @property
     def is_cut_off(self) -> bool:
@@ -67,16 +121,20 @@ class Record:
         return self.call.conversation.startswith(conversation)
 
     def closes(self, failed: "Record") -> bool:
-        if not self.has_succeeded or self.order <= failed.order:
+        if self.order <= failed.order:
             return False
-        if self.entry.arguments == failed.entry.arguments:
-            return True
+        if self.has_succeeded and self.entry.arguments == failed.entry.arguments:
+            # A half-done call is completed only by its own steps.
+            return not (failed.parts and failed.has_written and failed.may_continue)
+        if not failed.is_stale or failed.has_written or self.call.tool != failed.call.tool:
+            return False
 
-        # After a 412, the model must read again, so its next write has other arguments.
-        resource = failed.entry.resource or failed.entry.target
-        is_same_resource = resource is not None and resource in (self.entry.resource, self.entry.target)
-        is_same_tool = self.call.tool == failed.call.tool
-        return failed.entry.is_stale and self.has_written and is_same_tool and is_same_resource
+        # After a 412, the model must read again, so its next write has other arguments. If that one is
+        # refused or awaits approval, it stays open in place of the stale one.
+        is_redone = (
+            (self.has_succeeded and self.has_written) or self.is_refused or self.failure.kind == PENDING
+        )
+        return is_redone and not self.subjects.isdisjoint(failed.subjects)
 
 
 class Ledger:
@@ -90,10 +148,22 @@ class Ledger:
         # A step gets a further entry when a rejection has spent its key.
         ordered = sorted(history, key=lambda each: each.order or 0)
         current = {entry.name: entry for entry in ordered}
+        parts: dict[str, list[Entry]] = {}
+        calls = []
         for entry in ordered:
             if entry.name and (tool := entry.tool) and current[entry.name] is entry:
-                call = ToolCall(tool.name, tool.arguments, tool.conversation)
-                self.records.append(Record(entry, entry.name, call, tool.reply, write_receipt(job, entry)))
+                label = Label.parse(tool.reply)
+                if label.part_of:
+                    parts.setdefault(label.part_of, []).append(entry)
+                else:
+                    calls.append((entry, ToolCall(tool.name, tool.arguments, tool.conversation), label))
+
+        for entry, call, label in calls:
+            step = str(entry.name)
+            own = {str(each.name)[len(step) + 1 :]: each for each in parts.get(short_hash(step), ())}
+            self.records.append(
+                Record(entry, step, call, label, write_receipt(job, entry, own.values()), own)
+            )
 
     def writes(self, conversation: str) -> list[Record]:
         return [each for each in self.records if each.has_written and each.is_within(conversation)]
@@ -103,9 +173,9 @@ class Ledger:
         return [each for each in failed if not any(other.closes(each) for other in self.records)]
 
     def repeatable_calls(self, conversation: str) -> list[Record]:
-        """Return the open calls that are neither stale nor partly done, and are a model's own."""
-        calls = self.open_calls(conversation)
-        return [each for each in calls if each.reply and not (each.has_written or each.entry.is_stale)]
+        """Return the open calls that are a model's own, and that the same arguments can complete."""
+        calls = (each for each in self.open_calls(conversation) if each.reply and each.may_continue)
+        return [each for each in calls if not (each.is_stale or each.is_refused)]
 
     def record_of(self, call: Call) -> Record | None:
         """Return the step that this call has run, or else the open one that it repeats.
@@ -118,11 +188,7 @@ class Ledger:
 
         for record in self.open_calls(call.conversation):
             # Equal calls in one reply are separate writes.
-            if (
-                record.entry.arguments == call.digest
-                and record.reply != call.reply
-                and not record.has_written
-            ):
+            if record.entry.arguments == call.digest and record.reply != call.reply and record.may_continue:
                 return record
         return None
 

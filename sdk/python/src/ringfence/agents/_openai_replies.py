@@ -4,11 +4,12 @@ Each call gets a stamp in its `provider_data`, which sessions and stored runs ke
 field, so its receipts are its first line, which is valid only for that call.
 """
 
+import re
 import uuid
 from typing import Any, TypedDict
 from weakref import WeakKeyDictionary
 
-from agents import AgentHooks, ModelResponse, RunContextWrapper
+from agents import AgentHooks, FunctionToolResult, ModelResponse, RunContextWrapper
 from agents.tool_context import ToolContext
 
 from ..errors import StepError
@@ -42,6 +43,14 @@ class Replies:
     def __init__(self) -> None:
         # If the provider keeps the conversation, the input has a result without its call.
         self._delivered: dict[str, _Stamp] = {}
+        self.outputs: dict[str, tuple[Any, Any]] = {}
+        """The value that each call's tool has returned, and its form for the model."""
+
+    def output_of(self, result: FunctionToolResult) -> Any:
+        """Return a tool's own value, unless a replay, the rule or a guardrail has supplied the output."""
+        output = without_receipt(result.output)
+        value, sent = self.outputs.get(getattr(result.run_item, "call_id", ""), (None, None))
+        return value if output == sent else output
 
     def receipts_in(self, items: list[Any]) -> list[str]:
         stamps, receipts = dict(self._delivered), []
@@ -67,6 +76,15 @@ class Replies:
         if isinstance(outcome.value, list):
             return [{"type": "text", "text": line}, *outcome.value]
         return f"{line}\n{outcome.value}"
+
+
+def without_receipt(output: Any) -> Any:
+    has_text = isinstance(output, str) or (
+        isinstance(output, list) and output and isinstance(output[0], dict)
+    )
+    if not (has_text and re.fullmatch(r"\[receipt [0-9a-f]{8} .+\]", _first_line(output))):
+        return output
+    return output[1:] if isinstance(output, list) else output.partition("\n")[2]
 
 
 def _first_line(output: Any) -> str:

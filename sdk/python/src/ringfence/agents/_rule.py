@@ -1,25 +1,29 @@
 """The rule: a tool call may write only if its conversation has seen the job's latest writes."""
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, replace
 from itertools import dropwhile
 from typing import Any, NoReturn
 
+from .._log import warn_once
 from .._session import Session
 from .._strict.advice import resolve_command
 from .._strict.job import StrictJob
 from .._strict.records import Entry
 from ..errors import Conflict, Error, LeaseLost, OutcomeUnknown, StepError, WriteLost
 from . import _texts
-from ._calls import Call, Framework, Outcome, ToolCall, Unfinished, short_hash
+from ._calls import Call, FailedCall, Framework, Outcome, ToolCall, Unfinished, short_hash
 from ._ledger import Ledger, Record, latest, read_receipt, read_windows
+from ._reads import Reads
 from ._steps import Steps, causes
-from ._turns import Turns, wait_for
+from ._turns import Turns
+from ._versions import Versions
 
 MAX_HOLD_RESULTS = 20
 MAX_HOLD_WINDOWS = 20
+MAX_HOLD_RESOURCES = 20
 
 Function = Callable[[], Any]
 
@@ -43,7 +47,10 @@ class _Frame:
 
     rule: "Rule"
     call: Call
+    versions: Versions
     receipts: set[str] = field(default_factory=set)
+    results: list[str] = field(default_factory=list)
+    """The receipts of the sub-agent's calls, in their order."""
 
 
 _FRAME: ContextVar[_Frame | None] = ContextVar("ringfence_tool_call", default=None)
@@ -62,8 +69,12 @@ class Rule:
         )
 
         self.roles = roles
+        self.tools: set[str] = set()
+        """The names of the tools that the program has given to the wrapper."""
+        self.dismissed: list[FailedCall] = []
         self._job, self._name = job, job.lease.job
         self._steps, self._turns = Steps(job, framework), Turns()
+        self._reads = Reads(job, self._turns, roles.reads)
         self._interrupts = framework.interrupts
         self._frames: set[_Frame] = set()
         self._fatal: Error | None = None
@@ -88,7 +99,7 @@ class Rule:
         parent = frame if (frame := _FRAME.get()) and frame.rule is self else None
         try:
             call = self._place(locate(), parent)
-            with self._enter(call) as frame:
+            with self._enter(call, parent) as frame:
                 outcome = await self._dispatch(self._job.session(blocking), frame, function)
         except Exception as error:
             for cause in causes(error):
@@ -98,6 +109,7 @@ class Rule:
 
         if parent:
             parent.receipts.update(call.receipts, outcome.receipts)
+            parent.results.extend(outcome.receipts)
         return outcome
 
     def _place(self, call: Call, parent: _Frame | None) -> Call:
@@ -111,8 +123,9 @@ class Rule:
         return replace(call, reply=reply, conversation=f"{outer.conversation}{outer.tool}/")
 
     @contextmanager
-    def _enter(self, call: Call) -> Iterator[_Frame]:
-        frame = _Frame(self, call)
+    def _enter(self, call: Call, parent: _Frame | None) -> Iterator[_Frame]:
+        # A sub-agent's task can build on what its parent has read.
+        frame = _Frame(self, call, self._reads.versions(call, parent.versions.report() if parent else []))
         token = _FRAME.set(frame)
         self._frames.add(frame)
         try:
@@ -124,27 +137,15 @@ class Rule:
     async def _dispatch(self, session: Session, frame: _Frame, function: Function) -> Outcome:
         call = frame.call
         if call.tool in self.roles.reads:
-            return await self._read(session, call, function)
+            return await self._reads.run(session, call, frame.versions, function)
         if call.tool in self.roles.delegates:
             return await self._delegate(session, frame, function)
 
         self._unrecorded[call.id, call.digest] = call
         async with self._turns.take(session.blocking):
-            outcome = await self._write(session, call, function)
+            outcome = await self._write(session, frame, function)
             self._unrecorded.pop((call.id, call.digest), None)
             return outcome
-
-    async def _read(self, session: Session, call: Call, function: Function) -> Outcome:
-        async with self._turns.take(session.blocking, group=call.reply) as turn:
-            start = await self._job.mark(session)
-            value = await session.io.call(function)
-            end = await self._job.mark(session)
-
-        # The window also covers the reads of overlapping calls, which the model sees only if those succeed.
-        await wait_for(turn.peers, session.blocking)
-        if not all(peer.has_succeeded for peer in turn.peers):
-            return Outcome(value)
-        return Outcome(value, [read_receipt(self._name, call.conversation, start, end)])
 
     async def _delegate(self, session: Session, frame: _Frame, function: Function) -> Outcome:
         # A sub-agent needs only its own receipts, so it would repeat a write that another agent has made.
@@ -153,6 +154,8 @@ class Rule:
             ledger = await self._ledger(session)
             if not ledger.has_seen_writes(call, is_delegation=True):
                 return await self._hold(session, ledger, call)
+        if hold := self._hold_for_reads(call):
+            return hold
 
         self._held.pop(call.digest, None)
         value = await session.io.call(function)
@@ -160,13 +163,15 @@ class Rule:
 
         conversation = f"{call.conversation}{call.tool}/"
         writes = (await self._ledger(session, settle=False)).writes(conversation)
+        inherited = frame.versions.report()
+        reads = [each for each in Versions([*inherited, *frame.results]).report() if each not in inherited]
         if not {each.receipt for each in latest(writes, conversation)} <= frame.receipts:
-            return Outcome(value)
-        return Outcome(value, [each.receipt for each in latest(writes, call.conversation)])
+            return Outcome(value, reads)
+        return Outcome(value, [each.receipt for each in latest(writes, call.conversation)] + reads)
 
-    async def _write(self, session: Session, call: Call, function: Function) -> Outcome:
+    async def _write(self, session: Session, frame: _Frame, function: Function) -> Outcome:
         self.check()
-        ledger = await self._ledger(session)
+        call, ledger = frame.call, await self._ledger(session)
         if error := self._unguarded_failure(ledger):
             self.stop(error)
 
@@ -180,15 +185,26 @@ class Rule:
                 return await self._steps.replay(session, record)
 
         for entry in ledger.unknown:
-            is_resend = record and record.entry is entry and entry.target
+            is_resend = record and entry in record.entries and entry.target
             if not is_resend:
                 return self._block(ledger, entry, call)
 
         if not ledger.has_seen_writes(call) or (not record and ledger.rewords_unseen_failure(call)):
             return await self._hold(session, ledger, call)
-        return await self._send(session, call, record, function)
+        if hold := self._hold_for_reads(call):
+            return hold
 
-    async def _send(self, session: Session, call: Call, record: Record | None, function: Function) -> Outcome:
+        # The conversation does not have the receipts of this reply's earlier calls yet.
+        for sibling in ledger.writes(call.conversation):
+            if sibling.reply == call.reply and sibling.entry.is_finished:
+                frame.versions.apply((await self._steps.stored(session, sibling)).advances)
+        return await self._send(session, frame, record, function)
+
+    async def _send(
+        self, session: Session, frame: _Frame, record: Record | None, function: Function
+    ) -> Outcome:
+        call, is_guarded = frame.call, self.roles.is_guarded(frame.call.tool)
+
         def start() -> Any:
             self._without_effect.discard(call.id)
             # From here on, the history shows whether a call with these arguments has succeeded.
@@ -199,7 +215,7 @@ class Rule:
             return function()
 
         try:
-            outcome = await self._steps.run(session, call, record, start, self.roles.is_guarded(call.tool))
+            outcome = await self._steps.run(session, call, record, start, is_guarded, frame.versions)
         except Exception as error:
             if self._steps.had_no_effect(error):
                 self._without_effect.add(call.id)
@@ -227,7 +243,7 @@ class Rule:
             return None
         text = f"{_texts.SLOT_USED}\n- {_texts.describe(first.call)}"
         self._held[call.digest] = call.summary
-        return await self._steps.run(session, call, ledger.record_of(call), lambda: text, guarded=True)
+        return await self._steps.run(session, call, ledger.record_of(call), lambda: text, True, Versions())
 
     def _unguarded_failure(self, ledger: Ledger) -> OutcomeUnknown | None:
         """The outcome of a recorded write does not show what else an unguarded tool has done, or omitted."""
@@ -248,18 +264,25 @@ class Rule:
 
     async def _check_resend(self, session: Session, record: Record | None) -> None:
         """If a resend has not settled an unknown write, the model can do nothing more about it."""
-        if record and record.entry.outcome == "unknown":
+        if record and any(each.outcome == "unknown" for each in record.entries):
             for entry in (await self._ledger(session)).unknown:
                 self.stop(self._unknown(entry))
 
     def _block(self, ledger: Ledger, entry: Entry, call: Call) -> Outcome:
-        unknown = next((each for each in ledger.records if each.entry is entry), None)
+        unknown = next((each for each in ledger.records if entry in each.entries), None)
         if not (unknown and entry.target):
             self.stop(self._unknown(entry))
 
         self._job.debug("the unknown write of %s blocks a call of %s", entry.name, call.tool)
         self._held[call.digest] = call.summary
         return Outcome(_texts.blocked(unknown, call.conversation), is_error=True)
+
+    def _hold_for_reads(self, call: Call) -> Outcome | None:
+        if not (tools := self._reads.to_repeat(call)):
+            return None
+        self._job.debug("holding a call of %s, whose conversation has read in another job", call.tool)
+        self._held[call.digest] = call.summary
+        return Outcome(_texts.reread(tools))
 
     async def _hold(self, session: Session, ledger: Ledger, call: Call) -> Outcome:
         self._job.debug("holding a call of %s, whose conversation lacks receipts", call.tool)
@@ -274,6 +297,7 @@ class Rule:
         # A conversation that keeps only its last results would otherwise lose its reads to the hold.
         windows = read_windows(self._name, call)[-MAX_HOLD_WINDOWS:]
         reads = [read_receipt(self._name, call.conversation, *window) for window in windows]
+        reads += self._reads.versions(call, []).report(MAX_HOLD_RESOURCES)
         return Outcome(text, [each.receipt for each in latest(writes, call.conversation) + failures] + reads)
 
     async def _ledger(self, session: Session, settle: bool = True) -> Ledger:
@@ -289,8 +313,27 @@ class Rule:
             f"target, and run {command}, or the same with `--again`"
         )
 
-    async def finish(self, has_ended: bool, dismiss: Callable[[ToolCall], bool] | None) -> list[ToolCall]:
+    def _check_wrapped(self, bypassed: Iterable[str]) -> None:
+        advice = "give the agent the wrapped tools, and check that no helper rebuilds them"
+        if self._job.has_stray_write:
+            self.stop(
+                StepError(f"the job cannot finish, because a write outside a step was not sent; {advice}")
+            )
+
+        for tool in filter(self.roles.writes, bypassed):
+            problem = (
+                f"the tool {tool!r} has a result without a receipt, so the job has not recorded its call"
+            )
+            if tool in self.tools:
+                self.stop(StepError(f"{problem}; {advice}"))
+            warn_once(f"{problem}; wrap it, or list it in `reads` if it does not write")
+
+    async def finish(
+        self, has_ended: bool, dismiss: Callable[[FailedCall], bool] | None, bypassed: Iterable[str] = ()
+    ) -> list[ToolCall]:
+        """`bypassed` names the tools that have a successful result without a receipt in the last run."""
         self.check()
+        self._check_wrapped(bypassed)
         if self._frames or not has_ended:
             raise Unfinished(
                 "the agent's run has not ended; continue it, or call `lease.pause()` if it waits for a person"
@@ -302,17 +345,29 @@ class Rule:
         if ledger.unknown:
             raise self._unknown(ledger.unknown[0])
 
-        failed = [each.call for each in ledger.open_calls()]
-        failed += [each.summary for each in self._unrecorded.values() if each.summary not in failed]
+        failed = [each.failed_call for each in ledger.open_calls()]
+        unrecorded = (FailedCall(*astuple(each.summary)) for each in self._unrecorded.values())
+        failed += [each for each in unrecorded if each not in failed]
         if calls := [call for call in failed if not (dismiss and dismiss(call))]:
-            error = Unfinished(
-                f"the job has failed calls of {', '.join(sorted({call.tool for call in calls}))}; have the "
-                "agent read again and redo a change that was stale, and repeat any other call with the same "
-                "arguments, or pass `dismiss` if the job can do without them"
-            )
+            error = Unfinished(_unfinished_message(calls))
             error.calls = calls
             raise error
 
         self._job.finish_refusal = None
         await self._job.lease.release(check=True)
+        self.dismissed = failed
         return list(self._held.values())
+
+
+def _unfinished_message(calls: list[FailedCall]) -> str:
+    problem = f"the job has failed calls of {', '.join(sorted({call.tool for call in calls}))}"
+    if any(call.approval == "pending" for call in calls):
+        return (
+            f"{problem}, and one awaits approval; call `lease.pause()`, and after the decision assign the "
+            "job again and have the agent repeat that call"
+        )
+    return (
+        f"{problem}; have the agent read again and redo a change that was stale, and repeat any other call "
+        "with the same arguments, or pass `dismiss=ringfence.agents.is_refusal` if the job can do without "
+        "the calls that were definitely refused"
+    )

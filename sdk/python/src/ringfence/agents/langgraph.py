@@ -1,9 +1,10 @@
 """Runs a LangGraph agent as a job."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cached_property
 from typing import Any, cast
 
-from langchain_core.messages import AIMessage, ToolMessage
+from langchain_core.messages import AIMessage, HumanMessage, ToolMessage
 from langchain_core.runnables import RunnableConfig, patch_config
 from langchain_core.tools import BaseTool
 from langchain_core.tools.base import _handle_validation_error
@@ -59,7 +60,33 @@ class AgentJob(BaseAgentJob[L]):
 
     def tool_node(self, tools: Sequence[BaseTool | Callable[..., Any]], **options: Any) -> ToolNode:
         """Return a `ToolNode` whose calls belong to this job. It takes the options of `ToolNode`."""
-        return _Node(self._rule, tools, **options)
+        return _Node(self._wrapper, tools, **options)
+
+    @property
+    def middleware(self) -> Any:
+        """The middleware for LangChain's `create_agent`. List it last, as others may edit or retry a call."""
+        # LangGraph does not depend on the `langchain` package.
+        from ._langchain import JobMiddleware
+
+        return JobMiddleware(self._rule, self._wrapper.request)
+
+    @cached_property
+    def _wrapper(self) -> "_Wrapper":
+        return _Wrapper(self._rule)
+
+    def _bypassed(self, result: Any) -> Iterator[str]:
+        if isinstance(result, StateSnapshot | GraphOutput):
+            result = result.values if isinstance(result, StateSnapshot) else result.value
+
+        # A state has no mark for the start of a run, and earlier turns may have had no job.
+        for message in reversed(_messages(result, "messages")):
+            if isinstance(message, HumanMessage):
+                return
+            if not (isinstance(message, ToolMessage) and message.name and message.status == "success"):
+                continue
+            is_seen = (message.name, message.tool_call_id) in self._wrapper.seen
+            if not is_seen and _RECEIPTS not in message.response_metadata:
+                yield message.name
 
     def _has_ended(self, result: Any) -> bool:
         if isinstance(result, StateSnapshot):
@@ -86,44 +113,64 @@ def _has_pending_calls(state: Any) -> bool:
     return bool(_last_calls(state, "messages"))
 
 
+class _Wrapper:
+    def __init__(self, rule: Rule) -> None:
+        self.rule = rule
+        self.seen: set[tuple[str, str | None]] = set()
+        """The calls that have reached the wrapper. The program's own wrapper may replace their results."""
+
+    def note(self, request: ToolCallRequest) -> None:
+        self.seen.add((request.tool_call["name"], request.tool_call["id"]))
+
+    def request(
+        self, request: ToolCallRequest, original: ToolCallRequest | None = None, key: str = "messages"
+    ) -> ToolCallRequest:
+        """Return the request with a tool that applies the rule."""
+        self.note(request)
+        if not request.tool:
+            return request
+        tool = _Tool(self.rule, request.tool, lambda: _locate(original or request, request, key))
+        return request.override(tool=cast(BaseTool, tool))
+
+
+def _locate(original: ToolCallRequest, edited: ToolCallRequest, key: str) -> Call:
+    messages = _messages(original.state, key)[:]
+    while messages and not isinstance(messages[-1], AIMessage):
+        messages.pop()
+    reply = messages.pop() if messages else AIMessage("")
+
+    results = [each for each in messages if isinstance(each, ToolMessage) and each.status == "success"]
+    return Call(
+        edited.tool_call["name"],
+        edited.tool_call["args"],
+        short_hash(reply.id, reply.tool_calls),
+        position_of(original.tool_call, reply.tool_calls, lambda call: call["id"]),
+        [receipt for each in results for receipt in each.response_metadata.get(_RECEIPTS, ())],
+    )
+
+
 class _Node(ToolNode):
-    def __init__(self, rule: Rule, tools: Any, **options: Any) -> None:
-        self._rule = rule
+    def __init__(self, wrapper: _Wrapper, tools: Any, **options: Any) -> None:
+        self._wrapper, self._rule = wrapper, wrapper.rule
         outer, async_outer = options.get("wrap_tool_call"), options.get("awrap_tool_call")
         options["wrap_tool_call"] = self._inside(outer)
         # Without an asynchronous wrapper, ToolNode falls back to the program's synchronous one.
         if async_outer or not outer:
             options["awrap_tool_call"] = self._inside(async_outer)
         super().__init__(tools, **options)
+        self._rule.tools.update(self.tools_by_name)
 
     def _inside(self, outer: Callable[..., Any] | None) -> Callable[..., Any]:
         """Apply the rule inside the program's own wrapper, which may edit or retry a call."""
 
         def wrap(original: ToolCallRequest, execute: Callable[[ToolCallRequest], Any]) -> Any:
             def run(request: ToolCallRequest) -> Any:
-                if not request.tool:
-                    return execute(request)
-                tool = _Tool(self._rule, request.tool, lambda: self._locate(original, request))
-                return execute(request.override(tool=cast(BaseTool, tool)))
+                return execute(self._wrapper.request(request, original, self._messages_key))
 
+            self._wrapper.note(original)
             return outer(original, run) if outer else run(original)
 
         return wrap
-
-    def _locate(self, original: ToolCallRequest, edited: ToolCallRequest) -> Call:
-        messages = _messages(original.state, self._messages_key)[:]
-        while messages and not isinstance(messages[-1], AIMessage):
-            messages.pop()
-        reply = messages.pop() if messages else AIMessage("")
-
-        results = [each for each in messages if isinstance(each, ToolMessage) and each.status == "success"]
-        return Call(
-            edited.tool_call["name"],
-            edited.tool_call["args"],
-            short_hash(reply.id, reply.tool_calls),
-            position_of(original.tool_call, reply.tool_calls, lambda call: call["id"]),
-            [receipt for each in results for receipt in each.response_metadata.get(_RECEIPTS, ())],
-        )
 
     def invoke(self, input: Any, config: RunnableConfig | None = None, **kwargs: Any) -> Any:
         # Threads would reach the queue in any order.

@@ -1,6 +1,7 @@
 """Runs a Pydantic AI agent as a job."""
 
 import asyncio
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from typing import Any
@@ -8,8 +9,9 @@ from typing import Any
 from pydantic import TypeAdapter
 from pydantic_ai import Agent, AgentRunResult, DeferredToolRequests, RunContext
 from pydantic_ai.capabilities import AbstractCapability
-from pydantic_ai.exceptions import ApprovalRequired, ToolFailed
+from pydantic_ai.exceptions import ApprovalRequired, ModelRetry, ToolFailed, UserError
 from pydantic_ai.messages import ModelMessage, ModelResponse, ToolCallPart, ToolReturn, ToolReturnPart
+from pydantic_ai.result import StreamedRunResult, StreamedRunResultSync
 
 from ..errors import InvalidRequest
 from ._calls import Call, Framework, position_of, short_hash
@@ -27,6 +29,11 @@ def _as_return(value: Any) -> ToolReturn[Any]:
     return value if isinstance(value, ToolReturn) else ToolReturn(value)
 
 
+def _rejects_arguments(error: BaseException) -> bool:
+    # Pydantic AI reports a tool's timeout with the same exception.
+    return isinstance(error, ModelRetry) and not isinstance(error.__context__, TimeoutError)
+
+
 class AgentJob(BaseAgentJob[L]):
     """A job whose writes are the tool calls of a Pydantic AI agent."""
 
@@ -35,6 +42,7 @@ class AgentJob(BaseAgentJob[L]):
         decode=lambda stored: stored if isinstance(stored, str) else _RETURN.validate_python(stored),
         describe=lambda value: str(_as_return(value).return_value),
         interrupts=(ApprovalRequired,),
+        rejects_arguments=_rejects_arguments,
     )
 
     @property
@@ -43,9 +51,35 @@ class AgentJob(BaseAgentJob[L]):
         return _Capability(self._rule)
 
     def _has_ended(self, result: Any) -> bool:
+        if isinstance(result, StreamedRunResultSync):
+            return (
+                result.is_complete and result.response.state == "complete" and not _has_pending_calls(result)
+            )
+        if isinstance(result, StreamedRunResult):
+            try:
+                result = result.result
+            except UserError:
+                # The stream has not been read to its end, or was canceled.
+                return False
         if not isinstance(result, AgentRunResult):
-            raise InvalidRequest("finish() needs the AgentRunResult of the agent's last run")
+            raise InvalidRequest("finish() needs the result of the agent's last `run` or `run_stream`")
         return not isinstance(result.output, DeferredToolRequests)
+
+    def _bypassed(self, result: Any) -> Iterator[str]:
+        # A final message with results has those of the output tools, which no capability wraps.
+        for message in result.new_messages()[:-1]:
+            for part in message.parts:
+                if not isinstance(part, ToolReturnPart) or part.outcome != "success":
+                    continue
+                if not (isinstance(part.metadata, dict) and _RECEIPTS in part.metadata):
+                    yield part.tool_name
+
+
+def _has_pending_calls(result: StreamedRunResultSync[Any, Any]) -> bool:
+    last = result.all_messages()[-1]
+    answered = () if isinstance(last, ModelResponse) else last.parts
+    ids = {getattr(part, "tool_call_id", None) for part in answered}
+    return any(call.tool_call_id not in ids for call in result.response.tool_calls)
 
 
 @dataclass

@@ -1,0 +1,52 @@
+"""Classifies the failure of a write."""
+
+from dataclasses import dataclass
+from typing import Any
+
+from .._responses import field_of
+
+REFUSED, DENIED, PENDING, STALE, OTHER = "refused", "denied", "pending", "stale", "other"
+REFUSING_STATUSES = (400, 404, 410, 422)
+_INVALID_COMMANDS = (
+    "duplicate_field",
+    "inexact_number",
+    "invalid_field",
+    "invalid_resource",
+    "invariant_violated",
+    "malformed_json",
+    "mutable_reference",
+    "unknown_field",
+)
+
+
+@dataclass(frozen=True)
+class Failure:
+    kind: str = OTHER
+    status: int | None = None
+    subjects: tuple[str, ...] = ()
+    """Digests of the resource and the target of the write."""
+
+    @property
+    def is_final(self) -> bool:
+        return self.kind in (REFUSED, DENIED)
+
+
+def kind_of(response: Any, is_gateway: bool) -> str:
+    status, headers = response.status_code, response.headers
+    gateway_code = headers.get("Ringfence-Error")
+    is_problem = field_of(response, "category") and field_of(response, "resolver")
+    code = gateway_code or (is_problem and field_of(response, "error"))
+
+    if status == 412 or code == "stale_version" or (status == 428 and "Ringfence-Resource" in headers):
+        return STALE
+    if code == "approval_pending":
+        return PENDING
+    if code == "approval_denied" or (code == "forbidden" and field_of(response, "field") == "policy"):
+        return DENIED
+    if code in _INVALID_COMMANDS:
+        return REFUSED
+
+    # Behind a guard, `not_found` comes from the handler. From the gateway, it means that a route is missing.
+    is_from_service = not gateway_code and (not code or code == "not_found")
+    is_write = not is_gateway or "Ringfence-Operation" in headers
+    return REFUSED if is_from_service and is_write and status in REFUSING_STATUSES else OTHER

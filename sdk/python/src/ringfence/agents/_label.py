@@ -1,0 +1,42 @@
+"""The facts about a call that later attempts need. The cluster stores them in the text `tool.reply`."""
+
+from dataclasses import dataclass
+
+from ._failures import Failure
+
+MAX_CHARS = 256
+
+
+@dataclass(frozen=True)
+class Label:
+    call_id: str
+    pin: tuple[str, ...] = ()
+    """Digests of the versions on which the call's arguments are based."""
+    failure: Failure | None = None
+    part_of: str = ""
+    """For a step that a tool has named, a digest of its call's step."""
+
+    def __str__(self) -> str:
+        failure = self.failure or Failure()
+        fields = {
+            "of": self.part_of,
+            "failure": self.failure and failure.kind,
+            "status": failure.status,
+            "on": ".".join(failure.subjects),
+            # The pin comes last, because a truncated one only makes a write stale.
+            "pin": ".".join(self.pin),
+        }
+        return (self.call_id + "".join(f";{name}={each}" for name, each in fields.items() if each))[
+            :MAX_CHARS
+        ]
+
+    @classmethod
+    def parse(cls, text: str) -> "Label":
+        call_id, *pairs = text.split(";")
+        fields = dict(pair.partition("=")[::2] for pair in pairs)
+        pin, subjects = (tuple(filter(None, fields.get(name, "").split("."))) for name in ("pin", "on"))
+
+        failure = None
+        if kind := fields.get("failure"):
+            failure = Failure(kind, int(fields.get("status") or 0) or None, subjects)
+        return cls(call_id, pin, failure, fields.get("of", ""))

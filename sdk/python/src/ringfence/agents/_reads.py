@@ -1,0 +1,92 @@
+"""Runs reading calls, and finds what a conversation has read."""
+
+from collections.abc import Callable, Collection
+from itertools import accumulate, pairwise
+from typing import Any
+
+from .._session import Session
+from .._strict.job import StrictJob
+from .._strict.observer import OBSERVER, setting
+from . import _receipts
+from ._calls import Call, Outcome, short_hash
+from ._ledger import read_receipt, read_windows
+from ._receipts import fields_of, receipt_of
+from ._requests import Reading
+from ._turns import Turns, wait_for
+from ._versions import Read, Versions, tag
+
+
+class Reads:
+    """An error carries no receipt, so this attempt retains what each conversation's errors have shown."""
+
+    def __init__(self, job: StrictJob, turns: Turns, tools: Collection[str]) -> None:
+        self._job, self._name, self._turns, self._tools = job, job.lease.job, turns, tools
+        self._gone: dict[str, set[Read]] = {}
+        self._failed: set[tuple[str, str]] = set()
+
+    async def run(
+        self, session: Session, call: Call, versions: Versions, function: Callable[[], Any]
+    ) -> Outcome:
+        reading = Reading()
+        async with self._turns.take(session.blocking, group=call.reply) as turn:
+            start = await self._job.mark(session)
+            try:
+                with setting(OBSERVER, reading):
+                    value = await session.io.call(function)
+            except Exception:
+                self._note_failure(call, versions, reading)
+                # Such an error hides no content from the model.
+                turn.has_succeeded = reading.has_found_nothing
+                raise
+            end = await self._job.mark(session)
+
+        # The window also covers the reads of overlapping calls, which the model sees only if those succeed.
+        await wait_for(turn.peers, session.blocking)
+        if not all(peer.has_succeeded for peer in turn.peers):
+            return Outcome(value, reading.receipts)
+
+        receipts = [read_receipt(self._name, call.conversation, start, end), *reading.receipts]
+        if (start != end and not reading.is_versioned) or tag(call.digest) in self._foreign_calls(call):
+            receipts.append(receipt_of(_receipts.UNVERSIONED, tag(self._name), tag(call.digest), call.tool))
+        return Outcome(value, receipts)
+
+    def _note_failure(self, call: Call, versions: Versions, reading: Reading) -> None:
+        gone = self._gone.setdefault(call.conversation, set())
+        gone.update(each for each in versions.reads if each.path in reading.missing)
+        # An MCP tool has no status by which to tell a deleted object from another failure.
+        if reading.missing or not reading.has_made_request:
+            self._failed.add((call.conversation, tag(call.digest)))
+
+    def versions(self, call: Call, inherited: list[str]) -> Versions:
+        versions = Versions([*inherited, *call.receipts])
+        versions.forget(self._gone.get(call.conversation, ()))
+        return versions
+
+    def to_repeat(self, call: Call) -> list[str]:
+        """Return the tools whose gateway reads are from another job, so that this one cannot check them."""
+        if self._has_unnamed_foreign_read(call):
+            return sorted(self._tools)
+        return sorted(set(self._foreign_calls(call).values()))
+
+    def _foreign_calls(self, call: Call) -> dict[str, str]:
+        tools: dict[str, str] = {}
+        for receipt in call.receipts:
+            match fields_of(receipt):
+                case [_receipts.UNVERSIONED, job, digest, tool] if tool in self._tools:
+                    if job == tag(self._name) or (call.conversation, digest) in self._failed:
+                        tools.pop(digest, None)
+                    else:
+                        tools[digest] = tool
+        return tools
+
+    def _has_unnamed_foreign_read(self, call: Call) -> bool:
+        """A receipt of release 0.1.5 is only a window, so any read in this job has to stand for it."""
+        if read_windows(self._name, call):
+            return False
+
+        parents = accumulate((f"{name}/" for name in call.conversation.split("/")[:-1]), initial="")
+        own = {f"r{short_hash(self._name, conversation)}" for conversation in parents}
+        kinds = (_receipts.READ, _receipts.GONE, _receipts.UNVERSIONED)
+        named = {each for each, following in pairwise(call.receipts) if fields_of(following)[0] in kinds}
+        windows = (each.split("-") for each in set(call.receipts) - named if each.startswith("r"))
+        return any(owner not in own and start != end for owner, start, end in windows)

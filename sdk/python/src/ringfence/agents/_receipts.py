@@ -1,0 +1,22 @@
+"""The receipts that have fields. Each is one word, whose first field is its kind."""
+
+from urllib.parse import quote, unquote
+
+READ = "v"
+"""The resource, path and version of the conversation's own read."""
+REPORTED = "u"
+"""The same for a read that the conversation knows only from a hold or from another agent."""
+GONE = "x"
+"""A path that was not found."""
+ADVANCE = "a"
+"""A resource, and its versions before and after a conditional write."""
+UNVERSIONED = "c"
+"""The job, digest and tool of a reading call that only its own job can check."""
+
+
+def receipt_of(kind: str, *fields: str) -> str:
+    return ",".join([kind, *map(quote, fields)])
+
+
+def fields_of(receipt: str) -> list[str]:
+    return [unquote(each) for each in receipt.split(",")]

@@ -1,0 +1,182 @@
+"""Follows the requests of a tool call: notes the versions of its reads, and gives its writes theirs."""
+
+import re
+from collections.abc import Collection
+from typing import Any
+from urllib.parse import urlsplit
+
+from .._log import log, warn_once
+from .._responses import is_success
+from .._strict.lookup import origin_of
+from .._strict.observer import Observer, Resend
+from ..errors import Stale
+from . import _receipts, _texts
+from ._failures import STALE, Failure, kind_of
+from ._receipts import receipt_of
+from ._versions import Versions, oldest, tag
+
+RESOURCE = "Ringfence-Resource"
+WANT_RESOURCE = "Want-Ringfence-Resource"
+# No resource has this version. Unlike a local rejection, it lets the target replay a write that is done.
+NO_VERSION = "0"
+
+
+def _path_of(request: Any) -> str:
+    """A query can select other content, but can also hold a credential."""
+    url = urlsplit(str(request.url))
+    return (url.path or "/") + (f"?{tag(url.query)}" if url.query else "")
+
+
+def _number_in(text: str) -> str | None:
+    match = re.fullmatch(r'"?([0-9]{1,19})"?', text)
+    return match[1] if match else None
+
+
+def _version_in(response: Any) -> str | None:
+    etag = response.headers.get("ETag", "")
+    if RESOURCE in response.headers:
+        return _number_in(response.headers.get("Ringfence-Version", etag))
+    return etag[1:-1] if re.fullmatch(r'"[!#-~]{1,256}"', etag) else None
+
+
+class Reading(Observer):
+    """The requests of a reading call."""
+
+    def __init__(self) -> None:
+        self.receipts: list[str] = []
+        self.missing: list[str] = []
+        self._responses = self._versioned = 0
+
+    @property
+    def is_versioned(self) -> bool:
+        """Whether a guard has named the version of everything that the call has read."""
+        return 0 < self._versioned == self._responses
+
+    @property
+    def has_found_nothing(self) -> bool:
+        return 0 < len(self.missing) == self._responses
+
+    def on_read(self, request: Any, response: Any, is_gateway: bool) -> None:
+        self._responses += 1
+        if request.method != "GET":
+            return
+
+        status, path = response.status_code, _path_of(request)
+        resource, version = response.headers.get(RESOURCE, ""), _version_in(response)
+        if status in (404, 410) and "Ringfence-Error" not in response.headers:
+            self.missing.append(path)
+            self.receipts.append(receipt_of(_receipts.GONE, path))
+        elif (status < 300 or status == 304) and version and (resource or is_gateway):
+            self._versioned += bool(resource)
+            self.receipts.append(receipt_of(_receipts.READ, resource, path, version))
+
+
+class Writing(Observer):
+    """The requests of a writing call."""
+
+    def __init__(self, tool: str, versions: Versions, pin: Collection[str]) -> None:
+        self.tool, self.versions = tool, versions
+        self.outdated = versions.changed_since(pin)
+        """The resources that were at another version when the call's arguments were first chosen."""
+        self.advances: list[str] = []
+        self.fetched: dict[str, str | None] = {}
+        """The ETags that the tool has read for itself from a plain upstream, by path."""
+        self._writes: dict[str, Write] = {}
+
+    @property
+    def failed(self) -> "Write | None":
+        """The write that explains the call's failure. A refusal does not hide one that may yet succeed."""
+        failed = [each for each in reversed(self._writes.values()) if not each.has_succeeded]
+        return min(failed, key=lambda each: each.failure.is_final, default=None)
+
+    def advance(self, receipts: list[str]) -> None:
+        self.advances += receipts
+        self.versions.apply(receipts)
+
+    def on_read(self, request: Any, response: Any, is_gateway: bool) -> None:
+        if is_gateway and RESOURCE not in response.headers:
+            self.fetched[_path_of(request)] = _version_in(response)
+
+    def on_write(self, request: Any, is_gateway: bool) -> Resend:
+        write = Write(self, request, is_gateway)
+        # A tool that fetches a new ETag after each 412 would otherwise never stop.
+        if (earlier := self._writes.get(write.target)) and earlier.is_overruled and earlier.advice:
+            raise Stale(earlier.advice, code="stale_version")
+
+        self._writes[write.target] = write
+        write.prepare(request)
+        return write.receive
+
+
+class Write:
+    """One write. Only its target knows its resource and whether it needs a version, and says so in a 428."""
+
+    def __init__(self, call: Writing, request: Any, is_gateway: bool) -> None:
+        url = str(request.url)
+        self.target = f"{request.method} {origin_of(url)}{urlsplit(url).path}"
+        self.is_gateway = is_gateway
+        self.has_succeeded = self.is_overruled = False
+        self.failure = Failure()
+        self.advice: str | None = None
+        """After a rejection of the conversation's version, the text that tells the model what to read."""
+
+        self._call = call
+        self._header = "Ringfence-If-Version" if "Ringfence-If-Version" in request.headers else "If-Match"
+        self._own = str(request.headers.get(self._header, ""))
+        self._resource: str | None = None
+        self._version: str | None = None
+
+    def prepare(self, request: Any) -> None:
+        if "If-None-Match" in request.headers:
+            return
+
+        call, path = self._call, _path_of(request)
+        fetched, read = call.fetched.get(path), call.versions.version_of(path)
+        if fetched and read and self._own == f'"{fetched}"':
+            self._require(request, path, read)
+        # Without this header, the tool's own ETag or the gateway's pin would get the write past the 428.
+        elif self.is_gateway or self._own:
+            request.headers[WANT_RESOURCE] = "true"
+
+    def _require(self, request: Any, resource: str, version: str) -> None:
+        if resource in self._call.outdated:
+            version = NO_VERSION
+        log.debug("a write of %s requires %s to be at version %s", self._call.tool, resource, version)
+        self._resource, self._version = resource, version
+        self.is_overruled = bool(self._own) and self._own.strip('"') != version
+        request.headers[self._header] = f'"{version}"'
+
+    def _choose_version(self, request: Any, resource: str) -> bool:
+        """Return whether the write has a version with which to resend it."""
+        self._resource = resource
+        request.headers.pop(WANT_RESOURCE, None)
+        if read := self._call.versions.version_of(resource):
+            self._require(request, resource, oldest([read, _number_in(self._own) or read]))
+            return True
+
+        if self._own:
+            warn_once(
+                f"the tool {self._call.tool!r} sends its own ETag, which can hide an edit that the model has "
+                "not seen and is no longer needed; remove it, and let a tool in `reads` read the resource "
+                "with GuardAuth or GatewayAuth"
+            )
+        return bool(self._own)
+
+    def receive(self, request: Any, response: Any) -> bool:
+        status, named = response.status_code, response.headers.get(RESOURCE)
+        if status == 428 and named and not self._resource and self._choose_version(request, named):
+            return True
+
+        resource, self.advice = self._resource, None
+        self.has_succeeded = is_success(response)
+        if self.has_succeeded:
+            after = _version_in(response)
+            if resource and self._version and after and named in (None, resource):
+                self._call.advance([receipt_of(_receipts.ADVANCE, resource, self._version, after)])
+            return False
+
+        subjects = tuple(tag(each) for each in (resource or named, self.target) if each)
+        self.failure = Failure(kind_of(response, self.is_gateway), status, subjects)
+        if self.failure.kind == STALE and resource and (self._version or status == 428):
+            self.advice = _texts.stale(resource, [each.path for each in self._call.versions.of(resource)])
+        return False

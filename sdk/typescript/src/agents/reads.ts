@@ -1,0 +1,96 @@
+/** Runs reading calls, and finds what a conversation has read. */
+import { observers } from "../strict/observer.js";
+import type { Worker } from "../strict/worker.js";
+import { type Call, type Outcome, shortHash } from "./calls.js";
+import { readReceipt, readWindows } from "./ledger.js";
+import { fieldsOf, GONE, READ, receiptOf, UNVERSIONED } from "./receipts.js";
+import { Reading } from "./requests.js";
+import type { Turns } from "./turns.js";
+import { tag, Versions } from "./versions.js";
+
+/** An error carries no receipt, so this attempt retains what each conversation's errors have shown. */
+export class Reads {
+  readonly #gone = new Set<string>();
+  readonly #failed = new Set<string>();
+
+  constructor(
+    private readonly worker: Worker,
+    private readonly job: string,
+    private readonly turns: Turns,
+    private readonly tools: Set<string>,
+  ) {}
+
+  async run(call: Call, versions: Versions, work: () => unknown): Promise<Outcome> {
+    const reading = new Reading();
+    const read = await this.turns.take(async ({ peers }) => {
+      const start = await this.worker.mark();
+      try {
+        const output = await observers.run(reading, work);
+        return { output, peers, start, end: await this.worker.mark() };
+      } catch (error) {
+        this.#noteFailure(call, versions, reading);
+        // Such an error hides no content from the model, so its turn does not fail.
+        if (reading.hasFoundNothing) return { error };
+        throw error;
+      }
+    }, call.reply);
+    if (!read.peers) throw read.error;
+
+    // The window also covers the reads of overlapping calls, which the model sees only if those succeed.
+    const { output, peers, start, end } = read;
+    const successes = await Promise.all(peers.map((peer) => peer.hasSucceeded));
+    if (successes.includes(false)) return { output, receipts: reading.receipts };
+
+    const receipts = [readReceipt(this.job, call, [start, end]), ...reading.receipts];
+    if ((start !== end && !reading.isVersioned) || this.#foreignCalls(call).has(tag(call.digest)))
+      receipts.push(receiptOf(UNVERSIONED, tag(this.job), tag(call.digest), call.tool));
+    return { output, receipts };
+  }
+
+  #noteFailure({ conversation, digest }: Call, { reads }: Versions, reading: Reading): void {
+    for (const read of reads)
+      if (reading.missing.includes(read.path)) this.#gone.add(JSON.stringify([conversation, read]));
+    // An MCP tool has no status by which to tell a deleted object from another failure.
+    if (reading.missing.length > 0 || !reading.hasMadeRequest) this.#failed.add(conversation + tag(digest));
+  }
+
+  versions(call: Call, inherited: string[] = []): Versions {
+    const versions = new Versions([...inherited, ...call.receipts]);
+    versions.forget((read) => this.#gone.has(JSON.stringify([call.conversation, read])));
+    return versions;
+  }
+
+  /** Returns the tools whose gateway reads are from another job, so that this one cannot check them. */
+  toRepeat(call: Call): string[] {
+    const tools = this.#hasUnnamedForeignRead(call) ? this.tools : new Set(this.#foreignCalls(call).values());
+    return [...tools].sort();
+  }
+
+  #foreignCalls(call: Call): Map<string, string> {
+    const tools = new Map<string, string>();
+    for (const [kind, job, digest, tool] of call.receipts.map(fieldsOf)) {
+      if (kind !== UNVERSIONED || !this.tools.has(tool)) continue;
+      if (job === tag(this.job) || this.#failed.has(call.conversation + digest)) tools.delete(digest);
+      else tools.set(digest, tool);
+    }
+    return tools;
+  }
+
+  /** A receipt of release 0.1.5 is only a window, so any read in this job has to stand for it. */
+  #hasUnnamedForeignRead(call: Call): boolean {
+    if (readWindows(this.job, call).length > 0) return false;
+
+    const { receipts, conversation } = call;
+    const parents = conversation
+      .split("/")
+      .map((_, depth, names) => [...names.slice(0, depth), ""].join("/"));
+    const own = parents.map((each) => `r${shortHash(this.job, each)}`);
+    const named = new Set(
+      receipts.filter((_, at) => [READ, GONE, UNVERSIONED].includes(fieldsOf(receipts[at + 1] ?? "")[0])),
+    );
+    return receipts
+      .filter((each) => each.startsWith("r") && !named.has(each))
+      .map((each) => each.split("-"))
+      .some(([owner, start, end]) => !own.includes(owner!) && start !== end);
+  }
+}

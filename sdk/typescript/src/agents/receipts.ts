@@ -1,0 +1,22 @@
+/** The receipts that have fields. Each is one word, whose first field is its kind. */
+import { unescape } from "node:querystring";
+
+/** The resource, path and version of the conversation's own read. */
+export const READ = "v";
+/** The same for a read that the conversation knows only from a hold or from another agent. */
+export const REPORTED = "u";
+/** A path that was not found. */
+export const GONE = "x";
+/** A resource, and its versions before and after a conditional write. */
+export const ADVANCE = "a";
+/** The job, digest and tool of a reading call that only its own job can check. */
+export const UNVERSIONED = "c";
+
+export function receiptOf(kind: string, ...fields: string[]): string {
+  return [kind, ...fields.map((field) => encodeURIComponent(field).replaceAll("%2F", "/"))].join(",");
+}
+
+export function fieldsOf(receipt: string): [kind: string, string, string, string] {
+  const [kind = "", first = "", second = "", third = ""] = receipt.split(",").map((each) => unescape(each));
+  return [kind, first, second, third];
+}

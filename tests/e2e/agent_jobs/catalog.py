@@ -1,0 +1,96 @@
+"""Runs `catalog_app`, with a gateway of its own, and describes tool calls on one of its products."""
+
+import sys
+from contextlib import ExitStack
+from typing import Any
+
+import psycopg
+
+from harness import REPOSITORY, Process, reserve_port, wait_until
+from harness.api import HTTP
+from harness.gateway import Gateway
+
+from .drivers import Json, Result, Worker
+from .shop import Order, Shop
+
+RULES = [
+    {"scope": "product/**", "actions": ["discount"], "approval": "per_operation"},
+    {"scope": "product/**", "actions": ["dump"], "deny": True},
+]
+READS = """
+    { method = "GET", path = "/products", resource = "products/all" },
+    { method = "GET", path = "/products/{id}/{field}", resource = "product/{id}" },
+"""
+WRITE = '{ method = "POST", path = "/products/{id}/ACTION", resource = "product/{id}", action = "ACTION"'
+
+
+class Catalog(ExitStack):
+    def start(self, shop: Shop, dsn: str) -> "Catalog":
+        cluster, port = shop.cluster, reserve_port()
+        command = [sys.executable, "-m", "uvicorn", "agent_jobs.catalog_app:app", "--port", port]
+        env = shop.env | cluster.cli_env(cluster.role("target").token) | {"DATABASE_URL": dsn}
+        service = Process(command, shop.directory / "catalog", env, cwd=REPOSITORY / "tests/e2e")
+        self.callback(service.kill)
+        wait_until("the catalog listens", lambda: "running on" in service.stderr or not service.running, 120)
+        assert service.running, service.stderr
+        self.url = f"http://127.0.0.1:{port}"
+        self.db = self.enter_context(psycopg.connect(dsn, autocommit=True))
+
+        # The gateway asks for the version of the first two routes, and leaves `edit` to the guard.
+        required = ', version = { source = "header", required = true }'
+        options = {"discount": required, "dump": required, "edit": "", "restock": ""}
+        writes = "".join(f"{WRITE.replace('ACTION', name)}{each} }}," for name, each in options.items())
+        config = f"""
+            [upstreams.catalog]
+            mode = "transparent"
+            guarded = true
+            url = "{self.url}"
+            routes = [{READS}{writes}]
+        """
+        self.gateway = Gateway(shop.directory / "catalog-gateway", cluster, config)
+        self.callback(self.gateway.kill)
+        self.gateway.start()
+
+        headers = cluster.role("admin").headers | {"If-Match": '"0"'}
+        HTTP.put(f"{cluster.urls[0]}/v1/policies", headers=headers, json={"rules": RULES}).raise_for_status()
+        self.approver = cluster.role("approver")
+        return self
+
+
+class Product:
+    """A row with the price 100, which tools reach through the adapter that `via` names."""
+
+    def __init__(self, catalog: Catalog, order: Order, via: str) -> None:
+        self._catalog, self._via, self.id = catalog, via, order.name
+        self._base = f"{catalog.gateway.url}/catalog" if via == "gateway" else catalog.url
+        catalog.db.execute("INSERT INTO products VALUES (%s, 100, 5)", [self.id])
+
+    @property
+    def price(self) -> int:
+        [(price,)] = self._catalog.db.execute("SELECT price FROM products WHERE id = %s", [self.id])
+        return int(price)
+
+    def edit(self, price: int = 200, stock: int | None = 5) -> None:
+        """Change the row, as a person would."""
+        sql = "UPDATE products SET price = %s, stock = %s WHERE id = %s"
+        self._catalog.db.execute(sql, [price, stock, self.id])
+
+    def get(self, field: str = "price") -> Json:
+        path = f"/{self.id}/{field}" if field else ""
+        return {"method": "GET", "url": f"{self._base}/products{path}", "via": self._via}
+
+    def post(self, value: object, action: str = "edit") -> Json:
+        return self.get(action) | {"method": "POST", "json": {"value": value}}
+
+    def read(self, worker: Worker, field: str = "price", *seen: Result) -> Result:
+        return worker.run(worker.command("read", {"field": field}, [self.get(field)], *seen))
+
+    def save(self, worker: Worker, value: object, *seen: Result, action: str = "edit", **op: Any) -> Result:
+        return worker.run(worker.command("save", {action: value}, [self.post(value, action) | op], *seen))
+
+    def decide(self, verb: str) -> None:
+        approver = self._catalog.approver
+        pending = approver.items("/v1/approvals", state="pending")
+        [approval] = [each for each in pending if each["resource"] == f"product/{self.id}"]
+        body = {"fingerprint": approval["fingerprint"]} if verb == "approve" else {"reason": "too low"}
+        approver.call("POST", f"/v1/approvals/{approval['id']}/{verb}", body)

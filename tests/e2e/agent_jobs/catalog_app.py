@@ -1,0 +1,68 @@
+"""A FastAPI service on a protected table. A product's price and stock are read at different paths."""
+
+import os
+from collections.abc import Iterator
+from typing import Annotated
+
+from fastapi import Depends, FastAPI, HTTPException
+from psycopg import Connection
+from pydantic import BaseModel
+from ringfence.guard import Guard, migrate
+from ringfence.guard.fastapi import etag, guarded, install
+
+DSN = os.environ["DATABASE_URL"]
+PRODUCT = "product/{id}"
+
+with Connection.connect(DSN) as setup:
+    migrate(setup)
+    setup.execute("CREATE TABLE products (id text PRIMARY KEY, price int, stock int)")
+    setup.execute("SELECT ringfence.protect('products', %s)", [PRODUCT])
+
+
+def connect() -> Iterator[Connection]:
+    with Connection.connect(DSN) as db:
+        yield db
+
+
+class Change(BaseModel):
+    value: int
+
+
+Db = Annotated[Connection, Depends(connect)]
+guard = Guard(DSN)
+app = FastAPI(lifespan=guard.lifespan)
+install(app)
+
+
+@app.get("/products")
+def prices(db: Db) -> list[int]:
+    return [price for (price,) in db.execute("SELECT price FROM products")]
+
+
+@app.get("/products/{id}/{field}")
+@etag(guard, PRODUCT)
+def read(id: str, field: str, db: Db) -> int:
+    row = db.execute("SELECT to_jsonb(products) ->> %s FROM products WHERE id = %s", [field, id]).fetchone()
+    if not (row and row[0]):
+        raise HTTPException(404)
+    return int(row[0])
+
+
+def add_price_route(action: str) -> None:
+    @app.post(f"/products/{{id}}/{action}")
+    @guarded(guard, PRODUCT, action, protected=True, previews=True)
+    def set_price(id: str, change: Change, db: Db) -> int:
+        db.execute("UPDATE products SET price = %s WHERE id = %s", [change.value, id])
+        return change.value
+
+
+# The policy lets the first pass, holds the second for approval and denies the third.
+for name in ("edit", "discount", "dump"):
+    add_price_route(name)
+
+
+@app.post("/products/{id}/restock")
+@guarded(guard, PRODUCT, "restock", protected=True, versioned=False)
+def restock(id: str, change: Change, db: Db) -> int:
+    db.execute("UPDATE products SET stock = stock + %s WHERE id = %s", [change.value, id])
+    return change.value

@@ -1,0 +1,109 @@
+"""Failed, unconfirmed and half-done calls in both SDKs, without a framework."""
+
+import pytest
+
+from harness.gateway import Reply
+from harness.selection import in_ci
+
+from .shop import no_fault, throttle
+
+
+def time_out(handle):
+    handle()
+    return Reply(504, b"timed out")
+
+
+def steps(worker, *actions, **options):
+    return [{"step": action, "effect": worker.post(action), **options} for action in actions]
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_write_that_only_a_lookup_confirms_is_reported_as_a_success(take, order, is_named):
+    worker, order.network_faults = take(), [time_out]
+    pay = worker.post("pay") | {"unchecked": True}
+    body = [{"step": "pay", "effect": pay} if is_named else pay]
+    first = worker.call("add", body, reply="a")
+    assert first.text.startswith("This call has succeeded") and "timed out" not in first.text
+
+    worker = take()
+    assert worker.call("add", body, reply="a") == first
+    hold = worker.call("add", body)
+    assert hold.is_held and "timed out" not in hold.text and order.rows == ["pay"]
+    assert is_named or ("row 1 pay" in first.text and "row 1 pay" in hold.text)
+
+
+@pytest.mark.parametrize("status", in_ci([400, 403, 404, 409, 410, 422, 429], 422, 429))
+def test_only_a_definite_refusal_is_dismissed(take, order, status):
+    order.service_faults = [lambda _: Reply(status)]
+    take().add("pay")
+
+    worker = take()
+    unfinished = worker.finish()
+    assert "efusal`" in unfinished.text and [call["status"] for call in unfinished.calls] == [status]
+    dismissed = worker.finish("refusals").dismissed
+    assert order.is_finished == (dismissed == unfinished.calls) == (status in (400, 404, 410, 422))
+
+
+@pytest.mark.parametrize("cause", ["missing route", "exception", "unguarded", "throttled before a fallback"])
+def test_another_failure_is_no_refusal(take, order, cause):
+    worker, missing = take(), lambda _: Reply(404)
+    pay = worker.post("pay") | {"unchecked": True}
+    tool, body, order.service_faults = {
+        "missing route": ("add", [worker.post("pay", "nowhere")], []),
+        "exception": ("add", [{"raise": "bug"}], []),
+        "unguarded": ("sql", [pay, {"raise": "NoEffect"}], [missing]),
+        "throttled before a fallback": ("add", [pay, worker.post("pay", "keyless")], [throttle, missing]),
+    }[cause]
+    worker.call(tool, body)
+    assert worker.finish("refusals").error == "Unfinished"
+
+
+def test_a_new_attempt_is_not_asked_to_repeat_a_refused_call(take, order):
+    order.service_faults = [lambda _: Reply(404)]
+    take().add("pai")
+    assert take().add("pay").text == "row 1 pay"
+
+
+def test_a_half_done_call_continues_with_its_steps(take, order):
+    worker, order.service_faults = take(), [no_fault, lambda _: Reply(422)]
+    assert worker.call("add", steps(worker, "close", "mail")).error
+
+    worker = take()
+    assert [call["status"] for call in worker.finish("refusals").calls] == [422]
+    hold = worker.add("ship")
+    assert "half done: only these steps have written: close" in hold.text and hold.text.endswith("* add {}")
+
+    omitted = worker.call("add", steps(worker, "close"), hold)
+    assert "did not run: mail" in omitted.text and worker.finish("refusals").error == "Unfinished"
+
+    done = worker.call("add", steps(worker, "mail", "close"), worker.add("ship"))
+    assert done.text == "row 1 close"
+    worker.add("ship", done)
+    worker.finish()
+    assert order.rows == ["close", "mail", "ship"] and order.is_finished
+
+
+def test_a_call_stays_open_if_its_tool_ignores_a_failed_step(take, order):
+    worker, order.service_faults = take(), [throttle]
+    assert "did not run: close" in worker.call("add", steps(worker, "close", "mail", caught=True)).text
+    assert worker.finish("refusals").error == "Unfinished"
+
+
+@pytest.mark.parametrize("remedy", ["lease.step(", "already used", "outside a step", "`guarded`"])
+def test_a_mistake_in_a_tools_steps_names_its_remedy(take, order, remedy):
+    worker = take()
+    tool, body = {
+        "lease.step(": ("add", [worker.post("close"), worker.post("mail")]),
+        "already used": ("add", steps(worker, "close", "close")),
+        "outside a step": ("add", [worker.post("close"), *steps(worker, "mail")]),
+        "`guarded`": ("sql", steps(worker, "mail")),
+    }[remedy]
+    result = worker.call(tool, body)
+    assert result.error == "StepError" and remedy in result.text
+    assert take().finish("refusals").error and "mail" not in order.rows
+
+
+def test_a_job_does_not_finish_after_a_write_outside_a_step(take, order):
+    worker = take()
+    assert worker.send("unwrapped", body=worker.post("pay")).error == "StepError"
+    assert worker.finish().error == "StepError" and not order.is_finished
