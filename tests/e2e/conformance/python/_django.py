@@ -45,6 +45,8 @@ class Note(models.Model):
 
 class LoadNote(MiddlewareMixin):
     def process_view(self, request: Any, view: object, args: object, params: dict[str, str]) -> None:
+        if "id" not in params:
+            return
         # The guard cannot catch an error in middleware, so let it meet the outage itself.
         with suppress(OperationalError):
             request.note = Note.objects.filter(id=params["id"]).first() or Note(id=params["id"])
