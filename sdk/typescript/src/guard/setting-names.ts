@@ -3,7 +3,7 @@
  * collected from the SQL that sets or reads them.
  */
 import type { QueryResult } from "pg";
-import { type Query, type Send, textOf } from "./queries.js";
+import { type Send, textOf } from "./queries.js";
 
 const NAME = /^(?!ringfence\.)[a-z_]\w*(\.[a-z_]\w*)+$/i;
 const MENTION =
@@ -25,7 +25,7 @@ export function settingNames(): string[] {
 export function noteSettingNames([query, values]: unknown[]): void {
   // The driver has its own error for a missing query.
   if (!query) return;
-  for (const [, literal, position, identifier] of String(textOf(query as Query)).matchAll(MENTION)) {
+  for (const [, literal, position, identifier] of String(textOf(query)).matchAll(MENTION)) {
     const bound: unknown[] | undefined = Array.isArray(values) ? values : (query as { values?: [] }).values;
     const name = literal ?? identifier?.replaceAll('"', "") ?? bound?.[Number(position) - 1];
     if (typeof name === "string" && NAME.test(name)) names.add(name.toLowerCase());

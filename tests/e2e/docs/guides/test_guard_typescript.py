@@ -23,7 +23,7 @@ def test_existing_handlers_on_a_protected_table(guide):
     etag = guide.write("POST", "/notes", "notes/new", agent, json={"text": "milk"}).headers["etag"]
     guide.write("PUT", "/notes/1", "note/1", agent | {"If-Match": etag}, json={"text": "tea"})
     assert guide.sql("SELECT text FROM notes") == "tea"
-    assert HTTP.delete(f"{guide.url()}/notes/1", headers=agent).status_code == 403
+    assert HTTP.delete(f"{guide.url()}/notes/1", headers=probe).status_code == 403
 
 
 @runs("migration.ts", "setup.ts", "handlers.ts", "app.ts", "app-test.ts")

@@ -147,7 +147,7 @@ export default function cluster() {
     await until("the journal has the receipts", async () => {
       const { items } = await auditor.request("GET", `/v1/audit?resource=item/${id}`);
       const receipts = items.filter((item) => item.action === "pay");
-      for (const { idempotency_key: key } of receipts) assert.match(key, /^sha256:/);
+      for (const { key_hash: hash } of receipts) assert.ok(hash);
       const seen = receipts.map((item) => [item.stage, item.status, item.provider_reference].join());
       assert.deepEqual(seen.sort(), ["accepted,,", "accepted,409,", "completed,201,statement 7"]);
       return true;

@@ -78,7 +78,7 @@ export const STYLES = {
     before: (app, setUp) => app.addHook("onRequest", (request, reply) => setUp(request, reply.raw)),
   },
   Hono: {
-    handler: (work) => async (c) => c.json(await work(c, c.req.method === "GET" || (await c.req.json()))),
+    handler: (work) => async (c) => c.json(await work(c, c.req.method !== "PUT" || (await c.req.json()))),
     before: (app, setUp) => app.use((c, next) => setUp(c, c.env.outgoing).then(next)),
   },
 };
