@@ -55,8 +55,8 @@ ACCEPTED_0_1_4 = {
     },
 }
 ACCEPTED_0_1_5: dict[str, str] = {
-    "FinishOptions.dismiss: *": "A FailedCall is a ToolCall with further optional members.",
-    "Unfinished.calls: *": "A FailedCall is a ToolCall with further optional members.",
+    "FinishOptions: *dismiss*": "A FailedCall is a ToolCall with further optional members.",
+    "Unfinished: *readonly calls:*": "A FailedCall is a ToolCall with further optional members.",
     "versionHeaders: *": "It has a new optional parameter.",
     "RouteTable: now required: *reads*": "The discovery document has a new member.",
 }
