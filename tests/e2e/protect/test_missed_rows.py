@@ -7,7 +7,7 @@ from .support import OK, edit, grant_for, request, version, write
 AS_TENANT = "SET LOCAL app.tenant = 'a';"
 UPSERT = "INSERT INTO notes VALUES ({}) ON CONFLICT (id) DO UPDATE SET body = 'new';"
 FILES = """CREATE TABLE files (bucket text, path text, body text, PRIMARY KEY (bucket, path));
-    INSERT INTO files VALUES ('b', 'docs/a.md'), ('c/d', 'e/f'), ('b', 'odd//');
+    INSERT INTO files VALUES ('b', 'plans/a.md'), ('c/d', 'e/f'), ('b', 'odd//');
     SELECT ringfence.protect('files', 'file/{bucket}/{path}')"""
 
 
@@ -41,12 +41,12 @@ def test_hidden_row_is_created_versioned_and_deleted(agent, person, write_as_ten
 
 def test_any_key_can_contain_a_slash(agent):
     agent.execute(FILES)
-    for bucket, path in [("b", "docs/a.md"), ("c/d", "e/f")]:
+    for bucket, path in [("b", "plans/a.md"), ("c/d", "e/f")]:
         resource, update = f"file/{bucket}/{path}", f"UPDATE files SET body = 'x' WHERE path = '{path}'"
         assert write(agent, request(None, resource), update)["outcome"] == "stale_version"
         seen = version(agent, resource)
         assert write(agent, request(seen, resource), update)["version"] == seen + 1
-    assert version(agent, "file/b/docs/other.md") is None
+    assert version(agent, "file/b/plans/other.md") is None
 
 
 def test_key_that_its_id_does_not_reveal_is_not_overwritten(agent):
