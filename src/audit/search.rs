@@ -14,6 +14,7 @@ use ringfence_protocol::{
     OperationId, ResourceId, RunId, Scope, Tenant,
     api::{AuditRecord, LastWrite, Stage},
 };
+use sha2::{Digest, Sha256};
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
@@ -178,12 +179,19 @@ impl Search {
         backwards: bool,
     ) -> Result<Vec<AuditRecord>, FindError> {
         let key = question.about.key.as_ref();
-        let key_hash = key.map(|key| self.view.cipher.key_hash(Some(&question.tenant), key));
-        let keys = self.keys(question, key_hash.as_deref());
+        // A guard's signed receipt has only the SHA-256 of its key, which it sends in the key's place.
+        let forms = key.into_iter().flat_map(|key| {
+            [key.to_string(), ringfence_audit::prefixed_hex("sha256:", &Sha256::digest(key.as_bytes()))]
+        });
+        let hashes: Vec<_> =
+            forms.map(|form| self.view.cipher.key_hash(Some(&question.tenant), &form)).collect();
+        let keys = self.keys(question, &hashes);
         let scan = Scan { keys, by_key: key.is_some(), seqs, backwards, limit: question.limit };
         self.scan(&scan, |record| {
             matches(question, record)
-                && (key.is_none() || record.key_hash == key_hash && keys::is_about_a_write(record))
+                && (key.is_none()
+                    || record.key_hash.as_ref().is_some_and(|hash| hashes.contains(hash))
+                        && keys::is_about_a_write(record))
         })
     }
 
@@ -291,10 +299,10 @@ impl Search {
     }
 
     /// Returns the most selective index keys that cover the query.
-    fn keys(&self, question: &JournalQuery, key_hash: Option<&str>) -> Vec<u64> {
+    fn keys(&self, question: &JournalQuery, key_hashes: &[String]) -> Vec<u64> {
         let JournalQuery { tenant, about: RecordFilter { run, scope, operation, .. }, .. } = question;
-        if let Some(hash) = key_hash {
-            return vec![by_key(&self.view.cipher, tenant, hash)];
+        if !key_hashes.is_empty() {
+            return key_hashes.iter().map(|hash| by_key(&self.view.cipher, tenant, hash)).collect();
         }
         match (operation, run, scope) {
             (Some(operation), ..) => vec![by_operation(&self.view.cipher, tenant, *operation)],

@@ -433,10 +433,11 @@ pub(crate) static ROUTES: &[Route] = &[
         .for_sessions()
         .query(&["order", "after", "limit", "cursor"])
         .errors(&[IndexRebuilding, NotFound]),
-    read("/v1/runs/{run}/undo", Permission::ReadTenant)
-        .for_sessions()
-        .query(&["cursor"])
-        .errors(&[IndexRebuilding, NotFound]),
+    read("/v1/runs/{run}/undo", Permission::ReadTenant).for_sessions().query(&["cursor"]).errors(&[
+        IndexRebuilding,
+        InvalidTransition,
+        NotFound,
+    ]),
     read("/v1/cluster", Permission::ReadCluster).for_sessions(),
     read("/v1/cluster/health", Permission::ReadCluster).for_sessions(),
     write("POST", "/v1/cluster/members", Permission::ManageCluster)

@@ -31,6 +31,13 @@ pub(crate) struct GrantInput {
 }
 
 impl GrantInput {
+    /// Returns the lease as a response shows it. Only its grant has a job's private scope.
+    pub(crate) fn into_lease(self) -> Lease {
+        let mut lease = self.granted.lease;
+        lease.write_set.truncate(ringfence_core::requested_entries(&lease.write_set).len());
+        lease
+    }
+
     /// Reads a lease and its approval requirements from the state.
     pub(crate) fn read(state: &State, lease: LeaseId, now: Now) -> Option<Self> {
         let granted = state.granted(lease, now)?;
@@ -53,7 +60,7 @@ pub(crate) struct Issuer {
 /// Returns the lease with its signed grant, unless the request declined it.
 pub(crate) fn with_grant(call: &Call, grantable: GrantInput) -> Result<Lease, ApiError> {
     let grant = call.wants_grant.then(|| sign_grant(&call.issuer(), &grantable)).transpose()?;
-    let mut lease = grantable.granted.lease;
+    let mut lease = grantable.into_lease();
     lease.grant = grant;
     Ok(lease)
 }

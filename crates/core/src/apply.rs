@@ -1,8 +1,8 @@
 //! Dispatch of commands: the only entry point that changes the state.
 use crate::{
-    command::{ClientRequest, Command, Genesis, Request, RequestKind},
+    command::{ClientRequest, Command, Genesis, Request, RequestKind, validation::invalid},
     outcome::{Outcome, Refusal, Reply, Success},
-    state::{ApplyContext, State, empty_reply},
+    state::{ApplyContext, State, empty_reply, private_scopes},
     stored::archive_entry::ArchiveLookup,
 };
 use ringfence_protocol::refusal::Violation;
@@ -45,6 +45,7 @@ impl State {
                 Ok(crate::auth::done(Reply::Each(results.collect())))
             }
             Request::ExpireArchived(expired) => Ok(self.expire_uncached(expired)),
+            Request::RenewArchivedJob(renewal) => self.renew_archived_job(*renewal),
             Request::AdvanceWebhook(webhook, seq) => Ok(self.advance_webhook(&webhook, seq)),
             Request::RetireNode(node) => self.retire_node(node),
             Request::RaiseLevel(level) => Ok(self.raise_level(level)),
@@ -78,6 +79,14 @@ impl State {
         let subject = self.subject(&request.actor)?;
         subject.require_permission(request.operation.required_permission())?;
         request.operation.check()?;
+        if self.level >= crate::level::JOB_IDENTITY
+            && request.operation.write_set().iter().any(|entry| private_scopes::is_private(&entry.scope))
+        {
+            return Err(invalid(
+                "write_set",
+                "the scopes under `ringfence-job/` are reserved; use another name",
+            ));
+        }
         let context = crate::auth::RequestContext::new(subject, apply.wall, request.key);
         match request.operation {
             RequestKind::CreateRun { id, name, labels, allow, authority, lifetime_ms } => {
@@ -134,6 +143,10 @@ impl State {
         }
         if (self.level + 1..=level).contains(&crate::level::JOBS) {
             self.index_open_jobs();
+        }
+        if (self.level + 1..=level).contains(&crate::level::JOB_IDENTITY) {
+            self.job_index.renew_all();
+            self.link_earlier_assignments();
         }
         self.level = self.level.max(level);
         empty_reply()

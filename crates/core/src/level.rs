@@ -6,7 +6,7 @@
 use ringfence_protocol::planted;
 
 /// The highest level that this build implements.
-const MAX_SUPPORTED: u32 = JOBS;
+const MAX_SUPPORTED: u32 = JOB_IDENTITY;
 
 /// Returns the highest level that this build advertises. Tests can raise it with [`planted::levels_ahead`].
 #[must_use]
@@ -52,4 +52,9 @@ pub const CAUSES: u32 = 10;
 pub const HISTORY: u32 = 11;
 
 /// Archived, paused and resolved jobs, the bases and pins of a job, tool calls, and writes that a running step adopts.
+/// The level of release 0.1.5.
 pub const JOBS: u32 = 12;
+
+/// One budget and one identity for all assignments of a job, paused and stuck jobs that outlast the retention, private
+/// scopes, approvals of a job's guarded writes, and optimistic leases on a collection.
+pub const JOB_IDENTITY: u32 = 13;

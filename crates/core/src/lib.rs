@@ -53,6 +53,7 @@ mod webhook;
 pub use approval::statements::Signable;
 pub use assignment::{
     archive::JobLocation,
+    identity::JobRuns,
     read::{JobCounts, JobQuery},
 };
 pub use auth::Subject;
@@ -75,7 +76,7 @@ pub use command::{
 pub use format::DecodeError;
 pub use gateway::{
     operation_request,
-    undo::history::{ObjectWrite, object_history},
+    undo::history::{ObjectWrite, job_history},
 };
 pub use operation::lookup::OperationRef;
 pub use operation::read::{OperationFilter, OperationListing, StoredOperation, fill_operation_details};
@@ -97,7 +98,7 @@ pub use policy::retention_classes::RetentionClasses;
 pub use quota::SharedCapacity;
 pub use read::{GrantQuery, LeaseFilter, RunQuery};
 pub use restore::{Restore, RestoreError};
-pub use state::Now;
+pub use state::{Now, private_scopes::requested_entries};
 pub use state::{State, Stats};
-pub use stored::archive_entry::{ArchiveEntry, ArchiveLookup, ExpiredEntries, LookupKey};
+pub use stored::archive_entry::{ArchiveEntry, ArchiveLookup, ExpiredEntries, JobRenewal, LookupKey};
 pub use stream::FencePage;

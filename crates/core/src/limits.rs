@@ -203,6 +203,10 @@ pub const RECENT_JOB_MS: u64 = 3_600_000;
 pub const MAX_RECENT_JOBS: usize = 1000;
 /// Size of the histories of finished jobs, and also of the other jobs, above which ended ones move sooner, in bytes.
 pub const MAX_RECENT_JOB_BYTES: u64 = 16 << 20;
+/// Number of paused and stuck jobs at which no new job is assigned.
+pub const MAX_KEPT_JOBS: usize = 200_000;
+/// Maximum number of earlier IDs that lead to a job. These are its first ID and its latest ones.
+pub const MAX_EARLIER_JOB_IDS: usize = 1000;
 /// Maximum number of retained ended runs of strict jobs.
 pub const MAX_ENDED_JOB_RUNS: usize = 50_000;
 /// Maximum size of the arguments that a history keeps of a tool call, in bytes.

@@ -47,7 +47,7 @@ impl SharedCapacity {
 impl State {
     /// Returns the name, size and limit of each table that rejects requests when it is full.
     #[must_use]
-    pub fn table_usage(&self) -> [(&'static str, u64, u64); 9] {
+    pub fn table_usage(&self) -> [(&'static str, u64, u64); 10] {
         let archived = if self.level < crate::level::ARCHIVE { self.tables.archive.len() } else { 0 };
         let counted = |name, used: usize, limit: usize| (name, used as u64, limit as u64);
         [
@@ -55,6 +55,7 @@ impl State {
             ("lease_entries", self.live_entries, limits::MAX_LIVE_ENTRIES),
             ("operation_bytes", self.tables.bytes, limits::MAX_OPERATION_BYTES),
             ("job_history_bytes", self.jobs.unfinished_bytes, limits::MAX_HISTORY_BYTES),
+            counted("paused_and_stuck_jobs", self.job_index.kept_len(), limits::MAX_KEPT_JOBS),
             counted("waiters", self.waiters.len(), limits::MAX_WAITERS),
             counted("idempotency_keys", self.key_count(), limits::MAX_REQUEST_RECORDS),
             counted("operations", self.tables.operations.len(), limits::MAX_OPERATIONS),

@@ -3,7 +3,7 @@ use crate::{
     auth::Subject,
     outcome::{Event, Refusal, WaitEnd},
     permission::Permission,
-    state::{State, records::LeaseRecord},
+    state::{State, private_scopes::requested_entries, records::LeaseRecord},
 };
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -95,7 +95,7 @@ impl Event {
     }
 
     fn watch_payload(&self) -> Happening {
-        let write_set = self.write_set().to_vec();
+        let write_set = requested_entries(self.write_set()).to_vec();
         match self {
             Self::Granted { lease, run, fence, .. } => {
                 Happening::Granted { lease: *lease, run: *run, fence: *fence, write_set }

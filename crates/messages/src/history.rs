@@ -47,6 +47,10 @@ pub(crate) fn text(refusal: &HistoryRefusal) -> String {
             "has lost the write `{step}` in a restore of the service's database; compare `ringfence job show` with the \
              service's data, and then assign the job with `redo`"
         ),
+        HistoryRefusal::Unfinished(step) => format!(
+            "has not finished the step `{step}`; call that step again, or check the target and mark it with \
+             `ringfence job resolve`"
+        ),
         HistoryRefusal::RepeatedEarlier(step) => format!(
             "has used the name `{step}` twice in an earlier attempt, so a replay could skip a write; give each action \
              its own name, check the target, and mark the step with `ringfence job resolve`"

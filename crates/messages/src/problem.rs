@@ -24,6 +24,7 @@ pub fn etag(version: u64) -> String {
 pub fn problem(refusal: Refusal) -> Problem {
     let mut problem = Problem::new(refusal.code(), text::of_refusal(&refusal));
     problem.operation = refusal.operation();
+    problem.field = refusal.is_denial().then(|| "policy".into());
     match refusal {
         Refusal::RunEnded(run) => problem.run = Some(run),
         Refusal::InvalidField { field, .. } => problem.field = Some(field),
@@ -68,6 +69,7 @@ pub fn problem(refusal: Refusal) -> Problem {
         | Refusal::Canceled
         | Refusal::FingerprintConflict
         | Refusal::IdTaken
+        | Refusal::Denied(_)
         | Refusal::LimitExceeded(_) => {}
     }
     problem
@@ -100,6 +102,7 @@ fn add_assignment_members(problem: &mut Problem, refusal: &AssignmentRefusal) {
         | HistoryRefusal::KeyUsed(_)
         | HistoryRefusal::Full(_)
         | HistoryRefusal::RepeatedEarlier(_)
+        | HistoryRefusal::Unfinished(_)
         | HistoryRefusal::Ambiguous
         | HistoryRefusal::NoStep(_)
         | HistoryRefusal::InUse(_)

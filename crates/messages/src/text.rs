@@ -47,6 +47,9 @@ pub fn of_refusal(refusal: &Refusal) -> String {
         Refusal::CredentialExpired => "the run has expired; create a new run".into(),
         Refusal::CredentialRevoked => "the token or run was revoked; obtain a new credential".into(),
         Refusal::RunEnded(run) => format!("{run} has ended; create a new run"),
+        Refusal::ScopeTooBroad(scope) if scope.is_subtree() => format!(
+            "{scope} is too broad; use a scope with at least two segments, or lease it in optimistic mode"
+        ),
         Refusal::ScopeTooBroad(scope) => {
             format!("{scope} is too broad; use a scope with at least two segments")
         }
@@ -73,6 +76,7 @@ pub fn of_refusal(refusal: &Refusal) -> String {
              the original request or use a new key"
                 .into()
         }
+        Refusal::Denied(text) => text.clone(),
         Refusal::IdTaken => "the generated ID or secret is already in use; retry the request".into(),
         Refusal::RequestRecordsFull => {
             "the table of idempotency keys, or this tenant's share of it, is full; wait for old \

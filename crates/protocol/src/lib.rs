@@ -70,6 +70,10 @@ pub const APPROVAL_HEADER: &str = "ringfence-approval";
 pub const IF_VERSION_HEADER: &str = "ringfence-if-version";
 /// The header that requests a dry run from a guarded route.
 pub const PREVIEW_HEADER: &str = "ringfence-preview";
+/// The response header that names the resource of a version, or of a write that lacks one.
+pub const RESOURCE_HEADER: &str = "ringfence-resource";
+/// The request header with which a write asks for its resource instead of being executed, if its route is versioned.
+pub const WANT_RESOURCE_HEADER: &str = "want-ringfence-resource";
 /// The response header with the revision of the state that produced the response.
 pub const REVISION_HEADER: &str = "ringfence-revision";
 /// The response header that warns about an accepted but poorly chosen idempotency key.

@@ -8,6 +8,12 @@ use core::fmt;
 pub const EVENT_STREAM: &str = "text/event-stream";
 /// The request header with the ID after which to resume a stream.
 pub const LAST_EVENT_ID: &str = "last-event-id";
+/// The request header that asks a node for a [`HEARTBEAT`] whenever it has confirmed that it is up to date.
+pub const HEARTBEATS_HEADER: &str = "ringfence-heartbeats";
+/// The response header of a stream with heartbeats: the silence after which to try another node, in milliseconds.
+pub const IDLE_TIMEOUT_HEADER: &str = "ringfence-idle-timeout-ms";
+/// A comment, which is not a message.
+pub const HEARTBEAT: &str = ":\n\n";
 /// Maximum size of a stream message, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 64 << 20;
 

@@ -28,9 +28,9 @@ pub(in crate::audit) fn lookup_keys(record: &AuditRecord, cipher: &RecordCipher)
     keys
 }
 
-/// Returns whether a record is about an operation or is a target's receipt.
+/// Returns whether a record is about an operation or a job's write, or is a target's receipt.
 pub(in crate::audit) fn is_about_a_write(record: &AuditRecord) -> bool {
-    record.event == RECEIPT || record.event.starts_with("operation.")
+    record.event == RECEIPT || record.event == "assignment.send" || record.event.starts_with("operation.")
 }
 
 /// Returns the webhook event that a record stands for, if any.

@@ -84,6 +84,8 @@ pub(crate) struct ReplySummary {
     state: Option<&'static str>,
     /// The resulting version.
     version: Option<u64>,
+    /// The idempotency key of a job's write to a guard.
+    write_key: Option<String>,
 }
 
 impl AuditOutcome {
@@ -123,8 +125,11 @@ impl ReplySummary {
     fn of(reply: &Reply) -> Self {
         let none = Self::default();
         match reply {
-            Reply::Nothing | Reply::Renewals(_) | Reply::Beats(_) | Reply::Each(_) | Reply::History(_) => {
-                none
+            Reply::Nothing | Reply::Renewals(_) | Reply::Beats(_) | Reply::Each(_) => none,
+            Reply::History(update) => {
+                let write =
+                    update.entry.as_ref().filter(|entry| entry.sends > 0 && entry.operation.is_none());
+                Self { write_key: write.map(|entry| entry.key.clone()), ..none }
             }
             Reply::Run(of) => Self { run: Some(of.id), state: Some(of.state.as_str()), ..none },
             Reply::Lease(granted) => Self::of_lease(granted),
@@ -189,14 +194,21 @@ pub(super) fn records<'a>(
     cipher: &RecordCipher,
     records: &'a mut Vec<AuditRecord>,
 ) -> impl Iterator<Item = (AuditRecord, Option<Cause>)> + use<'a> {
-    let AppliedEntry { level, who, came, events, classes, .. } = applied;
+    let AppliedEntry { level, who, mut came, events, classes, .. } = applied;
     let at = command.wall;
     let (mut creation, mut step) = (None, None);
     match command.request {
         Request::Client(client) if gateway::is_unaudited(&client.operation) => {}
         Request::Client(client) => {
             step = gateway::WriteStep::of(&client.operation, &came, &events);
+            let write_key =
+                if let AuditOutcome::Done { made, .. } = &mut came { made.write_key.take() } else { None };
             records.extend(client_records(at, client, who, came, cipher));
+            if level >= level::JOB_IDENTITY
+                && let Some(key) = write_key
+            {
+                records[0].key_hash = Some(cipher.key_hash(records[0].tenant.as_ref(), &key));
+            }
             creation = step.as_ref().and_then(|step| step.complete(&mut records[0]));
         }
         Request::Renewals(renewals) => {
@@ -224,6 +236,7 @@ pub(super) fn records<'a>(
         }
         Request::Tick
         | Request::ExpireArchived(_)
+        | Request::RenewArchivedJob(_)
         | Request::AdvanceWebhook(..)
         | Request::Attend(_)
         | Request::Absent(_)

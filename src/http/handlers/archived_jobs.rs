@@ -55,15 +55,13 @@ impl JobReader<'_> {
     }
 
     /// Inserts an assignment, and the latest one of its job, into the copy of the state.
-    async fn load(&mut self, id: RunId) -> Result<(), ApiError> {
-        while let Some(key) = self.state.missing_job_key(id)
-            && let Some(location) = self.locate(key).await?
-        {
-            // An ID that a caller has made up can equal the key of a name.
+    async fn load(&mut self, mut id: RunId) -> Result<(), ApiError> {
+        // An earlier ID leads to a later assignment, whose name then leads to the history.
+        for _ in 0..2 {
+            let Some(key) = self.state.missing_job_key(id) else { break };
+            let Some(location) = self.locate(key).await? else { break };
             let bytes = self.content(location).await?;
-            if self.state.insert_archived_job(key, &bytes).map_err(ApiError::refused)? != id {
-                break;
-            }
+            id = self.state.insert_archived_job(key, &bytes).map_err(ApiError::refused)?;
         }
         Ok(())
     }
@@ -84,7 +82,8 @@ impl JobReader<'_> {
         if self.locate(location.name).await?.as_ref() != Some(&location) {
             return Ok(None);
         }
-        Ok(self.archive.read_job(location.numbers.end - 1).await?.0)
+        // An earlier ID leads to the latest assignment, which is listed under its own.
+        Ok(self.archive.read_job(location.numbers.end - 1).await?.0.filter(|job| job.id == id))
     }
 
     async fn candidates(

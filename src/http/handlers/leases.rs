@@ -160,7 +160,7 @@ pub(crate) async fn release(
     path::Id(lease): path::Id<LeaseId>,
 ) -> Result<ApiResponse<Lease>, ApiError> {
     let (grantable, index, _) = granted_of(call.write(RequestKind::Release { lease }).await?)?;
-    Ok(ApiResponse::ok(grantable.granted.lease, index))
+    Ok(ApiResponse::ok(grantable.into_lease(), index))
 }
 
 /// Revoke a lease.
@@ -176,7 +176,7 @@ pub(crate) async fn revoke(
 ) -> Result<ApiResponse<Lease>, ApiError> {
     let operation = RequestKind::RevokeLease { lease, fence: body.fence, reason: body.reason };
     let (grantable, index, _) = granted_of(call.write(operation).await?)?;
-    Ok(ApiResponse::ok(grantable.granted.lease, index))
+    Ok(ApiResponse::ok(grantable.into_lease(), index))
 }
 
 /// Cancel an acquire request by its idempotency key.

@@ -205,6 +205,7 @@ pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<C
         | Request::AdmitNode(_)
         | Request::SkipFences
         | Request::ExpireArchived(_)
+        | Request::RenewArchivedJob(_)
         | Request::AdvanceWebhook(..)
         | Request::Renewals(_)
         | Request::Retain(_) => None,
@@ -225,6 +226,12 @@ pub(super) fn apply_command(state: &mut State, bytes: Arc<[u8]>) -> io::Result<C
         AuditOutcome::of(&reply).with_operation(decided)
     };
     // A reply that is forwarded to a peer carries its detail as a sentence.
+    if let Err(refusal) = &mut reply
+        && refusal.is_denial()
+        && level >= level::JOB_IDENTITY
+    {
+        *refusal = Refusal::Denied(ringfence_messages::text::of_refusal(refusal));
+    }
     if let Some(detail) = reply.as_mut().err().and_then(Refusal::detail_mut) {
         *detail = ringfence_messages::text::of_detail(detail).into();
     }

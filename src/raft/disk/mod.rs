@@ -44,6 +44,8 @@ pub(crate) struct DiskHealth {
     snapshots: Arc<SnapshotStore>,
     slow_syncs: Arc<SlowSyncDetector>,
     scarce: AtomicBool,
+    /// Set while a listing of the data directory is overdue, which also shows a hang when nothing is being synced.
+    is_unresponsive: AtomicBool,
     refuses_work: AtomicBool,
     journals: Option<Journals>,
     /// The result of the last measurement.
@@ -61,6 +63,7 @@ impl DiskHealth {
             snapshots,
             slow_syncs,
             scarce: AtomicBool::new(false),
+            is_unresponsive: AtomicBool::new(false),
             refuses_work: AtomicBool::new(false),
             journals: None,
             status: Mutex::default(),
@@ -116,7 +119,7 @@ impl DiskHealth {
 
     /// Whether fsync latency is high enough to warrant a leadership transfer.
     pub(crate) fn is_slow(&self) -> bool {
-        self.slow_syncs.is_slow() || self.is_hung()
+        self.slow_syncs.is_slow() || self.is_hung() || self.is_unresponsive.load(Ordering::Relaxed)
     }
 
     /// Whether journal records are still being fetched. New records are buffered meanwhile, and applying

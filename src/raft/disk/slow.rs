@@ -46,7 +46,11 @@ impl SlowSyncDetector {
 
     /// Whether the fsync in progress has run long enough to count as hung.
     pub(super) fn is_hung(&self, running: Option<Duration>) -> bool {
-        running.is_some_and(|time| time > self.limit * HUNG_FACTOR)
+        running.is_some_and(|time| time > self.hung_after())
+    }
+
+    pub(super) fn hung_after(&self) -> Duration {
+        self.limit * HUNG_FACTOR
     }
 }
 

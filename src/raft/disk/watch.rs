@@ -22,8 +22,8 @@ use tokio::time::timeout;
 const FORCE_SNAPSHOT_FACTOR: u64 = 2;
 /// Interval between health checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Number of health checks per disk usage measurement.
-const CHECKS_PER_MEASUREMENT: u32 = 5;
+/// Interval between disk usage measurements.
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between leadership transfers, because a leader change costs more than a slow fsync.
 const MIN_TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
 /// Retry delay if no successor was found or the transfer failed.
@@ -33,44 +33,67 @@ const STATE_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Monitors the disk until the node stops.
 pub(crate) async fn watch(shared: Arc<Shared>, log: LogView, data_dir: PathBuf) {
-    let mut watch = DiskMonitor {
-        shared,
+    let mut meter = UsageMeter {
+        shared: Arc::clone(&shared),
         log,
-        data_dir,
-        was: (false, false),
-        next_handover: clock::monotonic(),
+        data_dir: data_dir.clone(),
         synced: (0, Duration::ZERO),
     };
-    loop {
-        watch.measure().await;
-        watch.compact().await;
-        for _ in 0..CHECKS_PER_MEASUREMENT {
-            watch.check_health().await;
+    let mut monitor =
+        DiskMonitor { shared, data_dir, was: (false, false), next_handover: clock::monotonic() };
+
+    // A measurement never returns from a hung file system, so the health checks must not wait for it.
+    let measurements = async {
+        loop {
+            meter.measure().await;
+            meter.compact().await;
+            tokio::time::sleep(MEASUREMENT_INTERVAL).await;
+        }
+    };
+    let checks = async {
+        loop {
+            monitor.check_health().await;
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
-    }
+    };
+    futures_util::future::join(measurements, checks).await;
 }
 
 struct DiskMonitor {
     shared: Arc<Shared>,
-    log: LogView,
     data_dir: PathBuf,
     /// The `(low, slow)` status at the previous check.
     was: (bool, bool),
     /// The earliest time of the next leadership transfer.
     next_handover: Instant,
+}
+
+struct UsageMeter {
+    shared: Arc<Shared>,
+    log: LogView,
+    data_dir: PathBuf,
     /// The number and total duration of log syncs at the previous measurement.
     synced: (u64, Duration),
 }
 
-impl DiskMonitor {
+impl UsageMeter {
     fn disk(&self) -> &DiskHealth {
         &self.shared.disk
     }
 
     async fn measure(&mut self) {
         let directory = self.data_dir.clone();
-        match blocking(move || Usage::of(&directory)).await {
+        let mut measurement = std::pin::pin!(blocking(move || Usage::of(&directory)));
+        let result = match timeout(self.disk().slow_syncs.hung_after(), &mut measurement).await {
+            Ok(result) => result,
+            Err(_) => {
+                self.disk().is_unresponsive.store(true, Ordering::Relaxed);
+                measurement.await
+            }
+        };
+        self.disk().is_unresponsive.store(false, Ordering::Relaxed);
+
+        match result {
             Ok(Ok(usage)) => {
                 self.disk().record_free_space(usage.free);
                 let fsync_ms = self.recent_fsync_ms();
@@ -121,6 +144,12 @@ impl DiskMonitor {
         if step.snapshot {
             trigger.snapshot().await.ok();
         }
+    }
+}
+
+impl DiskMonitor {
+    fn disk(&self) -> &DiskHealth {
+        &self.shared.disk
     }
 
     async fn check_health(&mut self) {

@@ -1,4 +1,4 @@
-//! A leader that cannot commit yields: it tells its followers, and stops sending in case they do not hear that.
+//! A leader that cannot commit or apply yields: it tells its followers, and stops sending in case they do not hear that.
 //!
 //! Its messages may arrive although it gets no response, or too few, or although its entries queue on a narrow link.
 //! The followers cannot see that. The leader keeps its term, and resumes if a majority still wants it afterwards.
@@ -28,6 +28,8 @@ use tokio::time::{sleep, timeout};
 
 /// Time for which a stall counts as recent.
 const STALL_RETENTION: Duration = Duration::from_secs(60);
+/// Time without an applied entry that counts as a stall. A large entry or a busy host takes far less.
+const APPLY_LIMIT: Duration = Duration::from_secs(3);
 const MAX_DOUBLINGS: u32 = 4;
 /// A node that has just yielded campaigns later than the others, because its links are suspect.
 const HANDICAP: Duration = Duration::from_secs(1);
@@ -39,6 +41,8 @@ enum Stall {
     Heartbeats,
     /// Heartbeats are acknowledged, but an entry stays uncommitted.
     Entries,
+    /// Entries are committed, but this node applies none, as when its journal waits for a hung disk.
+    Applying,
 }
 
 #[derive(Debug, Default)]
@@ -47,6 +51,8 @@ pub(super) struct StallMonitor {
     watched: Option<(u64, Instant)>,
     /// Samples of the last log index that are still uncommitted, oldest first.
     uncommitted: VecDeque<(Option<u64>, Instant)>,
+    /// The applied index while it is behind the committed one, and since when it has not moved.
+    unapplied: Option<(u64, Instant)>,
     yielded_at: Option<Instant>,
     /// Each recent stall of entries doubles their limit. If every node is slow, replacing leaders does not help.
     doublings: u32,
@@ -73,10 +79,10 @@ impl StallMonitor {
         tracing::warn!(
             ?stall,
             "this leader cannot commit, and lets another be elected; if the other nodes are running, check for a \
-             slow link with `ringfence doctor`"
+             slow link or disk with `ringfence doctor`"
         );
         self.yielded_at = Some(clock::monotonic());
-        self.doublings = (self.doublings + u32::from(stall == Stall::Entries)).min(MAX_DOUBLINGS);
+        self.doublings = (self.doublings + u32::from(stall != Stall::Heartbeats)).min(MAX_DOUBLINGS);
         yield_leadership(shared, term, tasks).await;
         Duration::ZERO
     }
@@ -87,6 +93,7 @@ impl StallMonitor {
             Some((watched, since)) if watched == term => since,
             Some(_) | None => {
                 self.uncommitted.clear();
+                self.unapplied = None;
                 self.watched.insert((term, now)).1
             }
         };
@@ -103,6 +110,15 @@ impl StallMonitor {
         }
 
         let committed = metrics.cluster_committed.map(|log_id| log_id.index);
+        let applied = shared.position.borrow().index;
+        self.unapplied.take_if(|(index, _)| *index != applied);
+        if Some(applied) < committed {
+            let (_, since) = self.unapplied.get_or_insert((applied, now));
+            if now - *since > APPLY_LIMIT.max(limit) * (1 << self.doublings) {
+                return Some(Stall::Applying);
+            }
+        }
+
         self.uncommitted.push_back((metrics.last_log_index, now));
         self.uncommitted.retain(|(index, _)| *index > committed);
         let (_, appended) = self.uncommitted.front()?;
@@ -120,7 +136,7 @@ async fn others_could_lead(shared: &Shared, stall: Stall) -> bool {
         membership.voter_ids().filter(|node| *node != shared.local_identity.node()).collect();
     let candidates = others.into_iter().map(|node| async move {
         // Entries also wait for a follower whose disk is slow, or which catches up while another is down.
-        let is_unable = stall == Stall::Entries
+        let is_unable = stall != Stall::Heartbeats
             && timeout(shared.timers.election, leader_transfer::is_healthy(shared, node)).await
                 == Ok(Some(false));
         (!is_unable).then_some(node)

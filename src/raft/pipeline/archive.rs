@@ -4,10 +4,10 @@ use crate::{
     raft::{Unavailable, consensus::Consensus},
 };
 use ringfence_core::{
-    Actor, AssignmentRequest, ClientRequest, ExpiredEntries, LookupKey, OperationRefusal, Refusal, Request,
-    RequestKind, Success,
+    Actor, ArchiveLookup, AssignmentRequest, ClientRequest, ExpiredEntries, JobRenewal, LookupKey,
+    OperationRefusal, Refusal, Request, RequestKind, Success,
 };
-use ringfence_protocol::refusal::AssignmentRefusal;
+use ringfence_protocol::{RunId, refusal::AssignmentRefusal};
 use std::{ops::Range, time::Duration};
 
 /// The result of a request, and its log index.
@@ -96,11 +96,45 @@ impl Consensus {
         Ok(())
     }
 
+    /// Moves a paused or stuck job to the end of the archive. Returns whether that has succeeded.
+    async fn renew_job(&self, id: RunId) -> Result<bool, FindError> {
+        let propose = async |part| {
+            let (is_needed, numbers) =
+                self.read(|state, _| (state.needs_lookup(id.into()), state.uncached_numbers()));
+            let lookup = if is_needed {
+                self.archive().lookup(vec![id.into()], numbers).await?
+            } else {
+                ArchiveLookup::default()
+            };
+            let request = Request::RenewArchivedJob(Box::new(JobRenewal { id, lookup, part }));
+            Ok::<_, FindError>(self.propose_with_retry(&request).await)
+        };
+
+        if let Ok((Err(Refusal::Assignment(_, AssignmentRefusal::Archived(_, numbers))), _)) =
+            propose(None).await?
+        {
+            for number in numbers {
+                let (_, bytes) = self.archive().read_job(number).await?;
+                if !matches!(propose(Some((number, bytes))).await?, Ok((Ok(_), _))) {
+                    break;
+                }
+            }
+        }
+        Ok(self.read(|state, _| state.job_to_renew() != Some(id)))
+    }
+
     /// Proposes the expiry of the oldest operations that are only on disk. Returns whether more may be due.
     async fn expire_batch(&self) -> Result<bool, FindError> {
+        if self.shared().ready_term().is_none() {
+            return Ok(false);
+        }
+        if let Some(id) = self.read(|state, _| state.job_to_renew()) {
+            return Box::pin(self.renew_job(id)).await;
+        }
+
         let (numbers, cutoff_ms) =
             self.read(|state, _| (state.uncached_numbers(), state.archive_cutoff_ms()));
-        if numbers.is_empty() || self.shared().ready_term().is_none() {
+        if numbers.is_empty() {
             return Ok(false);
         }
         let batch = numbers.start..numbers.end.min(numbers.start + EXPIRY_BATCH);

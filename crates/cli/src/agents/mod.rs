@@ -16,3 +16,4 @@ mod run_undo;
 pub(crate) mod terms;
 mod undo_report;
 pub(crate) mod watch;
+mod writer;

@@ -1,4 +1,5 @@
 //! `ringfence run changes`: what a run read, changed and had rejected, from its operations and its audit records.
+use super::writer::Writer;
 use crate::{
     access::audit::records::{PAGE_SIZE, RECEIPT},
     shared::{
@@ -23,7 +24,7 @@ use std::{
     process::ExitCode,
 };
 
-/// List what a run read, changed and had rejected.
+/// List what a run or a job read, changed and had rejected.
 ///
 /// Needs the run's own credential, or the token of its creator or of an auditor.
 #[derive(Debug, Args)]
@@ -31,7 +32,7 @@ use std::{
   ringfence run changes RUN --as allow    # the --allow options for the real run
   ringfence run changes RUN --as job | ringfence plan -")]
 pub(crate) struct ChangesArgs {
-    /// ID of the run.
+    /// ID of the run, or of a job, which stands for all its attempts.
     run: RunId,
     /// Print the scopes that the run used in this form, without those that were only rejected.
     #[arg(long = "as", value_enum, value_name = "FORM")]
@@ -210,7 +211,7 @@ impl Changes {
     }
 }
 
-async fn operations(client: &Client, run: RunId) -> Result<BTreeMap<OperationId, Operation>, Failure> {
+async fn operations_of(client: &Client, run: RunId) -> Result<BTreeMap<OperationId, Operation>, Failure> {
     let (mut all, mut filter) =
         (BTreeMap::new(), OperationFilter { run: Some(run), ..OperationFilter::default() });
     loop {
@@ -246,9 +247,25 @@ fn journal_reader(target: &ConnectionArgs) -> Result<Client, Failure> {
 /// Visits the run's audit records, and returns their number.
 async fn read_journal(
     client: &Client,
-    run: RunId,
+    writer: &Writer,
     mut visit: impl FnMut(&AuditRecord),
 ) -> Result<usize, Failure> {
+    let mut count = 0;
+    for run in &writer.runs {
+        count += match read_run_journal(client, *run, &mut visit).await {
+            // Only an auditor can read the records of a run that the cluster has evicted.
+            Err(error) if writer.is_job && error.code() == Some(ErrorCode::NotFound) => 0,
+            result => result?,
+        };
+    }
+    Ok(count)
+}
+
+async fn read_run_journal(
+    client: &Client,
+    run: RunId,
+    mut visit: impl FnMut(&AuditRecord),
+) -> Result<usize, ringfence_client::Error> {
     let (mut position, mut count) = (PageOf { limit: Some(PAGE_SIZE), ..PageOf::default() }, 0);
     loop {
         let page = client.run_journal(run, &position).await?.body;
@@ -270,7 +287,7 @@ fn is_change(record: &AuditRecord) -> bool {
 /// Returns the resources that the journal shows a run to have written, or that it may have.
 pub(super) async fn written_resources(
     target: &ConnectionArgs,
-    run: RunId,
+    writer: &Writer,
 ) -> Result<BTreeSet<ResourceId>, Failure> {
     let (mut written, mut unfinished) = (BTreeSet::new(), BTreeSet::new());
     let visit = |record: &AuditRecord| {
@@ -290,7 +307,7 @@ pub(super) async fn written_resources(
         written.extend(scopes.filter_map(|scope| scope.as_str().parse::<ResourceId>().ok()));
     };
     let client = journal_reader(target)?;
-    read_journal(&client, run, visit).await?;
+    read_journal(&client, writer, visit).await?;
 
     // The cluster lists an operation under the run that claimed it, which need not be the one that executed it.
     for id in unfinished {
@@ -311,9 +328,19 @@ pub(super) async fn run(
     how: Output,
 ) -> Result<ExitCode, Failure> {
     let (client, run) = (journal_reader(target)?, args.run);
-    let (operations, mut changes) = (operations(&client, run).await?, Changes::default());
-    if read_journal(&client, run, |record| changes.add_record(record, &operations)).await? == 0 {
-        client.api().run(run).await?;
+    let (writer, mut changes) = (Writer::read(&client, run).await?, Changes::default());
+    let mut operations = BTreeMap::new();
+    for run in &writer.runs {
+        operations.append(&mut operations_of(&client, *run).await?);
+    }
+    for write in &writer.direct_writes {
+        output::note(&format!("note: {write}"));
+    }
+
+    if read_journal(&client, &writer, |record| changes.add_record(record, &operations)).await? == 0 {
+        if !writer.is_job {
+            client.api().run(run).await?;
+        }
         output::note(
             "note: the audit journal no longer has this run, so its reads and rejections are missing",
         );

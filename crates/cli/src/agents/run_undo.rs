@@ -3,6 +3,7 @@ use super::{
     exec::args::gateway_url,
     own_run, run_changes,
     undo_report::{self, MAX_LISTED, Open},
+    writer::Writer,
 };
 use crate::shared::{
     connection::ConnectionArgs,
@@ -26,7 +27,7 @@ use serde::Serialize;
 use serde_json::json;
 use std::{collections::BTreeSet, io::Write, mem, process::ExitCode};
 
-/// Put back what an ended run has changed, without erasing later work.
+/// Put back what an ended run or job has changed, without erasing later work.
 ///
 /// Prints a preview, and changes nothing without --apply. With it, the exit code is 0 only if everything is back.
 /// With `--output json`, each line is one event.
@@ -35,7 +36,7 @@ use std::{collections::BTreeSet, io::Write, mem, process::ExitCode};
   ringfence run undo RUN
   ringfence run undo RUN --apply --scope 'files/reports/**'")]
 pub(crate) struct UndoArgs {
-    /// ID of the run to undo.
+    /// ID of the run to undo, or of a job, which stands for all its attempts.
     run: RunId,
     /// Make the changes. If the cluster directory or profile has an approver's token, this also approves them.
     #[arg(long)]
@@ -61,6 +62,8 @@ struct Undo<'a> {
     bar: ProgressBar,
     /// The resources that the journal shows as written, until the plan lists them.
     unlisted: BTreeSet<ResourceId>,
+    /// The writes of a job for which no earlier state was recorded.
+    direct_writes: Vec<String>,
     /// The objects of which a part stays lost.
     incomplete: BTreeSet<ResourceId>,
     /// The write that has asked for approval, until it has ended.
@@ -87,7 +90,8 @@ pub(super) async fn run(
         )
     })?;
     let bar = progress::steps("reading the journal", 0);
-    let mut unlisted = run_changes::written_resources(target, args.run).await?;
+    let writer = Writer::read(&client, args.run).await?;
+    let mut unlisted = run_changes::written_resources(target, &writer).await?;
     unlisted
         .retain(|resource| args.scope.is_empty() || args.scope.iter().any(|scope| scope.covers(resource)));
     bar.set_length(unlisted.len() as u64);
@@ -102,6 +106,7 @@ pub(super) async fn run(
         how,
         bar,
         unlisted,
+        direct_writes: writer.direct_writes,
         incomplete: BTreeSet::new(),
         held: None,
         items: Vec::new(),
@@ -282,7 +287,15 @@ impl Undo<'_> {
                 "{run} wrote nothing in that scope; end it with `/**` for a subtree, or leave out --scope to see the objects"
             )));
         }
+        for write in &self.direct_writes {
+            output::note(&format!(
+                "warning: {write}, so it cannot be undone here; reverse it at the service"
+            ));
+        }
+        let is_complete = back == objects && (self.direct_writes.is_empty() || !scope.is_empty());
+
         let text = match (apply, writes) {
+            _ if *objects == 0 && !is_complete => format!("{run} has no writes that the gateway can undo."),
             _ if *objects == 0 => format!("{run} has no recorded writes."),
             (true, 0) => format!("{back} of {objects} back as before. Nothing was written."),
             (true, _) => format!("{back} of {objects} back as before. This undo is {own}."),
@@ -293,6 +306,6 @@ impl Undo<'_> {
             &json!({"event": "summary", "run": run, "undo_run": own, "objects": objects, "back": back}),
             &text,
         )?;
-        Ok(if !apply || back == objects { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(if !apply || is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }

@@ -1,12 +1,13 @@
 //! Decoding of messages from one stream connection.
 use super::count::StreamGauge;
 use crate::transport::Chunks;
+use http::Response;
 use http_body_util::BodyExt;
-use ringfence_protocol::sse::{Message, Reader};
+use ringfence_protocol::sse::{IDLE_TIMEOUT_HEADER, Message, Reader};
 use std::{collections::VecDeque, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
-/// Idle timeout for a stream. Nodes send a message at least every 15 s.
+/// Idle timeout for a stream without heartbeats. Such nodes send a message at least every 15 s.
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// An open stream.
@@ -16,13 +17,25 @@ pub(super) struct Connection {
     reader: Reader,
     messages: VecDeque<Message>,
     received_at: Instant,
+    idle_timeout: Duration,
     _counted: StreamGauge,
 }
 
 impl Connection {
-    pub(super) fn new(body: Chunks, path: &str) -> Self {
+    pub(super) fn new(response: Response<Chunks>, path: &str) -> Self {
+        let stated_ms =
+            response.headers().get(IDLE_TIMEOUT_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
+        let idle_timeout =
+            stated_ms.map_or(STREAM_IDLE_TIMEOUT, Duration::from_millis).min(STREAM_IDLE_TIMEOUT);
         let (reader, messages, received_at) = (Reader::new(), VecDeque::new(), Instant::now());
-        Self { body, reader, messages, received_at, _counted: StreamGauge::new(path) }
+        Self {
+            body: response.into_body(),
+            reader,
+            messages,
+            received_at,
+            idle_timeout,
+            _counted: StreamGauge::new(path),
+        }
     }
 
     /// Returns the next message. Cancel safe.
@@ -34,7 +47,7 @@ impl Connection {
             if let Some(message) = self.messages.pop_front() {
                 return Ok(message);
             }
-            let frame = timeout_at(self.received_at + STREAM_IDLE_TIMEOUT, self.body.frame()).await;
+            let frame = timeout_at(self.received_at + self.idle_timeout, self.body.frame()).await;
             let frame = frame.map_err(|_| "the stream timed out waiting for data".to_owned())?;
             let frame = frame
                 .ok_or_else(|| "the node closed the stream".to_owned())?

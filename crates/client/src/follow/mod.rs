@@ -20,7 +20,7 @@ use http::{HeaderValue, Response, StatusCode, header};
 use ringfence_protocol::{
     ErrorCode, Problem, Scope,
     body::{FenceEvent, TargetEvent, WatchEvent},
-    sse::{EVENT_STREAM, LAST_EVENT_ID, Message},
+    sse::{EVENT_STREAM, HEARTBEATS_HEADER, LAST_EVENT_ID, Message},
 };
 use serde::de::DeserializeOwned;
 use std::{marker::PhantomData, time::Duration};
@@ -29,8 +29,8 @@ use tokio::{
     time::{Instant, sleep_until, timeout_at},
 };
 
-/// Timeout for opening a stream, based on the response time of an ordinary request.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(6);
+/// Timeout for opening a stream. A follower that starts at a frozen node must also move on within five seconds.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
 const TARGET_EVENTS: &str = "/v1/fences?withdrawals=true";
 
 /// A batch of events from one revision.
@@ -196,6 +196,7 @@ impl<T: DeserializeOwned> Follow<T> {
         let headers = request.headers_mut();
         headers
             .insert(header::ACCEPT, HeaderValue::from_static("text/event-stream, application/problem+json"));
+        headers.insert(HEARTBEATS_HEADER, HeaderValue::from_static("1"));
         if let Some(revision) = &self.revision {
             let value = HeaderValue::try_from(revision.as_str());
             headers.insert(LAST_EVENT_ID, value.map_err(|error| Error::Invalid(error.to_string()))?);
@@ -209,16 +210,16 @@ impl<T: DeserializeOwned> Follow<T> {
             Err(_) => return Ok(Err("timed out opening the stream".to_owned())),
         };
         if is_stream(&response) {
-            self.connected(response.into_body());
+            self.connected(response);
             return Ok(Ok(()));
         }
         self.refused(response).await
     }
 
-    fn connected(&mut self, body: Chunks) {
+    fn connected(&mut self, response: Response<Chunks>) {
         self.client.link.ring.prefer(self.asked);
         self.forgotten_by = 0;
-        self.connection = Some(Connection::new(body, &self.path));
+        self.connection = Some(Connection::new(response, &self.path));
         self.state.send_modify(|state| {
             (state.connected, state.since, state.trouble) = (true, Instant::now(), None);
         });

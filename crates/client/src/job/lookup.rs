@@ -53,7 +53,7 @@ impl StrictJob {
             // The service of a resolved step may have moved.
             let (Some(target), None) = (&entry.target, entry.resolution) else { continue };
             let is_routed =
-                entry.route.is_some() || self.routes().sent.get(&entry.key).is_some_and(|it| !it.is_empty());
+                entry.route.is_some() || self.sent_parts().get(&entry.key).is_some_and(|it| !it.is_empty());
             let ungrouped = if is_routed { Group::Entry(entry.number) } else { Group::Target(target) };
             groups.entry(entry.guard.as_ref().map_or(ungrouped, Group::Guard)).or_default().push(entry);
         }
@@ -137,7 +137,7 @@ impl StrictJob {
         }
     }
 
-    pub(super) async fn try_lookup(
+    async fn try_lookup(
         &self,
         target: &str,
         parts: &[Part],

@@ -16,6 +16,7 @@
 //! }
 //! ```
 mod advice;
+mod approval;
 mod history;
 mod lookup;
 mod route;
@@ -29,7 +30,7 @@ use crate::{Call, Client, Error, Exchange, KeepAlive, Lost, SendError, TakenAssi
 use bytes::Bytes;
 use http::{Request, Response};
 use ringfence_protocol::{
-    ErrorCode, Reason, RunId,
+    ApprovalId, ErrorCode, Reason, RunId,
     api::{
         AssignedJob, BeginStep, EndStep, HistoryEvent, HistoryOutcome, HistoryUpdate, Json, ResolveStep,
         TakeAssignment, UpdateHistory,
@@ -38,7 +39,7 @@ use ringfence_protocol::{
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{
         Mutex, MutexGuard, PoisonError,
@@ -76,6 +77,12 @@ pub enum JobError {
         "the step `{0}` returned, but its write was not confirmed; return the write's error from the step, and put any fallback inside the same step"
     )]
     Unconfirmed(String),
+    /// The write awaits a decision, and has had no effect. Pause the job, or call the step again.
+    #[error("the write awaits the approval {0}; pause the job, or call the step again after the decision")]
+    ApprovalPending(ApprovalId),
+    /// A person or a rule has denied the write, for this reason. The same write is denied again.
+    #[error("the write was denied: {0}")]
+    ApprovalDenied(String),
 }
 
 fn invalid(error: impl fmt::Display) -> JobError {
@@ -90,7 +97,9 @@ pub struct StrictJob {
     taken: TakenAssignment,
     http: Box<dyn Fn(Request<Bytes>) -> Exchange + Send + Sync>,
     sequence: AtomicU64,
-    routes: Mutex<routing::Routes>,
+    routing: route::RoutingNames,
+    /// The headers and parameters of this attempt's writes, by key. They include credentials, so they stay in memory.
+    sent_parts: Mutex<BTreeMap<String, Vec<route::Part>>>,
     /// The steps that this attempt is running, or that have returned.
     called: Mutex<BTreeSet<Reason>>,
 }
@@ -114,6 +123,29 @@ impl Client {
     where
         F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
     {
+        self.take_job_with_routing(id, terms, wait, &[], http).await
+    }
+
+    /// Like [`Client::take_job`], for a service that selects its database by a credential or by an unusual name.
+    ///
+    /// `routing` lists those headers and query parameters. Set them on each write's request, where the job sees them.
+    ///
+    /// # Errors
+    /// See [`Client::take_job`].
+    pub async fn take_job_with_routing<F>(
+        &self,
+        id: RunId,
+        terms: &TakeAssignment,
+        wait: Duration,
+        routing: &[&str],
+        http: impl Fn(Request<Bytes>) -> F + Send + Sync + 'static,
+    ) -> Result<StrictJob, JobError>
+    where
+        F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
+    {
+        let routing = route::RoutingNames::new(routing).ok_or_else(|| {
+            invalid("`routing` must list names of headers or query parameters, such as `X-Pool`")
+        })?;
         let taken = self.take_when_free(id, terms, KeepAlive::default(), wait).await?;
         let attempt = taken.strict_attempt();
         let attempt =
@@ -125,7 +157,8 @@ impl Client {
             taken,
             http: Box::new(move |request| Box::pin(http(request))),
             sequence: AtomicU64::new(1),
-            routes: Mutex::default(),
+            routing,
+            sent_parts: Mutex::default(),
             called: Mutex::default(),
         };
         if attempt > 1 {
@@ -369,7 +402,11 @@ impl StrictJob {
     }
 
     fn has_level_12(&self) -> bool {
-        self.taken.run().labels.keys().any(|label| label.as_str() == "history_version")
+        self.has_label("history_version")
+    }
+
+    fn has_label(&self, name: &str) -> bool {
+        self.taken.run().labels.keys().any(|label| label.as_str() == name)
     }
 
     fn called(&self) -> MutexGuard<'_, BTreeSet<Reason>> {

@@ -1,13 +1,14 @@
 //! The parts of a write by which a router can choose a database, and the form in which a history stores them.
 use http::Request;
-use ringfence_protocol::api::{Lookup, WriteRoute};
+use percent_encoding::percent_decode_str;
+use ringfence_protocol::api::WriteRoute;
 use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
 
-/// Leaves room for a guard's ID within the cluster's limit.
 const MAX_ROUTE_BYTES: usize = 2000;
-const MAX_SHORT_BYTES: usize = 7;
 const MAX_VALUE_BYTES: usize = 64;
-const MAX_PARAMETER_NAME_BYTES: usize = 32;
+/// Stands for all parts of a route that is too long to store.
+const OVERFLOW: &str = "*";
 
 const IGNORED_PREFIXES: &str = "accept- content- if- proxy- ringfence- sec- x-b3- x-datadog- x-stainless-";
 const IGNORED_HEADERS: &str = "accept b3 baggage cache-control connection date digest expect idempotency-key \
@@ -25,12 +26,12 @@ pub(super) struct Part {
     pub(super) value: String,
 }
 
-fn is_plain(text: &str, punctuation: &str) -> bool {
-    text.chars().all(|it| it.is_ascii_alphanumeric() || punctuation.contains(it))
+fn normalized(name: &str) -> String {
+    percent_decode_str(name).decode_utf8_lossy().to_lowercase()
 }
 
 fn is_routing_name(name: &str) -> bool {
-    let name = name.strip_prefix('?').or(name.strip_prefix("x-")).unwrap_or(name);
+    let name = name.strip_prefix("x-").unwrap_or(name);
     let name = name.strip_prefix("forwarded-").unwrap_or(name);
     let mut endings = ROUTING_WORDS.split(' ').filter_map(|word| name.strip_prefix(word));
     endings.any(|ending| matches!(ending, "" | "id" | "-id" | "_id" | "name" | "-name" | "_name"))
@@ -42,15 +43,19 @@ impl Part {
     }
 
     fn of_query(pair: &str) -> Self {
-        let is_name =
-            |name: &str| (1..=MAX_PARAMETER_NAME_BYTES).contains(&name.len()) && is_plain(name, "_.-");
         match pair.split_once('=') {
-            Some((name, value)) if is_name(name) && value.starts_with(|it| it != '=') => {
-                Self::new(&format!("?{name}"), value)
-            }
-            // Text without a value may itself be a credential, so it must not become a name.
+            Some((name, value)) if !name.is_empty() => Self::new(&format!("?{name}"), value),
             Some(_) | None => Self::new("?", pair),
         }
+    }
+
+    /// Returns the name by which a worker declares the part.
+    fn label(&self) -> String {
+        normalized(if self.name == "?" {
+            &self.value
+        } else {
+            self.name.strip_prefix('?').unwrap_or(&self.name)
+        })
     }
 
     /// Returns the part as it stands in a query, or `None` for a header.
@@ -60,11 +65,10 @@ impl Part {
     }
 
     fn may_be_stored(&self) -> bool {
-        let name = self.name.to_ascii_lowercase();
-        let max_bytes = if is_routing_name(&name) { MAX_VALUE_BYTES } else { MAX_SHORT_BYTES };
-        self.value.len() <= max_bytes
-            && is_plain(&self.value, "_.:-")
-            && !CREDENTIAL_WORDS.split(' ').any(|word| name.contains(word))
+        let is_plain = self.value.len() <= MAX_VALUE_BYTES
+            && self.value.chars().all(|it| it.is_ascii_alphanumeric() || "_.:-".contains(it));
+        let label = self.label();
+        self.name == "?" || (is_plain && !CREDENTIAL_WORDS.split(' ').any(|word| label.contains(word)))
     }
 
     pub(super) fn digested(&self, job: &str) -> (String, String) {
@@ -73,55 +77,76 @@ impl Part {
     }
 }
 
-/// Returns the headers of a request by name, and then its query parameters in their order.
-pub(super) fn parts_of<T>(request: &Request<T>) -> Vec<Part> {
-    let own_host = request.uri().authority().map(|it| Part::new("host", it.as_str()));
-    let is_ignored = |part: &Part| {
-        own_host.as_ref() == Some(part)
-            || IGNORED_HEADERS.split(' ').any(|name| part.name == name)
-            || IGNORED_PREFIXES.split(' ').any(|prefix| part.name.starts_with(prefix))
-    };
+/// The headers and query parameters that select a database: the usual ones and the declared ones.
+pub(super) struct RoutingNames(BTreeSet<String>);
 
-    let headers = request
-        .headers()
-        .iter()
-        .map(|(name, value)| Part::new(name.as_str(), &String::from_utf8_lossy(value.as_bytes())));
-    let mut parts: Vec<_> = headers.filter(|part| !is_ignored(part)).collect();
-    parts.sort_by(|one, other| one.name.cmp(&other.name));
+impl RoutingNames {
+    /// Returns `None` if one of the names cannot be that of a header or a query parameter.
+    pub(super) fn new(declared: &[&str]) -> Option<Self> {
+        let is_name = |name: &&str| {
+            !name.is_empty() && !name.contains(|it: char| it.is_whitespace() || "?=&:,*".contains(it))
+        };
+        declared.iter().all(is_name).then(|| Self(declared.iter().map(|name| normalized(name)).collect()))
+    }
 
-    let pairs = request.uri().query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
-    parts.extend(pairs.map(Part::of_query));
-    parts
-}
+    fn counts(&self, part: &Part) -> bool {
+        let label = part.label();
+        part.name == OVERFLOW || self.0.contains(&label) || is_routing_name(&label)
+    }
 
-pub(super) fn route_of(job: &str, parts: &[Part]) -> WriteRoute {
-    let mut route = WriteRoute::default();
-    for part in parts {
-        match (part.may_be_stored(), part.pair()) {
-            (true, Some(pair)) => route.query.push(pair),
-            (true, None) => route.headers.push((part.name.clone(), part.value.clone())),
-            (false, _) => route.withheld.push(part.digested(job)),
+    /// Returns the digests by which routes are compared. Release 0.1.5 also recorded other parts.
+    pub(super) fn identity_of(&self, job: &str, route: &WriteRoute) -> BTreeSet<(String, String)> {
+        let stored =
+            stored_parts(route).into_iter().filter(|part| self.counts(part)).map(|part| part.digested(job));
+        let withheld = route.withheld.iter().filter(|(name, digest)| self.counts(&Part::new(name, digest)));
+        stored.chain(withheld.cloned()).collect()
+    }
+
+    /// Returns the headers of a request by name, and then its query parameters in their order.
+    pub(super) fn parts_of<T>(&self, request: &Request<T>) -> Vec<Part> {
+        let own_host = request.uri().authority().map(|it| Part::new("host", it.as_str()));
+        let is_ignored = |part: &Part| {
+            IGNORED_HEADERS.split(' ').any(|name| part.name == name)
+                || IGNORED_PREFIXES.split(' ').any(|prefix| part.name.starts_with(prefix))
+        };
+
+        let headers = request
+            .headers()
+            .iter()
+            .map(|(name, value)| Part::new(name.as_str(), &String::from_utf8_lossy(value.as_bytes())));
+        let mut parts: Vec<_> = headers
+            .filter(|part| own_host.as_ref() != Some(part) && (self.counts(part) || !is_ignored(part)))
+            .collect();
+        parts.sort_by(|one, other| one.name.cmp(&other.name));
+
+        let pairs = request.uri().query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+        parts.extend(pairs.map(Part::of_query));
+        parts
+    }
+
+    pub(super) fn route_of(&self, job: &str, parts: &[Part]) -> WriteRoute {
+        let parts: Vec<_> = parts.iter().filter(|part| self.counts(part)).collect();
+        let mut route = WriteRoute::default();
+        for part in &parts {
+            match (part.may_be_stored(), part.pair()) {
+                (true, Some(pair)) => route.query.push(pair),
+                (true, None) => route.headers.push((part.name.clone(), part.value.clone())),
+                (false, _) => route.withheld.push(part.digested(job)),
+            }
         }
-    }
 
-    if route.bytes() > MAX_ROUTE_BYTES {
-        let texts: Vec<_> = parts.iter().flat_map(|part| [part.name.as_str(), &part.value]).collect();
-        route = WriteRoute::default();
-        route.withheld.push(Part::new("*", &texts.join("\n")).digested(job));
+        if route.bytes() > MAX_ROUTE_BYTES {
+            let texts: Vec<_> = parts.iter().flat_map(|part| [part.name.as_str(), &part.value]).collect();
+            route = WriteRoute::default();
+            route.withheld.push(Part::new(OVERFLOW, &texts.join("\n")).digested(job));
+        }
+        route
     }
-    route
 }
 
 pub(super) fn stored_parts(route: &WriteRoute) -> Vec<Part> {
     let headers = route.headers.iter().map(|(name, value)| Part::new(name, value));
     headers.chain(route.query.iter().map(|pair| Part::of_query(pair))).collect()
-}
-
-/// Returns a route without the digest of a guard that it has reached, which is not a part of the request.
-pub(super) fn without_guard(route: Option<&WriteRoute>) -> WriteRoute {
-    let mut route = route.cloned().unwrap_or_default();
-    route.withheld.retain(|(name, _)| name != Lookup::GUARD_HEADER);
-    route
 }
 
 #[cfg(test)]
@@ -139,7 +164,10 @@ mod tests {
                 request = request.header(name, value.as_str().unwrap());
             }
 
-            let route = route_of(case["job"].as_str().unwrap(), &parts_of(&request.body(()).unwrap()));
+            let declared = case["routing"].as_array().into_iter().flatten().filter_map(Value::as_str);
+            let names = RoutingNames::new(&declared.collect::<Vec<_>>()).unwrap();
+            let route =
+                names.route_of(case["job"].as_str().unwrap(), &names.parts_of(&request.body(()).unwrap()));
             assert_eq!(json!(route), case["route"], "{}", case["url"]);
         }
     }

@@ -2,18 +2,24 @@
 use super::{
     JobError, StrictJob,
     advice::warn_of_origin,
+    approval::{self, Decision},
     invalid,
-    route::{Part, parts_of},
+    route::Part,
 };
 use crate::{Error, OperationFilter, SendError, fresh_key};
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use ringfence_protocol::{
-    ErrorCode, GRANT_HEADER, OperationState, Problem, Reason,
+    APPROVAL_HEADER, ErrorCode, GRANT_HEADER, OperationState, Problem, Reason,
     api::{FindingKind, HistoryEntry, HistoryEvent, HistoryOutcome, Lookup, SendWrite, WriteFinding},
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
 };
 use serde::Deserialize;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Each round follows a request for approval that has ended without a decision.
+const MAX_APPROVAL_ROUNDS: usize = 8;
 
 /// The permission to make one write. After an error, the same write can be sent again.
 #[derive(Debug)]
@@ -30,6 +36,7 @@ pub struct JobWrite<'a> {
     unanswered: Option<String>,
     /// The version with which the last request was rejected as stale.
     pub(super) stale: Option<String>,
+    approval_wait: Duration,
 }
 
 /// The members of an error that describe the record of a key.
@@ -112,14 +119,22 @@ impl<'a> JobWrite<'a> {
             has_written: false,
             unanswered: None,
             stale: None,
+            approval_wait: Duration::ZERO,
         }
+    }
+
+    /// Sets how long [`Self::to_guard`] waits for an approver's decision. Default: no wait.
+    pub const fn wait_for_approval(&mut self, wait: Duration) -> &mut Self {
+        self.approval_wait = wait;
+        self
     }
 
     /// Records the write in the history, and sends it to a guarded service with its key and the lease's grant.
     ///
     /// # Errors
     /// Returns [`JobError::Status`] unless the response is a success, and [`JobError::AlreadyWritten`] if an earlier
-    /// request took effect in its place.
+    /// request took effect in its place. If a rule requires approval, a step requests it, and returns
+    /// [`JobError::ApprovalPending`] or [`JobError::ApprovalDenied`] unless it is given.
     pub async fn to_guard(&mut self, request: Request<Bytes>) -> Result<Response<Bytes>, JobError> {
         let uri = request.uri();
         let origin = uri.scheme().zip(uri.authority().and_then(|it| it.as_str().rsplit('@').next()));
@@ -167,6 +182,9 @@ impl<'a> JobWrite<'a> {
         if is_step && self.finding.as_ref().is_some_and(|it| it.kind == FindingKind::Spent) {
             result = self.exchange(request).await;
         }
+        if is_step && self.announcement.target.is_some() && self.job.has_label("guard_approvals") {
+            result = Box::pin(self.resend_with_approval(request, result)).await;
+        }
         self.has_written = matches!(result, Ok(_) | Err(JobError::AlreadyWritten(_)));
         self.is_unconfirmed = !self.has_written;
         let is_unanswered =
@@ -182,10 +200,53 @@ impl<'a> JobWrite<'a> {
         result
     }
 
+    /// Unless the write is approved, it goes to the guard again first, so that a stale one reaches no approver.
+    async fn resend_with_approval(
+        &mut self,
+        request: &Request<Bytes>,
+        mut result: Result<Response<Bytes>, JobError>,
+    ) -> Result<Response<Bytes>, JobError> {
+        let started = Instant::now();
+        for _ in 0..MAX_APPROVAL_ROUNDS {
+            let Err(JobError::Status(response)) = &result else { break };
+            let Some(claim) = approval::claim_for(request, response) else { break };
+            let rejection = self.finding.clone();
+            self.report().await?;
+
+            let wait = self.approval_wait.saturating_sub(started.elapsed());
+            match self.job.obtain_approval(&self.entry.key, &claim, wait).await? {
+                Decision::Approved(statement) => {
+                    let mut request = request.clone();
+                    if let Some(statement) = statement {
+                        request.headers_mut().insert(APPROVAL_HEADER, statement.parse().map_err(invalid)?);
+                    }
+                    return self.exchange(&request).await;
+                }
+                Decision::Outdated => {}
+                Decision::Spent => {
+                    // An approved copy under this key may still be on its way.
+                    let history = self.job.settle().await?.history;
+                    if !history
+                        .iter()
+                        .any(|it| it.number == self.entry.number && it.outcome == HistoryOutcome::NotDone)
+                    {
+                        let detail =
+                            "an earlier request of this step may still take effect; send that request again";
+                        return Err(self.already_written().await?.unwrap_or_else(|| outcome_unknown(detail)));
+                    }
+                    self.finding =
+                        rejection.map(|finding| WriteFinding { kind: FindingKind::Spent, ..finding });
+                }
+            }
+            result = self.exchange(request).await;
+        }
+        result
+    }
+
     async fn exchange(&mut self, request: &Request<Bytes>) -> Result<Response<Bytes>, JobError> {
         self.is_unconfirmed = true;
         self.report().await?;
-        let parts = parts_of(request);
+        let parts = self.job.routing.parts_of(request);
         self.choose_route(&parts).await?;
 
         self.entry = match self.job.record_settled(HistoryEvent::Send(self.announcement.clone())).await {
@@ -195,7 +256,7 @@ impl<'a> JobWrite<'a> {
             update => update?.entry.ok_or_else(|| invalid("the cluster returned no entry for the write"))?,
         };
 
-        self.job.routes().sent.insert(self.entry.key.clone(), parts);
+        self.job.sent_parts().insert(self.entry.key.clone(), parts);
 
         let sent = (self.job.http)(self.authorized(request)?).await;
         let kind = match &sent {
@@ -241,13 +302,15 @@ impl<'a> JobWrite<'a> {
     /// Sets the route of the next request. Fails if an earlier one may have taken effect in another database.
     async fn choose_route(&mut self, parts: &[Part]) -> Result<(), JobError> {
         self.announcement.route = None;
-        let Some(target) = &self.announcement.target else { return Ok(()) };
-        self.announcement.route = self.job.route_for(target, parts).await;
+        if self.announcement.target.is_none() {
+            return Ok(());
+        }
+        self.announcement.route = self.job.route_for(parts);
 
         let may_have_effect =
             |entry: &HistoryEntry| matches!(entry.outcome, HistoryOutcome::Done | HistoryOutcome::Unknown);
         let is_resend = self.entry.target == self.announcement.target && may_have_effect(&self.entry);
-        if !is_resend || self.job.may_resend(&self.entry, parts, self.announcement.route.as_deref()).await? {
+        if !is_resend || self.job.may_resend(&self.entry, parts).await? {
             return Ok(());
         }
 

@@ -91,12 +91,10 @@ impl State {
         }
 
         let index = &self.job_index;
-        let next = [
-            self.next_job_to_archive(),
-            index.ended_runs.first().copied(),
-            index.paused.next_expiry(),
-            index.stuck.next_expiry(),
-        ];
+        let mut next = [self.next_job_to_archive(), index.ended_runs.first().copied(), None, None];
+        if self.level < level::JOB_IDENTITY {
+            (next[2], next[3]) = (index.paused.oldest(), index.stuck.oldest());
+        }
         next.into_iter().flatten().map(|(at, _)| at).min()
     }
 
@@ -127,15 +125,15 @@ impl State {
     /// Evicts one record that is due, and returns whether there was one.
     fn evict_from_job_index(&mut self) -> bool {
         let (log_ms, cutoff_ms) = (self.log_ms, self.archive_cutoff_ms());
-        let index = &mut self.job_index;
+        let (index, lists_expire) = (&mut self.job_index, self.level < level::JOB_IDENTITY);
         let is_due = |(at, _): &(u64, RunId)| *at <= log_ms;
         let abandoned = index.loading.iter().find(|(_, it)| it.until_ms <= log_ms).map(|(job, _)| *job);
 
         if let Some(job) = abandoned {
             index.loading.remove(&job);
-        } else if let Some((_, id)) = index.paused.next_expiry().filter(is_due) {
+        } else if lists_expire && let Some((_, id)) = index.paused.oldest().filter(is_due) {
             index.paused.remove(id);
-        } else if let Some((_, id)) = index.stuck.next_expiry().filter(is_due) {
+        } else if lists_expire && let Some((_, id)) = index.stuck.oldest().filter(is_due) {
             index.stuck.remove(id);
         } else if index.late_by_age.first().is_some_and(|(at, _)| *at < cutoff_ms)
             && let Some((_, operation)) = index.late_by_age.pop_first()
@@ -156,7 +154,8 @@ impl State {
         let tenant = self.jobs.get(id)?.tenant.clone();
         let view = self.job_view(&tenant, id)?;
         let until_ms = self.retention_of(&tenant).until_ms(self.log_ms);
-        self.index_job(id, Some(until_ms));
+        self.index_job(id, Some(if self.level < level::JOB_IDENTITY { until_ms } else { self.log_ms }));
+        let earlier_ids = self.unindex_earlier_ids(id);
 
         // The view has the reasons from the workers' runs, which are evicted sooner.
         let record =
@@ -188,6 +187,7 @@ impl State {
                 summary: self.tables.archive.next_job_summary(&tenant, key_of_job(job)),
                 requests: Vec::new(),
                 approval: None,
+                earlier_ids: if view.is_some() { earlier_ids.clone() } else { Vec::new() },
                 job: Some(part),
             });
             self.archive_cache.insert(Arc::clone(&entry), until_ms);
@@ -201,12 +201,18 @@ impl State {
         Some(())
     }
 
+    /// The run of an earlier assignment can stay in memory for longer than its job.
+    fn may_be_archived(&self, id: RunId) -> bool {
+        let has_left = || self.assignments.records.contains_key(&id) && self.assignments.of_run(id).is_none();
+        !self.runs.contains_key(&id) || (self.level >= level::JOB_IDENTITY && has_left())
+    }
+
     /// Returns the key of the job that a request names, unless that job is in memory.
     pub(crate) fn job_reference(&self, request: &ClientRequest) -> Option<LookupKey> {
         if !self.has_archived_jobs() {
             return None;
         }
-        let of_id = |id: &RunId| (!self.runs.contains_key(id)).then(|| LookupKey::from(*id));
+        let of_id = |id: &RunId| self.may_be_archived(*id).then(|| LookupKey::from(*id));
         if let RequestKind::EndRun { run, .. } = &request.operation {
             return of_id(run);
         }
@@ -231,7 +237,7 @@ impl State {
     fn archived_job(&self, tenant: &Tenant, key: LookupKey) -> Option<(&ArchiveEntry, &JobSummary)> {
         let entry = self.archive_entry(key)?;
         let Some(JobPart::Last(summary)) = &entry.job else { return None };
-        (entry.tenant == *tenant && self.expiry_ms(entry) > self.log_ms).then_some((entry, summary))
+        (entry.tenant == *tenant && self.is_retained(entry)).then_some((entry, summary))
     }
 
     /// Locates a tenant's job by its ID or name. Returns `None` also if a restore has left out the archive.
@@ -248,13 +254,16 @@ impl State {
 
     /// Returns the reason that an assignment which is not in memory cannot be used.
     pub(super) fn archived_refusal(&self, tenant: &Tenant, id: RunId) -> AssignmentRefusal {
+        if let Some((_, earlier)) = self.continuation_of(tenant, id) {
+            return if earlier.was_paused { AssignmentRefusal::Paused } else { AssignmentRefusal::Expired };
+        }
         self.archived_job(tenant, id.into()).map_or(AssignmentRefusal::Unknown, |(_, job)| job.refusal())
     }
 
     /// Makes the node load an assignment if that is in the archive.
     pub(crate) fn check_job_loaded(&self, tenant: &Tenant, id: RunId) -> Result<(), Refusal> {
         match self.locate_job(tenant, id.into()) {
-            Some(JobLocation { name, numbers, is_in_memory: false }) if !self.runs.contains_key(&id) => {
+            Some(JobLocation { name, numbers, is_in_memory: false }) if self.may_be_archived(id) => {
                 Err(Refusal::Assignment(id, AssignmentRefusal::Archived(name.0, numbers)))
             }
             Some(_) | None => Ok(()),
@@ -301,11 +310,20 @@ impl State {
         // The records of an earlier assignment must not replace the history of a later one.
         let location =
             self.locate_job(tenant, name).filter(|it| it.name == name && it.numbers.contains(&number));
-        let JobLocation { numbers, is_in_memory, .. } = location.ok_or(Refusal::NotFound(ObjectKind::Run))?;
-        if is_in_memory {
+        let location = location.ok_or(Refusal::NotFound(ObjectKind::Run))?;
+        if location.is_in_memory {
             return Ok(empty_reply());
         }
+        self.add_job_part(location, (number, bytes), LOAD_GRACE_MS)
+    }
 
+    /// After its last part, a job stays in memory for `stay_ms`.
+    pub(super) fn add_job_part(
+        &mut self,
+        JobLocation { name, numbers, .. }: JobLocation,
+        (number, bytes): (u64, Vec<u8>),
+        stay_ms: u64,
+    ) -> Result<Success, Refusal> {
         let (key, until_ms) = (Digest::of(&name), self.log_ms.saturating_add(LOAD_GRACE_MS));
         let mut loading = self.job_index.loading.remove(&key).unwrap_or_default();
         if number == numbers.start + loading.parts.len() as u64 {
@@ -317,7 +335,7 @@ impl State {
             self.job_index.loading.insert(key, loading);
         } else {
             let id = self.insert_archived_job(name, &loading.parts.concat())?;
-            self.job_index.loaded.insert((until_ms, id));
+            self.job_index.loaded.insert((self.log_ms.saturating_add(stay_ms), id));
         }
         Ok(empty_reply())
     }
@@ -325,12 +343,13 @@ impl State {
     /// Returns the key of the next archived job that a read of an assignment needs: its own, and then its job's latest.
     #[must_use]
     pub fn missing_job_key(&self, id: RunId) -> Option<LookupKey> {
-        let key = match self.assignments.records.get(&id) {
-            Some(record) => {
-                (!self.assignments.by_job.contains_key(&record.job)).then(|| key_of_job(record.job).into())
-            }
-            None => (!self.runs.contains_key(&id)).then(|| id.into()),
-        };
+        let key =
+            match self.assignments.records.get(&id) {
+                Some(record) => (!self.assignments.by_job.contains_key(&record.job))
+                    .then(|| key_of_job(record.job).into()),
+                None => (!self.runs.contains_key(&id) && !self.earlier_job_ids.contains_key(&id))
+                    .then(|| id.into()),
+            };
         key.filter(|_| self.has_archived_jobs())
     }
 
@@ -364,7 +383,11 @@ impl State {
         self.jobs.insert(id, record);
         if may_have_continued {
             self.jobs.update_history(id, |history| history.incomplete_since = Some(0));
+            if self.level >= level::JOB_IDENTITY {
+                self.cancel_restored_job(id);
+            }
         }
+        self.index_earlier_ids(id);
 
         self.refresh_job_entries(id);
         self.index_job(id, None);

@@ -34,7 +34,7 @@ impl State {
         self.job_index.open.extend(open);
     }
 
-    /// Updates the sets of paused and stuck jobs. `until_ms` is the end of the retention of a job that is being archived.
+    /// Updates the sets of paused and stuck jobs. `until_ms` is the time that they store for a job that is being archived.
     pub(super) fn index_job(&mut self, id: RunId, until_ms: Option<u64>) {
         self.job_index.paused.remove(id);
         self.job_index.stuck.remove(id);
@@ -92,6 +92,11 @@ impl State {
             self.clear_attention(id, |_| true);
         } else if change != JobChange::Paused && self.jobs.history(id).is_some_and(History::is_half_done) {
             self.raise_attention(id, AttentionCause::Expired, None, apply);
+        }
+
+        if self.level >= level::JOB_IDENTITY {
+            self.release_private_scope(id);
+            self.withdraw_requests(id, state, apply);
         }
 
         self.job_index.open.remove(&id);

@@ -12,7 +12,7 @@ use crate::{
 };
 use alloc::{sync::Arc, vec::Vec};
 use ringfence_protocol::{
-    Principal, RunId, Tenant,
+    Principal, Reason, RunId, Tenant,
     api::{AttentionCause, HistoryOutcome, JobAttempt, RunState},
 };
 
@@ -75,7 +75,7 @@ impl State {
     /// A job that has ended is redone after its code was corrected. If it was not, the name is reported again.
     pub(super) fn forget_repeated_names(&mut self, id: RunId) {
         self.clear_attention(id, |attention| attention.cause == AttentionCause::RepeatedName);
-        self.jobs.update_history(id, |history| history.repeated = Default::default());
+        self.jobs.update_history(id, |history| (history.repeated, history.unfinished) = Default::default());
     }
 
     pub(super) fn latest_attempt(&self, id: RunId) -> Option<&JobAttempt> {
@@ -141,6 +141,8 @@ impl State {
             history.note_unknown_writes(attempt, quiet_at_ms)
         });
 
+        self.settle_approvals(id, apply);
+
         let is_open = self.runs.get(&id).is_some_and(|own| own.state == RunState::Active);
         if let Some(step) = unsettled.flatten().filter(|_| is_open) {
             self.raise_attention(id, AttentionCause::UnknownWrite, Some(step), apply);
@@ -172,7 +174,36 @@ impl State {
         for id in self.jobs.ids() {
             if self.jobs.get(id).is_some_and(|record| !record.is_finished) {
                 self.jobs.update_history(id, |history| history.incomplete_since = Some(0));
+                self.cancel_restored_job(id);
             }
         }
+
+        // An archived job is canceled when it is loaded.
+        if self.level >= level::JOB_IDENTITY {
+            self.job_index.renew_all();
+        }
+    }
+
+    /// Cancels a paused or expired job, which an orchestrator would otherwise continue from an outdated history.
+    pub(super) fn cancel_restored_job(&mut self, id: RunId) {
+        if self.jobs.history(id).is_some()
+            && let Some(run) = self.runs.get_mut(&id).filter(|run| run.state == RunState::Expired)
+        {
+            (run.state, run.reason) = (RunState::Ended, Some(Reason::shortened(text::RESTORED)));
+            self.clear_attention(id, |_| true);
+            self.index_job(id, None);
+        }
+    }
+
+    /// Lets other jobs use the private scope of one that has ended. If a write may still be on its way, the job keeps
+    /// the scope until every grant has expired, so that its next assignment can fence that write out.
+    pub(super) fn release_private_scope(&mut self, id: RunId) {
+        let Some((record, job)) = self.jobs.get(id).zip(self.assignments.jobs.get(&id)) else { return };
+        let Some(scopes) = self.private_scopes.get_mut(&record.tenant) else { return };
+
+        let mut entries = record.history.iter().flat_map(|history| history.entries.values());
+        let has_unknown = entries.any(|entry| entry.view.outcome == HistoryOutcome::Unknown);
+        let delay_ms = if has_unknown { limits::TTL_MS.end() + limits::GRANT_SLACK_MS } else { 0 };
+        scopes.release(*job, self.log_ms + delay_ms);
     }
 }

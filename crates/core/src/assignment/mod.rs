@@ -6,7 +6,9 @@
 pub(crate) mod archive;
 mod attention;
 mod history;
+pub(crate) mod identity;
 mod job;
+mod kept;
 pub(crate) mod read;
 mod takeover;
 
@@ -145,9 +147,17 @@ impl State {
                 ));
             }
             Some((_, Err(_))) | None => {
+                if earlier.is_none() && is_strict {
+                    self.check_kept_jobs(tenant)?;
+                }
                 self.check_reservation(tenant, new)?;
                 self.create_assignment(context, job, new, apply)?;
                 self.open_job(tenant, earlier, new.id, is_strict);
+                if self.level >= crate::level::JOB_IDENTITY
+                    && let Some(earlier) = earlier
+                {
+                    self.continue_job(earlier, new.id, strictness == Strictness::Redo);
+                }
                 (new.id, Phase::Created)
             }
         };
@@ -262,7 +272,7 @@ impl State {
                     "only a strict job can pause; assign it with `strict`".into(),
                 ));
             }
-            self.check_history_complete(run)?;
+            self.check_history_complete(run, pauses)?;
 
             self.end_attempt(run, apply);
             if let Some(record) = self.assignments.records.get_mut(&id) {

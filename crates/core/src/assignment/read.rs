@@ -3,7 +3,7 @@ use crate::{
     auth::Subject,
     outcome::Refusal,
     permission::Permission,
-    state::{State, assignments::Phase},
+    state::{State, assignments::Phase, private_scopes::requested_entries},
 };
 use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{
@@ -75,6 +75,8 @@ impl State {
     /// [`Refusal::NotFound`] if it is not in the caller's tenant, or [`Refusal::Forbidden`].
     pub fn read_job(&self, subject: &Subject, id: RunId) -> Result<AssignedJob, Refusal> {
         let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
+        // An earlier ID outlasts the record of its own assignment.
+        let id = if self.runs.contains_key(&id) { id } else { self.latest_id(tenant, id) };
         let mut job = self.job_view(tenant, id).ok_or(Refusal::NotFound(ObjectKind::Run))?;
 
         // A run can be confined to other resources than those of this job.
@@ -82,6 +84,8 @@ impl State {
         job.may_be_incomplete |= is_other_run;
         if let Some(history) = self.jobs.history(id).filter(|_| !is_other_run) {
             job.history = history.entries.values().map(|entry| history.view(entry, self.log_ms)).collect();
+            let is_listed = |run: &RunId| job.attempts.iter().any(|attempt| attempt.run == *run);
+            job.earlier_runs = history.writers.iter().copied().filter(|run| !is_listed(run)).collect();
         }
 
         // The details of a request have the same readers as in a gateway operation.
@@ -158,7 +162,7 @@ impl State {
         if let Phase::Reserved(lease) | Phase::Taken { lease, .. } = self.assignments.records.get(&id)?.phase
             && let Some(lease) = self.leases.get(&lease).filter(|lease| lease.is_held())
         {
-            job.write_set = lease.write_set.to_vec();
+            job.write_set = requested_entries(&lease.write_set).to_vec();
         }
 
         job.attempts = self.jobs.get(id).map(|record| record.attempts.clone()).unwrap_or_default();

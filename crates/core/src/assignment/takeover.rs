@@ -7,6 +7,7 @@ use crate::{
     state::{
         ApplyContext, State,
         assignments::Phase,
+        private_scopes::{needs_private_scope, requested_entries},
         records::{LeaseRecord, RecordedResult, RunRecord},
     },
     stored::text,
@@ -17,8 +18,8 @@ use alloc::{
     vec::Vec,
 };
 use ringfence_protocol::{
-    Principal, RunId,
-    api::RunState,
+    Mode, Principal, RunId,
+    api::{Actions, RunState, WriteSetEntry},
     name::{LabelKey, Reason},
     problem::EndReason,
     refusal::AssignmentRefusal,
@@ -70,15 +71,20 @@ impl State {
             return Err(reject(AssignmentRefusal::NotReserved));
         };
         let held = self.leases.get(&earlier).ok_or(reject(AssignmentRefusal::NotReserved))?.clone();
-        let request = LeaseRequest {
+        let mut request = LeaseRequest {
             id: lease,
-            write_set: held.write_set,
+            write_set: requested_entries(&held.write_set).into(),
             terms,
             attributes: LeaseAttributes::default(),
         };
         self.check_lease_policy(tenant, &request)?;
         self.may_grant(&request)?;
         self.may_create_run(tenant, run)?;
+        if is_strict && self.level >= crate::level::JOB_IDENTITY && needs_private_scope(&request.write_set) {
+            let scope = self.private_scopes.get_or_default(tenant).take(job, self.log_ms);
+            let private = WriteSetEntry { scope, mode: Mode::Exclusive, actions: Actions::default() };
+            request.write_set = request.write_set.iter().cloned().chain([private]).collect();
+        }
 
         if held.run == id {
             self.end_lease(earlier, EndReason::Released, None, apply);
@@ -122,6 +128,9 @@ impl State {
                     incomplete
                         .into_iter()
                         .chain([text::HISTORY_VERSION_LABEL])
+                        .chain(
+                            (self.level >= crate::level::JOB_IDENTITY).then_some(text::GUARD_APPROVALS_LABEL),
+                        )
                         .map(|(key, value)| (key, value.into())),
                 );
             }
@@ -169,7 +178,8 @@ impl State {
         let is_revoked =
             matches!(lost.and_then(|lost| lost.end_reason), Some(EndReason::Revoked | EndReason::BreakGlass));
         if let Phase::Taken { run, next_reservation, .. } = phase {
-            let next = lost.map(|lost| reservation(next_reservation, lost.write_set.clone(), terms));
+            let next = lost
+                .map(|lost| reservation(next_reservation, requested_entries(&lost.write_set).into(), terms));
             let reason = if is_open { text::ASSIGNED_LEASE_ENDED } else { text::ASSIGNMENT_ENDED };
             self.end_if_active(run, RunState::Ended, reason, apply);
             if let Some(next) = next.filter(|next| is_open && !is_revoked && self.may_grant(next).is_ok()) {

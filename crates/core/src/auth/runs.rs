@@ -114,9 +114,10 @@ impl State {
         reason: &Reason,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
-        if context.subject.run.is_none() {
-            self.check_job_loaded(context.subject.tenant()?, run)?;
-        }
+        let run = match context.subject.run {
+            None => self.run_to_end(context.subject.tenant()?, run, revoke)?,
+            Some(_) => run,
+        };
         let assigned = self.assigned_run(&context.subject, run);
         let before = assigned.map_or_else(|| self.accessible_run(&context.subject, run), Ok)?.state;
         if let Some(done) = self.replay(context, &Owner::Run(run))? {

@@ -1,13 +1,14 @@
 //! The feature level that each request requires.
 use super::{Request, RequestKind, gateway::GatewayRequest, operation::OperationRequest};
-use crate::level::HISTORY;
+use crate::level::{HISTORY, JOB_IDENTITY};
 use crate::{
     level::{ARCHIVE, AUTHORITY, CAUSES, COMPARE, CONSOLE, FIDELITY, GATEWAY, JOURNAL, OPERATIONS, RECOVERY},
     limits,
 };
 use ringfence_protocol::gateway::{ReadAccess, WriteKind};
 use ringfence_protocol::{
-    api::{PolicyRule, StatementRule, TokenRole},
+    Mode,
+    api::{PolicyRule, StatementRule, TokenRole, WriteSetEntry},
     format::record::Record,
 };
 
@@ -26,6 +27,7 @@ impl Request {
             Self::ExpireArchived(_) => ARCHIVE,
             Self::AdvanceWebhook(..) => CONSOLE,
             Self::Renewals(_) => FIDELITY,
+            Self::RenewArchivedJob(_) => JOB_IDENTITY,
             Self::Tick
             | Self::Genesis(_)
             | Self::Attend(_)
@@ -43,7 +45,13 @@ impl RequestKind {
     /// older builds cannot decode it.
     #[must_use]
     pub fn level(&self) -> u32 {
+        let is_collection = |entry: &WriteSetEntry| {
+            entry.mode == Mode::Optimistic
+                && entry.scope.is_subtree()
+                && entry.scope.segments() < limits::MIN_SEGMENTS
+        };
         match self {
+            _ if self.write_set().iter().any(is_collection) => JOB_IDENTITY,
             Self::Acquire { attributes, .. } => attributes.level(),
             Self::Intent(request) => request.level(),
             Self::Receipt(_) => JOURNAL,

@@ -74,6 +74,8 @@ pub enum Request {
     AdvanceWebhook(Name, u64),
     /// Single renewals that reached one node at the same time. Each is evaluated as if it had its own entry.
     Renewals(Vec<Renewal>),
+    /// Moves a paused or stuck job to the end of the archive, so that the records around it can expire.
+    RenewArchivedJob(Box<crate::stored::archive_entry::JobRenewal>),
 }
 
 impl Request {

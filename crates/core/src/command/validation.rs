@@ -1,5 +1,5 @@
 //! Stateless request validation.
-use super::{RequestKind, Terms};
+use super::{RequestKind, Terms, assignment::AssignmentRequest};
 use crate::{limits, outcome::Refusal};
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -9,12 +9,25 @@ use alloc::{
 };
 use core::ops::RangeInclusive;
 use ringfence_protocol::{
-    LeaseId, Scope,
+    LeaseId, Mode, Scope,
     api::{MAX_CHANGED_FIELDS, MAX_LABELS, MAX_WRITE_SET, WriteSetEntry},
     refusal::{Detail, Violation},
 };
 
 impl RequestKind {
+    /// Returns the write set that the request asks for, which is empty for most requests.
+    pub(crate) fn write_set(&self) -> &[WriteSetEntry] {
+        if let Self::Acquire { write_set, .. } = self {
+            write_set
+        } else if let Self::Assignment(request) = self
+            && let AssignmentRequest::Create(new) | AssignmentRequest::CreateStrict { new, .. } = &**request
+        {
+            &new.write_set
+        } else {
+            &[]
+        }
+    }
+
     /// Validates ranges and counts, and checks that write set entries do not overlap.
     ///
     /// # Errors
@@ -107,6 +120,11 @@ pub(crate) fn check_min_segments(scope: &Scope) -> Result<(), Refusal> {
     if scope.segments() < limits::MIN_SEGMENTS { Err(Refusal::ScopeTooBroad(scope.clone())) } else { Ok(()) }
 }
 
+/// Any number of optimistic holders can share a whole collection, because versions settle their conflicts.
+pub(crate) fn check_breadth(scope: &Scope, mode: Mode) -> Result<(), Refusal> {
+    if mode == Mode::Optimistic && scope.is_subtree() { Ok(()) } else { check_min_segments(scope) }
+}
+
 pub(super) fn check_allow(scopes: &[Scope]) -> Result<(), Refusal> {
     check_count("allow", scopes.len(), 0..=limits::MAX_ALLOW)?;
     // An `allow` list only restricts a run, so it may name a whole upstream.
@@ -115,7 +133,7 @@ pub(super) fn check_allow(scopes: &[Scope]) -> Result<(), Refusal> {
 
 pub(crate) fn check_write_set(entries: &[WriteSetEntry]) -> Result<(), Refusal> {
     check_count("write_set", entries.len(), 1..=MAX_WRITE_SET)?;
-    entries.iter().try_for_each(|entry| check_min_segments(&entry.scope))?;
+    entries.iter().try_for_each(|entry| check_breadth(&entry.scope, entry.mode))?;
     if entries.len() == 1 {
         return Ok(());
     }

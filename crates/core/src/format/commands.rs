@@ -21,6 +21,7 @@ variant_layout! {
         15 => ExpireArchived(entries),
         16 => AdvanceWebhook(webhook, seq),
         17 => Renewals(renewals),
+        18 => RenewArchivedJob(renewal),
     }
     write {
         Client(request) => v0_1_1::write_client,

@@ -32,7 +32,7 @@ record_layout!(binary CallRecord {
 
 record_layout!(binary ArchiveEntry {
     released { id, tenant, ended_ms, summary, requests, [approval] }
-    tagged { 1 => job since 12 }
+    tagged { 1 => job since 12, 2 => earlier_ids since 13 }
 });
 
 record_layout!(binary Entry {
@@ -46,6 +46,7 @@ record_layout!(binary Entry {
         6 => adopted since 12,
         7 => client_key since 12,
         8 => windows since 12,
+        9 => approval_operation since 13,
     }
 });
 
@@ -57,6 +58,10 @@ record_layout!(binary History {
         3 => repeated since 12,
         4 => adopts since 12,
         5 => tool_calls since 12,
+        6 => earlier_ids since 13,
+        7 => writers since 13,
+        8 => budgets since 13,
+        9 => unfinished since 13,
     }
 });
 
@@ -108,4 +113,6 @@ tagged_tables! {
     28 => origins,
     29 => approved_undos,
     30 => job_index,
+    31 => earlier_job_ids,
+    32 => private_scopes,
 }

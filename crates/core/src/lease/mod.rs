@@ -13,12 +13,13 @@ use crate::{
         ApplyContext, Now, State,
         digest::KeyId,
         ended_leases::EvictionClass,
+        private_scopes::requested_entries,
         records::{LeaseExtras, LeaseRecord, Owner, RecordedResult, RunRecord, Stall, Timer},
     },
 };
 use alloc::{boxed::Box, format, vec::Vec};
 use ringfence_protocol::{
-    Fence, LeaseId, Reason, RunId, Scope, Timestamp,
+    Fence, LeaseId, Mode, Reason, RunId, Scope, Timestamp,
     api::{Lease, LeaseState, Previous, RunState, WriteSetEntry},
     problem::EndReason,
     refusal::Limit,
@@ -154,7 +155,7 @@ impl State {
     ) {
         let mut previous = Vec::new();
         if !self.is_automatic(request.id) {
-            previous = self.previous(run, &request.write_set);
+            previous = self.previous(run, requested_entries(&request.write_set));
             request.write_set.iter().for_each(|entry| self.run_histories.record_grant(run, &entry.scope));
         }
         self.displace_locks(run, &request.write_set);
@@ -361,7 +362,7 @@ impl State {
         view.reason = record.end_reason;
         view.fence = Some(record.fence);
         view.end_fence = record.end().and_then(|end| end.fence);
-        view.write_set = record.write_set.to_vec();
+        view.write_set = requested_entries(&record.write_set).to_vec();
         view.ttl_ms = record.ttl_ms.into();
         view.expires_in_ms = expires_in_ms;
         view.granted_at = Some(record.granted_at);
@@ -384,7 +385,13 @@ impl State {
     /// Returns a held or ended lease with the additional claims for its grant.
     #[must_use]
     pub fn granted(&self, lease: LeaseId, now: Now) -> Option<GrantedLease> {
-        let lease = self.lease_view(lease, now.log_ms, now.wall)?;
+        let mut lease = self.lease_view(lease, now.log_ms, now.wall)?;
+        // Unlike a view, a grant has a job's private scope.
+        if lease.write_set.iter().all(|entry| entry.mode != Mode::Exclusive)
+            && let Some(record) = self.leases.get(&lease.id)
+        {
+            lease.write_set.extend_from_slice(&record.write_set[lease.write_set.len()..]);
+        }
         let run = self.runs.get(&lease.run)?;
         Some(GrantedLease {
             tenant: run.tenant.clone(),

@@ -112,6 +112,16 @@ impl State {
         lost
     }
 
+    /// Counts an event as progress of a lease with a stall timeout, whose deadline may have been capped by that timeout.
+    pub(crate) fn note_progress(&mut self, lease: LeaseId) {
+        let Some(record) = self.leases.get(&lease) else { return };
+        if record.rare.as_ref().is_some_and(|rare| rare.stall.is_some()) {
+            let ttl_ms = record.ttl_ms.into();
+            self.extend_stall_deadline(lease, u64::MAX);
+            self.extend_lease(lease, ttl_ms);
+        }
+    }
+
     /// Gives a lease at least `min(stall_ms, grace_ms)` from now to report progress.
     pub(crate) fn extend_stall_deadline(&mut self, lease: LeaseId, grace_ms: u64) {
         let now_ms = self.log_ms;

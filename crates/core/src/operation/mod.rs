@@ -42,6 +42,10 @@ impl State {
             OperationRequest::Claim { id, approval, fingerprint, spec } => {
                 self.check_direct_claim(context, &spec)?;
                 let key = context.key.as_ref().map_or("", |key| &key.key);
+                if let Some((worker, number)) = self.guarded_write_of(context, key) {
+                    let claim = claim::Claim { id, approval, fingerprint, spec: *spec };
+                    return self.claim_approval(context, (&worker, number), claim, apply);
+                }
                 let of_job = self.check_job_claim(context, key, &spec)?;
 
                 let claim = claim::Claim { id, approval, fingerprint, spec: *spec };

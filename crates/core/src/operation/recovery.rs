@@ -90,7 +90,7 @@ impl State {
     }
 
     /// Replaces the executor. The state stays `unknown`, because the earlier attempt may still take effect.
-    fn resume_operation(
+    pub(crate) fn resume_operation(
         &mut self,
         context: &RequestContext,
         id: OperationId,

@@ -42,8 +42,15 @@ impl State {
     }
 
     /// Returns the log time before which an operation must have ended to be expired for every tenant.
+    ///
+    /// The archive expires in order, so this never passes a paused or stuck job.
     #[must_use]
     pub fn archive_cutoff_ms(&self) -> u64 {
+        self.retention_cutoff_ms()
+            .min(self.oldest_kept_job().map_or(u64::MAX, |(archived_ms, _)| archived_ms))
+    }
+
+    pub(crate) fn retention_cutoff_ms(&self) -> u64 {
         self.retention_bounds().1.cutoff_ms(self.log_ms)
     }
 
@@ -137,6 +144,7 @@ impl State {
             tenant: operation.tenant.clone(),
             ended_ms,
             job: None,
+            earlier_ids: Vec::new(),
             requests: requests.collect(),
             summary: self.tables.archive.next_summary(operation, key),
             approval: operation
@@ -160,7 +168,7 @@ impl State {
             let cache = &mut self.archive_cache;
             let Some(entry) = cache.pop_expired(self.log_ms).or_else(|| cache.pop_excess()) else { return };
             let number = entry.summary.number;
-            if self.expiry_ms(&entry) > self.log_ms && self.tables.archive.on_disk(number) > 0 {
+            if self.is_retained(&entry) && self.tables.archive.on_disk(number) > 0 {
                 self.archive_cache.mark_uncached(number);
             } else {
                 entry.own_keys().for_each(|key| self.tables.archive.retire(key, self.log_ms));

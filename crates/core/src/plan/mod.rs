@@ -15,7 +15,7 @@ mod waves;
 pub use live::{BlockerQuery, LiveBlockers};
 
 use crate::{
-    command::validation::{check_count, check_min_segments, first_overlap, invalid, overlap_detail},
+    command::validation::{check_breadth, check_count, first_overlap, invalid, overlap_detail},
     outcome::Refusal,
 };
 use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
@@ -105,7 +105,7 @@ fn check_write_set(job_at: usize, job: &Job) -> Result<(), Refusal> {
     };
     check_count(&path(None), job.write_set.len(), 0..=MAX_WRITE_SET)?;
     let scopes: Vec<&Scope> = job.write_set.iter().map(|entry| entry.scope()).collect();
-    scopes.iter().try_for_each(|scope| check_min_segments(scope))?;
+    job.write_set.iter().try_for_each(|entry| check_breadth(entry.scope(), entry.mode()))?;
     let Some((first, second)) = first_overlap(&scopes) else { return Ok(()) };
     let field = format!("{}.{}", path(Some(second)), job.write_set[second].scope_field());
     Err(invalid(&field, overlap_detail(scopes[second], &path(Some(first)), scopes[first])))

@@ -1,8 +1,12 @@
-//! `approval_after`: the objects that a run may write through the gateway before it needs approval.
+//! `approval_after`: the objects that a run or a job may write through the gateway before it needs approval.
 //!
 //! A write is compared with the budget and charged to it in the log entry that starts it, so parallel writes cannot exceed it.
 use super::{Requirements, effects::Hold, stricter};
-use crate::state::{State, digest::Digest, gateway_calls::CallRecord};
+use crate::{
+    collections::OrdMap,
+    level,
+    state::{State, digest::Digest, gateway_calls::CallRecord},
+};
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{
     OperationId, RunId, Tenant,
@@ -15,6 +19,19 @@ fn key_of(rule: &PolicyRule) -> Digest {
 }
 
 impl State {
+    /// Returns the job whose history has a run's budgets, so that a further attempt does not start them again.
+    fn job_with_budgets(&self, run: RunId) -> Option<RunId> {
+        let id = self.assignments.of_run(run)?;
+        (self.level >= level::JOB_IDENTITY && self.jobs.history(id).is_some()).then_some(id)
+    }
+
+    /// An attempt that began below feature level 13 has spent a part as a run.
+    fn spent(&self, run: RunId, key: Digest) -> u64 {
+        let of_job =
+            self.job_with_budgets(run).and_then(|id| self.jobs.history(id)).map(|history| &history.budgets);
+        self.budgets.get(&run).into_iter().chain(of_job).filter_map(|budgets| budgets.get(&key)).sum()
+    }
+
     /// Returns the number of objects that a write counts as. Deleting what the run itself has created is free.
     fn cost(&self, owner: (&Tenant, RunId), hold: &Hold) -> u32 {
         let own: BTreeSet<_> =
@@ -43,7 +60,7 @@ impl State {
                 let Some((key, budget)) = rule.approval_after.map(|budget| (key_of(rule), budget)) else {
                     return true;
                 };
-                let spent = self.budgets.get(&run).and_then(|all| all.get(&key)).copied().unwrap_or(0);
+                let spent = self.spent(run, key);
                 let cost = self.cost((tenant, run), hold);
                 // A resend has been counted.
                 cost > 0
@@ -87,7 +104,12 @@ impl State {
     pub(crate) fn charge_budgets(&mut self, operation: &Operation, run: RunId) {
         let Some(charges) = self.charges_of(operation) else { return };
         for (key, objects) in &charges {
-            *self.budgets.get_or_default(&run).get_or_default(key) += u64::from(*objects);
+            let charge =
+                |budgets: &mut OrdMap<Digest, u64>| *budgets.get_or_default(key) += u64::from(*objects);
+            match self.job_with_budgets(run) {
+                Some(id) => drop(self.jobs.update_history(id, |history| charge(&mut history.budgets))),
+                None => charge(self.budgets.get_or_default(&run)),
+            }
         }
         self.calls.update(operation.id, |call| call.charges = charges);
     }
@@ -103,9 +125,15 @@ impl State {
         let mut charges = Vec::new();
         self.calls.update(id, |call| charges = core::mem::take(&mut call.charges));
         for (key, objects) in charges {
-            if let Some(spent) = self.budgets.get_mut(&run).and_then(|all| all.get_mut(&key)) {
-                *spent = spent.saturating_sub(objects.into());
-            }
+            let refund = |budgets: &mut OrdMap<Digest, u64>| {
+                if let Some(spent) = budgets.get_mut(&key) {
+                    *spent = spent.saturating_sub(objects.into());
+                }
+            };
+            match self.job_with_budgets(run) {
+                Some(id) => self.jobs.update_history(id, |history| refund(&mut history.budgets)),
+                None => self.budgets.get_mut(&run).map(refund),
+            };
         }
     }
 }

@@ -5,6 +5,9 @@ use alloc::{sync::Arc, vec::Vec};
 use ringfence_protocol::{OperationId, RunId, Tenant, api::HistoryOutcome};
 use serde::{Deserialize, Serialize};
 
+/// Stands for an unknown time of archiving, which stops all expiry until the job has been archived again.
+pub(crate) const RENEW_NOW: u64 = 0;
+
 /// The state of an operation, as an entry of a history records it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FollowedOutcome {
@@ -22,7 +25,8 @@ pub(crate) struct Loading {
     pub(crate) until_ms: u64,
 }
 
-/// A set of jobs that keeps an archived one until its retention ends.
+/// A set of jobs, with a log time for each archived one. That is the time at which it was archived, or [`RENEW_NOW`].
+/// Below feature level 13, it is the end of its retention, at which it leaves the set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JobSet {
     members: OrdMap<RunId, (Tenant, Option<u64>)>,
@@ -49,7 +53,7 @@ impl JobSet {
         }
     }
 
-    pub(crate) fn next_expiry(&self) -> Option<(u64, RunId)> {
+    pub(crate) fn oldest(&self) -> Option<(u64, RunId)> {
         self.deadlines.first().copied()
     }
 }
@@ -69,4 +73,27 @@ pub(crate) struct JobIndex {
     pub(crate) late_outcomes: OrdMap<OperationId, FollowedOutcome>,
     pub(crate) late_by_age: OrdSet<(u64, OperationId)>,
     pub(crate) has_archived: bool,
+}
+
+impl JobIndex {
+    pub(crate) const fn kept_len(&self) -> usize {
+        self.paused.len() + self.stuck.len()
+    }
+
+    /// Returns the tenant of a paused or stuck job that is in the archive.
+    pub(crate) fn tenant_of_kept(&self, id: RunId) -> Option<&Tenant> {
+        let (tenant, archived_ms) = self.paused.members.get(&id).or_else(|| self.stuck.members.get(&id))?;
+        archived_ms.map(|_| tenant)
+    }
+
+    /// Makes the leader load every archived job that is paused or stuck, and archive it again.
+    pub(crate) fn renew_all(&mut self) {
+        for set in [&mut self.paused, &mut self.stuck] {
+            for (_, id) in &core::mem::take(&mut set.deadlines) {
+                if let Some((tenant, _)) = set.members.remove(id) {
+                    set.insert(*id, tenant, Some(RENEW_NOW));
+                }
+            }
+        }
+    }
 }

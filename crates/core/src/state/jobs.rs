@@ -11,6 +11,9 @@ use ringfence_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
+/// The memory that a run's ID takes in a history and its indexes.
+const RUN_ID_BYTES: u64 = 64;
+
 /// An entry of a history, with the parts that only the cluster needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
@@ -41,6 +44,8 @@ pub(crate) struct Entry {
     pub(crate) client_key: Option<Digest>,
     /// The windows of reads from which a model chose the arguments of a tool call that has neither finished nor been stale.
     pub(crate) windows: Vec<(u64, u64)>,
+    /// The operation that carries the approval of a write to a guard. It takes its outcome from this entry.
+    pub(crate) approval_operation: Option<OperationId>,
 }
 
 /// A gateway write whose client knows nothing of steps.
@@ -111,6 +116,21 @@ pub(crate) struct History {
     pub(crate) adopts: bool,
     /// The number of times that a tool call has started to run.
     pub(crate) tool_calls: u64,
+    /// The job's earlier assignments since its last redo, oldest first.
+    pub(crate) earlier_ids: Vec<EarlierId>,
+    /// The runs of the attempts that have sent a write or created an operation.
+    pub(crate) writers: OrdSet<RunId>,
+    /// The objects that the job has written, by the key of each budget.
+    pub(crate) budgets: OrdMap<Digest, u64>,
+    /// The steps that were unfinished when an attempt used a name twice, and that have not been called since.
+    pub(crate) unfinished: OrdSet<Reason>,
+}
+
+/// An assignment that has paused or expired, and that a later one continues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EarlierId {
+    pub(crate) id: RunId,
+    pub(crate) was_paused: bool,
 }
 
 impl History {
@@ -176,7 +196,10 @@ impl History {
 
     /// Counts the job's own records as two entries.
     pub(crate) const fn bytes(&self) -> u64 {
-        (self.keys.len() as u64 + 2) * limits::HISTORY_ENTRY_BYTES + self.result_bytes + self.reads.bytes()
+        (self.keys.len() as u64 + 2) * limits::HISTORY_ENTRY_BYTES
+            + self.result_bytes
+            + self.reads.bytes()
+            + (self.earlier_ids.len() + self.writers.len()) as u64 * RUN_ID_BYTES
     }
 }
 

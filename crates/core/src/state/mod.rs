@@ -15,6 +15,7 @@ pub(crate) mod job_reads;
 pub(crate) mod jobs;
 pub(crate) mod object_state;
 pub(crate) mod operation_tables;
+pub(crate) mod private_scopes;
 pub(crate) mod records;
 pub(crate) mod run_history;
 pub(crate) mod scope_index;
@@ -162,6 +163,12 @@ pub struct State {
     /// The jobs that are open, paused or stuck, and those on their way back from the archive.
     #[serde(skip)]
     pub(crate) job_index: job_index::JobIndex,
+    /// The job of each earlier ID in the histories that are in memory.
+    #[serde(skip)]
+    pub(crate) earlier_job_ids: OrdMap<RunId, digest::Digest>,
+    /// The private scopes of each tenant's optimistic jobs.
+    #[serde(skip)]
+    pub(crate) private_scopes: OrdMap<Tenant, private_scopes::PrivateScopes>,
     /// The agents that have pushed the latest commits of each tenant.
     #[serde(skip)]
     pub(crate) commit_owners: OrdMap<Tenant, commit_owners::CommitOwners>,

@@ -80,6 +80,8 @@ pub struct ArchiveEntry {
     pub(crate) requests: Vec<(KeyId, Digest, u64)>,
     pub(crate) approval: Option<(ApprovalId, Arc<ApprovalRecord>)>,
     pub(crate) job: Option<JobPart>,
+    /// The IDs of a job's earlier assignments, which also lead to this entry.
+    pub(crate) earlier_ids: Vec<RunId>,
 }
 
 impl ArchiveEntry {
@@ -88,6 +90,7 @@ impl ArchiveEntry {
         let keys = self.own_keys().chain(self.requests.iter().map(|(key, ..)| *key)).map(LookupKey::from);
         keys.chain(self.has_keys().then(|| self.id.into()))
             .chain(self.approval.as_ref().map(|(id, _)| (*id).into()))
+            .chain(self.earlier_ids.iter().map(|id| (*id).into()))
     }
 
     fn has_keys(&self) -> bool {
@@ -112,6 +115,17 @@ pub struct ArchiveLookup {
     pub through: u64,
     /// The newest entry for each key that has one.
     pub found: Vec<ArchiveEntry>,
+}
+
+/// One step of moving a paused or stuck job to the end of the archive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobRenewal {
+    /// The job's latest assignment.
+    pub id: RunId,
+    /// The result of searching for that ID.
+    pub lookup: ArchiveLookup,
+    /// The sequence number and content of the job's next record. Without one, the rejection has the job's location.
+    pub part: Option<(u64, Vec<u8>)>,
 }
 
 /// Consecutive entries whose retention has expired, read from the leader's archive.

@@ -17,6 +17,8 @@ pub(crate) const RESERVED: &str = "reserved for a worker";
 pub(crate) const WORKER_LABELS: [&str; 2] = ["assignment", "worker"];
 pub(crate) const STRICT_ATTEMPT_LABEL: &str = "strict_attempt";
 pub(crate) const HISTORY_VERSION_LABEL: (&str, &str) = ("history_version", "2");
+pub(crate) const GUARD_APPROVALS_LABEL: (&str, &str) = ("guard_approvals", "true");
+pub(crate) const PRIVATE_SCOPE_PREFIX: &str = "ringfence-job/";
 pub(crate) const HISTORY_INCOMPLETE_LABEL: (&str, &str) = ("history_incomplete", "true");
 
 pub(crate) fn rule_name(index: usize, scope: &Scope) -> String {

@@ -84,6 +84,9 @@ pub struct AssignedJob {
     /// The reason that the job needs a person, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attention: Option<JobAttention>,
+    /// The runs of the attempts that have written, and that `attempts` no longer lists. Empty in a list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_runs: Vec<RunId>,
 }
 
 impl AssignedJob {
@@ -104,6 +107,7 @@ impl AssignedJob {
             continued_by: None,
             is_paused: false,
             attention: None,
+            earlier_runs: Vec::new(),
         }
     }
 

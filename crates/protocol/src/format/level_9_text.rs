@@ -74,6 +74,7 @@ pub fn of_refusal(refusal: &Refusal) -> String {
              the original request or use a new key"
                 .into()
         }
+        Refusal::Denied(text) => text.clone(),
         Refusal::IdTaken => "the generated ID or secret is already in use; retry the request".into(),
         Refusal::RequestRecordsFull => {
             "the table of idempotency keys, or this tenant's share of it, is full; wait for old \

@@ -76,6 +76,8 @@ pub enum HistoryRefusal {
     InUse(u64),
     /// A copy of this step's write can take effect for this number of seconds.
     MayStillLand(Reason, u64),
+    /// This step was unfinished when an attempt used a name twice, and has not been called since.
+    Unfinished(Reason),
 }
 
 impl HistoryRefusal {
@@ -91,6 +93,7 @@ impl HistoryRefusal {
             | Self::Running(_)
             | Self::Lost(_)
             | Self::RepeatedEarlier(_)
+            | Self::Unfinished(_)
             | Self::NoStep(_)
             | Self::InUse(_)
             | Self::MayStillLand(..) => ErrorCode::InvalidTransition,

@@ -116,6 +116,8 @@ pub enum Refusal {
     Intent(Box<OperationRefusal>),
     /// The assignment with this ID cannot be used.
     Assignment(RunId, AssignmentRefusal),
+    /// The form in which [`Violation::Denied`] reaches another node, from feature level 13. It is never stored.
+    Denied(String),
 }
 
 /// The kind of object that was not found.
@@ -143,7 +145,7 @@ impl Refusal {
             Self::Unauthenticated => ErrorCode::Unauthenticated,
             Self::CredentialExpired => ErrorCode::CredentialExpired,
             Self::CredentialRevoked => ErrorCode::CredentialRevoked,
-            Self::Forbidden(_) => ErrorCode::Forbidden,
+            Self::Forbidden(_) | Self::Denied(_) => ErrorCode::Forbidden,
             Self::RunEnded(_) => ErrorCode::RunEnded,
             Self::NotFound(_) => ErrorCode::NotFound,
             Self::InvalidTransition(_) => ErrorCode::InvalidTransition,
@@ -170,6 +172,13 @@ impl Refusal {
     #[must_use]
     pub fn operation(&self) -> Option<OperationId> {
         if let Self::Intent(refusal) = self { refusal.operation() } else { None }
+    }
+
+    /// Whether a rule of the policy denies the request.
+    #[must_use]
+    pub fn is_denial(&self) -> bool {
+        matches!(self, Self::Denied(_))
+            || matches!(self, Self::Forbidden(Detail::Typed(violation)) if matches!(**violation, Violation::Denied(..)))
     }
 
     /// Returns the detail of a rejection whose variant does not say enough.

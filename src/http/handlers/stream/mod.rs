@@ -34,7 +34,7 @@ use ringfence_core::Permission;
 use ringfence_protocol::{
     ErrorCode, Problem, Scope,
     api::{FenceEvent, WatchEvent},
-    sse::{EVENT_STREAM, LAST_EVENT_ID},
+    sse::{EVENT_STREAM, HEARTBEATS_HEADER, IDLE_TIMEOUT_HEADER, LAST_EVENT_ID},
 };
 use std::sync::Arc;
 use subscriber::{StartPosition, Subscriber};
@@ -90,10 +90,11 @@ pub(crate) async fn watch(call: Call, opening: StreamRequest) -> Result<Response
     start(&call, &opening, Permission::ReadTenant, EventFilter::Watch { scope }, begin)
 }
 
-/// The `Last-Event-ID` header and connection of a stream request.
+/// The headers and the connection of a stream request.
 #[derive(Debug)]
 pub(crate) struct StreamRequest {
     last_event_id: Option<HeaderValue>,
+    wants_heartbeats: bool,
     link: ConnectionHandle,
 }
 
@@ -102,11 +103,23 @@ impl FromRequestParts<Arc<App>> for StreamRequest {
 
     async fn from_request_parts(parts: &mut Parts, _: &Arc<App>) -> Result<Self, ApiError> {
         let link = ConnectionHandle::clone(&RequestMetadata::of(parts)?.link);
-        Ok(Self { last_event_id: parts.headers.get(LAST_EVENT_ID).cloned(), link })
+        let wants_heartbeats = parts.headers.contains_key(HEARTBEATS_HEADER);
+        Ok(Self { last_event_id: parts.headers.get(LAST_EVENT_ID).cloned(), wants_heartbeats, link })
     }
 }
 
 impl StreamRequest {
+    /// Returns the sender of a stream that starts at the log index `at`, and its response.
+    fn open(&self, app: &App, at: u64) -> (sender::EventSender, Response) {
+        let (outlet, body) =
+            sender::open(self.link.clone(), self.wants_heartbeats.then(|| app.quorum.heartbeats()));
+        let mut response = sse_response(body, at);
+        if self.wants_heartbeats {
+            response.headers_mut().insert(IDLE_TIMEOUT_HEADER, quorum::IDLE_TIMEOUT_MS.into());
+        }
+        (outlet, response)
+    }
+
     /// Returns the revision to resume after. The header takes precedence, because on reconnect it is newer
     /// than the original query.
     fn after(&self, call: &Call) -> Result<Option<Revision>, ApiError> {
@@ -149,8 +162,7 @@ fn start(
     view: EventFilter,
     begin: StartPosition,
 ) -> Result<Response, ApiError> {
-    let (outlet, body) = sender::open(opening.link.clone());
-    let at = begin.index();
+    let (outlet, response) = opening.open(&call.app, begin.index());
     let reader = Subscriber::new(call, permission, view, begin, outlet)?;
     let place = call.app.streams.try_acquire(reader.tenant()).ok_or_else(|| {
         let all = call.app.limits.streams;
@@ -166,7 +178,7 @@ fn start(
         reader.run().await;
         drop(place);
     });
-    Ok(sse_response(body, at))
+    Ok(response)
 }
 
 fn sse_response(body: Body, at: u64) -> Response {

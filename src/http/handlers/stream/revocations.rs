@@ -4,8 +4,7 @@
 use super::{
     StreamRequest,
     filter::json,
-    sender::{self, EventSender},
-    sse_response,
+    sender::EventSender,
     subscriber::{authorize, keep_alive_interval},
 };
 use crate::http::{app::App, extract::call::Call, response::ApiError};
@@ -28,7 +27,7 @@ pub(crate) async fn follow(call: Call, opening: StreamRequest) -> Result<Respons
             "this node has reached its limit of revocation streams; use another node",
         )
     })?;
-    let (outlet, body) = sender::open(opening.link.clone());
+    let (outlet, response) = opening.open(&call.app, index);
     let (app, actor) = (call.app.clone(), call.actor());
     opening.link.spawn("revocations", async move {
         tokio::select! {
@@ -40,7 +39,7 @@ pub(crate) async fn follow(call: Call, opening: StreamRequest) -> Result<Respons
         outlet.close().await;
         drop(permit);
     });
-    Ok(sse_response(body, index))
+    Ok(response)
 }
 
 async fn send_all(app: &App, actor: Actor, tenant: &Tenant, outlet: &EventSender) {

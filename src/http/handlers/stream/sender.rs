@@ -2,8 +2,12 @@
 use crate::http::connection::ConnectionHandle;
 use axum::body::{Body, Bytes};
 use futures_util::stream;
+use ringfence_protocol::sse;
 use std::{convert::Infallible, time::Duration};
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::{mpsc, watch},
+    time::timeout,
+};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum time to wait for the client to read the previous message.
@@ -30,14 +34,18 @@ pub(super) struct EventSender {
     link: ConnectionHandle,
 }
 
-/// Creates the sender and the response body that it feeds.
-pub(super) fn open(link: ConnectionHandle) -> (EventSender, Body) {
+/// Creates the sender and the response body that it feeds, which also has a heartbeat for each change of `heartbeats`.
+pub(super) fn open(link: ConnectionHandle, heartbeats: Option<watch::Receiver<()>>) -> (EventSender, Body) {
     let (messages, waiting) = mpsc::channel(1);
     let gone = CancellationToken::new();
-    let far_end = (waiting, gone.clone().drop_guard());
-    let frames = stream::unfold(far_end, |(mut waiting, gone)| async {
-        let message: Bytes = waiting.recv().await?;
-        Some((Ok::<_, Infallible>(message), (waiting, gone)))
+    let far_end = (waiting, heartbeats, gone.clone().drop_guard());
+    let frames = stream::unfold(far_end, |(mut waiting, mut heartbeats, gone)| async {
+        let message: Bytes = tokio::select! {
+            biased;
+            message = waiting.recv() => message?,
+            Some(()) = async { heartbeats.as_mut()?.changed().await.ok() } => sse::HEARTBEAT.into(),
+        };
+        Some((Ok::<_, Infallible>(message), (waiting, heartbeats, gone)))
     });
     (EventSender { messages, gone, link }, Body::from_stream(frames))
 }

@@ -13,7 +13,7 @@ use crate::http::{
 use ringfence_core::{Actor, Caller, Refusal, State, Subject, level, operation_request};
 use ringfence_protocol::{
     ErrorCode, Role, RunId, Tenant,
-    api::{Actions, CreateOperation, Page, RuleCondition, RunState, UndoItem, UndoVerdict},
+    api::{Actions, CreateOperation, Page, RuleCondition, UndoItem, UndoVerdict},
     gateway::{
         ForRun, GatewayClaim, GatewayUndo, ObjectHistory, Reversal, RuleDecision, WriteReach, WriteTarget,
     },
@@ -80,13 +80,10 @@ pub(crate) async fn histories(
 ) -> Result<ApiResponse<Page<ObjectHistory>>, ApiError> {
     let (caller, GatewayUndo { run, scopes, cursor }) =
         (run_of(&call, &body.credential).await?, body.request);
-    let read = call.read(Consistency::Linearizable, |state, gateway, now| {
-        let subject = subject_of(state, gateway, caller)?;
-        let is_active = state.read_run(&subject, run, now).is_ok_and(|run| run.state == RunState::Active);
-        Ok((subject, is_active))
-    });
-    let ((subject, is_active), index) = read.await.map_err(ApiError::of_run)?;
-    if is_active {
+    let read = call.read(Consistency::Linearizable, |state, gateway, _| subject_of(state, gateway, caller));
+    let (subject, index) = read.await.map_err(ApiError::of_run)?;
+    let search = Search::new(&call, &subject, run).await?;
+    if search.is_active {
         let detail = format!(
             "{run} is still active; wait until it ends, or run `ringfence run revoke {run} --reason undo`"
         );
@@ -99,7 +96,7 @@ pub(crate) async fn histories(
 
     let cursor = cursor.map(|cursor| cursor.parse()).transpose();
     let cursor = cursor.map_err(|problem| ApiError::new(ErrorCode::InvalidField, problem))?;
-    Ok(ApiResponse::ok(Search::new(&call, &subject, run).await?.page(cursor, &scopes).await?, index))
+    Ok(ApiResponse::ok(search.page(cursor, &scopes).await?, index))
 }
 
 fn subject_of(state: &State, gateway: &Subject, run: RunId) -> Result<Subject, Refusal> {

@@ -6,14 +6,14 @@ use crate::{
             call::{Call, Consistency},
             query::PageRequest,
         },
-        handlers::archive,
+        handlers::{archive, archived_jobs},
         response::ApiError,
     },
 };
-use ringfence_core::{ObjectWrite, OperationFilter, OperationListing, Subject, object_history};
+use ringfence_core::{ObjectWrite, OperationFilter, OperationListing, Subject, job_history};
 use ringfence_protocol::{
     OperationId, OperationState, ResourceId, RunId, Scope,
-    api::{LaterWriter, ObjectEffect, Operation, Page, UndoItem, UndoVerdict},
+    api::{LaterWriter, ObjectEffect, Operation, Page, RunState, UndoItem, UndoVerdict},
     gateway::{ADMISSION_PREFIX, MARKER, ObjectHistory, OperationKind},
 };
 use std::{collections::BTreeSet, str::FromStr};
@@ -108,7 +108,12 @@ fn explain_missing_record(history: &mut ObjectHistory, operation: &Operation) {
 pub(super) struct Search<'a> {
     call: &'a Call,
     subject: &'a Subject,
+    /// The run, or the latest assignment of a job.
     run: RunId,
+    /// The runs whose writes count as its own, which for a job are those of all attempts.
+    writers: BTreeSet<RunId>,
+    /// Whether the run or the job can still write.
+    pub(super) is_active: bool,
     /// No earlier operation is examined. If one was held and took effect later, it counts as an outside change.
     since: OperationId,
     /// Whether the run began so long ago that its first writes may have been forgotten.
@@ -118,26 +123,49 @@ pub(super) struct Search<'a> {
 impl<'a> Search<'a> {
     /// The caller must have made a linearizable read.
     pub(super) async fn new(call: &'a Call, subject: &'a Subject, run: RunId) -> Result<Self, ApiError> {
-        // IDs begin with their time.
-        let (tenant, began_ms) = (call.tenant().await?, u64::try_from(run.bits() >> 80).unwrap_or_default());
-        let read = call.read(Consistency::Stale, |state, _, now| {
-            Ok(state.retention_of(&tenant).until_ms(began_ms) < now.wall.unix_ms())
+        let tenant = call.tenant().await?;
+        let read = archived_jobs::read_state(call, Consistency::Stale, run, |state, _, now| {
+            let (run, mut writers) = state
+                .job_runs(&tenant, run)?
+                .map_or((run, BTreeSet::new()), |job| (job.latest, job.attempts));
+            writers.insert(run);
+
+            // IDs begin with their time.
+            let first = writers.first().unwrap_or(&run).bits();
+            let began_ms = u64::try_from(first >> 80).unwrap_or_default();
+            let is_past_retention = state.retention_of(&tenant).until_ms(began_ms) < now.wall.unix_ms();
+
+            let record = state.read_run(subject, run, now).map(|run| run.state);
+            let (is_active, since) = (record == Ok(RunState::Active), OperationId::from_bits(first));
+            Ok((Self { call, subject, run, writers, is_active, since, is_past_retention }, record))
         });
-        let (is_past_retention, _) = read.await?;
-        let mut search =
-            Self { call, subject, run, since: OperationId::from_bits(run.bits()), is_past_retention };
-        match search.operations(search.of_run(), None, 1).await?.first() {
+
+        let ((mut search, record), _) = read.await?;
+        match search.own_operations(None, 1).await?.first() {
             Some(first) => search.since = search.since.min(preceding(first.id)),
             // Operations are retained for longer than their runs.
-            None => {
-                drop(call.read(Consistency::Stale, |state, _, now| state.read_run(subject, run, now)).await?);
-            }
+            None => drop(record.map_err(ApiError::refused)?),
         }
         Ok(search)
     }
 
-    fn of_run(&self) -> OperationFilter {
-        OperationFilter { run: Some(self.run), ..OperationFilter::default() }
+    fn is_own(&self, run: Option<RunId>) -> bool {
+        run.is_some_and(|run| self.writers.contains(&run))
+    }
+
+    async fn own_operations(
+        &self,
+        after: Option<OperationId>,
+        count: usize,
+    ) -> Result<Vec<Operation>, ApiError> {
+        let mut operations = Vec::new();
+        for run in &self.writers {
+            let filter = OperationFilter { run: Some(*run), ..OperationFilter::default() };
+            operations.extend(self.operations(filter, after, count).await?);
+            operations.sort_unstable_by_key(|operation| operation.id);
+            operations.truncate(count);
+        }
+        Ok(operations)
     }
 
     async fn operations(
@@ -160,8 +188,7 @@ impl<'a> Search<'a> {
         cursor: Option<Cursor>,
         scopes: &[Scope],
     ) -> Result<Page<ObjectHistory>, ApiError> {
-        let operations =
-            self.operations(self.of_run(), cursor.map(|cursor| preceding(cursor.0)), BATCH + 1).await?;
+        let operations = self.own_operations(cursor.map(|cursor| preceding(cursor.0)), BATCH + 1).await?;
         let is_wanted = |resource: &ResourceId| {
             (scopes.is_empty() || scopes.iter().any(|scope| scope.covers(resource)))
                 && self
@@ -173,7 +200,7 @@ impl<'a> Search<'a> {
 
         let (mut objects, mut examined) = (Vec::new(), BTreeSet::new());
         let mut next_cursor = operations.get(BATCH).map(|next| format!("{}.0", next.id));
-        'page: for operation in operations.iter().take(BATCH).filter(|it| executor_of(it) == Some(self.run)) {
+        'page: for operation in operations.iter().take(BATCH).filter(|it| self.is_own(executor_of(it))) {
             let done = cursor.filter(|cursor| cursor.0 == operation.id).map_or(0, |cursor| cursor.1);
             for (position, resource) in objects_of(operation).into_iter().enumerate().skip(done) {
                 if examined.len() == BATCH {
@@ -247,17 +274,14 @@ impl<'a> Search<'a> {
         let mut first_gap = None;
         for _ in 0..MAX_OPERATIONS / BATCH {
             for operation in operations.iter().filter(|operation| objects_of(operation).contains(&resource)) {
-                if operation.id < first
-                    && operation.run == Some(self.run)
-                    && executor_of(operation) == operation.run
-                {
+                if operation.id < first && self.is_own(operation.run) && self.is_own(executor_of(operation)) {
                     return Ok(None);
                 }
                 let write = self.write_of(operation, resource);
                 bytes += write.change.as_ref().map_or(0, |change| change.data.len());
                 let is_known =
                     !write.may_land && write.change.as_ref().is_some_and(|change| change.before.is_some());
-                if write.writer.run == Some(self.run) && !is_known && first_gap.is_none() {
+                if self.is_own(write.writer.run) && !is_known && first_gap.is_none() {
                     first_gap =
                         Some((write.change.is_none() && !write.is_unknown).then(|| operation.clone()));
                 }
@@ -272,7 +296,7 @@ impl<'a> Search<'a> {
                 }
                 None => {
                     writes.sort_by_key(|write| write.writer.at);
-                    let mut history = object_history(self.run, resource.clone(), &writes);
+                    let mut history = job_history(self.run, &self.writers, resource.clone(), writes);
                     if let Some((history, operation)) = history.as_mut().zip(first_gap.flatten()) {
                         explain_missing_record(history, &operation);
                     }

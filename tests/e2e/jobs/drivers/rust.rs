@@ -50,6 +50,8 @@ impl From<JobError> for Failure {
             JobError::Cluster(Error::Invalid(_)) => ("StepError", None, None),
             JobError::Cluster(error) => (class_of(&json!(error.problem())), error.code(), None),
             JobError::Lost(_) => ("LeaseLost", None, None),
+            JobError::ApprovalPending(_) => ("ApprovalPending", None, None),
+            JobError::ApprovalDenied(_) => ("ApprovalDenied", None, None),
             JobError::Send(_) => ("Unavailable", None, None),
             JobError::AlreadyWritten(first) => {
                 ("AlreadyWritten", None, first.as_deref().map(describe_response))
@@ -105,7 +107,10 @@ async fn send(job: &StrictJob, write: Option<&mut JobWrite<'_>>, command: &Value
             exchange(with_headers(request, &headers.unwrap_or_default())).await.map_err(JobError::from)
         }
         Some(write) if is_gateway => write.to_gateway(request).await,
-        Some(write) => write.to_guard(request).await,
+        Some(write) => {
+            let wait = Duration::from_millis(command["wait_ms"].as_u64().unwrap_or(0));
+            write.wait_for_approval(wait).to_guard(request).await
+        }
         None => {
             let mut write = job.resume().await?.write(command["name"].as_str().unwrap_or("write"))?;
             return Box::pin(send(job, Some(&mut write), command)).await;
@@ -150,8 +155,9 @@ impl Driver {
         let (wait, headers) =
             (Duration::from_millis(command["wait_ms"].as_u64().unwrap_or(0)), command["headers"].clone());
 
-        let taken =
-            client.take_job(id, &terms, wait, move |request| exchange(with_headers(request, &headers))).await;
+        let routing: Vec<_> = command["routing"].as_array().into_iter().flatten().map(text).collect();
+        let http = move |request| exchange(with_headers(request, &headers));
+        let taken = client.take_job_with_routing(id, &terms, wait, &routing, http).await;
         if taken.is_err() {
             client.settled().await;
         }

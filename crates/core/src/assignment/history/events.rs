@@ -36,7 +36,7 @@ impl History {
             HistoryEvent::Report(findings) => {
                 findings.iter().for_each(|finding| self.apply_finding(worker, finding));
             }
-            HistoryEvent::Repeat(step) => self.record_repeat(worker, step),
+            HistoryEvent::Repeat(step) => self.record_repeat(worker, sequence, step),
             HistoryEvent::Adopt(_) => self.adopts = true,
             HistoryEvent::Mark(_) => {
                 self.check_capacity(worker)?;
@@ -46,7 +46,32 @@ impl History {
         Ok(None)
     }
 
-    fn record_repeat(&mut self, worker: &Worker, step: &Reason) {
+    /// Returns the step whose failure or slowness explains why a worker has called `step` again.
+    fn unfinished_step(&self, step: &Reason) -> Option<Reason> {
+        if self.call(step.as_str())?.state == CallState::Running {
+            return Some(step.clone());
+        }
+        let latest = self.calls.values().max_by_key(|call| call.sequence)?;
+        if latest.state == CallState::Interrupted {
+            self.entry(latest.entry?).view.name.clone()
+        } else {
+            None
+        }
+    }
+
+    /// A name that is used twice can stand for two writes, of which a later attempt would skip the second. But if a step
+    /// is unfinished, the worker was retrying its own body, and the job only has to call that step again.
+    fn record_repeat(&mut self, worker: &Worker, sequence: u64, step: &Reason) {
+        if worker.level >= level::JOB_IDENTITY {
+            if let Some(unfinished) = self.unfinished_step(step) {
+                self.unfinished.insert(unfinished);
+                return;
+            }
+            // The step was still running when the worker sent this, and its end has arrived first.
+            if self.call(step.as_str()).is_some_and(|call| call.sequence > sequence) {
+                return;
+            }
+        }
         if self.steps.contains_key(step) && !self.repeated.contains_key(step) {
             self.repeated.insert(step.clone(), worker.attempt);
         }
@@ -105,18 +130,25 @@ impl State {
                 self.jobs.update(id, |record| record.attempts.last_mut().map(|it| it.is_resumed = true));
             }
             HistoryEvent::Report(findings) => {
-                findings.iter().for_each(|finding| self.cancel_spent_operation(id, finding.number, apply));
+                for finding in findings {
+                    self.settle_approval(id, finding.number, apply);
+                    self.cancel_spent_operation(id, finding.number, apply);
+                }
             }
             HistoryEvent::End(end) => {
                 number.into_iter().for_each(|number| self.cancel_spent_operation(id, number, apply));
                 if let Some(number) = number.filter(|_| self.level >= level::JOBS && !is_retry) {
                     update = self.pin_or_reset(&worker, number, end, apply);
+                    self.note_step_end(&worker, number, end, apply);
                 }
             }
             HistoryEvent::Mark(_) => update.mark = Some(self.mark_reads(&worker)),
             HistoryEvent::Repeat(step) => {
-                self.raise_attention(id, AttentionCause::RepeatedName, Some(step.clone()), apply);
+                if self.level < level::JOB_IDENTITY || self.history_of(&worker).repeated.contains_key(step) {
+                    self.raise_attention(id, AttentionCause::RepeatedName, Some(step.clone()), apply);
+                }
             }
+            HistoryEvent::Send(send) if send.target.is_some() => self.note_writer(id, worker.run),
             HistoryEvent::Begin(_) | HistoryEvent::Send(_) | HistoryEvent::Adopt(_) => {}
         }
 
@@ -128,6 +160,20 @@ impl State {
             }
         }
         Ok(done(Reply::History(Box::new(update))))
+    }
+
+    fn note_step_end(&mut self, worker: &Worker, number: u64, end: &EndStep, apply: &mut ApplyContext) {
+        if self.level < level::JOB_IDENTITY {
+            return;
+        }
+        if self.history_of(worker).entry(number).view.is_finished {
+            self.note_progress(worker.lease);
+        }
+
+        self.settle_approval(worker.assignment, number, apply);
+        if end.stale.is_some() {
+            self.withdraw_approval(worker.assignment, number, apply);
+        }
     }
 
     pub(super) fn history_of(&self, worker: &Worker) -> &History {

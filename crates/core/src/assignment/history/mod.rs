@@ -4,6 +4,7 @@
 //! A write to a guarded service is recorded by the worker, before it is sent and again with its outcome. A write that
 //! is an operation, through the gateway or in a run-once function, is recorded by the cluster itself.
 mod adoption;
+mod approvals;
 mod events;
 mod operations;
 mod resolve;
@@ -37,6 +38,7 @@ pub(crate) struct Worker {
     is_resumed: bool,
     /// Whether the tenant's histories may grow.
     has_memory: bool,
+    level: u32,
 }
 
 impl Worker {
@@ -76,6 +78,7 @@ impl State {
             attempt: attempt.number,
             is_resumed: attempt.is_resumed,
             has_memory: self.has_history_memory(&record.tenant),
+            level: self.level,
         };
         Ok(Some((worker, history)))
     }
@@ -94,7 +97,7 @@ impl State {
     }
 
     /// Keeps a strict job from finishing while one of its writes is lost, or may be missing without its worker's knowledge.
-    pub(super) fn check_history_complete(&self, run: RunId) -> Result<(), Refusal> {
+    pub(super) fn check_history_complete(&self, run: RunId, pauses: bool) -> Result<(), Refusal> {
         let Some((worker, history)) = self.strict_worker(run)? else { return Ok(()) };
         history.check_may_continue(&worker).map_err(|refusal| worker.reject(refusal))?;
 
@@ -107,7 +110,12 @@ impl State {
                 return Err(worker.reject(entry.unsettled()));
             }
         }
-        Ok(())
+        match history.unfinished.first() {
+            Some(step) if !(pauses || worker.is_resumed) => {
+                Err(worker.reject(HistoryRefusal::Unfinished(step.clone())))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 }
 

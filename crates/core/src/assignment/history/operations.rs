@@ -157,6 +157,9 @@ impl State {
         {
             return Err(worker.reject(HistoryRefusal::KeyUsed(owner.label())));
         }
+        if operation.is_some_and(|operation| operation.run == Some(worker.run)) {
+            self.note_writer(worker.assignment, worker.run);
+        }
         let followed = operation.map(|operation| self.followed_outcome(operation));
 
         let linked = self.jobs.update_history(worker.assignment, |history| {
@@ -202,7 +205,14 @@ impl State {
         let is_recorded = entry.is_some_and(|entry| {
             entry.view.operation == Some(operation.id) && (worker.is_resumed || history.is_running(entry))
         });
-        if is_read || is_recorded { Ok(()) } else { Err(worker.reject(HistoryRefusal::Unnamed)) }
+        let is_approval = history.entry_of_key(&operation.key).is_some_and(|entry| {
+            entry.approval_operation == Some(operation.id) && (worker.is_resumed || history.is_running(entry))
+        });
+        if is_read || is_recorded || is_approval {
+            Ok(())
+        } else {
+            Err(worker.reject(HistoryRefusal::Unnamed))
+        }
     }
 
     /// Copies the state of an operation that is about to be stored to the entries that follow it.
@@ -233,7 +243,10 @@ impl State {
             };
             let latest = self.jobs.get(id).and_then(|record| record.attempts.last());
             let sender = latest.filter(|attempt| operation.executor.is_some_and(|it| it.run == attempt.run));
-            let sender = sender.map(|attempt| attempt.number);
+            let (sender, run) = sender.map(|attempt| (attempt.number, attempt.run)).unzip();
+            if let Some(run) = run {
+                self.note_writer(id, run);
+            }
 
             self.jobs.update_history(id, |history| {
                 if history
@@ -310,8 +323,10 @@ impl State {
             self.jobs.history(id).and_then(|it| self.tables.operation(it.entry(number).view.operation?));
 
         // A business key may have led to the operation of another job.
-        let is_own =
-            |operation: &Operation| operation.run.and_then(|run| self.assignments.of_run(run)) == Some(id);
+        let is_writer = |run| self.jobs.history(id).is_some_and(|history| history.writers.contains(&run));
+        let is_own = |operation: &Operation| {
+            operation.run.is_some_and(|run| self.assignments.of_run(run) == Some(id) || is_writer(run))
+        };
         if let Some(operation) = operation.filter(|it| it.has_not_begun() && is_own(it)).cloned() {
             self.supersede_approval_of(&operation, None, apply);
             self.mark_canceled(operation.as_ref().clone(), CancelReason::Requested, None, apply);

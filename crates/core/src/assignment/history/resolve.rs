@@ -113,6 +113,7 @@ impl History {
         (entry.view.resolution, entry.view.guard, entry.unguarded) = (Some(resolution.outcome), None, None);
         let step = entry.label();
         self.repeated.remove(&step);
+        self.unfinished.remove(&step);
 
         if self.loss == Some(number) {
             let is_open = |entry: &Entry| {
@@ -135,6 +136,7 @@ impl State {
     ) -> Result<Success, Refusal> {
         // Without a key, a delayed copy could make a step run again that has run again already.
         context.key.as_ref().ok_or(OperationRefusal::KeyMissing)?;
+        let id = self.latest_id(context.subject.tenant()?, id);
         self.check_may_resolve(context, id)?;
         if let Some(done) = self.replay(context, &Owner::Run(id))? {
             return Ok(done);
@@ -150,6 +152,7 @@ impl State {
             number.map_err(|refusal| Refusal::Assignment(id, AssignmentRefusal::History(refusal)))?;
         self.resolve_operation_of(context, (id, number), &resolution, apply);
         self.jobs.update_history(id, |history| history.resolve(number, resolution));
+        self.settle_approval(id, number, apply);
         self.review_attention(id, apply);
 
         self.record_key(context, &Owner::Run(id), RecordedResult::Run(id));

@@ -92,6 +92,7 @@ impl History {
         let number = match choice {
             Choice::NothingToUndo => {
                 self.check_capacity(worker)?;
+                self.unfinished.remove(name);
                 self.set_call(name.as_str(), sequence, None, CallState::Returned);
                 return Ok(None);
             }
@@ -115,6 +116,7 @@ impl History {
             }
         };
 
+        self.unfinished.remove(name);
         let entry = self.entry_mut(number);
         (entry.arguments, entry.view.called_in) = (Some(begin.arguments), Some(worker.attempt));
         entry.is_rerunnable = begin.rerunnable;
@@ -285,6 +287,7 @@ impl History {
         let result = end.result.clone().filter(|_| is_confirmed);
         if result.is_some() {
             (entry.view.is_stale, entry.stale_condition, entry.windows) = (false, None, Vec::new());
+            self.unfinished.remove(&end.step);
         }
         let state = if result.is_some() { CallState::Returned } else { CallState::Interrupted };
         self.set_result(number, result);

@@ -175,11 +175,44 @@ fn plan_write(item: &mut UndoItem, records: &ObjectRecords, chain: &[&ObjectWrit
     }
 }
 
+/// Plans the undo of what the runs in `attempts` have written to one object, as if `job` had written it all.
+///
+/// An attempt can also be undone alone, and an undo names only one write. That of the whole job therefore names a write
+/// of the first attempt, since both lead to the same state. The undo of a later attempt counts as a further write.
+#[must_use]
+pub fn job_history(
+    job: RunId,
+    attempts: &BTreeSet<RunId>,
+    resource: ResourceId,
+    mut writes: Vec<ObjectWrite>,
+) -> Option<ObjectHistory> {
+    let is_own = |write: &ObjectWrite| write.writer.run.is_some_and(|run| attempts.contains(&run));
+    let first_attempt = writes.iter().find(|write| is_own(write))?.writer.run;
+    let named = writes.iter().rfind(|write| write.writer.run == first_attempt)?.writer.operation;
+
+    let (mut later, mut last) = (BTreeSet::new(), named);
+    for write in &mut writes {
+        if is_own(write) || write.undoes.is_some_and(|undone| later.contains(&undone)) {
+            last = write.writer.operation;
+            later.extend((write.writer.run != first_attempt).then_some(last));
+            write.writer.run = Some(job);
+        } else if write.undoes == Some(named) {
+            write.undoes = Some(last);
+        }
+    }
+
+    let mut history = object_history(job, resource, &writes)?;
+    history.item.operation = Some(named);
+    if let Some(records) = history.records.as_mut().filter(|records| records.unknown == Some(last)) {
+        records.unknown = Some(named);
+    }
+    Some(history)
+}
+
 /// Plans the undo of a run's writes of one object. `writes` are those of all runs, in the order of their start.
 ///
 /// Returns `None` if the run has not written the object.
-#[must_use]
-pub fn object_history(run: RunId, resource: ResourceId, writes: &[ObjectWrite]) -> Option<ObjectHistory> {
+fn object_history(run: RunId, resource: ResourceId, writes: &[ObjectWrite]) -> Option<ObjectHistory> {
     let is_own = |write: &ObjectWrite| write.writer.run == Some(run);
     let writes = &writes[writes.iter().position(is_own)?..];
     let end = writes.iter().rposition(is_own)?;

@@ -34,6 +34,7 @@ pub(super) fn refusal(refusal: &Refusal) -> No {
         | Refusal::ScopeTooBroad(_)
         | Refusal::Assignment(..)
         | Refusal::IdTaken
+        | Refusal::Denied(_)
         | Refusal::LimitExceeded(_)
         | Refusal::RequestRecordsFull => panic!("nothing in a history is refused as {refusal:?}"),
     }

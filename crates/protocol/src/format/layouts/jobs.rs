@@ -8,7 +8,7 @@ record_layout!(with_json AssignedJob {
     released {
         id, job, state, strict, created_by, created_at, write_set, attempts, may_be_incomplete, history, [continued_by]
     }
-    tagged { 1 => is_paused since 12, 2 => attention since 12 }
+    tagged { 1 => is_paused since 12, 2 => attention since 12, 3 => earlier_runs since 13 }
 });
 
 record_layout!(with_json HistoryEntry {

@@ -1,0 +1,125 @@
+//! The IDs and runs that belong to one job, from feature level 13.
+//!
+//! Each assignment of a job has its own ID. The history lists the earlier ones, which lead to the job in memory and in
+//! the archive. A redo ends that list, so that a late cancellation of the old work cannot stop the new.
+use crate::{
+    level, limits,
+    outcome::Refusal,
+    state::{State, jobs::EarlierId},
+};
+use alloc::{collections::BTreeSet, format, vec::Vec};
+use ringfence_protocol::{RunId, Tenant, api::RunState};
+
+/// The runs whose writes count as those of one job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobRuns {
+    /// The job's latest assignment.
+    pub latest: RunId,
+    /// The runs of its attempts.
+    pub attempts: BTreeSet<RunId>,
+}
+
+impl State {
+    /// Returns the latest assignment of the job in memory for which `id` is an earlier ID.
+    pub(super) fn continuation_of(&self, tenant: &Tenant, id: RunId) -> Option<(RunId, EarlierId)> {
+        let latest = *self.assignments.by_job.get(self.earlier_job_ids.get(&id)?)?;
+        let history = self.jobs.get(latest).filter(|record| record.tenant == *tenant)?.history.as_ref()?;
+        Some((latest, *history.earlier_ids.iter().find(|earlier| earlier.id == id)?))
+    }
+
+    pub(super) fn latest_id(&self, tenant: &Tenant, id: RunId) -> RunId {
+        self.continuation_of(tenant, id).map_or(id, |(latest, _)| latest)
+    }
+
+    /// Returns the run that a request to end or revoke `id` acts on.
+    pub(crate) fn run_to_end(&self, tenant: &Tenant, id: RunId, revoke: bool) -> Result<RunId, Refusal> {
+        self.check_job_loaded(tenant, id)?;
+        match self.continuation_of(tenant, id) {
+            None => Ok(id),
+            Some((latest, earlier)) if revoke || earlier.was_paused => Ok(latest),
+            // A queue's worker ends the ID of each delivery that has failed, which includes a late one after the expiry.
+            Some((latest, _)) => Err(Refusal::InvalidTransition(
+                format!(
+                    "{id} is already expired, and {latest} continues its job; revoke it to cancel the job"
+                )
+                .into(),
+            )),
+        }
+    }
+
+    /// Returns the runs of a job, or `None` if `id` is not that of an assignment.
+    ///
+    /// # Errors
+    /// [`Refusal::InvalidTransition`] if the job was redone since.
+    pub fn job_runs(&self, tenant: &Tenant, id: RunId) -> Result<Option<JobRuns>, Refusal> {
+        let id = self.latest_id(tenant, id);
+        if !self.assignments.records.contains_key(&id)
+            || self.runs.get(&id).is_none_or(|run| run.tenant != *tenant)
+        {
+            return Ok(None);
+        }
+        let latest = self.assignments.of_run(id).unwrap_or(id);
+        if latest != id {
+            let detail = format!("the job of {id} was assigned again as {latest}; use that ID");
+            return Err(Refusal::InvalidTransition(detail.into()));
+        }
+
+        let listed =
+            self.jobs.get(id).into_iter().flat_map(|record| &record.attempts).map(|attempt| attempt.run);
+        let writers = self.jobs.history(id).into_iter().flat_map(|history| history.writers.iter().copied());
+        Ok(Some(JobRuns { latest, attempts: listed.chain(writers).collect() }))
+    }
+
+    /// Keeps the run of an attempt that has written, because a job lists only its latest attempts.
+    pub(super) fn note_writer(&mut self, id: RunId, run: RunId) {
+        if self.level >= level::JOB_IDENTITY
+            && self.jobs.history(id).is_some_and(|it| !it.writers.contains(&run))
+        {
+            self.jobs.update_history(id, |history| history.writers.insert(run));
+        }
+    }
+
+    /// Makes `earlier` lead to the job that `id` continues. After a redo, no earlier ID does, and its budgets start again.
+    pub(super) fn continue_job(&mut self, earlier: RunId, id: RunId, is_redo: bool) {
+        self.unindex_earlier_ids(id);
+        let earlier = EarlierId { id: earlier, was_paused: self.is_paused(earlier) };
+        self.jobs.update_history(id, |history| {
+            if is_redo {
+                (history.earlier_ids, history.budgets) = Default::default();
+                return;
+            }
+            if history.earlier_ids.len() == limits::MAX_EARLIER_JOB_IDS {
+                history.earlier_ids.remove(1);
+            }
+            history.earlier_ids.push(earlier);
+        });
+        self.index_earlier_ids(id);
+    }
+
+    /// Links the assignments from below this level that are still in memory. Only a redo follows one that has not expired.
+    pub(crate) fn link_earlier_assignments(&mut self) {
+        for (earlier, _) in &self.assignments.records.clone() {
+            if let Some(latest) = self.assignments.of_run(*earlier).filter(|latest| latest != earlier) {
+                let is_redo = self.runs.get(earlier).is_none_or(|run| run.state != RunState::Expired);
+                self.continue_job(*earlier, latest, is_redo);
+            }
+        }
+    }
+
+    pub(super) fn index_earlier_ids(&mut self, id: RunId) {
+        let Some((history, job)) = self.jobs.history(id).zip(self.assignments.jobs.get(&id)) else { return };
+        for earlier in &history.earlier_ids {
+            self.earlier_job_ids.insert(earlier.id, *job);
+        }
+    }
+
+    /// Returns the IDs that were removed from the index.
+    pub(super) fn unindex_earlier_ids(&mut self, id: RunId) -> Vec<RunId> {
+        let earlier = self.jobs.history(id).into_iter().flat_map(|history| &history.earlier_ids);
+        let ids: Vec<_> = earlier.map(|earlier| earlier.id).collect();
+        for id in &ids {
+            self.earlier_job_ids.remove(id);
+        }
+        ids
+    }
+}
