@@ -129,6 +129,7 @@ mod precondition;
 mod protection;
 mod refusal;
 pub mod store;
+pub mod testing;
 pub mod verify;
 mod write;
 

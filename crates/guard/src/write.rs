@@ -19,7 +19,7 @@ use crate::{
     refusal::Reason,
     store::Transaction,
 };
-use ringfence_protocol::{OperationState, body::MAX_CHANGED_FIELDS};
+use ringfence_protocol::{OperationState, RESOURCE_HEADER, body::MAX_CHANGED_FIELDS};
 use std::ops::{Deref, DerefMut};
 
 /// An admitted write, bound to the transaction in which it was checked. Dereferences to the store's
@@ -135,8 +135,14 @@ impl<S: Transaction> Write<S> {
     ) -> Result<Done, GuardError<S::Error>> {
         let outcome = match outcome {
             Ok(response) if self.attempt.is_protected && response.status < 400 => {
-                let checked = self.transaction.check_rows(&self.record.id).await;
-                checked.map(|version| self.final_version.insert(version).apply_to(response))
+                let checked = self.transaction.check_created_rows(&self.record.id).await;
+                checked.map(|(version, created)| {
+                    let resource = created.unwrap_or_else(|| self.record.request.resource.to_string());
+                    self.final_version
+                        .insert(version)
+                        .apply_to(response)
+                        .with_header(RESOURCE_HEADER, resource)
+                })
             }
             other => other,
         };

@@ -1,12 +1,12 @@
 //! The store's side of a lookup.
 use super::store::{SharedStore, StoreTask, TaskResult, Work};
 use crate::{
-    Guard, GuardError, Record, Transaction, VerifiedGrant,
+    Guard, GuardError, Record, Transaction, VerifiedGrant, Version,
     idempotency::{RecordId, StoredResponse},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use ringfence_protocol::{
-    ErrorCode, Mode, Problem,
+    ErrorCode, Mode, Problem, ResourceId,
     api::{Lookup, LookupRecord, LookupResult},
     idempotency::IdempotencyKey,
 };
@@ -33,6 +33,8 @@ pub(crate) struct Lookups {
 pub(super) struct PendingLookup {
     grant: VerifiedGrant,
     lookup: Lookup,
+    /// The caller's account if the service has accounts, or an empty text if the caller has none.
+    account: Option<String>,
     result: OnceLock<LookupResult>,
 }
 
@@ -55,6 +57,27 @@ impl Guard {
 
     #[doc(hidden)]
     pub async fn look_up(&self, grant: VerifiedGrant, lookup: Lookup) -> Result<LookupResult, Problem> {
+        self.look_up_as(None, grant, lookup).await
+    }
+
+    /// Reads the version of a protected resource from the store of the lookups.
+    #[doc(hidden)]
+    pub async fn version_of(&self, resource: ResourceId) -> Option<Version> {
+        let version = Arc::new(OnceLock::new());
+        let task = StoreTask { guard: self.clone(), work: Work::ReadVersion(resource, Arc::clone(&version)) };
+        let result = tokio::time::timeout(TIMEOUT, (self.lookups.as_ref()?.run)(task)).await;
+        if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            tracing::warn!(%error, "failed to read a version, so the response has no ETag");
+        }
+        *version.get()?
+    }
+
+    pub(crate) async fn look_up_as(
+        &self,
+        account: Option<String>,
+        grant: VerifiedGrant,
+        lookup: Lookup,
+    ) -> Result<LookupResult, Problem> {
         let lookups = self.lookups.as_ref().ok_or_else(|| {
             Problem::new(
                 ErrorCode::NotFound,
@@ -68,7 +91,7 @@ impl Guard {
             ));
         }
 
-        let pending = Arc::new(PendingLookup { grant, lookup, result: OnceLock::new() });
+        let pending = Arc::new(PendingLookup { grant, lookup, account, result: OnceLock::new() });
         let task = StoreTask { guard: self.clone(), work: Work::LookUp(Arc::clone(&pending)) };
         if let Ok(Err(error)) = tokio::time::timeout(TIMEOUT, (lookups.run)(task)).await {
             tracing::warn!(%error, "failed to look up the writes of a job");
@@ -102,7 +125,15 @@ impl PendingLookup {
                 key: key.as_str().into(),
             };
             if let Some(record) = transaction.record(&id).await? {
-                result.records.insert(key.clone(), self.describe(guard, &record));
+                let mut described = self.describe(guard, &record);
+                // Another account still gets the state, because its worker would otherwise repeat the write.
+                if let Some(caller) = &self.account
+                    && described.body.is_some()
+                    && transaction.account_of(&id).await?.is_some_and(|owner| owner != *caller)
+                {
+                    (described.headers, described.body) = (None, None);
+                }
+                result.records.insert(key.clone(), described);
             }
         }
 

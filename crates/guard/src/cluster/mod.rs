@@ -1,9 +1,11 @@
 //! The connection between a guard and its cluster: keys, the fences stream and receipts. See [`Guard::connect`].
 mod connection;
 pub(crate) mod lookup;
+mod starting;
 mod store;
 
 pub use ringfence_client::Client;
+pub use starting::StartingGuard;
 pub use store::{SharedStore, StoreTask, TaskResult};
 
 use crate::{

@@ -1,12 +1,12 @@
 //! Access to the service's store from the background tasks.
 use super::lookup::PendingLookup;
 use crate::{
-    Guard, Transaction, UndecidedCluster,
+    Guard, Transaction, UndecidedCluster, Version,
     effects::outbox::{PendingMessage, RECEIPTS},
 };
-use ringfence_protocol::body::TargetEvent;
+use ringfence_protocol::{ResourceId, body::TargetEvent};
 use std::error::Error;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 const RECEIPT_BATCH: u32 = 100;
 
@@ -35,6 +35,7 @@ pub(super) enum Work {
     ReadReceipts,
     Acknowledge(u64),
     LookUp(Arc<PendingLookup>),
+    ReadVersion(ResourceId, Arc<OnceLock<Option<Version>>>),
 }
 
 impl StoreTask {
@@ -42,7 +43,7 @@ impl StoreTask {
     ///
     /// # Errors
     /// Fails if the store fails.
-    pub async fn run<S: Transaction<Error: Error + Sync + 'static>>(&self, transaction: S) -> TaskResult {
+    pub async fn run<S: Transaction<Error: Error + Sync + 'static>>(&self, mut transaction: S) -> TaskResult {
         match &self.work {
             Work::Apply(events) | Work::FinishSnapshot(events) => {
                 self.guard.apply_events_in(transaction, events).await?;
@@ -60,6 +61,10 @@ impl StoreTask {
                 }
             }
             Work::LookUp(lookup) => lookup.run(&self.guard, transaction).await?,
+            Work::ReadVersion(resource, version) => {
+                version.set(transaction.version_of(resource).await?).ok();
+                transaction.commit().await?;
+            }
             Work::ReadReceipts => return Ok(self.guard.outbox(transaction, RECEIPTS, RECEIPT_BATCH).await?),
             Work::Acknowledge(number) => self.guard.sent(transaction, &[*number]).await?,
         }

@@ -213,6 +213,7 @@ struct ReceiptClaims {
     fence: Fence,
     approval: Option<OperationId>,
     request_id: Option<String>,
+    key_hash: Option<String>,
     fingerprint: String,
     from_state: Option<OperationState>,
     to_state: Option<OperationState>,
@@ -226,8 +227,8 @@ struct ReceiptClaims {
 
 /// Converts a signed receipt to the format of `POST /v1/audit`. Returns `None` if `signed` is not a receipt.
 ///
-/// The idempotency key and its hash are omitted, because the cluster hashes keys differently. The audit
-/// journal indexes the receipt by resource, run and operation, and links it to an operation by fingerprint.
+/// A receipt has only the hash of its idempotency key, which takes the key's place. The audit journal indexes the
+/// receipt by key, resource, run and operation, and links it to an operation by fingerprint.
 #[must_use]
 pub fn for_cluster(signed: &str) -> Option<AuditReceipt> {
     let said: ReceiptClaims = unverified(signed)?;
@@ -243,7 +244,7 @@ pub fn for_cluster(signed: &str) -> Option<AuditReceipt> {
         fence: Some(said.fence),
         operation: said.approval,
         request_id: text(said.request_id),
-        idempotency_key: None,
+        idempotency_key: text(said.key_hash),
         fingerprint: text(Some(said.fingerprint)),
         from_state: said.from_state,
         to_state: said.to_state,

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode, header::CONTENT_TYPE, request::Parts};
 use ringfence_protocol::{ErrorCode, Problem, idempotency::IdempotencyKey, json};
 use serde::de::DeserializeOwned;
+use std::sync::{Arc, OnceLock};
 
 /// Extracts the grant, idempotency key and expected version of a write.
 ///
@@ -53,11 +54,13 @@ struct AttemptParts {
     command_headers: Vec<(&'static str, Option<String>)>,
     query: Query,
     trace: Trace,
+    command: Arc<OnceLock<Command>>,
 }
 
 impl AttemptParts {
     fn attempt(&self, grant: &VerifiedGrant, expected: Option<&Expected>, command: Command) -> Attempt {
         let command = command.with_inputs(&self.command_headers, &self.query);
+        self.command.get_or_init(|| command.clone());
         let mut attempt = Attempt::new(grant.clone(), self.key.clone(), command);
         if let Some(expected) = expected {
             attempt = attempt.expecting(expected.clone());
@@ -152,6 +155,7 @@ impl GuardHeaders {
             command_headers: self.command_headers.clone(),
             query: self.query.clone(),
             trace,
+            command: Arc::clone(&self.command),
         }
     }
 }

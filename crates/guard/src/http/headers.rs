@@ -2,6 +2,7 @@
 use super::query::Query;
 use crate::{
     guard::Guard,
+    idempotency::command::Command,
     precondition::{Expected, MissingVersion, Preconditions},
     refusal::{MissingPrecondition, Reason, Refusal, Unauthenticated},
     verify::{VerifiedApproval, VerifiedGrant},
@@ -14,6 +15,7 @@ use ringfence_protocol::{
     APPROVAL_HEADER, GRANT_HEADER, IF_VERSION_HEADER, PREVIEW_HEADER,
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey, KeyError},
 };
+use std::sync::{Arc, OnceLock};
 
 /// A request's verified grant and approval, and its parsed idempotency key and preconditions.
 #[derive(Debug, Clone)]
@@ -27,6 +29,8 @@ pub(super) struct GuardHeaders {
     pub(super) command_headers: Vec<(&'static str, Option<String>)>,
     /// The query parameters that the route does not exempt.
     pub(super) query: Query,
+    /// The command that the handler builds, with which the layer describes its response.
+    pub(super) command: Arc<OnceLock<Command>>,
 }
 
 /// The grant and idempotency key that every write requires.
@@ -61,7 +65,16 @@ impl GuardHeaders {
         let sent = |name| joined(headers, name).map(|value| String::from_utf8_lossy(&value).into_owned());
         let command_headers = command_headers.iter().map(|name| (*name, sent(*name))).collect();
         let preconditions = preconditions(headers)?;
-        Ok(Self { grant, key, approval, preconditions, preview, command_headers, query: Query::default() })
+        Ok(Self {
+            grant,
+            key,
+            approval,
+            preconditions,
+            preview,
+            command_headers,
+            query: Query::default(),
+            command: Arc::default(),
+        })
     }
 
     /// Requires a grant, an idempotency key and a version, in that order. A missing grant and version are

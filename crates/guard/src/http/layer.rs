@@ -2,12 +2,13 @@
 use super::{
     headers::{GuardHeaders, is_write},
     query::Query,
-    response::{RETRY_HEADER, Rejection, apply_resolver},
+    response::{RETRY_HEADER, Rejection, apply_resolver, describe_approval, name_resource},
     route::{Conflicts, Route, Routes},
 };
 use crate::{
     guard::Guard,
-    refusal::{Reason, Refusal},
+    idempotency::{command::Command, response::VERSION_HEADER},
+    refusal::{MissingPrecondition, Reason, Refusal},
     verify::VerifiedGrant,
 };
 use axum_core::{
@@ -18,12 +19,13 @@ use http::HeaderValue;
 #[cfg(feature = "cluster")]
 use ringfence_protocol::api::Lookup;
 use ringfence_protocol::{
-    KEY_WARNING_HEADER,
+    IF_VERSION_HEADER, KEY_WARNING_HEADER, PREVIEW_HEADER, ResourceId, WANT_RESOURCE_HEADER,
     idempotency::{IdempotencyKey, KeyWarning},
 };
 use std::{
     mem,
     pin::Pin,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
 };
 use tower_layer::Layer;
@@ -116,11 +118,15 @@ where
             let route = layer.routes.find(request.method(), request.uri().path());
             let resolver = route.map_or_else(|| Conflicts::default().resolver(), Route::resolver);
             let retry = route.filter(|_| !request.method().is_safe()).map(Route::retry);
-            let (response, warning) = match layer.admit(&mut request, route).await {
-                Ok(warning) => (ready.call(request).await?.into_response(), warning),
-                Err(reply) => (reply.into_response(), None),
-            };
+            let resource = route.and_then(|route| route.resource_at(request.uri().path())?.parse().ok());
+            let command = Arc::default();
+            let (response, warning) =
+                match layer.admit(&mut request, route, resource.as_ref(), &command).await {
+                    Ok(warning) => (ready.call(request).await?.into_response(), warning),
+                    Err(reply) => (reply.into_response(), None),
+                };
             let mut response = apply_resolver(resolver, response);
+            describe(route, resource.as_ref(), command.get(), &mut response);
             if let Some(warning) = warning {
                 let warning = HeaderValue::from_static(warning.as_str());
                 response.headers_mut().insert(KEY_WARNING_HEADER, warning);
@@ -153,14 +159,26 @@ impl GuardLayer {
         &self,
         request: &mut Request,
         route: Option<&Route>,
+        resource: Option<&ResourceId>,
+        command: &Arc<OnceLock<Command>>,
     ) -> Result<Option<KeyWarning>, Rejection> {
+        let is_versioned = route.map_or_else(|| is_write(request.method()), Route::is_versioned);
+        // Such a caller wants to choose the version once it knows the resource, which the rejection names.
+        let headers = request.headers_mut();
+        let wants_resource = headers.contains_key(WANT_RESOURCE_HEADER)
+            && headers.get(PREVIEW_HEADER).is_none_or(|it| it != "true");
+        if is_versioned && wants_resource && resource.is_some() {
+            headers.remove(http::header::IF_MATCH);
+            headers.remove(IF_VERSION_HEADER);
+        }
+
         let command_headers = route.map(Route::headers).unwrap_or_default();
         let inspected = GuardHeaders::of(request.headers(), &self.guard, command_headers).await;
         let inspected = inspected.map_err(|refusal| refused(request, None, refusal))?;
-        let lack = if inspected.preview && !self.previews && !request.method().is_safe() {
+        let lack: Option<Refusal> = if inspected.preview && !self.previews && !request.method().is_safe() {
             let rule = "is not supported by this service; the request was not executed";
             Some(Reason::InvalidPrecondition { header: "Ringfence-Preview", rule }.into())
-        } else if is_write(request.method()) {
+        } else if is_versioned {
             inspected.for_write().err()
         } else if route.is_some() && !request.method().is_safe() {
             // Published routes are guarded regardless of the handler's extractors.
@@ -168,7 +186,15 @@ impl GuardLayer {
         } else {
             None
         };
-        if let Some(refusal) = lack {
+        if let Some(mut refusal) = lack {
+            if is_versioned
+                && matches!(
+                    refusal.reason,
+                    Reason::PreconditionRequired(MissingPrecondition { grant: false, .. })
+                )
+            {
+                refusal.resource = resource.cloned();
+            }
             return Err(refused(request, inspected.grant.as_ref(), refusal));
         }
         let warning = inspected.key.as_ref().and_then(IdempotencyKey::warning);
@@ -178,8 +204,28 @@ impl GuardLayer {
         }
         let exempt = route.map(Route::exempt_parameters).unwrap_or_default();
         let query = Query::parse(request.uri().query().unwrap_or_default(), exempt);
-        request.extensions_mut().insert(GuardHeaders { query, ..inspected });
+        request.extensions_mut().insert(GuardHeaders { query, command: Arc::clone(command), ..inspected });
         Ok(warning)
+    }
+}
+
+/// Names the resource of a successful read or write, and the command that lacks an approval.
+fn describe(
+    route: Option<&Route>,
+    resource: Option<&ResourceId>,
+    command: Option<&Command>,
+    response: &mut Response,
+) {
+    if let Some(command) = command {
+        describe_approval(command, response);
+        // The version after a create is that of a resource which only the store or the handler can name.
+        if response.status().as_u16() < 400 && !route.is_some_and(Route::is_create) {
+            name_resource(command.request().resource.as_str(), response);
+        }
+    } else if let Some(resource) = resource
+        && response.headers().contains_key(VERSION_HEADER)
+    {
+        name_resource(resource.as_str(), response);
     }
 }
 

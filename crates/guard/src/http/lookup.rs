@@ -10,6 +10,11 @@ use axum_core::response::{IntoResponse, Response};
 use http::{Method, request::Parts};
 use ringfence_protocol::{ErrorCode, Problem, api::Lookup};
 
+/// A request extension with the caller's account in the application, which is empty if the caller is not an agent.
+#[derive(Clone)]
+#[cfg_attr(not(any(feature = "postgres", feature = "sqlx")), allow(dead_code))]
+pub(super) struct Account(pub(super) String);
+
 /// Answers a GET request that has `Ringfence-Lookup`. No handler runs.
 ///
 /// `guards_every_route` is the service's promise that all handlers under the layer write through the guard.
@@ -37,7 +42,8 @@ pub(super) async fn answer(
         (routes.is_empty() && (guards_every_route || is_write(&method)))
             || routes.find(&method, head.uri.path()).is_some()
     });
-    let mut found = guard.look_up(grant, lookup).await?;
+    let account = head.extensions.get::<Account>().map(|account| account.0.clone());
+    let mut found = guard.look_up_as(account, grant, lookup).await?;
     found.fenced &= is_guarded;
 
     let headers = [

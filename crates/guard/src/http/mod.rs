@@ -1,5 +1,8 @@
 //! HTTP integration: a tower layer, and extractors and responses for axum 0.8.
 //!
+//! For protected tables in PostgreSQL, use `ProtectLayer` and `Writer`, whose routes people and agents share. They need
+//! the feature `cluster`, and `sqlx` or `postgres`. The rest of this page describes the layer beneath them.
+//!
 //! [`GuardLayer`] parses `Ringfence-Grant`, `Ringfence-Approval`, `Idempotency-Key`, `If-Match`,
 //! `If-None-Match`, `Ringfence-If-Version` and `Ringfence-Preview`. A `PUT`, `PATCH` or `DELETE` without a
 //! grant, key or version never reaches its handler. The extractors [`GuardedWrite`], [`GuardedAction`] and
@@ -14,15 +17,23 @@ mod headers;
 mod layer;
 #[cfg(feature = "cluster")]
 mod lookup;
+#[cfg(all(feature = "cluster", any(feature = "postgres", feature = "sqlx")))]
+mod protected;
 pub(crate) mod query;
 mod response;
 mod route;
 mod task;
+#[cfg(all(feature = "cluster", any(feature = "postgres", feature = "sqlx")))]
+mod writer;
 
 pub use extract::{GuardedAction, GuardedRead, GuardedWrite, StrictJson};
 pub use layer::{GuardLayer, GuardService};
+#[cfg(all(feature = "cluster", any(feature = "postgres", feature = "sqlx")))]
+pub use protected::{ProtectLayer, ProtectService};
 pub use response::{NotModified, OUTCOME_HEADER, RETRY_HEADER, Rejection, Versioned};
 pub use route::{Conflicts, Route, RouteError, Routes};
 #[expect(deprecated, reason = "keeps the 0.1.0 name available")]
 pub use task::see_through;
 pub use task::{run_detached, run_to_end};
+#[cfg(all(feature = "cluster", any(feature = "postgres", feature = "sqlx")))]
+pub use writer::Writer;

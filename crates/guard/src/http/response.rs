@@ -1,7 +1,10 @@
 //! HTTP responses for errors, operation results and versioned resources.
 use crate::{
     error::GuardError,
-    idempotency::response::{Done, Outcome, VERSION_HEADER},
+    idempotency::{
+        command::Command,
+        response::{Done, Outcome, VERSION_HEADER},
+    },
     precondition::etag::Version,
     refusal::Refusal,
 };
@@ -10,7 +13,7 @@ use http::{
     HeaderName, HeaderValue, StatusCode,
     header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, RETRY_AFTER, WWW_AUTHENTICATE},
 };
-use ringfence_protocol::{ErrorCode, Problem, REPLAYED_HEADER, problem::Resolver};
+use ringfence_protocol::{ErrorCode, Problem, REPLAYED_HEADER, RESOURCE_HEADER, problem::Resolver};
 
 /// An `application/problem+json` error response. Never cacheable, as RFC 6585 §3 requires for 428.
 #[derive(Debug)]
@@ -64,7 +67,9 @@ impl IntoResponse for Rejection {
         if let Some((name, value)) = extra_header(&problem) {
             headers.insert(name, value);
         }
-        if is_conflict(problem.error) {
+        if problem.error == ErrorCode::ApprovalRequired {
+            response.extensions_mut().insert(MissingApproval(problem));
+        } else if is_conflict(problem.error) {
             response.extensions_mut().insert(Conflict(problem));
         }
         response
@@ -74,6 +79,28 @@ impl IntoResponse for Rejection {
 /// A response extension that identifies a write conflict to the layer.
 #[derive(Clone)]
 struct Conflict(Problem);
+
+/// A response extension that lets the layer add the command which needs approval.
+#[derive(Clone)]
+struct MissingApproval(Problem);
+
+/// Adds to `approval_required` what its caller must have approved, unless the error is about another row.
+pub(super) fn describe_approval(command: &Command, response: &mut Response) {
+    let Some(MissingApproval(problem)) = response.extensions_mut().remove() else { return };
+    if problem.resource.as_deref() == Some(command.request().resource.as_str()) {
+        let mut body = serde_json::json!(problem);
+        body["action"] = command.request().action.as_str().into();
+        body["command"] = command.form().clone();
+        *response.body_mut() = body.to_string().into();
+        response.headers_mut().remove(http::header::CONTENT_LENGTH);
+    }
+}
+
+pub(super) fn name_resource(resource: &str, response: &mut Response) {
+    if let Ok(name) = HeaderValue::from_str(resource) {
+        response.headers_mut().entry(RESOURCE_HEADER).or_insert(name);
+    }
+}
 
 /// Returns whether the route chooses the resolver for this error. Other codes have a fixed resolver.
 const fn is_conflict(error: ErrorCode) -> bool {
@@ -91,10 +118,13 @@ pub(super) fn apply_resolver(resolver: Resolver, mut response: Response) -> Resp
     }
 }
 
-/// Returns the `WWW-Authenticate` or `Retry-After` header for a problem, if any (RFC 9110).
+/// Returns the `WWW-Authenticate`, `Ringfence-Resource` or `Retry-After` header for a problem, if any.
 fn extra_header(problem: &Problem) -> Option<(HeaderName, HeaderValue)> {
     if problem.status == 401 {
         return Some((WWW_AUTHENTICATE, HeaderValue::from_static("Ringfence-Grant")));
+    }
+    if matches!(problem.error, ErrorCode::StaleVersion | ErrorCode::PreconditionRequired) {
+        return Some((HeaderName::from_static(RESOURCE_HEADER), problem.resource.as_ref()?.parse().ok()?));
     }
     let seconds = problem.retry_after_ms?.div_ceil(1000);
     Some((RETRY_AFTER, seconds.into()))

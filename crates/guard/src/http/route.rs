@@ -4,10 +4,11 @@
 use crate::guard::Guard;
 use axum_core::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, header::CONTENT_TYPE};
+use percent_encoding::percent_decode_str;
 use ringfence_protocol::problem::Resolver;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The party that resolves a conflict when a write is rejected because another client changed the resource.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -33,12 +34,24 @@ impl Conflicts {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// The handler's extractor decides, and the layer requires a version of a PUT, PATCH or DELETE.
+    Undeclared,
+    Versioned,
+    Unversioned,
+    Create,
+    Read,
+}
+
 /// One guarded route.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
-    method: Method,
-    path: &'static str,
-    resource: &'static str,
+    pub(super) method: Method,
+    pub(super) path: &'static str,
+    pub(super) resource: &'static str,
+    pub(super) action: Option<&'static str>,
+    kind: Kind,
     conflicts: Conflicts,
     retry_for_ms: Option<u64>,
     headers: Vec<&'static str>,
@@ -55,11 +68,75 @@ impl Route {
             method,
             path,
             resource,
+            action: None,
+            kind: Kind::Undeclared,
             conflicts: Conflicts::Human,
             retry_for_ms: None,
             headers: Vec::new(),
             exempt_query: Vec::new(),
         }
+    }
+
+    /// Declares a write with the action that grants and rules name. Its callers must send the version that they read.
+    #[must_use]
+    pub fn write(method: Method, path: &'static str, resource: &'static str, action: &'static str) -> Self {
+        Self { action: Some(action), kind: Kind::Versioned, ..Self::new(method, path, resource) }
+    }
+
+    /// Declares a GET whose response has the version of a resource.
+    #[must_use]
+    pub fn read(path: &'static str, resource: &'static str) -> Self {
+        Self { kind: Kind::Read, ..Self::new(Method::GET, path, resource) }
+    }
+
+    /// Declares that the write does not depend on a version, as when it appends to a list.
+    #[must_use]
+    pub const fn unversioned(mut self) -> Self {
+        self.kind = Kind::Unversioned;
+        self
+    }
+
+    /// Declares that the write makes a new resource whose ID the server chooses, and so needs no version.
+    #[must_use]
+    pub const fn creates(mut self) -> Self {
+        self.kind = Kind::Create;
+        self
+    }
+
+    pub(super) fn is_read(&self) -> bool {
+        self.kind == Kind::Read
+    }
+
+    pub(super) fn is_create(&self) -> bool {
+        self.kind == Kind::Create
+    }
+
+    pub(super) fn is_versioned(&self) -> bool {
+        self.kind == Kind::Versioned
+            || (self.kind == Kind::Undeclared && super::headers::is_write(&self.method))
+    }
+
+    /// Returns the decoded parameters in a path that this route matches.
+    pub(super) fn parameters(&self, path: &str) -> BTreeMap<&'static str, String> {
+        let segments = self.path.split('/').zip(path.splitn(self.path.split('/').count(), '/'));
+        let parameter = |(template, text): (&'static str, &str)| {
+            let (prefix, rest) = template.split_once('{')?;
+            let (name, suffix) = rest.split_once('}')?;
+            let value =
+                percent_decode_str(text.strip_prefix(prefix)?.strip_suffix(suffix)?).decode_utf8_lossy();
+            Some((name.trim_start_matches('*'), value.into_owned()))
+        };
+        segments.filter_map(parameter).collect()
+    }
+
+    /// Fills in the resource's template. Returns `None` if that names anything but a parameter of the path.
+    pub(super) fn resource_at(&self, path: &str) -> Option<String> {
+        let (parameters, mut parts) = (self.parameters(path), self.resource.split('{'));
+        let start = parts.next()?.to_owned();
+        parts.try_fold(start, |resource, part| {
+            let (name, literal) = part.split_once('}')?;
+            Some(resource + parameters.get(name)?.as_str() + literal)
+        })
     }
 
     /// Sets the party that resolves conflicts.
@@ -130,17 +207,28 @@ impl Route {
         self.path.split('/').map(of_segment).collect()
     }
 
-    fn published(&self) -> Value {
+    fn published(&self, routes: &Routes) -> Value {
         let retry = self.retry_for_ms.map_or_else(
             || json!("never"),
             |horizon_ms| json!({"with": "the same Idempotency-Key", "for_ms": horizon_ms}),
         );
-        json!({
+        let mut published = json!({
             "resource": self.resource,
             "conflicts": self.conflicts,
             "retry": retry,
             "command_headers": self.headers,
-        })
+        });
+
+        if let Some(action) = self.action {
+            published["action"] = action.into();
+            published["versioned"] = self.is_versioned().into();
+            published["creates"] = self.is_create().into();
+        }
+        let reads = routes.0.iter().filter(|read| read.is_read() && read.resource == self.resource);
+        if let Some(read) = reads.min_by_key(|read| (read.path != self.path, read.path.len())) {
+            published["read"] = read.path.into();
+        }
+        published
     }
 }
 
@@ -159,7 +247,7 @@ pub struct RouteError {
 
 /// A service's guarded routes. Converts into the discovery document when returned from a handler.
 #[derive(Debug, Clone, Default)]
-pub struct Routes(Arc<[Route]>);
+pub struct Routes(pub(super) Arc<[Route]>);
 
 impl Routes {
     /// Validates routes against the guard's retention period.
@@ -196,9 +284,10 @@ impl Routes {
     #[must_use]
     pub fn openapi(&self) -> Value {
         let mut paths = Map::new();
-        for route in &*self.0 {
+        for route in self.0.iter().filter(|route| !route.is_read()) {
             let methods = paths.entry(route.path).or_insert_with(|| json!({}));
-            methods[route.method.as_str().to_ascii_lowercase()] = json!({"x-ringfence": route.published()});
+            methods[route.method.as_str().to_ascii_lowercase()] =
+                json!({"x-ringfence": route.published(self)});
         }
         json!({"paths": paths})
     }
@@ -206,13 +295,19 @@ impl Routes {
     /// Returns the discovery document.
     #[must_use]
     pub fn discovery(&self) -> Value {
-        let routes = self.0.iter().map(|route| {
-            let mut published = route.published();
+        let routes = self.0.iter().filter(|route| !route.is_read()).map(|route| {
+            let mut published = route.published(self);
             published["method"] = route.method.as_str().into();
             published["path"] = route.path.into();
             published
         });
-        json!({"routes": routes.collect::<Vec<_>>()})
+        let mut document = json!({"routes": routes.collect::<Vec<_>>()});
+        if self.0.iter().any(|route| route.kind != Kind::Undeclared) {
+            let reads = self.0.iter().filter(|route| route.is_read());
+            document["reads"] =
+                reads.map(|read| json!({"path": read.path, "resource": read.resource})).collect();
+        }
+        document
     }
 }
 

@@ -26,6 +26,9 @@ pub struct Attempt {
     pub(crate) trace: Trace,
     /// The digest of the HTTP route, if the layer built the attempt.
     pub(crate) route: Option<String>,
+    /// The application's account that sent the request, to which its key then belongs.
+    #[cfg(any(feature = "postgres", feature = "sqlx"))]
+    pub(crate) account: Option<String>,
 }
 
 impl Attempt {
@@ -47,6 +50,8 @@ impl Attempt {
             doubt,
             trace,
             route: None,
+            #[cfg(any(feature = "postgres", feature = "sqlx"))]
+            account: None,
             is_protected: false,
         }
     }

@@ -1,6 +1,6 @@
 //! Responses that are stored with an operation and replayed to retries.
 use crate::precondition::etag::Version;
-use ringfence_protocol::{OperationState, Problem};
+use ringfence_protocol::{OperationState, Problem, RESOURCE_HEADER};
 use serde::{Deserialize, Serialize};
 
 /// The header that carries the resource version, for clients behind proxies that rewrite `ETag`.
@@ -22,6 +22,7 @@ pub const REPLAYED_HEADERS: &[&str] = &[
     "link",
     "location",
     "preference-applied",
+    RESOURCE_HEADER,
     VERSION_HEADER,
 ];
 

@@ -54,6 +54,34 @@ pub trait Transaction: Sized + Send {
         async { Err(Problem::new(ErrorCode::Internal, "this store has no protected tables").into()) }
     }
 
+    /// Like [`Self::check_rows`], and names the resource that the write has created if the version is that one's.
+    #[doc(hidden)]
+    fn check_created_rows(
+        &mut self,
+        id: &RecordId,
+    ) -> impl Future<Output = Result<(FinalVersion, Option<String>), GuardError<Self::Error>>> + Send {
+        let checked = self.check_rows(id);
+        async { Ok((checked.await?, None)) }
+    }
+
+    /// Returns the version of a resource in a protected table.
+    #[doc(hidden)]
+    fn version_of(
+        &mut self,
+        _resource: &ResourceId,
+    ) -> impl Future<Output = Result<Option<Version>, GuardError<Self::Error>>> + Send {
+        async { Ok(None) }
+    }
+
+    /// Returns the application's account to which a record belongs.
+    #[doc(hidden)]
+    fn account_of(
+        &mut self,
+        _id: &RecordId,
+    ) -> impl Future<Output = Result<Option<String>, GuardError<Self::Error>>> + Send {
+        async { Ok(None) }
+    }
+
     /// Rolls back everything written since the admission check.
     fn undo(&mut self) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send;
 

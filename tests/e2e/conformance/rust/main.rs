@@ -143,17 +143,20 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let [database, provider] = [database, provider].map(Pool::new).map(Arc::new);
     let service = Service { guard: guard.clone(), database, provider };
-    let route = |method, path| Route::new(method, path, "note/{id}").command_headers(&["X-Mode"]);
+    let route = |method, path| Route::write(method, path, "note/{id}", "edit").command_headers(&["X-Mode"]);
     let routes = [
         route(Method::PUT, "/v1/notes/{id}"),
         route(Method::POST, "/v1/notes/{id}/form"),
-        Route::new(Method::POST, "/v1/notes/{id}/charges", "note/{id}"),
+        Route::write(Method::POST, "/v1/notes/{id}/charges", "note/{id}", "charge").unversioned(),
+        Route::read("/v1/notes/{id}", "note/{id}"),
     ];
+    let routes = Routes::new(&guard, routes)?;
     let router = Router::new()
         .route("/v1/notes/{id}", get(read).put(put))
         .route("/v1/notes/{id}/form", post(submit))
         .route("/v1/notes/{id}/charges", get(list_charges).post(charge))
-        .route_layer(GuardLayer::new(guard.clone()).with_routes(Routes::new(&guard, routes)?))
+        .route_layer(GuardLayer::new(guard.clone()).with_routes(routes.clone()).with_previews())
+        .route("/.well-known/ringfence-guard", get(routes))
         .route("/v1/unknown", get(list_unknown));
     example_common::serve(([127, 0, 0, 1], env::var("PORT")?.parse()?).into(), router.with_state(service))
         .await

@@ -43,8 +43,9 @@ pub(super) const SLOW_PATH_SQLSTATE: &str = "RF001";
 /// Builds the admission statement. For `sent_with_begin`, see
 /// [`Session::SENDS_WITH_BEGIN`](super::session::Session::SENDS_WITH_BEGIN).
 pub(super) fn admit_statement(admission: &Admission<'_>, sent_with_begin: bool) -> Statement {
-    let fast_path =
-        is_fast_path_eligible(admission).then(|| FastPath::at(admission.attempt.grant().claims()));
+    // Only the full check stores an account with the record.
+    let is_eligible = is_fast_path_eligible(admission) && admission.attempt.account.is_none();
+    let fast_path = is_eligible.then(|| FastPath::at(admission.attempt.grant().claims()));
     let mut values = vec![Value::text(&message::attempt(admission))];
     values.extend(fast_path_parameters(admission, fast_path));
     values.push(Value::Boolean(sent_with_begin));

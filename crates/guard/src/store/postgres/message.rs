@@ -58,6 +58,7 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         "preview": attempt.preview,
         "alone": attempt.alone,
         "compare": attempt.is_protected,
+        "account": attempt.account,
     })
 }
 

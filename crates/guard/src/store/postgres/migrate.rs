@@ -4,7 +4,7 @@ use crate::error::GuardError;
 use serde_json::Value as Json;
 
 /// The migrations, in order. A released migration is never modified.
-pub const STEPS: [&str; 15] = [
+pub const STEPS: [&str; 18] = [
     include_str!("../../../sql/0001_tables.sql"),
     include_str!("../../../sql/0002_marks.sql"),
     include_str!("../../../sql/0003_operations.sql"),
@@ -20,6 +20,9 @@ pub const STEPS: [&str; 15] = [
     include_str!("../../../sql/0013_row_checks.sql"),
     include_str!("../../../sql/0014_admission.sql"),
     include_str!("../../../sql/0015_protect.sql"),
+    include_str!("../../../sql/0016_statement_checks.sql"),
+    include_str!("../../../sql/0017_table_owners.sql"),
+    include_str!("../../../sql/0018_change_keys.sql"),
 ];
 /// The newest supported schema version. A step raises the version only if older guards cannot use its result;
 /// compatible steps record themselves in the migrations table instead.
@@ -33,6 +36,8 @@ const CREATE_SCHEMA: &str = "CREATE SCHEMA IF NOT EXISTS ringfence;";
 const ENSURE_SCHEMA: &str =
     "DO $$ BEGIN IF to_regnamespace('ringfence') IS NULL THEN CREATE SCHEMA ringfence; END IF; END $$";
 const REPLICA_IDENTITY: &str = include_str!("../../../sql/0001_tables_with_replication.sql");
+/// A dump of only the schema has the tables and functions, but not the rows that record the migrations.
+const AFTER_SCHEMA_DUMP: &str = include_str!("../../../sql/0000_after_schema_dump.sql");
 const HAS_MIGRATIONS: &str = "SELECT to_jsonb(to_regclass('ringfence.migrations') IS NOT NULL)";
 const LAST_STEP: &str = "SELECT to_jsonb(max(step)) FROM ringfence.migrations";
 const SELECT_VERSION: &str = "SELECT to_jsonb(version) FROM ringfence.schema_version";
@@ -59,6 +64,9 @@ pub enum MigrateError<E> {
 
 /// Applies pending migrations in one transaction and commits.
 pub(crate) async fn apply_migrations<S: Session>(mut session: S) -> Result<(), MigrateError<S::Error>> {
+    let repair = [LOCK_MIGRATIONS, AFTER_SCHEMA_DUMP].map(Statement::command);
+    session.send(repair.into()).await.map_err(MigrateError::Database)?;
+
     let found = number(&mut session, HAS_SCHEMA, SELECT_VERSION).await.map_err(MigrateError::Database)?;
     if found > MAX_SCHEMA_VERSION {
         return Err(MigrateError::TooNew { found, known: MAX_SCHEMA_VERSION });

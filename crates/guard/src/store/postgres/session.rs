@@ -91,6 +91,11 @@ impl<S: Session> Transaction for S {
             return Ok(fast_path::local_verdict(admission));
         };
 
+        if results["other_account"] == true {
+            let detail = "another account has used this idempotency key; use a new key";
+            return Err(Problem::new(ErrorCode::FingerprintConflict, detail).into());
+        }
+
         let protection = protection::of_verdict(&results);
         let mut verdict = match (results["verdict"].as_str(), admission.attempt.expected()) {
             (Some("passed"), _) => fast_path::local_verdict(admission),
@@ -106,9 +111,29 @@ impl<S: Session> Transaction for S {
     }
 
     async fn check_rows(&mut self, id: &RecordId) -> Result<FinalVersion, GuardError<S::Error>> {
+        Ok(self.check_created_rows(id).await?.0)
+    }
+
+    async fn check_created_rows(
+        &mut self,
+        id: &RecordId,
+    ) -> Result<(FinalVersion, Option<String>), GuardError<S::Error>> {
         let attempt = Value::Json(Some(serde_json::json!({"key": id.key})));
-        let result = send_one(self, Statement::new("SELECT ringfence.settle($1)", [attempt])).await?;
-        Ok(protection::final_version(&result.unwrap_or_default()))
+        let result = send_one(self, Statement::new("SELECT ringfence.settle($1)", [attempt]))
+            .await?
+            .unwrap_or_default();
+        Ok((protection::final_version(&result), result["created"].as_str().map(str::to_owned)))
+    }
+
+    async fn version_of(&mut self, resource: &ResourceId) -> Result<Option<Version>, GuardError<S::Error>> {
+        let statement = Statement::new("SELECT to_jsonb(ringfence.version($1))", [Value::text(resource)]);
+        Ok(send_one(self, statement).await?.and_then(|version| Version::new(version.as_u64()?)))
+    }
+
+    async fn account_of(&mut self, id: &RecordId) -> Result<Option<String>, GuardError<S::Error>> {
+        let sql = "SELECT to_jsonb(account) FROM ringfence.operations WHERE (cluster, tenant, principal, key) = ($1, $2, $3, $4)";
+        let account = send_one(self, Statement { sql, ..rows::record_of(id) }).await?;
+        Ok(account.and_then(|account| account.as_str().map(str::to_owned)))
     }
 
     async fn undo(&mut self) -> Result<(), GuardError<S::Error>> {

@@ -1,0 +1,79 @@
+//! A guard that connects in the background, so that its service can serve people while the cluster is down.
+use super::{Client, SharedStore};
+use crate::Guard;
+use ringfence_protocol::Tenant;
+use std::{error::Error, sync::Arc, time::Duration};
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Time for which a request waits for the first attempt to connect.
+const FIRST_ATTEMPT_WAIT: Duration = Duration::from_secs(4);
+
+#[derive(Debug, Clone)]
+enum Progress {
+    FirstAttempt,
+    Retrying,
+    Connected(Guard),
+}
+
+/// A guard that may not have reached its cluster yet. Cheap to clone. See [`Guard::start`].
+#[derive(Debug, Clone)]
+pub struct StartingGuard {
+    progress: watch::Receiver<Progress>,
+    _task: Arc<JoinSet<()>>,
+}
+
+impl Guard {
+    /// Like [`Guard::connect_with`], but returns at once, and retries in the background until it has connected.
+    ///
+    /// # Panics
+    /// If it is called outside a tokio runtime.
+    pub fn start(
+        build: impl Fn() -> Result<Client, Box<dyn Error + Send + Sync>> + Clone + Send + 'static,
+        tenant: Tenant,
+        store: impl SharedStore + Clone,
+    ) -> StartingGuard {
+        let ((sender, progress), mut task) = (watch::channel(Progress::FirstAttempt), JoinSet::new());
+        task.spawn(async move {
+            let guard = loop {
+                match Self::connect_with(build.clone(), tenant.clone(), store.clone()).await {
+                    Ok(guard) => break guard,
+                    Err(error) => {
+                        tracing::warn!(%error, cause = ?error.source(), "agents cannot write yet; retrying")
+                    }
+                }
+                sender.send_replace(Progress::Retrying);
+                sleep(RETRY_DELAY).await;
+            };
+            sender.send_replace(Progress::Connected(guard));
+        });
+        StartingGuard { progress, _task: Arc::new(task) }
+    }
+}
+
+impl StartingGuard {
+    /// Returns the guard if it has connected.
+    #[must_use]
+    pub fn get(&self) -> Option<Guard> {
+        if let Progress::Connected(guard) = &*self.progress.borrow() { Some(guard.clone()) } else { None }
+    }
+
+    /// Like [`Self::get`], after waiting for up to 4 s if the first attempt to connect is still in progress.
+    pub async fn after_first_attempt(&self) -> Option<Guard> {
+        let mut progress = self.progress.clone();
+        drop(
+            timeout(FIRST_ATTEMPT_WAIT, progress.wait_for(|it| !matches!(it, Progress::FirstAttempt))).await,
+        );
+        self.get()
+    }
+}
+
+impl From<Guard> for StartingGuard {
+    fn from(guard: Guard) -> Self {
+        Self { progress: watch::channel(Progress::Connected(guard)).1, _task: Arc::default() }
+    }
+}

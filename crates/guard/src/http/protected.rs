@@ -1,0 +1,268 @@
+//! The layer for an application whose routes people and agents share.
+use super::{
+    GuardLayer, OUTCOME_HEADER, Rejection, Route, Routes,
+    lookup::Account,
+    response::{internal, name_resource},
+    writer::{Agent, Caller},
+};
+use crate::{Guard, cluster::StartingGuard, idempotency::response::VERSION_HEADER};
+use axum::extract::MatchedPath;
+use axum_core::{
+    extract::Request,
+    response::{IntoResponse, Response},
+};
+use http::{HeaderValue, Method, header::ETAG, request::Parts};
+use ringfence_protocol::{Action, ErrorCode, PREVIEW_HEADER, Problem, ResourceId, api::Lookup};
+use std::{
+    convert::Infallible,
+    fmt, mem,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
+use tower_layer::Layer;
+use tower_service::Service;
+
+const DISCOVERY_PATH: &str = "/.well-known/ringfence-guard";
+
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+type AgentFunction = dyn Fn(Parts) -> BoxFuture<Result<Option<String>, Response>> + Send + Sync;
+
+/// Guards the writes of agents to protected tables, and leaves those of people as they are.
+///
+/// Add it to the outermost router with `Router::layer`, after all routes, because it refuses an agent's write to any
+/// route that is not declared. Each declared write must go through its [`Writer`](super::Writer).
+#[derive(Clone)]
+pub struct ProtectLayer {
+    guard: StartingGuard,
+    routes: Routes,
+    agent: Arc<AgentFunction>,
+    unguarded: Arc<Vec<(Method, &'static str)>>,
+}
+
+impl ProtectLayer {
+    /// Creates the layer for routes from [`Route::read`] and [`Route::write`], with their paths as the router has them.
+    ///
+    /// `agent` returns the caller's account if the caller is an agent, and `None` for a person or a caller who does not
+    /// authenticate. Its error becomes the response.
+    ///
+    /// # Panics
+    /// If a write has no valid action, or a resource names anything but parameters of its path.
+    pub fn new<F, E>(
+        guard: impl Into<StartingGuard>,
+        routes: impl IntoIterator<Item = Route>,
+        agent: impl Fn(Parts) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<Option<String>, E>> + Send + 'static,
+        E: IntoResponse,
+    {
+        let routes = Routes(routes.into_iter().collect());
+        for route @ Route { method, path, resource, action, .. } in &*routes.0 {
+            let is_write = !method.is_safe() && action.is_some_and(|action| action.parse::<Action>().is_ok());
+            assert!(
+                route.is_read() || is_write,
+                "{method} {path} is not a write with a valid action; use `Route::write` or `Route::read`"
+            );
+            assert!(
+                route.resource_at(path).is_some(),
+                "the resource {resource} names a parameter that {path} lacks"
+            );
+        }
+
+        let agent: Arc<AgentFunction> = Arc::new(move |head| {
+            let account = agent(head);
+            Box::pin(async { account.await.map_err(IntoResponse::into_response) })
+        });
+        Self { guard: guard.into(), routes, agent, unguarded: Arc::default() }
+    }
+
+    /// Lets agents use a write route without any check, such as a login.
+    #[must_use]
+    pub fn unguarded(mut self, method: Method, path: &'static str) -> Self {
+        Arc::make_mut(&mut self.unguarded).push((method, path));
+        self
+    }
+
+    /// Uses the router's own match, because `/notes/import` is another route than `/notes/{id}`.
+    fn route_of(&self, method: &Method, head: &Parts) -> Option<&Route> {
+        self.routes.0.iter().find(|route| route.method == method && Some(route.path) == matched_path(head))
+    }
+
+    async fn connected_guard(&self) -> Result<Guard, Response> {
+        let detail = "the guard has not reached the cluster yet, and nothing was written; retry the request";
+        self.guard.after_first_attempt().await.ok_or_else(|| reject(ErrorCode::Busy, detail))
+    }
+
+    async fn handle(&self, request: Request, inner: impl Inner) -> Result<Response, Response> {
+        if request.method() == Method::GET && request.headers().contains_key(Lookup::HEADER) {
+            self.look_up(request, inner).await
+        } else if request.method() == Method::GET && request.uri().path() == DISCOVERY_PATH {
+            Ok(self.routes.clone().into_response())
+        } else if request.method().is_safe() {
+            Ok(self.read(request, inner).await)
+        } else {
+            self.write(request, inner).await
+        }
+    }
+
+    async fn look_up(&self, request: Request, inner: impl Inner) -> Result<Response, Response> {
+        let (mut head, body) = request.into_parts();
+        let account = (self.agent)(head.clone()).await.ok().flatten();
+        head.extensions.insert(Account(account.unwrap_or_default()));
+
+        // A write to an unguarded route leaves no record, so the lookup must not take that route for a guarded one.
+        let routes = self.routes.0.iter().filter(|route| Some(route.path) == matched_path(&head));
+        let routes = Routes(routes.cloned().collect());
+        if routes.is_empty() {
+            return Err(reject(ErrorCode::NotFound, "this path has no guarded route"));
+        }
+        let layer = GuardLayer::new(self.connected_guard().await?).with_routes(routes);
+        Ok(call(layer.layer(inner), Request::from_parts(head, body)).await)
+    }
+
+    /// Reads the version before the handler reads the rows, so that the content is never older than its `ETag`.
+    async fn read(&self, request: Request, inner: impl Inner) -> Response {
+        let (head, body) = request.into_parts();
+        let route =
+            self.route_of(if head.method == Method::HEAD { &Method::GET } else { &head.method }, &head);
+        let resource = route.and_then(|route| route.resource_at(head.uri.path())?.parse::<ResourceId>().ok());
+        let Some(resource) = resource else { return call(inner, Request::from_parts(head, body)).await };
+
+        let guard =
+            if has_guard_header(&head) { self.guard.after_first_attempt().await } else { self.guard.get() };
+        let version = if let Some(guard) = guard { guard.version_of(resource.clone()).await } else { None };
+        let mut response = call(inner, Request::from_parts(head, body)).await;
+
+        if response.status().is_success()
+            && let Some(version) = version
+        {
+            let etag = HeaderValue::try_from(version.etag()).expect("a quoted number");
+            response.headers_mut().entry(ETAG).or_insert(etag);
+            response.headers_mut().insert(VERSION_HEADER, version.get().into());
+            name_resource(resource.as_str(), &mut response);
+        }
+        response
+    }
+
+    async fn write(&self, request: Request, inner: impl Inner) -> Result<Response, Response> {
+        let (mut head, body) = request.into_parts();
+        let caller = self.caller_of(&head).await?;
+        head.extensions.insert(caller.clone());
+        let request = Request::from_parts(head, body);
+        let Caller::Agent(agent) = caller else { return Ok(call(inner, request).await) };
+
+        let layer = GuardLayer::new(agent.guard).with_routes(Routes([agent.route].into()));
+        let response = call(layer.layer(inner), request).await;
+        if response.status().is_success() && !response.headers().contains_key(OUTCOME_HEADER) {
+            let cause = "the handler of a guarded route must return the response of `Writer::write`; its write was not checked";
+            return Err(internal(cause).into_response());
+        }
+        Ok(response)
+    }
+
+    async fn caller_of(&self, head: &Parts) -> Result<Caller, Response> {
+        let route = self.route_of(&head.method, head);
+        let is_listed =
+            |(method, path): &(Method, &str)| head.method == method && matched_path(head) == Some(path);
+        if route.is_none() && self.unguarded.iter().any(is_listed) {
+            if head.headers.get_all(PREVIEW_HEADER).iter().any(|value| value != "false") {
+                return Err(reject(
+                    ErrorCode::InvalidPrecondition,
+                    "this route has no preview; nothing was executed",
+                ));
+            }
+            return Ok(Caller::Unchecked);
+        }
+
+        match ((self.agent)(head.clone()).await?, route) {
+            (None, _) if !has_guard_header(head) => Ok(Caller::Unchecked),
+            (Some(account), Some(route)) => {
+                let (guard, path) = (self.connected_guard().await?, head.uri.path().to_owned());
+                Ok(Caller::Agent(Box::new(Agent { guard, route: route.clone(), account, path })))
+            }
+            // Two such callers would share their idempotency keys.
+            (None, Some(_)) => Err(reject(
+                ErrorCode::Forbidden,
+                "the caller is not an agent of this service; send an agent's credential",
+            )),
+            (_, None) => {
+                let detail = format!(
+                    "{} {} is not guarded, so agents cannot write to it; the service's owner must guard the route or list it in `unguarded`",
+                    head.method,
+                    matched_path(head).unwrap_or(head.uri.path())
+                );
+                Err(reject(ErrorCode::Forbidden, &detail))
+            }
+        }
+    }
+}
+
+fn matched_path(head: &Parts) -> Option<&str> {
+    head.extensions.get::<MatchedPath>().map(MatchedPath::as_str)
+}
+
+fn has_guard_header(head: &Parts) -> bool {
+    head.headers.keys().any(|name| name.as_str().starts_with("ringfence-"))
+}
+
+fn reject(code: ErrorCode, detail: &str) -> Response {
+    Rejection::from(Problem::new(code, detail)).into_response()
+}
+
+/// The application beneath the layer.
+trait Inner:
+    Service<Request, Response = Response, Error = Infallible, Future: Send> + Clone + Send + 'static
+{
+}
+
+impl<S: Service<Request, Response = Response, Error = Infallible, Future: Send> + Clone + Send + 'static>
+    Inner for S
+{
+}
+
+async fn call(mut service: impl Inner, request: Request) -> Response {
+    let Ok(response) = service.call(request).await;
+    response
+}
+
+impl fmt::Debug for ProtectLayer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ProtectLayer").field("routes", &self.routes).finish_non_exhaustive()
+    }
+}
+
+impl<S> Layer<S> for ProtectLayer {
+    type Service = ProtectService<S>;
+
+    fn layer(&self, inner: S) -> ProtectService<S> {
+        ProtectService { layer: self.clone(), inner }
+    }
+}
+
+/// The service produced by [`ProtectLayer`].
+#[derive(Debug, Clone)]
+pub struct ProtectService<S> {
+    layer: ProtectLayer,
+    inner: S,
+}
+
+impl<S> Service<Request> for ProtectService<S>
+where
+    S: Service<Request, Response = Response, Error = Infallible, Future: Send> + Clone + Send + 'static,
+{
+    type Response = Response;
+    type Error = Infallible;
+    type Future = BoxFuture<Result<Response, Infallible>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request) -> Self::Future {
+        // Call the instance that was polled ready, and leave the clone in its place.
+        let (layer, fresh) = (self.layer.clone(), self.inner.clone());
+        let ready = mem::replace(&mut self.inner, fresh);
+        Box::pin(async move { Ok(layer.handle(request, ready).await.unwrap_or_else(|rejection| rejection)) })
+    }
+}
