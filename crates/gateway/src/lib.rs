@@ -31,7 +31,7 @@ mod write;
 use ringfence_syntax::{self as syntax, spool};
 
 pub use config::{Config, ConfigError, SecretError};
-pub use draft::{DraftOptions, draft, mcp::McpDraftOptions};
+pub use draft::{DraftOptions, LEFT_OUT, draft, guarded::from_discovery, mcp::McpDraftOptions};
 pub use explain::{explain, explain_claim};
 pub use preset::{
     Preset, error_format,

@@ -9,7 +9,7 @@ use crate::{
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
 use ringfence_protocol::{
-    Problem, ResourceId,
+    ErrorCode, Problem, ResourceId,
     gateway::{
         CheckRules, Extent, InspectionDepth, ObjectState, Observation, ReadKind, WriteKind, WrittenObjects,
     },
@@ -32,9 +32,53 @@ pub(super) fn selecting_headers(call: &Call<'_>) -> HeaderMap {
     kept.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
+/// Returns the path at which a guarded upstream shows the version for a write whose own path has no such read, such as
+/// `/products/1` for `POST /products/1/price`. All reads of a resource have one version there.
+fn other_read_path(call: &Call<'_>) -> Option<String> {
+    if !call.upstream.guarded || has_read_route(call) {
+        return None;
+    }
+    let own = call.route.path.split('/').zip(call.path().splitn(call.route.path.split('/').count(), '/'));
+    let fill = |template: &str| {
+        let segment = |part: &str| match own.clone().find(|(name, _)| *name == part) {
+            Some((_, value)) => Some(value.to_owned()),
+            None => (!part.contains('{')).then(|| part.to_owned()),
+        };
+        Some(template.split('/').map(segment).collect::<Option<Vec<_>>>()?.join("/"))
+    };
+
+    let routes = call.upstream.routes.iter();
+    let reads = routes
+        .filter(|it| it.method == "GET" && it.checks_stale_reads() && it.resource == call.route.resource);
+    reads.filter_map(|read| fill(&read.path)).min_by_key(String::len)
+}
+
+fn version_target(call: &Call<'_>) -> String {
+    other_read_path(call).unwrap_or_else(|| call.target.clone())
+}
+
+/// Keeps a write from reaching an approver if its guard is certain to reject its version.
+async fn check_own_version(reader: Reader<'_>) -> Result<(), Problem> {
+    let call = reader.call();
+    if call.upstream.guarded
+        && call.route.etag.is_some()
+        && let Some(expected) = etag::chosen(call).filter(|tag| !tag.is_empty())
+        && etag::tag_of(&head(reader).await?)
+            .is_some_and(|current| !current.is_empty() && current != expected)
+    {
+        let resource = call.resource()?;
+        let detail =
+            format!("{resource} has changed since version {expected}; read it again, and rebuild the change");
+        let mut problem = Problem::new(ErrorCode::StaleVersion, detail);
+        problem.resource = Some(resource.to_string());
+        return Err(problem);
+    }
+    Ok(())
+}
+
 /// Reads the headers of the object. Some frameworks compute an `ETag` only for GET, and some have no HEAD.
 async fn head(reader: Reader<'_>) -> Result<Buffered, Problem> {
-    let (target, headers) = (reader.call().target.as_str(), selecting_headers(reader.call()));
+    let (target, headers) = (&version_target(reader.call()), selecting_headers(reader.call()));
     let response = reader.read(Method::HEAD, target, headers).await?;
     let lacks_tag = response.status.is_success() && etag::tag_of(&response).is_none();
     if !lacks_tag && !matches!(response.status, StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED)
@@ -45,7 +89,7 @@ async fn head(reader: Reader<'_>) -> Result<Buffered, Problem> {
 }
 
 async fn get_headers(reader: Reader<'_>) -> Result<Buffered, Problem> {
-    let (target, headers) = (reader.call().target.as_str(), selecting_headers(reader.call()));
+    let (target, headers) = (&version_target(reader.call()), selecting_headers(reader.call()));
     reader.stream((Method::GET, target), headers, Bytes::new(), |_| ControlFlow::Break(())).await
 }
 
@@ -132,7 +176,7 @@ pub(crate) async fn written(reader: Reader<'_>, response: &Buffered) -> WrittenO
     let call = reader.call();
     let state = match etag::tag_of(response) {
         _ if !expects_tag(call, response) => ObjectState::Unknown,
-        _ if call.method == Method::DELETE => ObjectState::Missing,
+        _ if call.method == Method::DELETE && other_read_path(call).is_none() => ObjectState::Missing,
         Some(tag) if !is_encoded(&response.headers) => etag::state_of(Some(tag)),
         // Without a state, the run's next write would be compared with nothing.
         Some(_) | None => etag::state_of(get_headers(reader).await.ok().as_ref().and_then(etag::tag_of)),
@@ -171,14 +215,15 @@ pub(crate) async fn landing(reader: Reader<'_>, first: &FirstCopy) -> Result<Lan
 
 pub(crate) fn read_command(call: &Call<'_>, resource: &ResourceId) -> Option<Vec<String>> {
     let is_own = call.method != "COPY" && call.resource().is_ok_and(|own| own == *resource);
-    let url = call.base_url.as_ref().filter(|_| is_own && has_read_route(call))?;
-    let target = read_target(call);
+    let url = call.base_url.as_ref().filter(|_| is_own)?;
+    let target = if has_read_route(call) { read_target(call).to_owned() } else { other_read_path(call)? };
     Some(words(["curl", &format!("{url}{target}")]))
 }
 
 /// Compares a write with the result of the route that reads the same path. A configuration of 0.1.2 has neither setting, and
 /// its upstream gets no request that the client did not make.
 pub(crate) async fn preview(reader: Reader<'_>) -> Result<Review, Problem> {
+    check_own_version(reader).await?;
     let (call, after) = (reader.call(), Content::of_request(reader));
     let may_read = call.route.etag.is_some() || call.upstream.unseen_changes.is_some();
     let is_update = matches!(call.method, Method::PUT | Method::PATCH | Method::DELETE)

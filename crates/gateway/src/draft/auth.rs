@@ -55,6 +55,9 @@ fn setting(scheme: &Value, secret: &str) -> Option<(String, Option<String>)> {
 
 /// Returns the `auth` line, and the name of the header that carries the key.
 pub(super) fn infer(document: &Value, endpoints: &[Endpoint<'_>], name: &str) -> (String, Option<String>) {
+    if let Some(file) = document["x-token-file"].as_str() {
+        return (format!("auth = {{ type = \"bearer\", secret_file = {} }}\n", quoted(file)), None);
+    }
     let schemes =
         document["components"]["securitySchemes"].as_object().or(document["securityDefinitions"].as_object());
     let secret = quoted(&format!("{name}.token"));

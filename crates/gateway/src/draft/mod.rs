@@ -4,6 +4,7 @@
 //! `gateway check` warns until the operator has removed those comments.
 mod auth;
 mod effect;
+pub(crate) mod guarded;
 pub(crate) mod mcp;
 mod parameters;
 #[cfg(test)]
@@ -18,6 +19,8 @@ use ringfence_protocol::ResourceId;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
+/// The start of the comment for a route of a guarded service that the draft cannot derive.
+pub const LEFT_OUT: &str = "# Left out: ";
 const METHODS: [&str; 7] = ["get", "head", "options", "post", "put", "patch", "delete"];
 const HEADER: &str = "# Draft. Delete the routes that agents must not use, and give routes that reach the same object the same resource.
 # Review each comment that marks a guess, correct the line below it if necessary, and then delete the comment.
@@ -197,7 +200,12 @@ pub fn draft(document: &Value, options: &DraftOptions<'_>) -> Result<String, Str
         quoted(&url)
     );
     text.extend(vendor_headers(&url));
-    text += "# If the API deduplicates writes by a key, `idempotency` lets the gateway resend them.\n";
+    let is_guarded = guarded::is_guarded(&all);
+    text += if is_guarded {
+        guarded::SETTINGS
+    } else {
+        "# If the API deduplicates writes by a key, `idempotency` lets the gateway resend them.\n"
+    };
     let (parameters, shapes) =
         (Parameters::new(&all, credential_header), all.iter().filter_map(Endpoint::shape).collect());
     let mut seen = BTreeSet::new();
@@ -206,11 +214,27 @@ pub fn draft(document: &Value, options: &DraftOptions<'_>) -> Result<String, Str
             || paths.iter().any(|path| is_below(endpoint.path, path))
             || tags.iter().any(|tag| endpoint.has_tag(tag))
     }) {
+        if is_guarded && let Some(settings) = guarded::settings(endpoint, &all) {
+            let (method, (path, types)) = (endpoint.method.to_uppercase(), parameters.of(endpoint));
+            text += &match settings {
+                Ok(settings) => {
+                    format!("\n[[{table}.routes]]\nmethod = \"{method}\"\n{path}{settings}{types}")
+                }
+                Err(reason) => format!("\n{LEFT_OUT}{method} {}, because {reason}.\n", quoted(endpoint.path)),
+            };
+            continue;
+        }
+
         let is_new = endpoint.shape().is_some_and(|shape| seen.insert((endpoint.method, shape)));
         text += &match is_new.then(|| endpoint.route(name, &parameters, &shapes)).flatten() {
             Some(route) => format!("\n[[{table}.routes]]\n{route}"),
             None => format!("\n# Write this route by hand: {} {}\n", endpoint.method, quoted(endpoint.path)),
         };
+    }
+    if paths.is_empty()
+        && let Some(route) = guarded::other_reads(document, name)
+    {
+        text += &format!("\n[[{table}.routes]]\n{route}");
     }
     Ok(text)
 }

@@ -50,7 +50,12 @@ impl Parameters {
             IGNORES_CASE.iter().any(|phrase| description.contains(phrase))
         });
         let mut lowercase: BTreeSet<_> = stated.map(|(_, position, _)| position).collect();
-        let accounts = endpoints.iter().flat_map(in_path).filter(|(name, ..)| ACCOUNT_NAMES.contains(name));
+        // A guard's resource has the parameter as it was sent.
+        let is_guarded = super::guarded::is_guarded(endpoints);
+        let accounts = endpoints
+            .iter()
+            .flat_map(in_path)
+            .filter(|(name, ..)| !is_guarded && ACCOUNT_NAMES.contains(name));
         let guessed: Vec<_> =
             accounts.map(|(_, position, _)| position).filter(|it| !lowercase.contains(it)).collect();
         lowercase.extend(guessed.into_iter().map(|position| format!("?{position}")));
@@ -68,6 +73,8 @@ impl Parameters {
             let is_stated = parameter["x-multi-segment"] == true || parameter["allowReserved"] == true;
             let has_slashes =
                 is_stated || words(name).last().is_some_and(|word| PATH_WORDS.contains(&word.as_str()));
+            // A discovery document marks a parameter that takes the rest of the path.
+            let has_slashes = has_slashes && endpoint.document["x-discovery"] != true;
             let wildcard =
                 endpoint.path.strip_suffix(&format!("{{{name}}}")).filter(|_| has_slashes && !is_integer);
             if let Some(wildcard) = wildcard.map(|before| line(&format!("{before}{{*{name}}}"))) {
@@ -117,6 +124,9 @@ impl Parameters {
                 text += &format!("# The upstream requires clients to send `{name}`.\n");
             }
         }
+        let of_command =
+            endpoint.operation["x-ringfence"]["command_headers"].as_array().into_iter().flatten();
+        names.extend(of_command.filter_map(Value::as_str).map(|name| quoted(&name.to_ascii_lowercase())));
         if !names.is_empty() {
             text += &format!("headers = [{}]\n", Vec::from_iter(names).join(", "));
         }

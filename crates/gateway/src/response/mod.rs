@@ -21,7 +21,7 @@ use crate::{
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use ringfence_protocol::{ErrorCode, Problem};
+use ringfence_protocol::{ErrorCode, Problem, RESOURCE_HEADER};
 use std::sync::Arc;
 
 /// Marks a response in which a secret was replaced.
@@ -34,6 +34,27 @@ const DROPPED_HEADERS: &str = "alt-svc authentication-info authorization connect
 
 pub(crate) fn set_etag(headers: &mut HeaderMap, version: &str) {
     set(headers, "etag", &format!("\"{version}\""));
+}
+
+/// Returns what a guard would respond to `Want-Ringfence-Resource`, if the write needs a version. The gateway's own pin
+/// follows any read of the resource, so it must not take the place of the version that the caller is about to choose.
+pub(crate) fn name_resource(call: &Call<'_>, has_version: bool) -> Option<Response> {
+    let is_required = call.route.version.as_ref().is_some_and(|version| version.required == Some(true));
+    if !(call.upstream.guarded
+        && !call.route.is_read()
+        && (has_version || is_required || call.route.etag.is_some()))
+    {
+        return None;
+    }
+
+    let resource = call.resource().ok()?;
+    let detail =
+        format!("the write needs a version; send the ETag of your last read of {resource} in If-Match");
+    let mut rejection = Problem::new(ErrorCode::PreconditionRequired, detail);
+    rejection.resource = Some(resource.to_string());
+    let mut response = problem(&rejection);
+    set(response.headers_mut(), RESOURCE_HEADER, &resource);
+    Some(response)
 }
 
 /// The title of the one 403 that is an outage.
@@ -123,7 +144,7 @@ pub(crate) fn sanitize(headers: &HeaderMap, mask: &Arc<Mask>, has_ranges: bool) 
         if is_listed(DROPPED_HEADERS, name)
             || (name == "accept-ranges" && !has_ranges)
             || hop_by_hop.iter().any(|option| option == name)
-            || (name.starts_with("ringfence-") && name != "ringfence-version")
+            || (name.starts_with("ringfence-") && !matches!(name, "ringfence-version" | RESOURCE_HEADER))
         {
             continue;
         }

@@ -216,6 +216,7 @@ impl Exchange<'_> {
         if let Some(address) = address.filter(|address| address.upstream.mcp.is_some()) {
             return Box::pin(self.serve_mcp(address, &cluster, body)).await;
         }
+        let wants_resource = self.head.headers.remove(ringfence_protocol::WANT_RESOURCE_HEADER).is_some();
         let upload = self.receive(address, &cluster, &mut body).await;
         let head = &self.head;
         if upload.is_err() && address.is_some_and(|address| address.upstream.is_transparent()) {
@@ -240,6 +241,12 @@ impl Exchange<'_> {
         }
         call.base_url = Some(self.base_url(address)?);
         self.is_read = !call.is_operation();
+        if wants_resource
+            && let Some(response) = response::name_resource(&call, head.headers.contains_key("if-match"))
+        {
+            shared.credentials.check(&cluster).await?;
+            return Ok(response);
+        }
         self.respond(&call, &cluster).await
     }
 

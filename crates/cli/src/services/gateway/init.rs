@@ -1,17 +1,17 @@
 //! `ringfence gateway init`
-use super::tools::until_signal;
-use crate::shared::{failure::Failure, input::document::read_openapi};
+use super::{discovery, tools::until_signal};
+use crate::shared::{failure::Failure, input::document::read_openapi, output};
 use clap::Args;
 use ringfence_gateway::{DraftOptions, McpDraftOptions, Preset, draft_mcp};
 use ringfence_protocol::Name;
 use std::path::PathBuf;
 
-/// Print the configuration of an upstream, from a preset or as a draft for an OpenAPI document or an MCP server.
+/// Print the configuration of an upstream, from a preset or as a draft for a guarded service, an OpenAPI document or an MCP server.
 ///
 /// In a draft, comments mark what the document or the server does not state. With --mcp, the server is started or
 /// contacted to list its tools, and no tool is called.
 #[derive(Debug, Args)]
-#[command(group(clap::ArgGroup::new("source").required(true).args(["preset", "openapi", "mcp"])))]
+#[command(group(clap::ArgGroup::new("source").required(true).args(["preset", "guarded", "openapi", "mcp"])))]
 #[command(group(clap::ArgGroup::new("server").args(["command", "upstream_url"])))]
 pub(super) struct InitArgs {
     #[arg(long, help = super::preset_help(), value_name = "PRESET", conflicts_with_all = ["openapi", "path", "tag"])]
@@ -22,6 +22,9 @@ pub(super) struct InitArgs {
     /// Also write the preset's starter policy to this YAML file, or add its rules at the end of the file.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["openapi", "mcp"])]
     policy: Option<PathBuf>,
+    /// Derive the routes from the guard of the service at --upstream-url.
+    #[arg(long, requires = "upstream_url", conflicts_with_all = ["routes", "policy", "tag", "start_timeout_ms"])]
+    guarded: bool,
     /// OpenAPI 2 or 3 document, YAML or JSON.
     #[arg(long, value_name = "FILE")]
     openapi: Option<PathBuf>,
@@ -47,7 +50,7 @@ pub(super) struct InitArgs {
     /// Variable for the MCP server's command whose value is a secret in a file. May be repeated.
     #[arg(long, value_name = "NAME=FILE", value_parser = variable, conflicts_with_all = ["preset", "openapi", "upstream_url"])]
     secret_file: Vec<(String, String)>,
-    /// File that contains the bearer token for the MCP server at --upstream-url.
+    /// File that contains the bearer token for the MCP server or the guarded service at --upstream-url.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["preset", "openapi", "command"])]
     token_file: Option<String>,
     /// Time in which the MCP server must start and list its tools, in milliseconds. Default: 30000.
@@ -87,10 +90,21 @@ pub(super) async fn run(args: &InitArgs) -> Result<String, Failure> {
         }))
         .await;
     }
-    let file = args.openapi.as_ref().expect("required without --preset and --mcp");
+
+    let (source, document) = match (&args.openapi, url) {
+        (Some(file), _) => (file.display().to_string(), read_openapi(file)?),
+        (None, url) => {
+            let url = url.expect("--guarded requires it");
+            (url.to_owned(), discovery::fetch(url, args.token_file.as_deref()).await?)
+        }
+    };
     let options = DraftOptions { name: name.unwrap_or("api"), url, paths: &args.path, tags: &args.tag };
-    ringfence_gateway::draft(&read_openapi(file)?, &options)
-        .map_err(|error| Failure::local(&file.display().to_string(), error))
+    let text =
+        ringfence_gateway::draft(&document, &options).map_err(|error| Failure::local(&source, error))?;
+    for route in text.lines().filter_map(|line| line.strip_prefix(ringfence_gateway::LEFT_OUT)) {
+        output::note(&format!("warning: left out {}", output::escape(route)));
+    }
+    Ok(text)
 }
 
 /// Leaves out the listener if the output is appended to a configuration, where it would belong to the last table.

@@ -1,6 +1,7 @@
 //! `ringfence gateway`
 mod add;
 pub(crate) mod address;
+mod discovery;
 mod init;
 pub mod pinned;
 mod remove;

@@ -86,6 +86,13 @@ pub(super) enum Preview {
     Lost,
 }
 
+/// Returns the command that a guard's `approval_required` names, or `default` if the guard is too old to name one.
+pub(super) fn unapproved_command(response: &Buffered, default: &Value) -> Option<Value> {
+    let mut problem = json_of(response);
+    (response.is_complete && problem["error"] == ErrorCode::ApprovalRequired.as_str())
+        .then(|| if problem["action"].is_string() { problem["command"].take() } else { default.clone() })
+}
+
 pub(super) fn classify_preview(declared: &Statuses, response: &Buffered) -> Preview {
     let (outcome, mut body) = (classify(declared, false, response), json_of(response));
     if response.status.is_client_error() && outcome != AttemptOutcome::Unknown {

@@ -2,7 +2,7 @@
 use super::{
     Http, Purpose, Reserved,
     incoming::{masked, receive},
-    outcome::{Preview, classify_preview, classify_write},
+    outcome::{Preview, classify_preview, classify_write, unapproved_command},
     outgoing::{body_of, build, write_headers},
 };
 use crate::{
@@ -89,6 +89,23 @@ impl Prepared<'_> {
             .map_err(NotSent)
     }
 
+    /// Sends the write without a statement, on another connection than the one that is reserved for it.
+    async fn send_unapproved(
+        &self,
+        context: Context<'_>,
+        attempt: &Attempt,
+        headers: HeaderMap,
+    ) -> Result<Buffered, SendError> {
+        let request = self.build(context.call, attempt, headers)?;
+        let connection =
+            timeout_at(attempt.deadline, self.http.pool.take_or_connect(Purpose::of_write(context.call)))
+                .await;
+        let connection = connection.unwrap_or(Err(UpstreamError::Timeout)).map_err(NotSent)?;
+        let response = timeout_at(attempt.deadline, connection.stream(request)).await;
+        Ok(receive(context, response.map_err(|_| MaybeSent(UpstreamError::Timeout))??, attempt.deadline)
+            .await)
+    }
+
     /// Obtains the approval statement, which must name the command as the guard derives it.
     ///
     /// Breaks with the result of the attempt if the write must not follow, because the preview may have executed it.
@@ -100,19 +117,21 @@ impl Prepared<'_> {
     ) -> Result<ControlFlow<Sent, String>, SendError> {
         let call = context.call;
         set(&mut headers, PREVIEW_HEADER, "true");
-        let request = self.build(call, attempt, headers)?;
-        let connection =
-            timeout_at(attempt.deadline, self.http.pool.take_or_connect(Purpose::of_write(call))).await;
-        let connection = connection.unwrap_or(Err(UpstreamError::Timeout)).map_err(NotSent)?;
-        let response = timeout_at(attempt.deadline, connection.stream(request)).await;
-        let response =
-            receive(context, response.map_err(|_| MaybeSent(UpstreamError::Timeout))??, attempt.deadline)
-                .await;
+        let response = self.send_unapproved(context, attempt, headers.clone()).await?;
         let stop =
             |outcome, response| Ok(ControlFlow::Break(sent(context, attempt, None, outcome, response)));
         let command = match classify_preview(&call.route.status, &response) {
             Preview::Command(command) => command,
-            Preview::Rejected => call.body.fields.clone(),
+            Preview::Rejected if !response.mentions("invalid_precondition") => call.body.fields.clone(),
+            // The guard has no previews. It rejects the write itself and names the command, unless it needs no statement.
+            Preview::Rejected => {
+                headers.remove(PREVIEW_HEADER);
+                let response = self.send_unapproved(context, attempt, headers).await?;
+                match unapproved_command(&response, &call.body.fields) {
+                    Some(command) => command,
+                    None => return stop(classify_write(call, &response, attempt.is_resend), response),
+                }
+            }
             Preview::Lost => return stop(AttemptOutcome::Unknown, response),
             Preview::Executed(outcome) => {
                 tracing::warn!(
