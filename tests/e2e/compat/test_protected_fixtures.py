@@ -55,7 +55,7 @@ def test_deleted_and_unprotected_rows_repeat_no_version(db, written):
 
 @pytest.mark.matrix
 def test_a_create_does_not_overwrite_a_row_with_a_slash_in_its_key(db):
-    resource, handler = "file/site/docs/a.txt", "UPDATE files SET body = 'new' WHERE path = 'docs/a.txt'"
+    resource, handler = "file/site/blog/a.txt", "UPDATE files SET body = 'new' WHERE path = 'blog/a.txt'"
     assert write(db, request(None, resource), handler)["outcome"] == "stale_version"
     assert write(db, request(version(db, resource), resource), handler)["outcome"] == OK
 

@@ -15,7 +15,7 @@ from .guards import dump
 
 OTHER_TABLES = """
     CREATE TABLE files (bucket text, path text, body text DEFAULT '', PRIMARY KEY (bucket, path));
-    INSERT INTO files VALUES ('site', 'größer'), ('site', 'docs/a.txt');
+    INSERT INTO files VALUES ('site', 'größer'), ('site', 'blog/a.txt');
     SELECT ringfence.protect('files', 'file/{bucket}/{path}');
 
     CREATE TABLE events (id integer PRIMARY KEY, body text DEFAULT '') PARTITION BY RANGE (id);
