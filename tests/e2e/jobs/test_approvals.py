@@ -149,14 +149,14 @@ def test_changed_version_needs_a_new_approval(shop, order, inbox, is_rejected_fi
 
 
 @pytest.mark.parametrize("denier", ["person", "rule"])
-def test_denial_is_final_even_if_the_function_ignores_it(approver, order, inbox, denier):
+def test_denial_is_final_even_if_the_function_ignores_it(has, approver, order, inbox, denier):
     def attempt():
         def ignore_decision():
             with suppress(ApprovalPending, ApprovalDenied):
                 order.send(lease, "ship")
 
         with order.take() as lease:
-            lease.step("ship", ignore_decision)
+            lease.step("ship", ignore_decision) if has("error details") else ship(order, lease)
 
     if denier == "rule":
         inbox.tenant.set_rules({"scope": order.resource, "deny": True})

@@ -25,6 +25,13 @@ REWORDED = "The error has the same class, with the wording that the SDKs now sha
 NAME_USED_TWICE = (
     "The test uses a step's name twice. That error now outlasts the attempt, as it can skip a write."
 )
+RUNNING_NAME = (
+    "The test expects a stuck job. A call of a step that is still running now ends only its attempt."
+)
+ROUTE_VECTORS = "The test calls a private function, and expects values that are no longer stored."
+UNDECLARED_ROUTE = "A credential or a wrapped `fetch` selects the database, which `routing` must now declare."
+SDKS = ("python", "typescript", "rust")
+CREDENTIALS = ("credential", "query credential")
 
 # No correct program is affected: the test depends on an internal detail, or on how a mistake was reported.
 JUSTIFIED = [
@@ -304,12 +311,77 @@ JUSTIFIED = [
         )
         for versioned in (True, False)
     ),
+    *(
+        ExpectedFailure("0.1.5", "jobs-test_python", f"jobs.test_python_{test}", *rest)
+        for test, *rest in [
+            (
+                "language.test_step_counts_as_running_before_the_cluster_knows_of_it[guard]",
+                "KeyError: 'attention'",
+                RUNNING_NAME,
+            ),
+            ("libraries.test_routes_match_the_vectors", "parts_of()", ROUTE_VECTORS),
+        ]
+    ),
+    *(
+        ExpectedFailure("0.1.5", "typescript-client", f"a step > {test}", *rest)
+        for test, *rest in [
+            ("counts as running before the cluster knows of it", "Missing expected rejection", RUNNING_NAME),
+            ("records the routes of the shared vectors", "x-pool", ROUTE_VECTORS),
+        ]
+    ),
+    *(
+        ExpectedFailure(
+            "0.1.5",
+            "jobs-test_routes",
+            f"jobs.test_routes.test_routes_are_compared_once_and_a_failure_does_not_stop_the_write[{sdk}-guard]",
+            "503",
+            "The mock fails the first request, which was a probe and is now the write.",
+        )
+        for sdk in SDKS
+    ),
+]
+
+# A correct program needs the change that the changelog names. The probes that made it unnecessary in 0.1.5
+# stopped programs of 0.1.4 whose token changes between attempts.
+ANNOUNCED = [
+    *(
+        ExpectedFailure(
+            "0.1.5",
+            "jobs-test_routes",
+            f"jobs.test_routes.test_{test}[{sdk}-{case}-guard]",
+            error,
+            UNDECLARED_ROUTE,
+        )
+        for test, cases, error in [
+            ("finished_write_is_not_taken_for_lost_and_no_credential_is_stored", CREDENTIALS, "WriteLost"),
+            (
+                "unknown_write_is_settled_only_by_its_own_database",
+                [
+                    f"lost {fault}-{each}"
+                    for fault in ("response-done", "request-not_done")
+                    for each in CREDENTIALS
+                ],
+                "['not_done'] ==",
+            ),
+            ("workers_client_can_supply_the_credential", ["another-secret-unknown"], "['not_done'] =="),
+            ("retry_is_not_sent_to_another_database", ["credential"], "DID NOT RAISE"),
+        ]
+        for case in cases
+        for sdk in SDKS
+    ),
+    ExpectedFailure(
+        "0.1.5",
+        "typescript-client",
+        "a step > stays unknown if its own `fetch` has sent it to another database",
+        "Missing expected rejection",
+        UNDECLARED_ROUTE,
+    ),
 ]
 
 # A correct program of the release no longer works. Fix the SDK, and then remove the entry.
 KNOWN_REGRESSIONS: list[ExpectedFailure] = []
 
-EXCEPTIONS = [*JUSTIFIED, *KNOWN_REGRESSIONS]
+EXCEPTIONS = [*JUSTIFIED, *ANNOUNCED, *KNOWN_REGRESSIONS]
 
 
 def problems(results: Sequence[Result], expected: Sequence[ExpectedFailure]) -> list[str]:
