@@ -1,15 +1,27 @@
-// Stands in for a model. It always starts from the top, and gives up after a rejection.
+// Stands in for a model. It lowers a price by 10%, and reads again if it is told to.
 
+import { simulateStreamingMiddleware, wrapLanguageModel } from "ai";
 import { MockLanguageModelV3 } from "ai/test";
 
-export const model = new MockLanguageModelV3({
+async function plan(last: string) {
+  if (last.includes("Read ")) return { toolName: "getPrice", input: JSON.stringify({ id: 1 }) };
+  const cents = Number(/costs (\d+)/.exec(last)?.[1]);
+  if (!cents) return undefined;
+
+  // Ann doubles the original price while the model thinks.
+  if (cents === 100) {
+    const headers = { Authorization: "Bearer ann-token", "Content-Type": "application/json" };
+    await fetch("http://127.0.0.1:8080/products/1", { method: "PUT", headers, body: '{"cents": 200}' });
+  }
+  return { toolName: "setPrice", input: JSON.stringify({ id: 1, cents: Math.floor((cents * 9) / 10) }) };
+}
+
+const scripted = new MockLanguageModelV3({
   async doGenerate({ prompt }) {
-    const results = prompt.filter(({ role }) => role === "tool");
-    const action = !JSON.stringify(results).includes("rejected") && ["reserve", "pay", "ship"][results.length];
-    const input = JSON.stringify({ order: 7, action });
+    const call = await plan(JSON.stringify(prompt.filter(({ role }) => role === "tool").at(-1) ?? "Read "));
     return {
-      content: action ? [{ type: "tool-call", toolCallId: action, toolName: "act", input }] : [],
-      finishReason: { unified: action ? "tool-calls" : "stop", raw: undefined },
+      content: call ? [{ type: "tool-call", toolCallId: `call-${prompt.length}`, ...call }] : [],
+      finishReason: { unified: call ? "tool-calls" : "stop", raw: undefined },
       usage: {
         inputTokens: { total: 0, noCache: 0, cacheRead: 0, cacheWrite: 0 },
         outputTokens: { total: 0, text: 0, reasoning: 0 },
@@ -18,3 +30,5 @@ export const model = new MockLanguageModelV3({
     };
   },
 });
+
+export const model = wrapLanguageModel({ model: scripted, middleware: simulateStreamingMiddleware() });

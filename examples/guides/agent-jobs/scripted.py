@@ -1,25 +1,52 @@
-"""Stands in for a model on each framework. It always starts from the top, and gives up after a rejection."""
+"""Stands in for a model on each framework. It lowers a price by 10%, and reads again if it is told to."""
 
+import re
 from collections.abc import Sequence
 from typing import Any
 
+import httpx
 
-def plan(results: Sequence[object]) -> list[dict[str, Any]]:
-    """Return the arguments of the next reply's calls of `act`."""
-    if "rejected" in str(results):
+
+def plan(results: Sequence[object]) -> list[tuple[str, dict[str, int]]]:
+    """Return the calls of the next reply."""
+    last = str(results[-1]).splitlines()[-1] if results else "Read "
+    if results:
+        print(last)
+    if "Read " in last:
+        return [("get_price", {"id": 1})]
+    if not (price := re.search(r"costs (\d+)", last)):
         return []
-    return [{"order": 7, "action": action} for action in ["reserve", "pay", "ship"][len(results) :][:1]]
+
+    # Ann doubles the original price while the model thinks.
+    if price[1] == "100":
+        ann = {"Authorization": "Bearer ann-token"}
+        httpx.put("http://127.0.0.1:8080/products/1", json={"cents": 200}, headers=ann).raise_for_status()
+    return [("set_price", {"id": 1, "cents": int(price[1]) * 9 // 10})]
 
 
-def langgraph_model(state: Any) -> dict[str, Any]:
+def langchain_model() -> Any:
+    from langchain_core.language_models import BaseChatModel
     from langchain_core.messages import AIMessage
+    from langchain_core.outputs import ChatGeneration, ChatResult
 
-    results = [each.content for each in state["messages"] if each.type == "tool"]
-    calls = [{"name": "act", "args": args, "id": f"call-{len(results)}"} for args in plan(results)]
-    return {"messages": [AIMessage("", tool_calls=calls)]}
+    class Model(BaseChatModel):
+        @property
+        def _llm_type(self) -> str:
+            return "scripted"
+
+        def bind_tools(self, *_: Any, **__: Any) -> Any:
+            return self
+
+        def _generate(self, messages: Any, *_: Any, **__: Any) -> ChatResult:
+            results = [each.content for each in messages if each.type == "tool"]
+            calls = [{"name": name, "args": args, "id": str(len(results))} for name, args in plan(results)]
+            return ChatResult(generations=[ChatGeneration(message=AIMessage("", tool_calls=calls))])
+
+    return Model()
 
 
-def pydantic_model(pay_twice: bool = False) -> Any:
+def pydantic_model(*tools: str) -> Any:
+    """With `tools`, the model instead calls each of those in turn."""
     from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
     from pydantic_ai.models.function import FunctionModel
 
@@ -27,9 +54,8 @@ def pydantic_model(pay_twice: bool = False) -> Any:
         results = [
             part.content for each in messages for part in each.parts if part.part_kind == "tool-return"
         ]
-        if pay_twice:
-            return ModelResponse([ToolCallPart("pay") if len(results) < 2 else TextPart("Done.")])
-        calls: list[Any] = [ToolCallPart("act", args) for args in plan(results)]
+        planned = [(name, {}) for name in tools[len(results) :][:1]] if tools else plan(results)
+        calls: list[Any] = [ToolCallPart(name, args) for name, args in planned]
         return ModelResponse(calls or [TextPart("Done.")])
 
     return FunctionModel(reply)
@@ -41,8 +67,8 @@ def openai_model() -> Any:
 
     def reply(call: ModelCall) -> ModelStep:
         results = [each["output"] for each in call.input if "output" in each]
-        calls = [function_call("act", args, call_id=f"call-{len(results)}") for args in plan(results)]
+        calls = [function_call(name, args, call_id=f"call-{len(results)}") for name, args in plan(results)]
         return ModelStep(calls or [assistant_message("Done.")])
 
     set_tracing_disabled(True)
-    return ScriptedModel([ModelStep.respond(reply)] * 4)
+    return ScriptedModel([ModelStep.respond(reply)] * 5)

@@ -19,7 +19,8 @@ RULES = [
 ]
 READS = """
     { method = "GET", path = "/products", resource = "products/all" },
-    { method = "GET", path = "/products/{id}/{field}", resource = "product/{id}" },
+    { method = "GET", path = "/products/{id}/price", resource = "product/{id}" },
+    { method = "GET", path = "/products/{id}/stock", resource = "product/{id}" },
 """
 WRITE = '{ method = "POST", path = "/products/{id}/ACTION", resource = "product/{id}", action = "ACTION"'
 
@@ -36,9 +37,10 @@ class Catalog(ExitStack):
         self.url = f"http://127.0.0.1:{port}"
         self.db = self.enter_context(psycopg.connect(dsn, autocommit=True))
 
-        # The gateway asks for the version of the first two routes, and leaves `edit` to the guard.
+        # The gateway does not know that `reprice` needs a version, so the 428 comes from the guard.
+        pin = ', etag = "pin", stale_check = true'
         required = ', version = { source = "header", required = true }'
-        options = {"discount": required, "dump": required, "edit": "", "restock": ""}
+        options = {"edit": pin, "discount": pin, "dump": required, "reprice": "", "restock": ""}
         writes = "".join(f"{WRITE.replace('ACTION', name)}{each} }}," for name, each in options.items())
         config = f"""
             [upstreams.catalog]

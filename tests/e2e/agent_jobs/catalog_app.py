@@ -56,8 +56,8 @@ def add_price_route(action: str) -> None:
         return change.value
 
 
-# The policy lets the first pass, holds the second for approval and denies the third.
-for name in ("edit", "discount", "dump"):
+# The policy holds `discount` for approval, and denies `dump`.
+for name in ("edit", "reprice", "discount", "dump"):
     add_price_route(name)
 
 

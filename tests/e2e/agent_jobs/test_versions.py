@@ -34,7 +34,7 @@ def test_a_write_gets_the_oldest_read_of_its_resource(take, order, product):
     assert worker.finish("refusals").calls[0]["status"] == 412
 
     seen.append(product.read(worker))
-    assert not product.save(worker, 170, *seen, product.save(worker, 180, *seen)).error
+    assert not product.save(worker, 170, *seen, product.save(worker, 180, *seen, action="reprice")).error
     worker.finish()
     assert product.price == 170 and order.is_finished
 
@@ -180,8 +180,29 @@ def test_a_rules_denial_is_final_and_replaces_a_stale_call(take, order, product)
 def test_other_python_clients(take, product, client):
     worker = take()
     read = worker.call("read", [product.get() | {"client": client}])
-    saved = product.save(worker, 90, read, client=client)
+    saved = product.save(worker, 90, read, client=client, action="reprice")
     assert product.price == 90
     product.edit()
     assert "412" in product.save(worker, 80, read, saved, client=client).text
     assert worker.finish().error == "Unfinished"
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("is_approved", [False, True])
+def test_an_edit_during_the_wait_needs_a_new_approval(take, order, product, is_approved):
+    worker = take()
+    old = product.read(worker)
+    product.save(worker, 90, old, action="discount")
+    if is_approved:
+        product.decide("approve")
+    product.edit()
+
+    # A new conversation copies the open call from a hold.
+    worker = take()
+    new = product.read(worker)
+    assert "412" in product.save(worker, 90, new, action="discount").text
+    assert "awaits" in product.save(worker, 180, new, action="discount").text and product.price == 200
+    product.decide("approve")
+    product.save(worker, 180, new, action="discount")
+    worker.finish()
+    assert product.price == 180 and order.is_finished

@@ -4,38 +4,72 @@ import pytest
 
 from agent_jobs.shop import OFFLINE
 from harness import REPOSITORY
+from harness.api import HTTP
 
 from ..pages import blocks
 from . import runs
-from .programs import examples
+from .programs import programs
+from .test_guard_python import wait_for_guard
 
 PAGE = "guides/agent-jobs.md"
-PYTHON = ["on_langgraph.py", "on_pydantic.py", "on_openai.py"]
 
 
-@pytest.mark.parametrize("name", [*PYTHON, "on-ai.ts"])
-def test_an_integration_adds_at_most_five_lines(page_programs, name):
-    assert 0 < page_programs[name].code.count(" added\n") <= 5
+@pytest.fixture
+def prices(guide):
+    """Start the protected shop, and return a function that reads its prices."""
+    guide.env |= OFFLINE
+    shop = programs(REPOSITORY / "docs/guides/guard-python.md")
+    guide.programs |= {name: shop[name] for name in ("shop.py", "create_tables.py", "shop_app.py")}
+    guide.run("create_tables.py", output="")
+    guide.serve("shop_app.py", "uvicorn shop_app:app --port 8080")
+    wait_for_guard(guide, "/products/1")
+    return lambda: guide.sql("SELECT cents FROM products ORDER BY id").split()
+
+
+@runs("on_pydantic.py", "tools.py", "scripted.py")
+def test_an_agent_redoes_its_change_after_an_edit_and_is_approved(guide, prices):
+    version = guide.cluster.role("admin").send("GET", "/v1/policies").headers["etag"]
+    script = "".join(blocks(PAGE, "sh")).replace("--if-match 0", f"--if-match {version}")
+    guide.run("on_pydantic.py", command=script, output="".join(blocks(PAGE, "text")[:2]))
+    assert prices() == ["180"] and len(guide.cluster.role("approver").items("/v1/approvals")) == 1
 
 
 @pytest.mark.matrix
 @pytest.mark.parametrize(
-    ("name", "command"),
+    "name",
     [
-        *(
-            pytest.param(name, f"python {name}", marks=runs(name, "tools.py", "scripted.py"))
-            for name in PYTHON
-        ),
-        pytest.param("on-ai.ts", "node on-ai.js", marks=runs("on-ai.ts", "scripted-model.ts")),
+        pytest.param(name, marks=runs(name, "tools.py", "scripted.py"))
+        for name in ("on_langchain.py", "on_openai.py")
     ],
 )
-def test_a_retry_neither_skips_nor_repeats(guide, name, command):
-    guide.env |= OFFLINE
-    guide.programs["shop.py"] = examples(REPOSITORY / "docs/guides/assignments.md")["shop.py"]
-    guide.serve("shop.py")
+def test_another_framework_keeps_the_edit(guide, prices, name):
+    job = guide.shell(f"ringfence job assign {name} --scope 'product/**:optimistic'").strip()
+    first, second, *_ = blocks(PAGE, "text")
+    guide.run(name, job, output="".join(first.splitlines(keepends=True)[:2]) + second)
+    assert prices() == ["180"]
 
-    script = blocks(PAGE, "sh")[0].replace("python on_langgraph.py", command).replace("agent-7", name)
-    guide.run(name, command=script, output=blocks(PAGE, "text")[0].rstrip())
+
+@pytest.mark.matrix
+@runs("chat.ts", "scripted-model.ts")
+def test_a_chat_route_streams_and_pauses(guide, prices):
+    guide.cluster.set_rules({"scope": "product/**", "lease": "forbidden", "approval": "per_operation"})
+    guide.serve("chat.ts", port=3000)
+    chat = {"id": "a", "messages": [{"id": "1", "role": "user", "parts": [{"type": "text", "text": "Go."}]}]}
+
+    paused = HTTP.post(guide.url(3000), json=chat).text
+    assert "It costs 200" in paused and prices() == ["200"]
+    guide.cluster.approve()
+    finished = HTTP.post(guide.url(3000), json=chat).text
+    assert '"type":"error"' not in paused + finished and prices() == ["180"]
+    guide.unchecked.clear()
+
+
+@pytest.mark.matrix
+@runs("add_products.py", "tools.py", "scripted.py")
+def test_a_tool_makes_two_writes(guide, prices):
+    job = guide.shell("ringfence job assign sizes --scope products/new").strip()
+    guide.run("add_products.py", job, output="")
+    assert prices() == ["100", "300", "500"]
 
 
 @pytest.mark.matrix
