@@ -99,6 +99,21 @@ class Workload:
         assert self._post("holder", path, {"replaced": True})["cancel_reason"] == "replaced"
         return self
 
+    def resolve(self) -> "Workload":
+        """Add the keyed request of level 12."""
+        body = {"job": "review", "strict": True, "write_set": lease_request("app/reviewed")["write_set"]}
+        path = f"/v1/assignments/{self._post('orchestrator', '/v1/assignments', body)['id']}"
+        taken = self._post("orchestrator", f"{path}/take", {"strict": True, "ttl_ms": HOUR_MS})
+        worker = Api(self._urls, taken["token"])
+        events = [{"begin": {"step": "pay", "arguments": f"sha256:{0:064}"}}, {"end": {"step": "pay"}}]
+        for sequence, event in enumerate(events, 1):
+            worker.call("POST", f"{path}/history", {"sequence": sequence, "event": event})
+        worker.call("POST", f"{path}/pause", {})
+
+        decision = {"step": "pay", "outcome": "done", "evidence": "ticket 4711", "result": "7"}
+        self._record("approver", f"{path}/resolve", decision)
+        return self
+
     def api(self, actor: str) -> Api:
         return Api(self._urls, self.tokens[actor])
 
