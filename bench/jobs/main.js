@@ -19,7 +19,7 @@ function readOptions() {
       seconds: { type: "string", default: "2" },
       "warm-up": { type: "string", default: "12" },
       "at-once": { type: "string", default: "1,32" },
-      partitions: { type: "string", default: "24" },
+      partitions: { type: "string", default: "1" },
       alone: { type: "boolean" },
       against: { type: "string" },
       profile: { type: "string" },
