@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from harness import Api
+from harness import Api, wait_until
 
 from .clock import SOON_AFTER_S, backdated
 from .levels import wait_level_raised
@@ -31,7 +31,10 @@ def records(cluster):
 
 def assert_canceled(orchestrator, job):
     assert orchestrator.call("GET", f"/v1/assignments/{job['id']}")["state"] == "canceled"
-    assert job["id"] not in [each["id"] for each in orchestrator.items("/v1/assignments", state="paused")]
+    wait_until(
+        "the leader has updated the archive",
+        lambda: all(it["id"] != job["id"] for it in orchestrator.items("/v1/assignments", state="paused")),
+    )
 
     body = {"job": job["job"], "strict": True, "write_set": [{"scope": "docs/a", "mode": "exclusive"}]}
     refused = orchestrator.send("POST", "/v1/assignments", body)
@@ -52,11 +55,15 @@ def test_jobs_in_the_archive_and_in_memory_are_listed_and_continue(cluster, reco
 
 @pytest.mark.matrix
 @each_location
-def test_the_first_id_of_a_continued_job_cancels_it(cluster, records, location):
+def test_a_continued_job_is_canceled_by_its_oldest_recorded_id(cluster, records, location):
     wait_level_raised(cluster.start())
     record = records[location]
     orchestrator = Api(cluster.urls, record["tokens"]["orchestrator"])
-    orchestrator.call("POST", f"/v1/runs/{record['continued_ids'][0]}/end", {"reason": "canceled"})
+    first = orchestrator.send("POST", f"/v1/runs/{record['continued_ids'][0]}/end", {"reason": "canceled"})
+    if location == "archived":
+        # The archive of 0.1.5 has only a job's latest ID.
+        assert first.is_client_error
+        orchestrator.call("POST", f"/v1/runs/{record['continued_ids'][-1]}/end", {"reason": "canceled"})
     assert_canceled(orchestrator, record["jobs"]["continued"])
 
 
