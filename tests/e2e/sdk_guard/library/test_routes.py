@@ -215,3 +215,43 @@ def test_form_is_parsed_if_the_framework_has_not_done_so(guard, db, name):
     assert send(encoded, b"text=%FF")["error"] == "invalid_field"
     with pytest.raises(ConfigurationError, match="form="):
         send("multipart/form-data; boundary=x", b"--x--")
+
+
+def submit(guard, db, name, route, headers, fields):
+    headers = headers | {"Content-Type": "application/x-www-form-urlencoded"}
+    request = Request("PUT", "/", headers, {"id": name}, urlencode(fields).encode())
+    return guard.execute(db, route, request, lambda write: None)
+
+
+@pytest.mark.parametrize("field", ["csrfmiddlewaretoken", "csrf_token"])
+@pytest.mark.parametrize(
+    ("options", "command"),
+    [
+        ({}, {"text": "a"}),
+        ({"command": lambda _: 1}, {"body": 1, "content": {"text": "a"}}),
+        ({"validate": lambda form: form["text"]}, "a"),
+    ],
+)
+def test_approval_and_retry_of_a_form_survive_a_new_csrf_token(guard, db, name, field, options, command):
+    route, headers = Route("item/{id}", "put", versioned=False, form=True, **options), approved(name, command)
+
+    def send(text, token):
+        return outcome(submit(guard, db, name, route, headers, {"text": text, field: token}))
+
+    assert [send("b", "1"), send("a", "2"), send("a", "3")] == ["approval_mismatch", "created", "replayed"]
+
+
+def test_earlier_approval_with_a_csrf_token_still_matches(guard, db, name):
+    route, fields = Route("item/{id}", "put", versioned=False, form=True), {"text": "a", "csrf_token": "1"}
+    assert outcome(submit(guard, db, name, route, approved(name, fields), fields)) == "created"
+
+
+def test_json_member_named_like_a_csrf_token_is_in_the_command(guard, db, name):
+    route = Route("item/{id}", "put", versioned=False, previews=True)
+    assert preview_of(guard, db, name, route, body=b'{"csrf_token": 1}')["command"] == {"csrf_token": 1}
+
+
+def test_rejection_of_a_form_names_the_missing_option(guard, db, name):
+    response = submit(guard, db, name, ROUTE, headers_for(name), {"text": "a"})
+    assert outcome(response) == "unsupported_media_type"
+    assert b"form=True" in response.body

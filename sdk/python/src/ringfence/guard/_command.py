@@ -16,6 +16,8 @@ from ._route import Route, placeholders
 _MAX_BUSINESS_KEY_BYTES = 255
 # Pydantic dumps every secret as this text.
 _MASK = "*" * 10
+# Django and WTForms put a new token into each page, so a command that had it would never match its approval.
+_CSRF_FIELDS = ("csrfmiddlewaretoken", "csrf_token")
 
 
 class Secret(str):
@@ -63,6 +65,17 @@ def _contains(part: Any, members: Json) -> bool:
     return isinstance(part, dict) and members.items() <= part.items()
 
 
+def _without_csrf(fields: Any) -> Any:
+    if not isinstance(fields, dict):
+        return fields
+    return {name: value for name, value in fields.items() if name not in _CSRF_FIELDS}
+
+
+def _combine(body: Any, inputs: Json) -> Any:
+    extra = {name: section for name, section in inputs.items() if section}
+    return {"body": body, **extra} if extra else body
+
+
 class Command:
     """`value` is for the handler. `full` is fingerprinted, and adds the inputs that `value` leaves out."""
 
@@ -97,19 +110,24 @@ class Command:
     def without_added_inputs(self) -> Any:
         """Return the form of 0.1.1, which without a `command` function took no further parameters."""
         kept = {} if self._route.command else {name: self._inputs[name] for name in ("params", "query")}
-        return _reveal(self._with(kept | {"headers": self._command_headers()}))
+        return _reveal(_combine(self._kept, kept | {"headers": self._command_headers()}))
 
     def added_inputs(self) -> list[str]:
         inputs: Json = self._without_caller() | {"nulls": [], "content": []}
         return sorted({name for section in inputs.values() for name in section} - {*self._command_headers()})
 
     def _forms_with(self, inputs: Json) -> list[Any]:
-        command = self._with(inputs)
-        return [conceal(command), _reveal(command), command]
+        commands = [self._with(inputs)]
+        if self._request.form is not None:
+            # Records and approvals from before 0.1.6 have the CSRF token.
+            commands.append(_combine(self._kept, inputs))
+        return [form for command in commands for form in (conceal(command), _reveal(command), command)]
 
     def _with(self, inputs: Json) -> Any:
-        extra = {name: section for name, section in inputs.items() if section}
-        return {"body": self._kept, **extra} if extra else self._kept
+        if self._request.form is None:
+            return _combine(self._kept, inputs)
+        fields = {name: _without_csrf(inputs[name]) for name in ("content", "members")}
+        return _combine(_without_csrf(self._kept), inputs | fields)
 
     def _without_caller(self) -> Json:
         caller = self._request.declared.caller - {*self._command_headers()}
@@ -146,8 +164,10 @@ class Command:
 
     def _body(self) -> Any:
         request = self._request
-        if request.form is not None and not (self._route.form or request.declared.form):
-            raise Rejection("unsupported_media_type", "send `Content-Type: application/json`")
+        has_form = request.form is not None or (request.body and is_form(request.headers))
+        if has_form and not (self._route.form or request.declared.form):
+            detail = "send `Content-Type: application/json`; a route that takes a form needs `form=True`"
+            raise Rejection("unsupported_media_type", detail)
         if request.form is not None:
             body = {
                 name: values[0] if len(values) == 1 else list(values) for name, values in request.form.items()
