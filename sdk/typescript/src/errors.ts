@@ -81,9 +81,13 @@ export class AlreadyWritten extends RingfenceError {
   readonly response?: Response;
 
   constructor(step: string, response?: Response, details?: { key?: string }) {
+    const remedy = response
+      ? "continue with its `response`"
+      : "continue without its response (a guard with `agent` returns it only if the lookup authenticates " +
+        "as the same account, and a lookup skips the route's own middleware)";
     super(
       "already_written",
-      `an earlier request of the step "${step}" has taken effect; catch this error inside the step, and continue with its \`response\``,
+      `an earlier request of the step "${step}" has taken effect; catch this error inside the step, and ${remedy}`,
       details,
     );
     this.response = response;

@@ -21,9 +21,15 @@ export class Accounts {
     let account;
     try {
       account = this.agent?.(request);
-    } catch {
-      // The function is synchronous, so this is not an outage, but a missing user or an invalid token.
-      return false;
+    } catch (error) {
+      if (isClientError(error)) return false;
+
+      // Even a `TypeError` can mean an outage, if middleware has failed to load the session.
+      throw new Error(
+        `the guard's \`agent\` function failed (${String(error)}), so this write may be an agent's; if the ` +
+          "request has not authenticated yet, return `undefined` or throw an error with `status: 401`",
+        { cause: error },
+      );
     }
     return this.#validate(account) !== undefined;
   }
@@ -63,6 +69,13 @@ export class Accounts {
       "`agent` must synchronously return the name of the agent's account, or `undefined` for other callers",
     );
   }
+}
+
+/** Returns whether an error blames the request. A timeout or a rate limit says nothing about the caller. */
+function isClientError(error: unknown): boolean {
+  const members = Object(error) as { status?: unknown; statusCode?: unknown };
+  const status = [members.status, members.statusCode].find((each) => typeof each === "number");
+  return status !== undefined && status >= 400 && status < 500 && status !== 408 && status !== 429;
 }
 
 function hasGuardHeader(headers: RequestHeaders): boolean {

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
 import { readFileSync } from "node:fs";
 import { describe, it } from "node:test";
-import { gatewayFetch, guardFetch, StepError, WriteRejected } from "ringfence";
+import { AlreadyWritten, gatewayFetch, guardFetch, StepError, WriteRejected } from "ringfence";
 import { declare, partsOf, routeOf } from "../../dist/strict/route.js";
 import { until } from "../support/wait.js";
 import {
@@ -190,5 +190,10 @@ describe("assignJob", () => {
     const id = await client.assignJob(scope, scope);
     assert.equal(await client.assign(scope, scope, { strict: true }), id);
     assert.equal(await client.take(id, (job) => job.attempt), 1);
+  });
+
+  it("explains why `AlreadyWritten` has no response", () => {
+    assert.match(new AlreadyWritten("pay").message, /without its response .* same account/);
+    assert.match(new AlreadyWritten("pay", new Response()).message, /with its `response`$/);
   });
 });

@@ -50,17 +50,15 @@ const STYLES = {
   },
 };
 
-async function connect(t, unguarded) {
-  // This throws for a request that has not authenticated.
-  const agent = ({ user }) => (user.name === "bot" ? user.name : undefined);
+async function connect(t, unguarded, agent = ({ user }) => (user?.name === "bot" ? user.name : undefined)) {
   const guard = await Guard.connect({ pool: postgres.pool, jwks: new Issuer().jwks, agent, unguarded });
   t.after(() => guard.close());
   return guard;
 }
 
 /** Returns a function that sends a request, and returns "ran" if a handler did, and otherwise the status. */
-async function serve(t, framework, unguarded) {
-  const guard = await connect(t, unguarded);
+async function serve(t, framework, unguarded, agent) {
+  const guard = await connect(t, unguarded, agent);
   const { shared, route, mount } = STYLES[framework.name];
   let hasRun;
   const work = () => ({ hasRun: (hasRun = true) });
@@ -106,6 +104,22 @@ export default function undeclared() {
 
       assert.equal(await (await serve(t, framework, []))("/login", BOT), 403);
       assert.equal(await (await serve(t, framework, undefined))("/early", BOT), "ran");
+    });
+
+    test(`${framework.title ?? framework.name}: a failure of \`agent\` stops an undeclared write`, async (t) => {
+      let error;
+      const send = await serve(t, framework, ["POST /hooks/{name}"], () => {
+        throw error;
+      });
+      const failure = (members) => Object.assign(new Error("no session"), members);
+
+      for (error of [failure(), new TypeError(), failure({ status: 503 }), failure({ statusCode: 429 })]) {
+        assert.deepEqual([await send("/early", BOT), await send("/mounted/a", BOT)], [500, 500]);
+        assert.deepEqual([await send("/hooks/a"), await send("/mounted/a", {}, "GET")], ["ran", "ran"]);
+      }
+      for (error of [failure({ status: 401 }), failure({ statusCode: 403 })]) {
+        assert.deepEqual([await send("/early"), await send("/early", PREVIEW)], ["ran", 403]);
+      }
     });
   }
 
