@@ -36,19 +36,17 @@ pub(super) async fn findings(target: &ConnectionArgs) -> Vec<Finding> {
     let mut findings = Vec::from_iter(unreachable(&url, "restart `ringfence up`").await);
     if let Some(file) = config {
         findings.extend(credentials(&file).await);
-        findings.extend(store::secrets_of(&file).iter().filter_map(|secret| unpinned_identity(secret)));
+        findings.extend(store::secrets_of(&file).iter().filter_map(|secret| outdated_program(secret)));
     }
     findings
 }
 
-fn unpinned_identity(secret: &Path) -> Option<Finding> {
+fn outdated_program(secret: &Path) -> Option<Finding> {
     let (name, _) = secret.file_stem()?.to_str()?.rsplit_once('-')?;
-    let message = format!(
-        "`{name}` was added by an earlier release, so its credential's program can take another cloud identity from the shell that started the gateway"
-    );
-    let next = "remove the upstream with `ringfence gateway remove`, and add it again from a shell that has the right identity";
-    pinned::inherits_environment(&read_config(secret).ok()?)
-        .then(|| Finding::warn("upstreams", message, next))
+    let risk = pinned::earlier_release_risk(&read_config(secret).ok()?)?;
+    let message = format!("`{name}` was added by an earlier release, so its credential's program {risk}");
+    let next = "repeat its `ringfence gateway add` with --replace, in a shell that has the right identity";
+    Some(Finding::warn("upstreams", message, next))
 }
 
 async fn unreachable(url: &str, next: &str) -> Option<Finding> {

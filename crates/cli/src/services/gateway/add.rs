@@ -14,12 +14,12 @@ use ringfence_input::file::read_config;
 use ringfence_process::lock::{DirectoryLock, LockError};
 use ringfence_protocol::Name;
 use std::{
-    fs::{self, File},
-    io::{self, Write},
+    fs,
     path::{Path, PathBuf},
     process::ExitCode,
     time::Duration,
 };
+use toml_edit::DocumentMut;
 
 /// The first start replaces the port with a free one.
 const UNCHOSEN_LISTENER: &str = "listen = \"127.0.0.1:0\"\n";
@@ -62,6 +62,9 @@ pub(super) struct AddArgs {
     /// terminal, and otherwise do not.
     #[arg(long)]
     record_earlier_states: bool,
+    /// Replace the credential of the upstream that has this preset and URL, and keep its other settings.
+    #[arg(long, conflicts_with_all = ["record_earlier_states", "upstream_ca_file"])]
+    replace: bool,
     /// Do not test the secret against the upstream.
     #[arg(long)]
     offline: bool,
@@ -74,7 +77,7 @@ impl AddArgs {
 
     /// Names a further host after itself. Two upstreams for one URL would both lose their claim on its host.
     fn choose_name(&mut self, old: &str, address: &Address) -> Result<(), Failure> {
-        let document: toml_edit::DocumentMut = old.parse().unwrap_or_default();
+        let document: DocumentMut = old.parse().unwrap_or_default();
         let Some((all, url)) =
             document.get("upstreams").and_then(|all| all.as_table_like()).zip(address.url.as_deref())
         else {
@@ -87,11 +90,13 @@ impl AddArgs {
         if let Some((name, _)) =
             all.iter().find(|(_, it)| has(it, "url", url) && has(it, "preset", self.preset.name()))
         {
-            return Err(Failure::Usage(format!(
-                "the upstream `{name}` exists, and serves all of {url}; to change its secret, run `ringfence gateway remove {name} --global` first"
-            )));
-        }
-        if self.name.is_none() && all.contains_key(self.name()) {
+            if !self.replace {
+                return Err(Failure::Usage(format!(
+                    "the upstream `{name}` exists, and serves all of {url}; to change its credential, add --replace"
+                )));
+            }
+            self.name = self.name.take().or_else(|| name.parse().ok());
+        } else if self.name.is_none() && all.contains_key(self.name()) {
             self.name = url.split('/').nth(2).and_then(|host| host.replace(':', "-").parse().ok());
         }
         Ok(())
@@ -119,8 +124,8 @@ impl AddArgs {
         }))
     }
 
-    /// Returns the text to append to `old`, with the same line ends.
-    fn addition(
+    /// Returns the new text of the configuration.
+    fn edited(
         &self,
         old: &str,
         address: &Address,
@@ -145,20 +150,47 @@ impl AddArgs {
             is_script: self.renewable.credential_process.is_some(),
             ..Stanza::new(self.preset, self.name(), address.url.as_deref())
         };
-        let document: toml_edit::DocumentMut = old.parse().unwrap_or_default();
+        let document: DocumentMut = old.parse().unwrap_or_default();
+        let table = stanza.to_toml().map_err(Failure::Usage)?;
+        if self.replace {
+            return self.with_credential_of(&table, document, address).ok_or_else(|| Failure::Usage(format!(
+                "no upstream `{}` has this preset and URL; give the URL and --name with which it was added, or remove --replace", self.name())));
+        }
         if document.get("upstreams").and_then(|all| all.get(self.name())).is_some() {
             return Err(Failure::Usage(format!(
-                "the upstream `{}` exists, and serves all of its host; for another host, choose a --name, and to change the secret, edit its `secret_file`",
+                "the upstream `{}` exists, and serves all of its host; for another host, choose a --name, and to change the credential, add --replace",
                 self.name()
             )));
         }
         let line_end = if old.is_empty() || old.ends_with('\n') { "" } else { "\n" };
-        let text = format!(
-            "{line_end}{}\n{}",
-            if document.is_empty() { listener } else { "" },
-            stanza.to_toml().map_err(Failure::Usage)?
-        );
-        Ok(if old.contains("\r\n") { text.replace('\n', "\r\n") } else { text })
+        Ok(format!("{old}{line_end}{}\n{table}", if document.is_empty() { listener } else { "" }))
+    }
+
+    /// Gives the existing upstream the `auth` of a new table. Returns `None` if that is for another upstream.
+    fn with_credential_of(
+        &self,
+        table: &str,
+        mut document: DocumentMut,
+        address: &Address,
+    ) -> Option<String> {
+        let mut new = table.parse::<DocumentMut>().ok()?["upstreams"][self.name()].clone();
+        let old = document.get_mut("upstreams")?.get_mut(self.name())?;
+        for key in ["preset", "url"] {
+            old.get(key).filter(|it| it.as_str() == new[key].as_str())?;
+        }
+
+        let has_user = self.username.is_some() || address.user.is_some();
+        for (key, is_given) in [("region", self.region.is_some()), ("username", has_user), ("service", false)]
+        {
+            if !is_given
+                && new["auth"].get(key).is_some()
+                && let Some(kept) = old.get("auth").and_then(|it| it.get(key)?.as_str())
+            {
+                new["auth"][key] = toml_edit::value(kept);
+            }
+        }
+        old["auth"] = new["auth"].clone();
+        Some(document.to_string())
     }
 
     async fn test(&self, config: &Config) -> Result<(), Failure> {
@@ -179,10 +211,7 @@ impl AddArgs {
         if self.record_earlier_states
             || (self.preset.offers_recording() && prompt::confirm(question, false).await?)
         {
-            *table += &format!(
-                "record_earlier_states = true{}",
-                if table.ends_with("\r\n") { "\r\n" } else { "\n" }
-            );
+            *table += "record_earlier_states = true\n";
         } else if self.preset.offers_recording() {
             output::note(
                 "note: `run undo` cannot undo its writes unless you set `record_earlier_states = true`",
@@ -239,15 +268,18 @@ async fn add(
     let source = args.renewable.source(args.preset, &mut args.url)?;
     let address = Address::choose(args.preset, args.url.as_deref())?;
     file.parent().filter(|_| is_global).map_or(Ok(()), fs::create_dir_all).map_err(unusable)?;
-    let (store, old) = (Store::of(file).map_err(unusable)?, read(file).map_err(unusable)?);
-    if is_global {
+    let (store, old) = (Store::of(file).map_err(unusable)?, store::read(file).map_err(unusable)?);
+    if is_global || args.replace {
         args.choose_name(&old, &address)?;
     }
 
     let name = args.name();
     let mut entry = store.new_entry(name)?;
-    let mut addition =
-        args.addition(&old, &address, &entry, if is_global { UNCHOSEN_LISTENER } else { LISTENER })?;
+    if args.replace {
+        entry.succeed(name)?;
+    }
+    let mut text =
+        args.edited(&old, &address, &entry, if is_global { UNCHOSEN_LISTENER } else { LISTENER })?;
     let kind = if args.preset.signs_requests() { "Secret access key" } else { "Token or password" };
     let secret = match source {
         Some(source) => source
@@ -260,7 +292,7 @@ async fn add(
     args.user(&address)?
         .filter(|_| args.preset.signs_requests())
         .map_or(Ok(()), |id| entry.write(KEY_ID, id))?;
-    let config = Config::with_new_upstream(&format!("{old}{addition}"), file, name)?;
+    let config = Config::with_new_upstream(&text, file, name)?;
 
     if !args.offline {
         args.test(&config).await.inspect_err(|_| address.explain_guess())?;
@@ -272,18 +304,23 @@ async fn add(
             file.display()
         ));
     }
+    let unwritable = |error| Failure::local(&format!("failed to write {}", file.display()), error);
+    if args.replace {
+        store.rewrite(&old, &text).map_err(unwritable)?;
+        return super::print(&format!(
+            "Replaced the credential of `{name}`. A running gateway loads it within seconds."
+        ));
+    }
     if !args.no_policy {
         args.offer_policy(&address, &entry).await?;
     }
-    args.offer_recording(&mut addition).await?;
+    args.offer_recording(&mut text).await?;
     // The rules must be in force before the gateway serves the upstream.
     let running = connection.dir.as_deref().filter(|dir| runs_gateway(dir, &store));
     if let Some(dir) = running {
         store::install_policies(&[entry.file(SECRET)], dir).await?;
     }
-    append(file, &old, &addition)
-        .map_err(|error| Failure::local(&format!("failed to write {}", file.display()), error))?;
-    entry.keep();
+    store.rewrite(&old, &text).map_err(unwritable)?;
     super::print(&format!(
         "Added `{name}` to {}. Its secret is in {}.",
         file.display(),
@@ -302,28 +339,6 @@ async fn add(
     };
     output::note(&format!("next:  {start}run `ringfence exec -- COMMAND`"));
     Ok(())
-}
-
-/// Returns the configuration, which is empty if there is none yet.
-fn read(file: &Path) -> io::Result<String> {
-    match read_config(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-        Ok(_) if fs::read_to_string(file).is_err() => {
-            Err(io::Error::other("only UTF-8 can be extended; save the file as UTF-8"))
-        }
-        result => result,
-    }
-}
-
-/// Appending keeps the file's comments, owner, mode and links.
-fn append(path: &Path, old: &str, addition: &str) -> io::Result<()> {
-    let mut file = File::options().create(true).append(true).open(path)?;
-    file.lock()?;
-    if read(path)? != old {
-        return Err(io::Error::other("the file has changed in the meantime; repeat the command"));
-    }
-    let length = file.metadata()?.len();
-    file.write_all(addition.as_bytes()).inspect_err(|_| drop(file.set_len(length)))
 }
 
 /// Whether `ringfence up` is running in `dir` with this configuration.

@@ -1,18 +1,20 @@
 //! A program that issues credentials, stored so that it runs as it would in this shell.
 //!
-//! Any variable can select a cloud's identity, and the gateway may start in another shell. The program therefore gets
-//! this shell's whole environment, and nothing else.
+//! The gateway may start in another shell, so the variables that select an identity are stored. The others can be
+//! unrelated secrets, or end with a login, and come from the gateway's own environment.
 use crate::shared::output;
 use std::{collections::BTreeMap, env, path::Path, time::Duration};
 
 /// The time for which a request at the gateway would wait for the program.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(8);
-/// These describe the shell itself, or name a directory that ends with it.
-const TRANSIENT: [&str; 5] = ["_", "OLDPWD", "PWD", "SHLVL", "TMPDIR"];
-/// Removes every variable but those in `KEPT`. With `env -i`, other users could read the values on its command line.
+/// The prefixes of the variables with which the clouds' tools select an identity.
+const FAMILIES: &str = "AAD_ ALIBABA_CLOUD_ ARM_ AWS_ AZURE_ CLOUDSDK_ DIGITALOCEAN_ GCLOUD_ GOOGLE_ OCI_";
+/// These members, and those that end in `_API_KEY`, are keys for language models, which select no identity.
+const MODEL_KEYS: &str = "AWS_BEARER_TOKEN_BEDROCK AZURE_OPENAI_";
+/// Removes the members of `FAMILIES` that are not in `KEPT`.
 const CLEAR: &str = r#"set -f
 for _word in $(export -p); do
-  case ${_word%%=*} in KEPT|''|[0-9]*|*[!A-Za-z0-9_]*) ;; *) command unset -v "${_word%%=*}" 2>/dev/null ;; esac
+  case ${_word%%=*} in KEPT|*[!A-Za-z0-9_]*) ;; FAMILIES*) command unset -v "${_word%%=*}" ;; esac
 done
 "#;
 
@@ -23,22 +25,32 @@ fn is_shell_name(name: &str) -> bool {
         && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
 }
 
-/// Returns the variables of this shell that the program gets.
-pub(super) fn variables() -> Result<Variables, String> {
-    let named = env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
-    let mut variables = Variables::new();
-    for (name, value) in named {
-        if is_shell_name(&name) && !name.starts_with("RINGFENCE_") && !TRANSIENT.contains(&name.as_str()) {
-            let value = value.into_string().map_err(|_| {
-                format!("{name} is not UTF-8, so it cannot be stored for the credential's program; unset it")
-            })?;
-            variables.insert(name, value);
-        }
+/// Returns the variables of this shell that are stored, including those that the user has `named`.
+pub(super) fn variables(named: &[String]) -> Result<Variables, String> {
+    let is_in = |list: &str, name: &str| list.split(' ').any(|prefix| name.starts_with(prefix));
+    let usual = env::vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(|name| {
+        name == "PATH"
+            || (is_shell_name(name)
+                && is_in(FAMILIES, name)
+                && !is_in(MODEL_KEYS, name)
+                && !name.ends_with("_API_KEY"))
+    });
+    if !named.iter().all(|name| is_shell_name(name)) {
+        return Err("--keep-env takes only the name of a variable; export its value first".to_owned());
     }
 
-    output::note(
-        "note: this shell's environment, with any secrets in it, is stored in a private file for the credential's program",
-    );
+    let mut variables = Variables::new();
+    for name in usual.chain(named.iter().cloned()) {
+        let value = env::var(&name).map_err(|_| {
+            format!("{name} is not exported or not UTF-8, so it cannot be stored; correct it")
+        })?;
+        variables.insert(name, value);
+    }
+
+    output::note(&format!(
+        "note: stored for the credential's program: {}. The clouds' other variables stay unset, and all the rest comes from the gateway's own environment; if another variable selects the identity, name it with --keep-env",
+        Vec::from_iter(variables.keys().map(String::as_str)).join(", ")
+    ));
     if variables.contains_key("AWS_SESSION_TOKEN") {
         output::note(
             "warning: AWS_SESSION_TOKEN is set, so the AWS keys in this shell will expire; if the program uses them, give it a profile instead",
@@ -74,19 +86,17 @@ pub(super) struct Program {
 }
 
 impl Program {
-    /// Whether an argument or a variable has a meaning only in the current directory.
-    ///
-    /// A variable that names a directory, such as `PYTHONPATH=.`, is often meant for other programs. A trial can tell.
-    pub(super) fn names_relative_path(&self, has_trial: bool) -> bool {
+    /// Whether an argument or a stored variable has a meaning only in the current directory.
+    pub(super) fn names_relative_path(&self) -> bool {
         let arguments = self.words[1..].iter().filter_map(|word| word.rsplit('=').next()).map(Path::new);
-        let values = self.variables.values().map(Path::new).filter(|path| !(has_trial && path.is_dir()));
-        arguments.chain(values).any(names_local_path)
+        arguments.chain(self.variables.values().map(Path::new)).any(names_local_path)
     }
 
-    /// Returns shell code that runs the program with only its variables, which must already be set.
+    /// Returns shell code that runs the program. Its variables must already be set.
     pub(super) fn code(&self, directory: &Path) -> Result<String, String> {
         let names = self.variables.keys().map(String::as_str).filter(|name| is_shell_name(name));
-        let clear = CLEAR.replace("KEPT", &["_word"].into_iter().chain(names).collect::<Vec<_>>().join("|"));
+        let kept = Vec::from_iter(names.chain(["_word"])).join("|");
+        let clear = CLEAR.replace("FAMILIES", &FAMILIES.replace(' ', "*|")).replace("KEPT", &kept);
         let directory = quoted(directory.to_str().ok_or("the name of this directory is not plain text")?)?;
 
         let program = locate(&self.words[0]);
@@ -115,10 +125,14 @@ impl Program {
     }
 }
 
-/// Whether a stored secret is a program of an earlier release, which takes most variables from the gateway's shell.
+/// Describes the risk of a stored secret that is a program of an earlier release.
 #[must_use]
-pub fn inherits_environment(secret: &str) -> bool {
-    secret.contains(" && exec ") && secret.contains("unset A") && !secret.contains("$(export -p)")
+pub fn earlier_release_risk(secret: &str) -> Option<&'static str> {
+    if secret.contains("|''|[0-9]*|") {
+        return Some("holds the whole environment of the shell that added it, including any secrets");
+    }
+    (secret.contains(" && exec ") && secret.contains("unset A") && !secret.contains("$(export -p)"))
+        .then_some("can take another cloud identity from the shell that started the gateway")
 }
 
 /// Returns the path at which this shell finds a program, because the gateway has another directory and `PATH`.

@@ -1,19 +1,14 @@
 //! `ringfence gateway remove`
 use super::store::{self, Store};
 use crate::shared::{failure::Failure, global::Global, output};
-use std::{
-    fs::{self, File},
-    io::{self, Seek, Write},
-    path::Path,
-};
+use std::{fs, path::Path};
 use toml_edit::{DocumentMut, Item};
 
 pub(super) fn run(name: &str, path: &Path, is_global: bool) -> Result<(), Failure> {
     let hint = if is_global { "" } else { "; for an upstream of all your directories, add --global" };
     let unusable =
         |error: &dyn std::fmt::Display| Failure::Usage(format!("{}: {error}{hint}", path.display()));
-    let mut file = File::options().read(true).write(true).open(path).map_err(|error| unusable(&error))?;
-    let old = file.lock().and_then(|()| io::read_to_string(&file)).map_err(|error| unusable(&error))?;
+    let old = store::read(path).map_err(|error| unusable(&error))?;
     let mut document: DocumentMut = old.parse().map_err(|error| unusable(&error))?;
 
     let upstreams = document
@@ -31,23 +26,8 @@ pub(super) fn run(name: &str, path: &Path, is_global: bool) -> Result<(), Failur
     }
 
     let failed = |error| Failure::local(&format!("failed to remove `{name}` from {}", path.display()), error);
-    let (store, secrets) = (Store::of(path).map_err(failed)?, store::secrets_of(path));
-    let text = if old.contains("\r\n") {
-        document.to_string().replace("\r\n", "\n").replace('\n', "\r\n")
-    } else {
-        document.to_string()
-    };
-    // Writing in place keeps the file's owner, mode and links.
-    file.rewind()
-        .and_then(|()| file.write_all(text.as_bytes()))
-        .and_then(|()| file.set_len(text.len() as u64))
-        .map_err(failed)?;
-    drop(file);
-
-    let (remaining, mut had_secret) = (store::secrets_of(path), false);
-    for secret in secrets.iter().filter(|secret| !remaining.contains(secret)) {
-        had_secret |= store.remove_entry(secret).map_err(failed)?;
-    }
+    let had_secret =
+        Store::of(path).and_then(|store| store.rewrite(&old, &document.to_string())).map_err(failed)?;
     super::print(&format!(
         "Removed `{name}` from {}{}.",
         path.display(),

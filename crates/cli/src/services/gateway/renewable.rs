@@ -18,9 +18,12 @@ pub(super) struct RenewableArgs {
     /// For s3, a command that prints temporary credentials, such as `aws configure export-credentials --profile NAME`.
     #[arg(long, value_name = "COMMAND", conflicts_with = "username")]
     pub(super) credential_process: Option<String>,
+    /// Variable to store for the credential's program, besides PATH and those of the clouds; may be repeated.
+    #[arg(long, value_name = "NAME")]
+    keep_env: Vec<String>,
 }
 
-/// JSON may contain characters that YAML forbids or reads as a line break, as a shell's prompt sometimes does.
+/// JSON may contain characters that YAML forbids or reads as a line break.
 fn escape_for_yaml(json: &str) -> String {
     let escape = |character: char| match character {
         '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
@@ -63,40 +66,43 @@ impl Source {
 }
 
 /// Returns the server of a context, and a kubeconfig with only that context.
-fn extract(name: &str) -> Result<(String, Source), String> {
+fn extract(name: &str, kept: &[String]) -> Result<(String, Source), String> {
     let usual = || Some(env::home_dir()?.join(".kube/config").into_os_string());
     let list = env::var_os("KUBECONFIG").filter(|list| !list.is_empty()).or_else(usual).unwrap_or_default();
     let files = env::split_paths(&list).map(|file| kubeconfig::read(&file)).collect::<Result<Vec<_>, _>>()?;
     let Context { server, extract, token, .. } = Context::find(&files, name)?;
 
     let Some(Token::Plugin(words, own)) = token else { return Ok((server, Source::Context(extract, None))) };
-    let mut variables = pinned::variables()?;
+    let mut variables = pinned::variables(kept)?;
     variables.extend(own);
     Ok((server, Source::Context(extract, Some(Program { words, variables }))))
 }
 
 /// A command line can contain a secret, so it is stored as one. As for AWS, it is a list of words and not shell code.
-fn script(command: &str) -> Result<Source, String> {
+fn script(command: &str, kept: &[String]) -> Result<Source, String> {
     let split = || {
         let mut words = shlex::split(command).filter(|words| !words.is_empty())?;
         words[0] = ringfence_input::file::resolve(Path::new(""), words[0].as_ref()).ok()?.to_str()?.into();
         Some(words)
     };
     let words = split().ok_or("--credential-process is empty or has an open quote")?;
-    Ok(Source::Script(Program { words, variables: pinned::variables()? }))
+    Ok(Source::Script(Program { words, variables: pinned::variables(kept)? }))
 }
 
 impl RenewableArgs {
     /// Returns the source that the options name, if any. A context also sets the URL.
     pub(super) fn source(&self, preset: Preset, url: &mut Option<String>) -> Result<Option<Source>, Failure> {
         let source = match (&self.context, &self.credential_process) {
-            (None, None) => return Ok(None),
-            (Some(name), _) if preset == Preset::Kubernetes => extract(name).map(|(server, source)| {
-                *url = Some(server);
-                source
-            }),
+            (None, None) if self.keep_env.is_empty() => return Ok(None),
+            (None, None) => Err("--keep-env needs --context or --credential-process".to_owned()),
+            (Some(name), _) if preset == Preset::Kubernetes => {
+                extract(name, &self.keep_env).map(|(server, source)| {
+                    *url = Some(server);
+                    source
+                })
+            }
             (Some(_), _) => Err("only kubernetes has contexts; remove --context".to_owned()),
-            (_, Some(command)) if preset.signs_requests() => script(command),
+            (_, Some(command)) if preset.signs_requests() => script(command, &self.keep_env),
             (_, Some(_)) => Err("only s3 takes --credential-process; remove it".to_owned()),
         };
         source.map(Some).map_err(Failure::Usage)

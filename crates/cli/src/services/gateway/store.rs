@@ -17,9 +17,9 @@ use ringfence_protocol::Role;
 use sha2::{Digest, Sha256};
 use std::{
     env,
-    fs::{self, DirBuilder},
+    fs::{self, DirBuilder, File},
     io,
-    os::unix::fs::DirBuilderExt,
+    os::unix::fs::{DirBuilderExt, FileExt},
     path::{Path, PathBuf},
 };
 
@@ -36,6 +36,22 @@ pub(super) const COPIES: &str = "files";
 pub fn nearest_config() -> Option<PathBuf> {
     let nearest = upwards(DEFAULT_CONFIG).into_iter().find(|file| file.is_file());
     nearest.filter(|file| Store::of(file).is_ok_and(|store| store.is_in_use()))
+}
+
+/// Returns the configuration, which is empty if there is none yet.
+pub(super) fn read(file: &Path) -> io::Result<String> {
+    match read_config(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Ok(_) if fs::read_to_string(file).is_err() => {
+            Err(io::Error::other("only UTF-8 can be extended; save the file as UTF-8"))
+        }
+        result => result,
+    }
+}
+
+/// Returns the name of the upstream's first entry, to which a replaced credential adds a suffix.
+fn first_entry(secret: &Path) -> &str {
+    secret.file_stem().and_then(|stem| stem.to_str()?.split('+').next()).unwrap_or_default()
 }
 
 /// Resolves the directory of a file. The file itself may be missing, or a link that is replaced later.
@@ -74,8 +90,30 @@ impl Store {
         self.directory.join(format!("{entry}.{kind}"))
     }
 
+    /// Replaces the configuration's text, and deletes the entries that it no longer uses. Returns whether there were any.
+    pub(super) fn rewrite(&self, old: &str, new: &str) -> io::Result<bool> {
+        let file = File::options().create(true).write(true).truncate(false).open(&self.config)?;
+        file.lock()?;
+        if read(&self.config)? != old {
+            return Err(io::Error::other("the file has changed in the meantime; repeat the command"));
+        }
+
+        // Writing in place keeps the file's owner, mode and links.
+        let write =
+            |text: &str| file.write_all_at(text.as_bytes(), 0).and_then(|()| file.set_len(text.len() as u64));
+        let mut unused = secrets_of(&self.config);
+        let mark = if fs::read_to_string(&self.config)?.starts_with('\u{feff}') { "\u{feff}" } else { "" };
+        let line_end = if old.contains("\r\n") { "\r\n" } else { "\n" };
+        write(&format!("{mark}{}", new.replace("\r\n", "\n").replace('\n', line_end)))
+            .inspect_err(|_| drop(write(old)))?;
+
+        let remaining = secrets_of(&self.config);
+        unused.retain(|secret| !remaining.contains(secret));
+        unused.iter().try_fold(false, |any, secret| Ok(self.remove_entry(secret)? || any))
+    }
+
     /// Deletes the entry that has this secret, unless it belongs to another configuration.
-    pub(super) fn remove_entry(&self, secret: &Path) -> io::Result<bool> {
+    fn remove_entry(&self, secret: &Path) -> io::Result<bool> {
         if secret.parent() != Some(&self.directory) {
             return Ok(false);
         }
@@ -118,11 +156,7 @@ impl Store {
                 tree.display()
             )));
         }
-        Ok(NewEntry {
-            store: self,
-            name: format!("{upstream}-{:08x}", rand::random::<u32>()),
-            is_kept: false,
-        })
+        Ok(NewEntry { store: self, name: format!("{upstream}-{:08x}", rand::random::<u32>()) })
     }
 }
 
@@ -148,7 +182,7 @@ pub fn secrets_of(config: &Path) -> Vec<PathBuf> {
 /// Adds the rules beside each secret to the policy of the local cluster in `dir`. They are added once, so later edits stay.
 pub async fn install_policies(secrets: &[PathBuf], dir: &Path) -> Result<(), Failure> {
     for secret in secrets {
-        let entry = secret.file_stem().unwrap_or_default().to_string_lossy();
+        let entry = first_entry(secret);
         let (file, marker) = (secret.with_extension(POLICY), dir.join(format!("{entry}.installed")));
         if !file.exists() || marker.exists() {
             continue;
@@ -170,11 +204,10 @@ pub async fn install_policies(secrets: &[PathBuf], dir: &Path) -> Result<(), Fai
     Ok(())
 }
 
-/// An entry whose files are removed unless it is kept.
+/// An entry whose files are removed unless the configuration uses it.
 pub(super) struct NewEntry<'a> {
     store: &'a Store,
     name: String,
-    is_kept: bool,
 }
 
 impl NewEntry<'_> {
@@ -192,14 +225,19 @@ impl NewEntry<'_> {
             .map_err(|error| Failure::local(&format!("failed to write {}", file.display()), error))
     }
 
-    pub(super) const fn keep(&mut self) {
-        self.is_kept = true;
+    /// Takes over the starter policy of the upstream's present entry, without installing it again.
+    pub(super) fn succeed(&mut self, upstream: &str) -> Result<(), Failure> {
+        let is_own =
+            |secret: &PathBuf| first_entry(secret).rsplit_once('-').is_some_and(|(name, _)| name == upstream);
+        let Some(old) = secrets_of(&self.store.config).into_iter().find(is_own) else { return Ok(()) };
+        self.name = format!("{}+{:08x}", first_entry(&old), rand::random::<u32>());
+        read_config(old.with_extension(POLICY)).map_or(Ok(()), |policy| self.write(POLICY, &policy))
     }
 }
 
 impl Drop for NewEntry<'_> {
     fn drop(&mut self) {
-        if !self.is_kept {
+        if !secrets_of(&self.store.config).contains(&self.file(SECRET)) {
             self.store.remove_entry(&self.file(SECRET)).ok();
         }
     }
