@@ -40,7 +40,7 @@ pub use preset::{
 pub use ringfence_exec::{Gateway, GatewayError, Proxy, ProxyOptions, RelayOptions, relay};
 pub use ringfence_protocol::gateway::{Announcement, Condition};
 pub use server::{
-    Server, StartError, check,
+    PARTIAL_UNDO, Server, StartError, check,
     condition::ClusterAccess,
     survey::{SurveyError, ToolReport, draft_mcp, rehearse, survey},
 };

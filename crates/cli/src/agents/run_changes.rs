@@ -94,7 +94,16 @@ impl Changes {
 
     /// `operations` are still retained, and say more than their records.
     fn add_record(&mut self, record: &AuditRecord, operations: &BTreeMap<OperationId, Operation>) {
-        let is_retained = record.operation.is_some_and(|id| operations.contains_key(&id));
+        // A guard's receipt names its operation only if that was approved.
+        let is_receipt_of = |operation: &Operation| {
+            operation.state == OperationState::Succeeded
+                && operation.executor.as_ref().is_some_and(|it| Some(it.lease) == record.lease)
+                && record.scopes().contains(&operation.resource.scope())
+        };
+        let is_retained = match record.operation {
+            Some(id) => operations.contains_key(&id),
+            None => record.event == RECEIPT && operations.values().any(is_receipt_of),
+        };
         let kind = match (record.stage, record.event.as_str()) {
             (Stage::Replayed, _) => return,
             (Stage::Rejected, _) => Kind::Rejected,

@@ -9,7 +9,7 @@ use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
     output::{self, escape},
-    progress,
+    progress, prompt,
     show::Output,
     signals,
 };
@@ -25,11 +25,16 @@ use ringfence_protocol::{
 };
 use serde::Serialize;
 use serde_json::json;
-use std::{collections::BTreeSet, io::Write, mem, process::ExitCode};
+use std::{
+    collections::BTreeSet,
+    io::{self, IsTerminal, Write},
+    mem,
+    process::ExitCode,
+};
 
 /// Put back what an ended run or job has changed, without erasing later work.
 ///
-/// Prints a preview, and changes nothing without --apply. With it, the exit code is 0 only if everything is back.
+/// Prints a preview, and changes nothing without --apply. With it, the exit code is 0 only if all that it wrote is back.
 /// With `--output json`, each line is one event.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -130,8 +135,8 @@ pub(super) async fn run(
 
 /// A file or a pipe gets the exact bytes, and a terminal no control characters.
 fn print_copy(content: &[u8]) -> Result<ExitCode, Failure> {
-    let mut stdout = std::io::stdout();
-    let printed = if std::io::IsTerminal::is_terminal(&stdout) {
+    let mut stdout = io::stdout();
+    let printed = if stdout.is_terminal() {
         String::from_utf8_lossy(content).lines().try_for_each(|line| output::line(&escape(line)))
     } else {
         stdout.write_all(content).and_then(|()| stdout.flush())
@@ -164,6 +169,13 @@ impl Undo<'_> {
             include_held: self.args.include_held,
             copy_of: self.args.print_copy.clone(),
         };
+        if request.apply
+            && self.how != Output::Json
+            && io::stdin().is_terminal()
+            && io::stderr().is_terminal()
+        {
+            self.confirm_if_partial(&gateway, &request).await?;
+        }
         let mut events = gateway.undo(&request).await?;
         while let Some(event) = events.next().await {
             match event {
@@ -200,6 +212,31 @@ impl Undo<'_> {
         Err(Failure::NoGateway(
             "the connection to the gateway was lost; repeat the command, which undoes nothing twice".into(),
         ))
+    }
+
+    /// Plans the undo once more, because a gateway applies its plan without waiting.
+    async fn confirm_if_partial(&self, gateway: &Gateway, request: &UndoRequest) -> Result<(), Failure> {
+        let (preview, mut items) = (UndoRequest { apply: false, ..request.clone() }, Vec::new());
+        let mut events = gateway.undo(&preview).await?;
+        while let Some(event) = events.next().await {
+            if let UndoEvent::Planned(item) = event {
+                items.push(*item);
+            } else if let UndoEvent::Ended { problem: Some(problem) } = event {
+                return Err(Error::Refused { problem, unanswered: None }.into());
+            } else if let UndoEvent::PlanEnded { warning } = event {
+                let Some(warning) = warning.filter(|it| it.starts_with(ringfence_gateway::PARTIAL_UNDO))
+                else {
+                    return Ok(());
+                };
+                self.bar.finish_and_clear();
+                output::note(&undo_report::ending(&undo_report::open_items(items), request.run));
+                if prompt::confirm(&format!("warning: {}. Continue?", escape(&warning)), false).await? {
+                    return Ok(());
+                }
+                break;
+            }
+        }
+        Err(Failure::Local("the plan was not confirmed, and nothing was changed".into()))
     }
 
     fn list(&mut self, item: UndoItem) -> Result<(), Failure> {

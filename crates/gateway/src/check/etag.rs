@@ -32,7 +32,9 @@ pub(crate) fn seconds(headers: &HeaderMap, name: &str) -> Option<u64> {
 pub(crate) fn tag_of(response: &Buffered) -> Option<&str> {
     let tag = header(&response.headers, "etag");
     let is_strong = (1..=MAX_TAG_BYTES).contains(&tag.len()) && !tag.starts_with("W/");
-    let has_object = response.status.is_success() || response.status == StatusCode::NOT_MODIFIED;
+    let has_object = response.status.is_success()
+        || response.status == StatusCode::NOT_MODIFIED
+        || response.is_guarded_redirect();
     if is_missing(response.status) { Some("") } else { (is_strong && has_object).then_some(tag) }
 }
 

@@ -67,6 +67,8 @@ pub(crate) struct Relations {
     pub(crate) kept: References,
     /// The upstream's ID of the present object.
     pub(crate) uid: Option<String>,
+    /// Whether the upstream may have deleted dependents along with it.
+    pub(crate) may_have_lost_dependents: bool,
     /// The time of its creation, in a form that sorts.
     pub(crate) created_at: String,
     /// Whether a controller replaces the object by itself, so that others can go back without it.

@@ -56,6 +56,7 @@ pub(super) fn of(upstream: &Upstream) -> Vec<String> {
     let is_unread = |route: &Route| {
         matches!(route.method.as_str(), "PUT" | "PATCH")
             && route.stale_check.is_none()
+            && !route.creates
             && !read.is_empty()
             && !read.iter().any(|(_, other)| *other == shape(route))
     };

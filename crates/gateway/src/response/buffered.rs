@@ -61,6 +61,11 @@ impl Buffered {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
 
+    /// Whether this is the redirect with which a guarded form responds once its write is committed.
+    pub(crate) fn is_guarded_redirect(&self) -> bool {
+        self.status.is_redirection() && self.headers.contains_key(ringfence_protocol::RESOURCE_HEADER)
+    }
+
     pub(crate) fn mentions(&self, text: &str) -> bool {
         self.decompressed().is_some_and(|body| memchr::memmem::find(&body, text.as_bytes()).is_some())
     }

@@ -14,6 +14,7 @@ mod upload;
 mod writes;
 
 pub use reload::check;
+pub use undo::PARTIAL_UNDO;
 
 use crate::{
     cluster::{Deliveries, KnownCredentials},

@@ -91,10 +91,9 @@ impl Recording {
             return Vec::new();
         }
         // A route can count an error as a success, which says nothing about the object.
-        let response = sent
-            .response
-            .as_ref()
-            .filter(|it| sent.outcome == AttemptOutcome::Succeeded && it.status.is_success());
+        let response = sent.response.as_ref().filter(|it| {
+            sent.outcome == AttemptOutcome::Succeeded && (it.status.is_success() || it.is_guarded_redirect())
+        });
         let before = self.before.lock().unwrap_or_else(PoisonError::into_inner).clone();
 
         let (mut changes, mut diff_bytes) = (Vec::new(), 0);

@@ -85,7 +85,7 @@ pub(crate) async fn histories(
     let search = Search::new(&call, &subject, run).await?;
     if search.is_active {
         let detail = format!(
-            "{run} is still active; wait until it ends, or run `ringfence run revoke {run} --reason undo`"
+            "{run} is still active, or is a job that can continue; wait until it ends, or run `ringfence run revoke {run} --reason undo`"
         );
         return Err(ApiError::new(ErrorCode::InvalidTransition, detail));
     }

@@ -98,7 +98,9 @@ fn explain_missing_record(history: &mut ObjectHistory, operation: &Operation) {
                 Some(command[MARKER]["request"].as_str().unwrap_or_default().to_owned());
             return;
         }
-        0 => "its earlier state was not recorded, because the write did not go through the gateway",
+        0 => {
+            "its earlier state was not recorded, because the write did not go through the gateway; reverse it at the service"
+        }
         1 => "its record cannot be read, because the audit key has changed",
         _ => "the run wrote it at several addresses",
     };
@@ -136,7 +138,11 @@ impl<'a> Search<'a> {
             let is_past_retention = state.retention_of(&tenant).until_ms(began_ms) < now.wall.unix_ms();
 
             let record = state.read_run(subject, run, now).map(|run| run.state);
-            let (is_active, since) = (record == Ok(RunState::Active), OperationId::from_bits(first));
+            // A later assignment would replay the undone steps as done.
+            let can_continue =
+                record == Ok(RunState::Expired) && state.read_job(subject, run).is_ok_and(|job| job.strict);
+            let (is_active, since) =
+                (record == Ok(RunState::Active) || can_continue, OperationId::from_bits(first));
             Ok((Self { call, subject, run, writers, is_active, since, is_past_retention }, record))
         });
 

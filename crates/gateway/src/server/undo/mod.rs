@@ -40,6 +40,9 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+/// The start of the warning of a plan that restores only some of a run's files.
+pub const PARTIAL_UNDO: &str = "this undoes only";
+const DEPENDENTS_WARNING: &str = "an undo does not restore the dependents that Kubernetes collected with a deleted object; apply again any that no controller recreates";
 /// Number of objects in progress.
 const CONCURRENCY: usize = 16;
 const KEEPALIVE: Duration = Duration::from_secs(10);
@@ -98,10 +101,14 @@ impl Plan {
             ""
         };
 
-        (written > 0 && left > 0).then(|| format!(
-            "this undoes only {written} of the {} files that the run changed; if they belong together, the result is a state that never existed{loss}",
+        let partial = (written > 0 && left > 0).then(|| format!(
+            "{PARTIAL_UNDO} {written} of the {} files that the run changed; if they belong together, the result is a state that never existed{loss}",
             written + left
-        ))
+        ));
+        let recreates =
+            |object: &Object| object.relations.as_ref().is_some_and(|it| it.may_have_lost_dependents);
+        let owned = self.written().any(recreates).then(|| DEPENDENTS_WARNING.to_owned());
+        partial.into_iter().chain(owned).reduce(|first, second| format!("{first}; also, {second}"))
     }
 
     /// The view has no content, because it enters the log unencrypted.

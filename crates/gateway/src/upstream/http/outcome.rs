@@ -55,6 +55,9 @@ pub(in crate::upstream) fn classify(
 
 /// Like [`classify`], with the knowledge of the upstream's API.
 pub(super) fn classify_write(call: &Call<'_>, response: &Buffered, is_resend: bool) -> AttemptOutcome {
+    if call.upstream.guarded && response.is_complete && response.is_guarded_redirect() {
+        return AttemptOutcome::Succeeded;
+    }
     let outcome = classify(&call.route.status, call.upstream.guarded, response);
     // Transparent mode declares that redirects have failed.
     let is_declared = call.route.status.codes().contains(&response.status.as_u16())

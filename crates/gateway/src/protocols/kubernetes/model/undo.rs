@@ -305,6 +305,7 @@ impl Undoable for Kubernetes {
             present: references_of(&present),
             kept,
             uid: current.pin.clone(),
+            may_have_lost_dependents: !states.before.is_missing() && current.is_missing(),
             created_at: text(&current.document["metadata"]["creationTimestamp"]).to_owned(),
             is_disposable: has_controller && is_listed(dependencies::DERIVED, kind.split('.').next()?),
         })

@@ -1,6 +1,7 @@
 //! The undo of S3 writes. The earlier state is a version that the store keeps, or else a copy.
 use super::{
-    COPY_SOURCE, S3, copies, deletes, etag_in_result, named_objects, names_version, settings::setting,
+    COPY_SOURCE, S3, bucket_and_key, copies, deletes, etag_in_result, named_objects, names_version,
+    settings::setting,
 };
 use crate::{
     check::{
@@ -20,7 +21,10 @@ use crate::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
-use ringfence_protocol::{Problem, gateway::RecordedChange};
+use ringfence_protocol::{
+    Problem,
+    gateway::{RecordedChange, Reversal},
+};
 
 /// The headers that a store returns with an object, and takes with an upload.
 const METADATA: &str = "cache-control content-disposition content-encoding content-language content-type expires x-amz-meta-* \
@@ -43,6 +47,11 @@ fn revision_of(version: Option<&str>, headers: Option<&HeaderMap>) -> Option<u64
         let metadata = format!("{:?}", listed_headers("x-amz-meta-*", headers?));
         (metadata.is_ascii() && !metadata.contains(['_', '%', '?'])).then(|| digest(&metadata))
     })
+}
+
+/// Whether a write changes only an object's tags. Its record lets an undo reach the run's earlier writes of that object.
+fn sets_tags(call: &Call<'_>) -> bool {
+    bucket_and_key(call).1.is_some() && setting(call).is_some_and(|name| name == "tagging")
 }
 
 fn is_archived(response: &Buffered) -> bool {
@@ -155,7 +164,7 @@ fn has_failed(result: &str, key: &str) -> Option<bool> {
 impl Undoable for S3 {
     fn objects(&self, call: &Call<'_>) -> Option<Vec<Locator>> {
         // A deleted version is gone for good.
-        if setting(call).is_some() || (deletes(call) && names_version(call)) {
+        if (setting(call).is_some() && !sets_tags(call)) || (deletes(call) && names_version(call)) {
             return None;
         }
 
@@ -186,6 +195,10 @@ impl Undoable for S3 {
 
     async fn read_before(&self, reader: Reader<'_>, object: &Locator) -> Result<Option<Snapshot>, Problem> {
         let mut state = self.read(reader, object).await?;
+        if sets_tags(reader.call()) {
+            let named = reader.call().parameter("versionId");
+            return Ok(state.filter(|state| named.is_none() || named.as_deref() == state.version.as_deref()));
+        }
         if let Some(state) = state.as_mut().filter(|state| !state.is_missing()) {
             state.lost =
                 match (state.has_other_parts && state.version.is_none(), has_acl(reader, object).await) {
@@ -213,6 +226,14 @@ impl Undoable for S3 {
         response: &Buffered,
     ) -> Option<Snapshot> {
         let (call, version) = (reader.call(), version_of(response));
+        if sets_tags(call) {
+            return Some(Snapshot {
+                modified_s: etag::seconds(&response.headers, "date"),
+                sets_other_parts: true,
+                has_other_parts: call.method == Method::PUT,
+                ..data.before.clone()
+            });
+        }
         let body = response.decompressed()?;
         let body = String::from_utf8_lossy(&body);
 
@@ -245,9 +266,13 @@ impl Undoable for S3 {
         })
     }
 
-    fn describe(&self, _call: &Call<'_>, data: &ChangeData, change: &mut RecordedChange) {
+    fn describe(&self, call: &Call<'_>, data: &ChangeData, change: &mut RecordedChange) {
         change.if_missing = by_action("put");
         change.if_present = by_action(if data.before.is_missing() { "delete" } else { "put" });
+        if sets_tags(call) {
+            change.if_present = Reversal::Impossible("its earlier tags were not recorded".into());
+            change.if_missing = change.if_present.clone();
+        }
         // An `ETag` does not cover the metadata.
         change.is_inexact = true;
     }
