@@ -210,7 +210,7 @@ impl fmt::Display for MissingPrecondition {
     }
 }
 
-const MISSING_GRANT: &str = "the grant is missing: acquire a lease and send its grant in `Ringfence-Grant`";
+const MISSING_GRANT: &str = "the grant is missing: acquire a lease and send its grant in `Ringfence-Grant`, or call this service through the gateway";
 
 /// The event that made a grant stale.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -43,7 +43,7 @@ impl Guard {
                 match Self::connect_with(build.clone(), tenant.clone(), store.clone()).await {
                     Ok(guard) => break guard,
                     Err(error) => {
-                        tracing::warn!(%error, cause = ?error.source(), "agents cannot write yet; retrying")
+                        tracing::warn!(%error, cause = ?error.source(), "agents cannot write yet; retrying");
                     }
                 }
                 sender.send_replace(Progress::Retrying);

@@ -22,7 +22,6 @@ pub const REPLAYED_HEADERS: &[&str] = &[
     "link",
     "location",
     "preference-applied",
-    RESOURCE_HEADER,
     VERSION_HEADER,
 ];
 
@@ -106,7 +105,8 @@ impl WriteResponse {
     /// Returns a copy with only the headers stored for replay.
     pub(crate) fn to_stored(&self) -> Self {
         let headers = self.headers.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
-        let kept = headers.filter(|(name, _)| REPLAYED_HEADERS.contains(&name.as_str()));
+        let kept =
+            headers.filter(|(name, _)| name == RESOURCE_HEADER || REPLAYED_HEADERS.contains(&name.as_str()));
         Self { status: self.status, headers: kept.collect(), body: self.body.clone() }
     }
 }

@@ -19,6 +19,7 @@ mod protected_postgres;
 mod receipts;
 mod restores;
 mod sdk_agreement;
+mod shared_routes;
 mod sqlite;
 mod with_sled;
 mod with_sqlx;

@@ -1,0 +1,136 @@
+//! `ProtectLayer` and `Writer` on tokio-postgres. The `shop` example's tests cover sqlx and a real cluster.
+use crate::{postgres::prepared, server::connect};
+use axum::{
+    Router,
+    body::Body,
+    extract::{Path, State},
+    http::{Method, Request, StatusCode, request::Parts},
+    response::Response,
+    routing::{get, post},
+};
+use ringfence_guard::{
+    Guard,
+    cluster::StartingGuard,
+    http::{ProtectLayer, Route, Writer},
+    postgres,
+    testing::TestGrants,
+};
+use std::sync::Arc;
+use tokio::sync::Mutex;
+use tokio_postgres::Client;
+use tower_service::Service as _;
+
+type Db = Arc<Mutex<Client>>;
+
+const NOTES: &str = "
+    CREATE TABLE notes (id serial PRIMARY KEY, value integer NOT NULL);
+    INSERT INTO notes (value) VALUES (0), (0);
+    SELECT ringfence.protect('notes', 'note/{id}')";
+const AGENT: (&str, &str) = ("x-agent", "bot");
+
+/// The body `all` changes every note, and `fail` rejects the request after its statement.
+async fn edit(
+    State(db): State<Db>,
+    Path(id): Path<i32>,
+    writer: Writer,
+    body: String,
+) -> Result<Response, StatusCode> {
+    let (mut db, is_for_all, fails) = (db.lock().await, body == "all", body == "fail");
+    writer
+        .write(postgres::begin(&mut db), body, async |db| {
+            db.execute("UPDATE notes SET value = value + 1 WHERE id = $1 OR $2", &[&id, &is_for_all])
+                .await
+                .unwrap();
+            if fails { Err(StatusCode::CONFLICT) } else { Ok(StatusCode::NO_CONTENT) }
+        })
+        .await
+}
+
+struct Notes {
+    app: Router,
+    db: Db,
+}
+
+impl Notes {
+    async fn start(guard: impl FnOnce(Db) -> StartingGuard) -> Self {
+        let (config, db) = prepared().await;
+        db.batch_execute(NOTES).await.unwrap();
+        let [db, own] = [db, connect(&config).await.unwrap()].map(|it| Arc::new(Mutex::new(it)));
+
+        let routes = [
+            Route::read("/api/notes/{id}", "note/{id}"),
+            Route::write(Method::PUT, "/api/notes/{id}", "note/{id}", "edit"),
+        ];
+        let agent = |head: Parts| async move {
+            Ok::<_, StatusCode>(head.headers.contains_key(AGENT.0).then(|| AGENT.1.to_owned()))
+        };
+        let layer =
+            ProtectLayer::new(guard(Arc::clone(&db)), routes, agent).unguarded(Method::POST, "/api/login");
+        let api = Router::new().route("/notes/{id}", get(()).put(edit).delete(())).route("/login", post(()));
+        Self { app: Router::new().nest("/api", api).layer(layer).with_state(own), db }
+    }
+
+    async fn send(&self, line: &str, headers: &[(&str, &str)], body: &str) -> Response {
+        let (method, path) = line.split_once(' ').unwrap();
+        let request = Request::builder().method(method).uri(format!("/api{path}"));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        self.app.clone().call(request.body(Body::from(body.to_owned())).unwrap()).await.unwrap()
+    }
+
+    async fn etag(&self) -> String {
+        let read = self.send("GET /notes/1", &[], "").await;
+        assert_eq!(read.headers()["ringfence-resource"], "note/1");
+        read.headers()["etag"].to_str().unwrap().to_owned()
+    }
+
+    async fn edit(&self, grant: &str, etag: &str, body: &str) -> StatusCode {
+        let key = format!("the-key-of-{body}-0123456789");
+        let headers = [AGENT, ("ringfence-grant", grant), ("if-match", etag), ("idempotency-key", &key)];
+        self.send("PUT /notes/1", &headers, body).await.status()
+    }
+
+    async fn writes(&self) -> i64 {
+        self.db.lock().await.query_one("SELECT sum(value) FROM notes", &[]).await.unwrap().get(0)
+    }
+}
+
+#[tokio::test]
+async fn people_and_agents_share_a_route() {
+    let grants = TestGrants::default();
+    let notes = Notes::start(|db| grants.guard().with_lookups(db).into()).await;
+    let (old, new, stale) = (grants.grant(&["note/1"]), grants.grant(&["note/1"]), notes.etag().await);
+    assert_eq!(notes.send("PUT /notes/1", &[], "fail").await.status(), 409);
+    assert_eq!(notes.send("PUT /notes/1", &[], "").await.status(), 204);
+    assert_eq!(notes.send("PUT /notes/1", &[AGENT], "").await.status(), 428);
+    assert_eq!(notes.edit(&new, &stale, "stale").await, 412);
+
+    let etag = notes.etag().await;
+    assert_eq!(notes.edit(&new, &etag, "all").await, 403);
+    assert_eq!(notes.edit(&new, &etag, "fail").await, 409);
+    assert_eq!(notes.writes().await, 1);
+
+    for _ in 0..2 {
+        assert_eq!(notes.edit(&new, &etag, "retried").await, 204);
+    }
+    assert_eq!(notes.edit(&old, &notes.etag().await, "late").await, 409);
+    assert_eq!(notes.writes().await, 2);
+}
+
+#[tokio::test]
+async fn without_the_cluster_people_are_served_and_agents_have_no_side_door() {
+    let notes =
+        Notes::start(|db| Guard::start(|| Err("no token".into()), "default".parse().unwrap(), db)).await;
+    for (line, headers, status) in [
+        ("GET /notes/1", &[][..], 200),
+        ("PUT /notes/1", &[], 204),
+        ("PUT /notes/1", &[AGENT], 503),
+        ("DELETE /notes/1", &[], 200),
+        ("DELETE /notes/1", &[AGENT], 403),
+        ("DELETE /notes/1", &[("ringfence-preview", "true")], 403),
+        ("POST /login", &[AGENT], 200),
+        ("POST /login", &[AGENT, ("ringfence-preview", "true")], 400),
+    ] {
+        assert_eq!(notes.send(line, headers, "").await.status(), status, "{line} {headers:?}");
+    }
+    assert_eq!(notes.writes().await, 1);
+}
