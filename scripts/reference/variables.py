@@ -46,8 +46,15 @@ def sources(*patterns: str) -> Iterator[str]:
     return (rust.read(file) for file in files if not TEST_CODE.search(file))
 
 
+def of_clouds() -> set[str]:
+    """Return the names and the prefixes by which `gateway add` chooses the variables to store."""
+    lists = rust.constants(rust.read("crates/cli/src/services/gateway/pinned.rs"))
+    names = re.findall(r"\w+", f"{lists['FAMILIES']} {lists['MODEL_KEYS']}")
+    return {re.sub("_$", "_*", name) for name in names}
+
+
 def of_program() -> set[str]:
-    return find(RUST, "".join(sources("src/**/*.rs", "crates/*/src/**/*.rs")))
+    return find(RUST, "".join(sources("src/**/*.rs", "crates/*/src/**/*.rs"))) | of_clouds()
 
 
 def of_sdks() -> set[str]:

@@ -1,4 +1,6 @@
-"""A stored program keeps the identity that the directory of `gateway add` gave it, or is refused."""
+"""A stored program keeps the identity that the directory of `gateway add` gave it, or the user is told."""
+
+import re
 
 import pytest
 
@@ -19,13 +21,13 @@ FILES = {
     "link": (f"{WRITE}../account; ln -s ../account .env", LOAD.format(".env")),
     "linked-directory": (f"mkdir own; {WRITE}own/account; ln -s own link", LOAD.format("link/account")),
     "unrelated-variable": (f"{WRITE}.env; export PYTHONPATH=.", LOAD.format(".env")),
+    "unrelated-file": (f"{WRITE}.env; touch a.yaml; export COMPOSE_FILE=a.yaml", LOAD.format(".env")),
     "message": (f"{WRITE}.env", f"echo loading $PWD/.env >&2; {LOAD.format('.env')}"),
     # To a watch, a read by the absolute path looks like that of another process.
     "other-reader": (f"{WRITE}.env", f"cat ~/tree/sub/.env >/dev/null 2>&1; {LOAD.format('.env')}"),
 }
 # Copies of files cannot reproduce these.
 PLACES = {
-    "marker": ("touch .limited", "[ ! -e .limited ] || role=limited; serial=0"),
     "path": (f"{WRITE}~/.account", '[ "$PWD" != ~/tree/sub ] || . ~/.account'),
     "trusted-path": (f"{WRITE}.env", 'cksum .env >/dev/null; [ "$PWD" != ~/tree/sub ] || . ./.env'),
     "complaint": (":", '[ "$PWD" = ~/tree/sub ] && role=limited || echo not trusted >&2'),
@@ -64,7 +66,7 @@ def site(request, project, api, tmp_path):
     return Site(project, api, Plugin(tmp_path / "plugin", request.param))
 
 
-@pytest.mark.parametrize("case", in_ci(FILES, "dotenv", "other-reader"))
+@pytest.mark.parametrize("case", in_ci(FILES, "unrelated-file", "other-reader"))
 def test_a_file_keeps_selecting_the_identity_after_its_directory_is_removed(site, project, api, case):
     added = site.add(*FILES[case])
     assert added.returncode == 0, added.stderr
@@ -78,9 +80,26 @@ def test_a_file_keeps_selecting_the_identity_after_its_directory_is_removed(site
     assert not site.copies()
 
 
-@pytest.mark.parametrize("case", in_ci(PLACES, "marker", "trusted-path", "git"))
-def test_an_identity_that_cannot_be_kept_is_refused(site, project, api, case):
+@pytest.mark.matrix
+def test_a_stored_variable_with_a_relative_path_keeps_the_program_in_its_directory(site, project, api):
+    added = site.add(f"{WRITE}account; export AWS_CONFIG_FILE=account", ". ./$AWS_CONFIG_FILE")
+    assert added.returncode == 0 and "runs in this directory" in added.stderr
+
+    project.run("echo role=edited >~/tree/sub/account; ringfence gateway check")
+    assert "edited" in token_of(api.requests[-1])
+
+
+@pytest.mark.parametrize("case", in_ci(PLACES, "git"))
+def test_an_identity_that_the_trials_cannot_confirm_gets_a_warning(site, case):
     added = site.add(*PLACES[case])
+    assert added.returncode == 0 and re.search("warning: .*identity", added.stderr), added.stderr
+    assert "canary" not in added.stderr
+
+
+@pytest.mark.parametrize("case", in_ci(PLACES, "trusted-path"))
+def test_a_program_that_prints_another_credential_elsewhere_is_refused(site, project, api, case):
+    prepare, select = PLACES[case]
+    added = site.add(prepare, f"{select}; serial=0")
     assert added.returncode == 1 and "another identity" in added.stderr and "canary" not in added.stderr
     assert not (api.requests or site.copies() or project.config.exists())
 
@@ -90,9 +109,9 @@ def test_a_program_that_prints_the_same_credential_elsewhere_is_accepted(site):
     assert added.returncode == 0 and not site.copies(), added.stderr
 
 
-def test_a_program_that_fails_here_does_not_fall_back_to_another_identity(site, api):
+def test_a_program_that_fails_only_here_gets_a_warning(site):
     added = site.add("echo 'echo sign in >&2; exit 1' >.env", LOAD.format(".env"))
-    assert added.returncode == 1 and "sign in" in added.stderr and not api.requests
+    assert added.returncode == 0 and re.search("warning: .*sign in.*identity", added.stderr)
 
 
 def test_files_that_do_not_depend_on_the_directory_are_not_copied(site, project, api):

@@ -143,6 +143,7 @@ def test_wrong_options_are_named(project, api):
         (f"s3 {api.url} --credential-process '\"canary'", "open quote"),
         (f"s3 {api.url} --credential-process true --username id", "--username"),
         (f"stripe {api.url} --credential-process true", "only s3"),
+        (f"stripe {api.url} --keep-env HOME", "--keep-env needs"),
         (f"{CONTEXT} {api.url}", "--context"),
         (CONTEXT, 'no context "prod"'),
     ]:

@@ -17,14 +17,35 @@ SCRIPTS = {
     "missing": "git -c alias.own='!git absent' own || echo $?",
     "optional": "git -c alias.svn=version svn --version 2>&1 | head -1",
     "no-path": "PATH=/absent $(command -v git) pull",
+    "functions": """git reset -q --hard @~; hook=.git/hooks/post-merge
+        printf '#!/bin/bash\\ngreet\\n' >$hook; chmod +x $hook
+        bash -c 'greet() { echo hello; }; export -f greet; git pull -q'""",
+}
+# For each scheduler of git: its program, the code of a mock, and the files that then hold the schedule.
+SCHEDULERS = {
+    "crontab": ("crontab", '[ "$1" = -l ] || cat "$@" >~/table', "~/table"),
+    "systemd-timer": ("systemctl", ":", "~/.config/systemd/user/*.service"),
 }
 
 
-@pytest.mark.parametrize("script", in_ci(SCRIPTS, "submodule"))
+@pytest.mark.parametrize("script", in_ci(SCRIPTS, "submodule", "functions"))
 def test_the_output_is_the_same(developer, repository, script):
     user = developer.with_env(SEED=repository.path)
     work = f"exec 2>&1; rm -rf ~/copy; git clone -q $SEED ~/copy; cd ~/copy; {SCRIPTS[script]}"
     assert user.run(plain(work)) == user.run(work) != ""
+
+
+@pytest.mark.parametrize("scheduler", in_ci(SCHEDULERS, "crontab"))
+def test_maintenance_is_scheduled_with_gits_own_directory(developer, scheduler):
+    # Git also calls the other scheduler, to remove an earlier schedule.
+    for name, code, _ in SCHEDULERS.values():
+        mock = developer.home / "bin" / name
+        mock.write_text(f"#!/bin/sh\n{code}\n")
+        mock.chmod(0o700)
+
+    developer.passes(f"git maintenance start --scheduler={scheduler}")
+    schedule, programs = developer.run(f"cat {SCHEDULERS[scheduler][2]}"), developer.run("git --exec-path")
+    assert f'"{programs}/git" --exec-path="{programs}"' in schedule and "ringfence" not in schedule
 
 
 @pytest.fixture

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -13,6 +14,7 @@ from approvals.tenant import Run, Tenant
 from harness import Process
 from harness.gateway import Gateway
 
+from ..terminal.shell import Shell
 from .stores import SECRETS, Branches, Send, Store
 
 BACK = ("restored", "deleted", "as_before")
@@ -136,11 +138,22 @@ class Site:
             writer.set(**values)
         return str(writer.id)
 
+    @property
+    def _env(self) -> dict[str, str]:
+        return {"RINGFENCE_DIR": str(self._profile), "RINGFENCE_GATEWAY_URL": self.gateway.url}
+
+    def terminal(self) -> Shell:
+        """Open a terminal with a profile that can approve."""
+        path = f"{self.gateway.binaries.ringfence.parent}:{os.defpath}"
+        env = self._env | {"PATH": path, "HOME": str(self._directory)}
+        shell = Shell(["env", "-i", *(f"{name}={value}" for name, value in env.items())])
+        self._cleanup.callback(shell.close)
+        return shell
+
     def cli(self, *args: object) -> Process:
         """Start a command with a profile that can approve."""
-        env = {"RINGFENCE_DIR": str(self._profile), "RINGFENCE_GATEWAY_URL": self.gateway.url}
         command = [self.gateway.binaries.ringfence, *args]
-        process = Process(command, self._directory / f"cli-{next(self._numbers)}", env)
+        process = Process(command, self._directory / f"cli-{next(self._numbers)}", self._env)
         self._cleanup.callback(process.kill)
         return process
 

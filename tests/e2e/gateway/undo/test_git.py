@@ -58,7 +58,8 @@ def test_one_push_of_several_branches_and_tags_is_undone(pushed, store, tenant, 
         "git push -f origin HEAD:forced :deleted HEAD:refs/heads/Fix/a+b v1 v2"
     )
     install_starter_policy(tenant, "git", tmp_path)
-    assert len(site.apply(bad).applied) == 5
+    undo = site.apply(bad)
+    assert len(undo.applied) == 5 and "warning" not in undo.text
     assert git(store, "show-ref") == before
 
 

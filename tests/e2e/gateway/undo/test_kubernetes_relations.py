@@ -160,6 +160,21 @@ def test_a_restored_object_is_linked_to_its_restored_owner(site, store, person, 
     assert not site.apply(run).applied
 
 
+def test_a_recreated_owner_has_a_warning_of_its_collected_dependents(site, store, person, bad_run):
+    person.create(OLD, owned_by(person.create(WEB, spec=workload("web"))), data=DATA)
+    with bad_run() as (run, bad):
+        bad.patch(WEB, spec=pods(image="bad"))
+        bad.create(NEW)
+    assert "warning" not in site.apply(run).text
+
+    with bad_run() as (run, bad):
+        bad.delete(WEB)
+    assert not store.state()
+    for report in (site.plan(run), site.apply(run)):
+        assert "does not restore the dependents" in report.text
+    assert store.state().keys() == {WEB}
+
+
 @pytest.mark.matrix
 def test_an_object_whose_owner_is_gone_is_printed_instead(site, person, bad_run, store):
     person.create(OLD, owned_by(person.create(WEB, spec=workload("web"))), data=DATA)

@@ -20,6 +20,7 @@ from .site import SETTLES_SOON, Report
 from .stores import COPY_LIMIT_BYTES, Bucket
 
 LARGE = "x" * (COPY_LIMIT_BYTES + 1)
+TAGS = b"<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
 versioned = pytest.mark.parametrize("store", ["versioned"], indirect=True)
 unversioned = pytest.mark.parametrize("store", ["unversioned"], indirect=True)
 
@@ -131,15 +132,62 @@ def test_equal_content_with_other_tags_or_permissions_is_not_as_before(site, sto
     assert site.apply(bad.id).verdicts == dict.fromkeys(writes, "as_before")
 
 
+@versioned
+def test_a_version_is_restored_although_the_run_tagged_its_successor(site, store):
+    names = ["tagged", "named", "cleared"]
+    for name in names:
+        upload(store, name, b"old", Tagging="team=a")
+    with site.run() as bad:
+        bad.set(**dict.fromkeys([*names, "created"], "bad"))
+        version = store.client.head_object(Bucket=store.name, Key="named")["VersionId"]
+        bad.send("PUT", f"{store.path('named')}?tagging&versionId={version}", TAGS)
+        for name in ("tagged", "cleared", "created"):
+            bad.send("PUT", f"{store.path(name)}?tagging", TAGS)
+        bad.send("DELETE", f"{store.path('cleared')}?tagging")
+
+    site.apply(bad.id)
+    assert store.values(*names, "created") == ["old", "old", "old", None]
+    for name in names:
+        tags = store.client.get_object_tagging(Bucket=store.name, Key=name)["TagSet"]
+        assert tags == [{"Key": "team", "Value": "a"}]
+    assert not site.apply(bad.id).applied
+
+
+@versioned
+@pytest.mark.matrix
+def test_tags_that_the_run_put_on_the_earlier_version_are_not_undone(site, store):
+    names = ["only", "first", "named"]
+    for name in names:
+        upload(store, name, b"old", Tagging="team=a")
+    [version] = store.versions("named")
+    with site.run() as bad:
+        for name in ("only", "first"):
+            bad.send("PUT", f"{store.path(name)}?tagging", TAGS)
+        bad.set(first="bad", named="bad")
+        bad.send("PUT", f"{store.path('named')}?tagging&versionId={version}", TAGS)
+    assert site.apply(bad.id, code=1).verdicts == dict.fromkeys(names, "irreversible")
+
+
+@pytest.mark.matrix
+def test_the_tags_of_a_later_run_are_kept(site, store):
+    store.set(own="old", shared="old")
+    with site.run() as bad:
+        bad.set(own="bad", shared="bad")
+        bad.send("PUT", f"{store.path('own')}?tagging", TAGS)
+    with site.run("rival") as rival:
+        rival.send("PUT", f"{store.path('shared')}?tagging", TAGS)
+    assert site.apply(bad.id, code=1).verdicts == {"own": "restore", "shared": "changed"}
+    assert store.values("own", "shared") == ["old", "bad"]
+
+
 @unversioned
 def test_what_has_no_copy_is_reported(site, store, cleanup):
     store.set(large=LARGE, configured="old")
     store.client.put_object(Bucket=store.name, Key="tagged", Body=b"old", Tagging="team=a")
-    tags = b"<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
     bucket = f"{store.name}-new"
     with site.run() as bad:
         bad.set(large="bad", tagged="bad")
-        bad.send("PUT", f"{store.path('configured')}?tagging", tags)
+        bad.send("PUT", f"{store.path('configured')}?tagging", TAGS)
         bad.send("PUT", f"/{bucket}")
     cleanup.callback(store.client.delete_bucket, Bucket=bucket)
     assert "tags" in site.apply(bad.id, "--scope", f"{store.prefix}/tagged", code=1).planned["tagged"]["lost"]

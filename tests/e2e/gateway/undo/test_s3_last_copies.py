@@ -17,6 +17,7 @@ from ..presets.exec_support import approve, output
 from ..presets.seaweedfs import aws_program
 from ..presets.test_s3 import no_other_host as no_other_host
 from ..real.support import run_client
+from ..terminal.shell import CTRL_C
 from .site import Report
 from .stores import Bucket
 
@@ -114,6 +115,19 @@ def test_a_partial_undo_has_a_warning(site, store):
     assert "only 1 of the 2 files" in site.plan(run, f"--scope={store.prefix}/data").text
     store.set(manifest="theirs")
     assert "only 1 of the 2 files" in site.apply(run, code=1).text
+
+
+def test_a_terminal_is_asked_only_before_a_partial_undo(site, store):
+    store.set(page="old", script=LARGE)
+    terminal = site.terminal()
+    assert terminal.run(f"ringfence run undo {site.ran(page='bad')} --apply")[0] == 0
+
+    run = site.ran(page="bad", script=None)
+    for keys, code, page in [("\n", 1, "bad"), (CTRL_C, 130, "bad"), ("y\n", 1, "old")]:
+        terminal.enter(f"ringfence run undo {run} --apply")
+        terminal.expect(r"(?s)cannot be undone \S+/script.*only 1 of the 2 files.*\[y/N\]")
+        terminal.press(keys)
+        assert (terminal.status(), store.read("page")) == (code, page)
 
 
 @pytest.mark.matrix
