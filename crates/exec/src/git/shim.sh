@@ -1,5 +1,5 @@
 # shellcheck shell=sh disable=SC2154
-# Runs the program of git that has this file's name. A program that uses TLS first gets its CAs.
+# Runs the program that has this file's name. A program that uses TLS first gets its CAs.
 #
 # `exec` defines these in front of this text. The prefix keeps them from replacing a variable that a hook inherits.
 #   _rf_shims      the directory of this file
@@ -74,6 +74,13 @@ _rf_choose_for_lfs() {
   fi
 }
 
+# `git maintenance start` is built in, and writes GIT_EXEC_PATH into a schedule that outlives this directory.
+_rf_correct_schedule() (
+  [ -f "$1" ] && grep -qs "/${_rf_shims##*/}/git[\"<]" "$1" && text=$(cat "$1") || exit 0
+  while [ "${text#*"$_rf_shims"}" != "$text" ]; do text=${text%%"$_rf_shims"*}$_rf_programs${text#*"$_rf_shims"}; done
+  printf '%s\n' "$text" >"$1"
+)
+
 if [ "$_rf_name" = ssh ]; then
   _rf_restore_path
   [ -z "${_rf_is_wrapped-}" ] || exec ssh "$@"
@@ -85,19 +92,20 @@ fi
 if [ ! -d "${_rf_programs-}" ]; then
   _rf_programs=$(_rf_callers_programs 2>/dev/null </dev/null) && [ -d "$_rf_programs" ] || _rf_programs=$_rf_mirrored
   export _rf_programs
-  [ "$_rf_programs" = "$_rf_mirrored" ] || PATH=$PATH:$_rf_programs
 fi
 
 case ${GIT_SSL_CAINFO-} in */git-default-ca.pem) _rf_own= ;; *) _rf_own=${GIT_SSL_CAINFO-} ;; esac
 case $_rf_name in
   git-remote-http | git-remote-https) _rf_choose_for_url "${2-${1-}}" ;;
   git-lfs) _rf_choose_for_lfs ;;
+  crontab)
+    # Older versions of git send the table to standard input.
+    [ $# != 0 ] || { set -- "${_rf_shims%/*}/writable/cron.$$" && cat >"$1"; } || exit
+    _rf_correct_schedule "$1" ;;
+  launchctl) _rf_correct_schedule "${3-}" ;;
+  systemctl) _rf_correct_schedule "${XDG_CONFIG_HOME:-$HOME/.config}/systemd/user/git-maintenance@.service" ;;
 esac
 
 [ ! -x "$_rf_programs/$_rf_name" ] || exec "$_rf_programs/$_rf_name" "$@"
 _rf_restore_path
-[ "$_rf_name" != git-lfs ] || exec git-lfs "$@"
-
-# Only another installation has this program. Git goes on to look in PATH and among the aliases.
-export GIT_EXEC_PATH="$_rf_programs"
-exec "$_rf_programs/git" "${_rf_name#git-}" "$@"
+exec "$_rf_name" "$@"

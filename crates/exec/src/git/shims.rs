@@ -1,4 +1,4 @@
-//! A mirror of git's directory of programs, in which `shim.sh` runs before each one.
+//! A mirror of git's directory of programs, in which `shim.sh` runs before those that open a connection.
 //!
 //! Git's settings depend on its arguments, its repository and the URL, so `exec` cannot know them at its start. A
 //! program that git starts has all three, and can ask `git config`. Git finds those programs through `GIT_EXEC_PATH`,
@@ -10,18 +10,17 @@ use crate::{
 };
 use rustix::fs::{Access, Mode, access, chmod};
 use std::{
-    collections::BTreeSet,
-    env,
-    ffi::OsString,
-    fs, io,
+    env, fs, io,
     os::unix::fs::symlink,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
 const EXEC_PATH: &str = "GIT_EXEC_PATH";
-/// Git is often built without these, but an environment that the command activates later can have them.
-const OPTIONAL: [&str; 4] = ["git-p4", "git-send-email", "git-subtree", "git-svn"];
+/// The programs of a fetch or a push. They start each other through `git`, and fail if their versions are mixed.
+const TRANSPORTS: [&str; 6] =
+    ["git", "git-remote-http", "git-remote-https", "git-upload-pack", "git-receive-pack", "git-submodule"];
+const SCHEDULERS: [&str; 3] = ["crontab", "launchctl", "systemctl"];
 
 fn is_program(file: &Path) -> bool {
     file.is_file() && access(file, Access::EXEC_OK).is_ok()
@@ -33,36 +32,11 @@ fn default_directory(workspace: &Workspace) -> io::Result<PathBuf> {
     Ok(String::from_utf8_lossy(&output.stdout).trim_end_matches('\n').into())
 }
 
-/// Returns the programs that git finds in `PATH`. A hook that looks for a missing one must not find a shim.
-fn external_programs(workspace: &Workspace) -> BTreeSet<OsString> {
-    let path = workspace.inherited("PATH").unwrap_or_default();
-    let ssh = workspace.directory().join(SSH_WRAPPER).exists().then_some("ssh");
-    let is_installed =
-        |name: &&str| env::split_paths(&path).any(|directory| is_program(&directory.join(name)));
-    ssh.into_iter().chain(["git-lfs"]).filter(is_installed).map(Into::into).collect()
-}
-
-/// Returns the subcommands of the other installations that the command could use. Git finds only those with a shim.
-fn other_subcommands(workspace: &Workspace, mirrored: &Path) -> BTreeSet<OsString> {
-    let path = workspace.inherited("PATH").unwrap_or_default();
-    let gits = env::split_paths(&path).filter_map(|directory| directory.join("git").canonicalize().ok());
-    let prefixes: BTreeSet<_> = gits.filter_map(|git| Some(git.parent()?.parent()?.to_owned())).collect();
-
-    let mut names = BTreeSet::from(OPTIONAL.map(OsString::from));
-    for directory in
-        prefixes.iter().flat_map(|prefix| ["lib/git-core", "libexec/git-core"].map(|it| prefix.join(it)))
-    {
-        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            let name = entry.file_name();
-            if name.as_encoded_bytes().starts_with(b"git-")
-                && !mirrored.join(&name).exists()
-                && is_program(&entry.path())
-            {
-                names.insert(name);
-            }
-        }
-    }
-    names
+/// Lists the programs of every git in `path`. The command may use one for a subcommand that the first lacks.
+fn all_installations(path: &[PathBuf]) -> impl Iterator<Item = fs::DirEntry> {
+    let gits = path.iter().filter_map(|directory| directory.join("git").canonicalize().ok());
+    gits.flat_map(|git| ["../lib/git-core", "../libexec/git-core"].map(|it| git.with_file_name(it)))
+        .flat_map(|directory| fs::read_dir(directory).into_iter().flatten().flatten())
 }
 
 /// Creates the mirror. `trust` has the settings that give `bundle` to the protected hosts.
@@ -95,22 +69,26 @@ pub(super) fn install(workspace: &Workspace, bundle: &Path, ca: &str, trust: &st
     values.extend(chosen.map(|_| ("programs", mirrored.display().to_string())));
     let lines: Vec<_> = values.iter().map(|(name, value)| format!("_rf_{name}={}", quoted(value))).collect();
 
+    // Dash would drop the functions that bash has exported. With `-p`, bash passes them on and loads no user's code.
+    let shell = if is_program(Path::new("/bin/bash")) { "/bin/bash -p\nset +p" } else { "/bin/sh" };
     let script = shims.join("shim.sh");
-    fs::write(&script, format!("#!/bin/sh\n{}\n{}", lines.join("\n"), include_str!("shim.sh")))?;
+    fs::write(&script, format!("#!{shell}\n{}\n{}", lines.join("\n"), include_str!("shim.sh")))?;
     chmod(&script, Mode::RUSR | Mode::XUSR)?;
     access(&script, Access::EXEC_OK)?;
 
-    let mut programs = &external_programs(workspace) | &other_subcommands(workspace, &mirrored);
-    for entry in entries {
-        let entry = entry?;
-        if is_program(&entry.path()) {
-            programs.insert(entry.file_name());
-        } else {
-            // Git's scripts load their libraries from this directory.
-            programs.remove(&entry.file_name());
-            symlink(entry.path(), shims.join(entry.file_name()))?;
+    // A hook that looks for a missing program must not find a shim.
+    let path: Vec<_> = env::split_paths(&workspace.inherited("PATH").unwrap_or_default()).collect();
+    let ssh = workspace.directory().join(SSH_WRAPPER).exists().then_some("ssh");
+    for name in TRANSPORTS.into_iter().chain(["git-lfs"]).chain(ssh).chain(SCHEDULERS) {
+        if path.iter().chain([&mirrored]).any(|directory| is_program(&directory.join(name))) {
+            fs::hard_link(&script, shims.join(name))?;
         }
     }
-    programs.iter().try_for_each(|name| fs::hard_link(&script, shims.join(name)))?;
+    for entry in entries.flatten().chain(all_installations(&path)) {
+        let link = shims.join(entry.file_name());
+        if link.symlink_metadata().is_err() {
+            symlink(entry.path(), link)?;
+        }
+    }
     Ok(set(EXEC_PATH, shims))
 }
