@@ -5,6 +5,7 @@ import { WAITABLE } from "./keys/usage.js";
 import { WriteKeys } from "./keys/writes.js";
 import { Lease } from "./lease/lease.js";
 import { Attempt } from "./once/attempt.js";
+import { warnIfBlockedByCaller } from "./once/nesting.js";
 import { rejectUnknown } from "./options.js";
 import {
   type Fetch,
@@ -222,8 +223,9 @@ function withKey(
 async function sendUntil(deadline: number, fetch: Fetch, request: Prepared): Promise<Response> {
   for (;;) {
     const response = await send(fetch, request);
-    if (!WAITABLE.includes(response.headers.get("Ringfence-Error") ?? "") || now() >= deadline)
-      return response;
+    if (!WAITABLE.includes(response.headers.get("Ringfence-Error") ?? "")) return response;
+    await warnIfBlockedByCaller(response);
+    if (now() >= deadline) return response;
     await response.body?.cancel();
     const pauseMs = (Number(response.headers.get("Retry-After")) || 1) * 1000;
     await sleep(Math.min(pauseMs, deadline - now()), request.init.signal);

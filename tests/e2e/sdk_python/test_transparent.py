@@ -65,6 +65,16 @@ def test_a_stale_write_is_reported_with_its_cause(client, run, url, upstream, li
     assert len(upstream.writes) == 1
 
 
+@pytest.mark.parametrize("resource", [SCOPE, "other/resource"])
+def test_a_run_once_function_is_told_if_it_blocks_its_write(client, run, url, caplog, resource):
+    @client.once(resource, "wrap", slot="a")
+    def write() -> int:
+        return httpx.put(url, json=[], auth=ringfence.GatewayAuth(run, wait=3600)).status_code
+
+    expected = (503, True) if resource == SCOPE else (200, False)
+    assert (write(), "blocks its own gateway write" in caplog.text) == expected
+
+
 def test_wait_outlasts_the_lease_of_another_run(client, run, url, upstream, pool):
     with client.run() as holder, holder.lease(SCOPE):
         response = pool.submit(httpx.put, url, json=["ann"], auth=ringfence.GatewayAuth(run, wait=60))

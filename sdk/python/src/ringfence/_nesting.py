@@ -1,4 +1,4 @@
-"""Detects a run-once call that would wait for the function that has called it."""
+"""Detects a run-once call or a gateway write that would wait for the run-once function that makes it."""
 
 import asyncio
 import threading
@@ -6,11 +6,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
+from typing import Any
 
 from ._intent import error_about
 from ._io import has_running_loop
 from ._lease import LeaseState
 from ._log import warn_once
+from ._responses import field_of
 from ._session import Session
 from ._types import Json
 from .errors import Conflict
@@ -25,6 +27,11 @@ class _Caller:
     thread: int
     task: object
     is_running: bool = True
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the function itself is executing, and not a task or thread that it has started."""
+        return self.thread == threading.get_ident() and self.task in (None, _current_task())
 
 
 _CALLERS: ContextVar[tuple[_Caller, ...]] = ContextVar("ringfence_callers", default=())
@@ -55,8 +62,25 @@ def check_not_nested(session: Session, operation: Json) -> None:
             continue
 
         holder = f"the enclosing run-once function for {caller.operation['action']!r}"
-        if caller.thread == threading.get_ident() and caller.task in (None, _current_task()):
+        if caller.is_current:
             message = f"needs {operation['resource']}, which {holder} holds; {_ADVICE}"
             raise error_about(operation, Conflict, message, "already_held")
         # A task or thread that the function does not wait for gets its turn afterwards.
         warn_once(f"a run-once call waits for {holder}; if that function also waits for the call, {_ADVICE}")
+
+
+def is_blocked_by_caller(response: Any) -> bool:
+    """Warn if an enclosing function blocks a gateway write. Return whether no wait can end that."""
+    conflicts = field_of(response, "conflicts")
+    leases = [each.get("lease") for each in conflicts] if isinstance(conflicts, list) else []
+    for caller in _CALLERS.get():
+        is_blocker = (
+            field_of(response, "operation") == caller.operation["id"] or caller.lease.hold.id in leases
+        )
+        if caller.is_running and is_blocker:
+            warn_once(
+                f"the run-once function for {caller.operation['action']!r} blocks its own gateway write; "
+                "that write is already an operation, so send it outside the run-once function"
+            )
+            return caller.is_current
+    return False

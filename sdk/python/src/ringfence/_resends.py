@@ -9,6 +9,7 @@ import anyio
 
 from ._dual import block
 from ._exchange import CODED, Exchange
+from ._nesting import is_blocked_by_caller
 from ._run import RunState
 from ._session import Call, route
 from ._time import now
@@ -45,7 +46,7 @@ class Resends:
 
     def needs_body(self, response: Any) -> bool:
         """Return whether to read this response before passing it to `prepare`."""
-        return response.status_code in CODED or self._may_wait(response) or self._is_job_conflict(response)
+        return response.status_code in CODED or _is_waitable(response) or self._is_job_conflict(response)
 
     def prepare(self, request: Any, response: Any) -> bool:
         """Wait until the request can be resent. Return `False` if the response is final."""
@@ -69,8 +70,9 @@ class Resends:
         return True
 
     def _may_wait(self, response: Any) -> bool:
-        is_waitable = response.headers.get("Ringfence-Error") in WAITABLE
-        return is_waitable and self._count < MAX_RESENDS and now() < self._deadline
+        if not _is_waitable(response) or is_blocked_by_caller(response):
+            return False
+        return self._count < MAX_RESENDS and now() < self._deadline
 
     def _change_key(self, request: Any, response: Any) -> bool:
         if self._is_job_conflict(response) and self._succeed(request, response):
@@ -115,6 +117,10 @@ class Resends:
             if error.status is None:
                 self._session.nodes.avoid(node)
             return False
+
+
+def _is_waitable(response: Any) -> bool:
+    return response.headers.get("Ringfence-Error") in WAITABLE
 
 
 def _operation_of(response: Any) -> tuple[str, str] | None:

@@ -96,7 +96,7 @@ export async function authenticate(
   if (!grant) {
     throw new Rejection(
       "precondition_required",
-      "the grant is missing; acquire a lease and send its grant in `Ringfence-Grant`",
+      "the grant is missing; acquire a lease and send its grant in `Ringfence-Grant`, or call this service through the gateway",
     );
   }
   if (!key && !preview) {

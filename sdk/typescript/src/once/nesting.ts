@@ -1,5 +1,6 @@
-/** Detection of a run-once call that is blocked by the run-once function that made it. */
-import { Conflict, RingfenceError } from "../errors.js";
+/** Detection of a run-once call or a gateway write that is blocked by the run-once function that made it. */
+import { Conflict, RingfenceError, warnOnce } from "../errors.js";
+import { problemOf } from "../request/evidence.js";
 import type { OperationRequest } from "../types.js";
 import type { Attempt } from "./attempt.js";
 import { enclosingAttempts } from "./invocation.js";
@@ -24,4 +25,22 @@ export function deadlock({ operation }: Attempt, { action, resource }: Operation
     `the run-once call of ${action} on ${resource} would wait for its own caller, operation ${operation.id}; ` +
       "make it after that function has returned, or acquire one lease and create both with `lease.once`",
   );
+}
+
+/** Only warns, because a write that the function does not await gets its turn afterwards. */
+export async function warnIfBlockedByCaller(response: Response): Promise<void> {
+  const attempts = enclosingAttempts();
+  if (attempts.length === 0) return;
+
+  const problem = await problemOf(response).catch(() => undefined);
+  const blocker = attempts.find(
+    ({ lease, operation }) =>
+      problem?.operation === operation.id ||
+      problem?.conflicts?.some((conflict) => conflict.lease === lease.id),
+  );
+  if (blocker)
+    warnOnce(
+      `the run-once function for ${blocker.operation.action} blocks its own gateway write`,
+      "that write is already an operation, so send it outside the run-once function",
+    );
 }

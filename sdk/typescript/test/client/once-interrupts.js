@@ -77,3 +77,29 @@ describe("a run-once function that interrupts", { timeout: 120_000 }, () => {
     assert.ok(warned());
   });
 });
+
+describe("a run-once function that writes through the gateway", { timeout: 120_000 }, () => {
+  it("is warned only if it is the blocker", async (t) => {
+    const { mock } = t.mock.method(process, "emitWarning", () => {});
+    const headers = {
+      "Ringfence-Error": "operation_in_progress",
+      "Content-Type": "application/problem+json",
+    };
+    const { url } = await keep(
+      serve(({ path }, response) =>
+        response.writeHead(503, headers).end(JSON.stringify({ operation: path.slice(1) })),
+      ),
+    );
+    const gateway = gatewayFetch(await newRun(t), { url });
+    const isWarned = async (blocker) => {
+      await gateway(`/${blocker}`, json("POST", 5));
+      return mock.calls.some(({ arguments: [text] }) => text.includes("blocks its own gateway write"));
+    };
+
+    const call = client.once(slotOn(), async (_, { operation }) => [
+      await isWarned("op_other"),
+      await isWarned(operation.id),
+    ]);
+    assert.deepEqual(await call(), [false, true]);
+  });
+});

@@ -39,7 +39,10 @@ class Attempt:
     def _authenticate(self, keys: Keys) -> None:
         grant, statement = map(self.request.headers.get, ("ringfence-grant", "ringfence-approval"))
         if grant is None:
-            detail = "the grant is missing; acquire a lease and send its grant in `Ringfence-Grant`"
+            detail = (
+                "the grant is missing; acquire a lease and send its grant in `Ringfence-Grant`, "
+                "or call this service through the gateway"
+            )
             raise Rejection("precondition_required", detail)
         self.grant = keys.verify(GRANT, grant)
         self.approval = None if statement is None else keys.verify(APPROVAL, statement)
