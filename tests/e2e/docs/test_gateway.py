@@ -46,8 +46,8 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
         assert shell.wait(120) == 0, shell.stderr
         return shell.stdout
 
-    # The part about presets is in test_exec.py.
-    api, check, up, *commands, init = guide("sh")[3:]
+    # The part about presets is in test_exec.py, and tests/e2e/together drafts the guarded service.
+    api, check, up, *commands, _, init = guide("sh")[3:]
     transparent, explicit = guide("toml")
     cleanup.callback(start(api).kill)
     wait_until("the API listens", lambda: HTTP.get(f"http://127.0.0.1:{ports['3000']}").status_code == 401)

@@ -30,6 +30,7 @@ LONGEST_FIRST = [
     "gateway/faults",
     "gateway/tools",
     "queues",
+    "together",
     "docs/guides",
     "guard",
     "gateway/chaos",

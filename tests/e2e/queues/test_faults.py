@@ -164,7 +164,10 @@ def long(queue, count):
     return pytest.param(queue, count, marks=pytest.mark.long)
 
 
-@pytest.mark.parametrize(("queue", "count"), [("celery", 12), long("celery", 200), long("temporal", 200)])
+@pytest.mark.parametrize(
+    ("queue", "count"),
+    [pytest.param("celery", 12, marks=pytest.mark.matrix), long("celery", 200), long("temporal", 200)],
+)
 def test_no_update_is_lost_or_repeated(queue, count, run_jobs, events):
     jobs = make_jobs(count)
     check_effects(jobs, run_jobs(queue, jobs))

@@ -78,6 +78,7 @@ def test_resumed_agent_repeats_no_effect(agent, effects, cluster):
     assert [operation["state"] for operation in operations] == ["succeeded"] * 2
 
 
+@pytest.mark.matrix
 def test_unknown_outcome_stops_the_agent_until_resolved(agent, effects, cluster):
     agent("in:page_on_call")
     message = agent(status=1).stderr

@@ -6,7 +6,7 @@ from approvals.tenant import Run
 from harness.api import HTTP
 from harness.gateway import DROP, Reply
 
-from ..http_support import PENDING, is_replay, operation_id, result
+from ..http_support import is_replay, result
 from .support import STALE
 
 PATH = "/v1/notification-policies/a"
@@ -60,17 +60,6 @@ def test_runs_without_leases_or_keys_write_in_turn(connect, service, tenant):
     assert result(put(gateway, first, "low", FIRST)) == 412
     assert result(put(gateway, first, "low", SECOND)) == 200
     assert service.get(PATH).headers["etag"] == '"3"'
-
-
-def test_the_guard_accepts_the_approval_of_a_keyless_write(connect, service, tenant):
-    tenant.set_rules({"scope": "notification-policy/**", "approval": "per_operation"})
-    gateway, run = connect(service.url), Run(tenant)
-    pending = put(gateway, run, "high", FIRST)
-    assert result(pending) == PENDING
-    tenant.approve(tenant.auditor.call("GET", f"/v1/operations/{operation_id(pending)}"))
-    response = put(gateway, run, "high", FIRST)
-    assert response.is_success, response.text
-    assert service.get(PATH).headers["etag"] == '"2"'
 
 
 def test_the_guard_deduplicates_a_resend_so_the_next_write_need_not_wait(connect, service, tenant, upstream):
