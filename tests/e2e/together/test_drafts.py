@@ -99,7 +99,7 @@ def test_a_guarded_write_that_redirects_has_succeeded(testbed: Testbed) -> None:
     client.send("GET", f"/products/{product.id}")
     for cents in (90, 80):
         response = client.send("POST", f"/products/{product.id}/form", cents)
-        assert (response.status_code, response.headers["Ringfence-State"]) == (303, "succeeded")
+        assert (response.status_code, response.headers["Ringfence-State"]) == (302, "succeeded")
     assert product.prices == [90, 80]
 
 

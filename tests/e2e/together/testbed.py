@@ -55,7 +55,7 @@ def reprice(id: int, price: Price, db: Db, user: User) -> None:
 def submit(id: int, price: Price, db: Db, user: User) -> RedirectResponse:
     db.get_one(Product, id).cents = price.cents
     db.commit()
-    return RedirectResponse(f"/products/{id}", 303)
+    return RedirectResponse(f"/products/{id}", 302)
 
 
 @app.put("/skus/{sku}")
