@@ -142,6 +142,15 @@ def test_the_journal_has_the_hashed_key_of_a_guarded_write(testbed: Testbed, sho
     assert receipt in testbed.auditor.items("/v1/audit", key=key)
 
 
+def test_a_receipt_that_two_replicas_deliver_is_one_change(testbed: Testbed) -> None:
+    run = testbed.orchestrator.call("POST", "/v1/runs", {"name": "replicas"})["id"]
+    target = testbed.cluster.role("target")
+    for key in ("first", "first", "second"):
+        receipt = {"stage": "completed", "run": run, "resource": "product/1", "idempotency_key": key}
+        target.call("POST", "/v1/audit", receipt)
+    assert testbed.changes(run) == {"product/1": 2}
+
+
 def test_many_jobs_hold_a_collection_and_lose_no_update(testbed: Testbed, cleanup: ExitStack) -> None:
     product = testbed.products.add()
     pairs = [
