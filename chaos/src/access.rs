@@ -103,6 +103,20 @@ impl Access {
         self.client(&self.safe_wire, &self.credential().token)
     }
 
+    /// Creates the client of a guard, which tries the node `first` before the others.
+    pub(crate) async fn target(&self, first: u64) -> Result<Client> {
+        let name = format!("guard-{}", rand::random::<u32>());
+        let body =
+            serde_json::from_value(serde_json::json!({"name": name, "role": "target", "tenant": "default"}))?;
+        let token =
+            self.operator()?.create_token(&body, Some(fresh_key())).await?.body.secret.unwrap_or_default();
+
+        let mut urls = self.urls.clone();
+        urls.retain(|(id, _)| self.members.borrow().contains(id));
+        urls.sort_by_key(|(id, _)| *id != first);
+        Ok(Client::builder().nodes(urls.into_iter().map(|(_, url)| url)).token(&token).build()?)
+    }
+
     /// Creates an operator client, without fault injection.
     pub(crate) fn operator(&self) -> Result<Client> {
         self.client(&self.safe_wire, OPERATOR)

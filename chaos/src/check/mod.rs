@@ -130,7 +130,7 @@ const CHECKERS: &[(&str, &str, Check)] = &[
     ("heals", "a free scope is granted within five seconds after a fault ends", responses::heals),
     (
         "nothing-unexpected",
-        "there are no unexpected node exits, missing events, internal errors or outages of a connected majority",
+        "there are no unexpected node exits, missing events, internal errors, stuck jobs, late revocations or outages of a connected majority",
         responses::nothing_unexpected,
     ),
     ("enough-happened", "the run had enough grants, rejections and faults to be meaningful", vacuity::enough),

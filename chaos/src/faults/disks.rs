@@ -15,7 +15,7 @@ const DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum number of written bytes for a log segment to count as in use.
 const MIN_USED_BYTES: u64 = 4096;
 
-fn mount(scenario: &Scenario, node: u64) -> Result<&Mount, FaultError> {
+pub(super) fn mount(scenario: &Scenario, node: u64) -> Result<&Mount, FaultError> {
     let mount = scenario.testbed.node(node)?.mount();
     mount.ok_or_else(|| FaultError::Skipped(format!("node {node} has no dedicated file system")))
 }

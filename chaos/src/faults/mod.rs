@@ -6,6 +6,7 @@
 mod clocks;
 mod disks;
 mod final_restore;
+mod hangs;
 mod members;
 mod network;
 mod processes;
@@ -79,6 +80,8 @@ faults! {
     Delay = "delay", "delay all traffic between nodes";
     RandomLinks = "random-links", "draw each direction's delay, loss and bandwidth, and require progress meanwhile";
     StarvedLeader = "starved-leader", "let the leader run for only a few milliseconds at a time, and require progress meanwhile";
+    FrozenStream = "frozen-stream", "pause the node that a guard follows, and limit how long a revoked grant passes";
+    HungDisk = "hung-disk", "hang the leader's whole file system, and require a new leader and a timely revocation";
     ClockJump = "clock-jump", "step one node's wall clock forward or backward by seconds or hours";
     ClockDrift = "clock-drift", "run each node's wall clock at a different rate";
     FullDisk = "full-disk", "fill the disks of one or two nodes";
@@ -119,7 +122,7 @@ impl Fault {
             }
             // If the feature is unavailable, the fault reports itself as skipped.
             Self::ClockJump | Self::ClockDrift => TestbedConfig { clocks: can_fake_time(), ..plan },
-            Self::FullDisk | Self::SlowDisk | Self::FailingDisk => {
+            Self::FullDisk | Self::SlowDisk | Self::FailingDisk | Self::HungDisk => {
                 TestbedConfig { disks: can_mount(), ..plan }
             }
             Self::FlippedBit | Self::DirectoryRollback | Self::ExchangeNodes => {
@@ -130,6 +133,7 @@ impl Fault {
             | Self::KillMajority
             | Self::KillAll
             | Self::PauseLeader
+            | Self::FrozenStream
             | Self::PauseMajority
             | Self::CutLeader
             | Self::CutHalves
@@ -161,6 +165,8 @@ impl Fault {
             Self::Delay => network::delay(scenario).await,
             Self::RandomLinks => progress::random_links(scenario).await,
             Self::StarvedLeader => progress::starved_leader(scenario).await,
+            Self::FrozenStream => hangs::frozen_stream(scenario).await,
+            Self::HungDisk => hangs::hung_disk(scenario).await,
             Self::ClockJump => clocks::jump(scenario).await,
             Self::ClockDrift => clocks::drift(scenario).await,
             Self::FullDisk => disks::full(scenario).await,

@@ -61,6 +61,17 @@ impl Mount {
         run(Command::new("fsfreeze").arg(if frozen { "-f" } else { "-u" }).arg(&self.directory)).map(drop)
     }
 
+    /// Blocks every write, and every call that takes a path, until the result is dropped. Those calls then fail.
+    ///
+    /// A frozen file system still lists its directories, so a FUSE mount without a server covers it.
+    pub(crate) fn hang(&self) -> Result<Hang> {
+        let device = File::options().read(true).write(true).open("/dev/fuse")?;
+        self.freeze(true)?;
+        let options = ["-ic", "-t", "fuse", "-o", "fd=0,rootmode=40000,user_id=0,group_id=0", "hung"];
+        run(Command::new("mount").args(options).arg(&self.directory).stdin(device.try_clone()?))?;
+        Ok(Hang { device: Some(device), directory: self.directory.clone() })
+    }
+
     /// Triggers a file system error, after which every write and sync fails.
     pub(crate) fn fail(&self) -> Result<()> {
         let device = run(Command::new("findmnt").args(["-no", "SOURCE"]).arg(&self.directory))?;
@@ -91,5 +102,19 @@ impl Drop for Mount {
         drop(self.freeze(false));
         // Unmount lazily, because an exiting process may still use the file system.
         drop(Command::new("umount").arg("-l").arg(&self.directory).output());
+    }
+}
+
+/// See [`Mount::hang`].
+pub(crate) struct Hang {
+    device: Option<File>,
+    directory: PathBuf,
+}
+
+impl Drop for Hang {
+    fn drop(&mut self) {
+        self.device.take();
+        drop(Command::new("umount").arg("-ilc").arg(&self.directory).output());
+        drop(Command::new("fsfreeze").arg("-u").arg(&self.directory).output());
     }
 }

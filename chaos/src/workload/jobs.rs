@@ -1,9 +1,9 @@
 //! Strict jobs whose workers crash, pause and undo a step, and whose requests are lost or arrive late.
 //!
 //! An agent starts its next job only once the cluster reports the last as finished, so the target's rows alone show
-//! which jobs must be complete.
+//! which jobs must be complete. Nobody resolves a step, and each attempt has a new token for the target.
 use super::{Agent, agent::entry};
-use crate::job_target::JobTarget;
+use crate::{history::Event, job_target::JobTarget};
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use http::{Request, Response};
@@ -17,6 +17,9 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
+
+/// With the faults below, about every third attempt finishes its job.
+const MAX_ATTEMPTS: u32 = 60;
 
 /// The connection between an agent's workers and the target.
 struct Link {
@@ -50,19 +53,33 @@ pub(super) async fn work(mut agent: Agent) {
     let faults = Mutex::new((SmallRng::from_rng(&mut agent.random), None));
     let (link, mut job) = (Arc::new(Link { target: stage.job_target.clone(), faults }), 0);
 
-    while let Some(result) = stage.over.run_until_cancelled(Box::pin(attempt(&mut agent, job, &link))).await {
-        job += u32::from(result.is_ok());
+    let mut attempts = 0;
+    while let Some(result) =
+        stage.over.run_until_cancelled(Box::pin(attempt(&mut agent, job, &link, &mut attempts))).await
+    {
+        match result {
+            Ok(()) => (job, attempts) = (job + 1, 0),
+            // A restore can lose a job's history, which then does need a person.
+            Err(error) if attempts >= MAX_ATTEMPTS && stage.access.incarnation() == 1 => {
+                let what = format!(
+                    "job {job} of agent {} does not finish without a person: {error}",
+                    agent.number()
+                );
+                stage.recorder.record(Event::Unexpected { what });
+                return;
+            }
+            Err(_) => {}
+        }
         stage.pause(Duration::from_millis(20)).await;
     }
 }
 
 /// Succeeds if the job has finished, in this attempt or an earlier one.
-async fn attempt(agent: &mut Agent, number: u32, link: &Arc<Link>) -> Result<()> {
+async fn attempt(agent: &mut Agent, number: u32, link: &Arc<Link>, attempts: &mut u32) -> Result<()> {
     let (client, name) = (agent.stage.access.orchestrator()?, format!("{}/{number}", agent.number()));
-    let mut request = CreateAssignment::new(
-        name.parse()?,
-        vec![entry(&format!("jobs/{}", agent.number()), Mode::Exclusive)],
-    );
+    let mode = if agent.number().is_multiple_of(2) { Mode::Optimistic } else { Mode::Exclusive };
+    let mut request =
+        CreateAssignment::new(name.parse()?, vec![entry(&format!("jobs/{}", agent.number()), mode)]);
     request.expires_in_ms = Some(2000);
     let id = match client.assign_job(&request).await {
         Err(error) if error.code() == Some(ErrorCode::AssignmentFinished) => return Ok(()),
@@ -73,6 +90,8 @@ async fn attempt(agent: &mut Agent, number: u32, link: &Arc<Link>) -> Result<()>
     terms.ttl_ms = Some(2000);
     let job =
         client.take_job(id, &terms, Duration::ZERO, move |request| Arc::clone(&link).send(request)).await?;
+    *attempts += 1;
+    let token = format!("Bearer token-{}", agent.random.random::<u64>());
     let has_payment = client
         .job(id)
         .await?
@@ -82,7 +101,9 @@ async fn attempt(agent: &mut Agent, number: u32, link: &Arc<Link>) -> Result<()>
         .any(|it| it.name.as_ref().is_some_and(|it| it.as_str() == "pay"));
 
     let append = |action: &'static str, crashes: bool| {
-        let request = Request::post(format!("http://shop.test/{name}/{action}")).body(Bytes::new());
+        let request = Request::post(format!("http://shop.test/{name}/{action}"))
+            .header("authorization", &token)
+            .body(Bytes::new());
         async move |write: &mut JobWrite<'_>| {
             write.to_guard(request?).await?;
             ensure!(!crashes, "the worker has crashed");
