@@ -17,7 +17,7 @@ use sqlx::{PgPool, query_scalar, raw_sql};
 
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS products (id serial PRIMARY KEY, cents integer NOT NULL)";
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub(crate) struct Price {
     pub(crate) cents: i32,
 }
@@ -69,7 +69,7 @@ async fn edit(
     Json(price): Json<Price>,
 ) -> Result<Response, Failure> {
     writer
-        .write(pool.begin().await?, price, async |db| {
+        .write(pool.begin().await?, &price, async |db| {
             let update = query_scalar("UPDATE products SET cents = $2 WHERE id = $1 RETURNING cents");
             Ok(Json(Price { cents: update.bind(id).bind(price.cents).fetch_one(db).await? }))
         })
@@ -83,7 +83,7 @@ async fn create(
     Json(price): Json<Price>,
 ) -> Result<Response, Failure> {
     writer
-        .write(pool.begin().await?, price, async |db| {
+        .write(pool.begin().await?, &price, async |db| {
             let insert = query_scalar("INSERT INTO products (cents) VALUES ($1) RETURNING id");
             Ok(Json::<i32>(insert.bind(price.cents).fetch_one(db).await?))
         })

@@ -15,6 +15,12 @@ use std::{
     },
 };
 
+/// Returns a new key for signatures that nobody outside this process verifies.
+pub(crate) fn throwaway_signer() -> Signer25519 {
+    let random = RandomState::new();
+    Signer25519::from_seed(&std::array::from_fn(|index| random.hash_one(index).to_le_bytes()[0]))
+}
+
 /// A stand-in for a cluster. Each has its own ID and key, so tests that share a database do not fence each other out.
 #[derive(Debug)]
 pub struct TestGrants {
@@ -25,10 +31,8 @@ pub struct TestGrants {
 
 impl Default for TestGrants {
     fn default() -> Self {
-        let random = RandomState::new();
-        let seed = std::array::from_fn(|index| random.hash_one(index).to_le_bytes()[0]);
-        let cluster = ClusterId::from_bits(random.hash_one("cluster").into());
-        Self { cluster, signer: Signer25519::from_seed(&seed), next_fence: AtomicU64::new(1) }
+        let cluster = ClusterId::from_bits(RandomState::new().hash_one("cluster").into());
+        Self { cluster, signer: throwaway_signer(), next_fence: AtomicU64::new(1) }
     }
 }
 

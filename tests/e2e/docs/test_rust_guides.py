@@ -30,7 +30,9 @@ def test_a_takeover_an_edit_and_an_approval(binaries, postgres, tmp_path, cleanu
     }
     script = f"PATH={binaries.ringfence.parent}:{binaries.example('shop').parent}:$PATH\n"
     script += "".join(blocks("guides/client.md", "sh")[1:]) + "kill %1"
-    script = script.replace("shop serve", "shop serve --listen 127.0.0.1:8080").replace(":8080", f":{reserve_port()}")
+    script = script.replace("shop serve", "shop serve --listen 127.0.0.1:8080").replace(
+        ":8080", f":{reserve_port()}"
+    )
 
     shell = Process(["bash", "-euc", script], tmp_path / "shell", env)
     cleanup.callback(shell.kill)

@@ -31,7 +31,9 @@ class Binaries:
 
     def _program(self, name: str) -> Path:
         program = (self.directory / name).absolute()
-        assert program.is_file(), f"{program} is missing; run `cargo build --bins --examples`"
+        assert program.is_file(), (
+            f"{program} is missing; run `cargo build --workspace --all-features --bins --examples`"
+        )
         return program
 
     def cli(

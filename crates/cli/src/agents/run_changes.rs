@@ -72,6 +72,8 @@ struct Changes {
     counts: BTreeMap<Item, u64>,
     /// The operations that an audit record has shown as changed or rejected.
     recorded: BTreeSet<(Kind, OperationId)>,
+    /// The resource and hashed key of each receipt of a change, which a guard can deliver twice.
+    receipts: BTreeSet<(Scope, String)>,
     /// The histories of the written objects.
     objects: BTreeMap<Scope, UndoItem>,
 }
@@ -112,6 +114,13 @@ impl Changes {
             _ if !is_retained && is_change(record) => Kind::Changed,
             _ => return,
         };
+        if kind == Kind::Changed
+            && record.event == RECEIPT
+            && let Some(receipt) = record.resource.clone().zip(record.key_hash.clone())
+            && !self.receipts.insert(receipt)
+        {
+            return;
+        }
         if record.operation.is_none_or(|id| self.recorded.insert((kind, id))) {
             self.add(kind, record.scopes().to_vec(), record.action.as_ref(), record.error.as_ref());
         }

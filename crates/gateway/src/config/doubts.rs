@@ -4,6 +4,7 @@ use crate::syntax::{
     template::{parameter_name, placeholders},
     verbs::{names_a_read, names_an_effect},
 };
+use std::collections::BTreeSet;
 
 pub(crate) const NO_READ_TOOL: &str =
     "there is no read tool, so no lost update is detected; set `kind = \"read\"` on the tools that only read";
@@ -38,8 +39,7 @@ fn case_rules(route: &Route) -> Vec<(Vec<&str>, bool)> {
 pub(super) fn of(upstream: &Upstream) -> Vec<String> {
     let routes = &upstream.routes;
     let shapes: Vec<_> = routes.iter().map(|route| (route, shape(route))).collect();
-    let folded: std::collections::BTreeSet<_> =
-        routes.iter().flat_map(case_rules).filter(|rule| rule.1).collect();
+    let folded: BTreeSet<_> = routes.iter().flat_map(case_rules).filter(|rule| rule.1).collect();
     let is_collection = |route: &Route| {
         let member = [shape(route), vec!["{}"]].concat();
         shapes.iter().any(|(_, other)| *other == member)

@@ -174,20 +174,25 @@ impl Exchange<'_> {
         }
     }
 
-    async fn proxy(&mut self, address: Option<Address<'_>>, mut body: Incoming) -> Result<Response, Problem> {
-        let (shared, active) = (self.shared, self.active);
+    fn prepare_head(&mut self, address: Option<Address<'_>>) -> Result<(), Problem> {
         if let Some(problem) = self.head.extensions.remove::<Problem>() {
             return Err(problem);
         }
         match address.map(|address| address.upstream) {
             Some(upstream) if upstream.mcp.is_some() => {
-                mcp::check_origin(&active.config, &self.head.headers)?;
+                mcp::check_origin(&self.active.config, &self.head.headers)?;
             }
             Some(upstream) if let Some(preset) = upstream.preset => {
                 preset.dialect().negotiate(&mut self.head);
             }
             Some(_) | None => {}
         }
+        Ok(())
+    }
+
+    async fn proxy(&mut self, address: Option<Address<'_>>, mut body: Incoming) -> Result<Response, Problem> {
+        let (shared, active) = (self.shared, self.active);
+        self.prepare_head(address)?;
         let credential =
             credential(&self.head.headers, address.map(|address| address.upstream)).ok_or_else(|| {
                 Problem::new(

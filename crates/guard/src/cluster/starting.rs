@@ -1,6 +1,6 @@
 //! A guard that connects in the background, so that its service can serve people while the cluster is down.
 use super::{Client, SharedStore};
-use crate::Guard;
+use crate::{Guard, testing::throwaway_signer};
 use ringfence_protocol::Tenant;
 use std::{error::Error, sync::Arc, time::Duration};
 use tokio::{
@@ -29,6 +29,7 @@ pub struct StartingGuard {
 
 impl Guard {
     /// Like [`Guard::connect_with`], but returns at once, and retries in the background until it has connected.
+    /// The guard sends a receipt of each write to the audit journal.
     ///
     /// # Panics
     /// If it is called outside a tokio runtime.
@@ -41,7 +42,8 @@ impl Guard {
         task.spawn(async move {
             let guard = loop {
                 match Self::connect_with(build.clone(), tenant.clone(), store.clone()).await {
-                    Ok(guard) => break guard,
+                    // The cluster authenticates a receipt by the token that delivers it.
+                    Ok(guard) => break guard.with_receipts(throwaway_signer()),
                     Err(error) => {
                         tracing::warn!(%error, cause = ?error.source(), "agents cannot write yet; retrying");
                     }

@@ -2,7 +2,7 @@
 use super::{
     GuardLayer, OUTCOME_HEADER, Rejection, Route, Routes,
     lookup::Account,
-    response::{internal, name_resource},
+    response::name_resource,
     writer::{Agent, Caller},
 };
 use crate::{Guard, cluster::StartingGuard, idempotency::response::VERSION_HEADER};
@@ -156,7 +156,8 @@ impl ProtectLayer {
         let response = call(layer.layer(inner), request).await;
         if response.status().is_success() && !response.headers().contains_key(OUTCOME_HEADER) {
             let cause = "the handler of a guarded route must return the response of `Writer::write`; its write was not checked";
-            return Err(internal(cause).into_response());
+            tracing::error!("{cause}");
+            return Err(reject(ErrorCode::Internal, cause));
         }
         Ok(response)
     }

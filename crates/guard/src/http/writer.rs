@@ -1,6 +1,6 @@
 //! The extractor through which a handler writes, whether a person or an agent calls it.
 use super::{GuardedAction, Rejection, Route, response::internal};
-use crate::{Admitted, Attempt, Command, Guard, WriteResponse, store::postgres::session::Session};
+use crate::{Admitted, Attempt, Command, Guard, Write, WriteResponse, store::postgres::session::Session};
 use axum_core::{
     extract::FromRequestParts,
     response::{IntoResponse, Response},
@@ -67,33 +67,62 @@ impl Writer {
     ///
     /// # Errors
     /// Returns the error of a person's `statements`. An agent's error is returned as its response.
-    pub async fn write<S, R, E>(
+    #[cfg(feature = "sqlx")]
+    pub async fn write<R: IntoResponse, E: IntoResponse>(
+        self,
+        transaction: sqlx::Transaction<'_, sqlx::Postgres>,
+        command: impl Serialize,
+        statements: impl AsyncFnOnce(&mut sqlx::PgConnection) -> Result<R, E>,
+    ) -> Result<Response, E> {
+        let mut open = match self.begin(transaction, command).await {
+            Ok(open) => open,
+            Err(response) => return Ok(response),
+        };
+        let result = statements(open.connection()).await.map(IntoResponse::into_response);
+        open.finish(result).await
+    }
+
+    /// Like `write`, in a new transaction on a connection of tokio-postgres.
+    ///
+    /// # Errors
+    /// Returns the error of a person's `statements`. An agent's error is returned as its response.
+    #[cfg(feature = "postgres")]
+    pub async fn write_with_client<R: IntoResponse, E: IntoResponse>(
+        self,
+        client: &mut tokio_postgres::Client,
+        command: impl Serialize,
+        // A generic connection type would have a lifetime, with which the compiler cannot prove that a handler is `Send`.
+        statements: impl AsyncFnOnce(&tokio_postgres::Client) -> Result<R, E>,
+    ) -> Result<Response, E> {
+        let mut open = match self.begin(crate::postgres::begin(client), command).await {
+            Ok(open) => open,
+            Err(response) => return Ok(response),
+        };
+        let result = statements(open.connection()).await.map(IntoResponse::into_response);
+        open.finish(result).await
+    }
+
+    /// The error is the response to a request whose statements must not run.
+    async fn begin<S: Session<Error: Error + 'static>>(
         self,
         mut transaction: S,
         command: impl Serialize,
-        statements: impl AsyncFnOnce(&mut S::Target) -> Result<R, E>,
-    ) -> Result<Response, E>
-    where
-        S: Session<Error: Error + 'static>,
-        R: IntoResponse,
-        E: IntoResponse,
-    {
-        if let Some(write) = self.0 {
-            return Ok(write.run(transaction, command, statements).await.into_response());
+    ) -> Result<Open<S>, Response> {
+        let Some(write) = self.0 else {
+            // The transaction of `postgres::begin` starts with its first batch.
+            transaction.send(Vec::new()).await.map_err(reject)?;
+            return Ok(Open::Unchecked(transaction));
+        };
+        let attempt = write.attempt(command).map_err(reject)?;
+        match write.agent.guard.admit(transaction, &attempt).await.map_err(reject)? {
+            Admitted::Done(done) => Err(done.into_response()),
+            Admitted::Write(write) => Ok(Open::Admitted(write)),
         }
-
-        // The transaction of `postgres::begin` starts with its first batch.
-        if let Err(error) = transaction.send(Vec::new()).await {
-            return Ok(Rejection::from(error).into_response());
-        }
-        let response = statements(transaction.target_mut()).await?.into_response();
-        if response.status().as_u16() < 400
-            && let Err(error) = transaction.end(Vec::new()).await
-        {
-            return Ok(Rejection::from(error).into_response());
-        }
-        Ok(response)
     }
+}
+
+fn reject(error: impl Into<Rejection>) -> Response {
+    error.into().into_response()
 }
 
 impl AgentWrite {
@@ -118,33 +147,47 @@ impl AgentWrite {
         attempt.account = Some(account.clone());
         Ok(attempt.protected())
     }
+}
 
-    async fn run<S: Session<Error: Error + 'static>, R: IntoResponse>(
-        &self,
-        transaction: S,
-        command: impl Serialize,
-        statements: impl AsyncFnOnce(&mut S::Target) -> R,
-    ) -> Result<Response, Rejection> {
-        let attempt = self.attempt(command)?;
-        let mut write = match self.agent.guard.admit(transaction, &attempt).await? {
-            Admitted::Done(done) => return Ok(done.into_response()),
-            Admitted::Write(write) => write,
-        };
+/// A transaction in which the handler's statements can run.
+enum Open<S: Session> {
+    Unchecked(S),
+    Admitted(Box<Write<S>>),
+}
 
-        let (head, body) = statements(&mut **write).await.into_response().into_parts();
-        let headers = head
-            .headers
-            .iter()
-            .map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into_owned()));
-        let (status, headers) = (head.status.as_u16(), headers.collect());
-        let outcome = match axum::body::to_bytes(body, MAX_RESPONSE_BYTES).await {
-            Ok(body) => Ok(WriteResponse { status, headers, body: body.into() }),
-            Err(error) => Err(Problem::new(
-                ErrorCode::Internal,
-                format!("failed to read the handler's response: {error}"),
-            )
-            .into()),
-        };
-        Ok((head.extensions, write.finish(outcome).await?).into_response())
+impl<S: Session<Error: Error + 'static>> Open<S> {
+    fn connection(&mut self) -> &mut S::Target {
+        match self {
+            Self::Unchecked(transaction) => transaction.target_mut(),
+            Self::Admitted(write) => write,
+        }
     }
+
+    async fn finish<E: IntoResponse>(self, result: Result<Response, E>) -> Result<Response, E> {
+        match self {
+            Self::Unchecked(transaction) => match result? {
+                response if response.status().as_u16() >= 400 => Ok(response),
+                response => Ok(transaction.end(Vec::new()).await.map_or_else(reject, |()| response)),
+            },
+            Self::Admitted(write) => {
+                let (head, body) = result.into_response().into_parts();
+                let outcome = buffer(&head, body).await.map_err(Into::into);
+                Ok(write
+                    .finish(outcome)
+                    .await
+                    .map_or_else(reject, |done| (head.extensions, done).into_response()))
+            }
+        }
+    }
+}
+
+async fn buffer(head: &http::response::Parts, body: axum::body::Body) -> Result<WriteResponse, Problem> {
+    let body = axum::body::to_bytes(body, MAX_RESPONSE_BYTES).await.map_err(|error| {
+        Problem::new(ErrorCode::Internal, format!("failed to read the handler's response: {error}"))
+    })?;
+    let headers = head
+        .headers
+        .iter()
+        .map(|(name, value)| (name.to_string(), String::from_utf8_lossy(value.as_bytes()).into_owned()));
+    Ok(WriteResponse { status: head.status.as_u16(), headers: headers.collect(), body: body.into() })
 }

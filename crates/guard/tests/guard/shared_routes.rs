@@ -12,7 +12,6 @@ use ringfence_guard::{
     Guard,
     cluster::StartingGuard,
     http::{ProtectLayer, Route, Writer},
-    postgres,
     testing::TestGrants,
 };
 use std::sync::Arc;
@@ -37,7 +36,7 @@ async fn edit(
 ) -> Result<Response, StatusCode> {
     let (mut db, is_for_all, fails) = (db.lock().await, body == "all", body == "fail");
     writer
-        .write(postgres::begin(&mut db), body, async |db| {
+        .write_with_client(&mut db, body, async |db| {
             db.execute("UPDATE notes SET value = value + 1 WHERE id = $1 OR $2", &[&id, &is_for_all])
                 .await
                 .unwrap();

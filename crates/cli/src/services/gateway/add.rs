@@ -62,7 +62,8 @@ pub(super) struct AddArgs {
     /// terminal, and otherwise do not.
     #[arg(long)]
     record_earlier_states: bool,
-    /// Replace the credential of the upstream that has this preset and URL, and keep its other settings.
+    /// Replace the credential of the upstream that has this preset and URL, and keep its other settings. Repeat any
+    /// --keep-env.
     #[arg(long, conflicts_with_all = ["record_earlier_states", "upstream_ca_file"])]
     replace: bool,
     /// Do not test the secret against the upstream.
@@ -73,6 +74,11 @@ pub(super) struct AddArgs {
 impl AddArgs {
     fn name(&self) -> &str {
         self.name.as_ref().map_or(self.preset.default_name(), Name::as_str)
+    }
+
+    fn failure(&self, cause: &str) -> Failure {
+        let result = if self.replace { "keeps its old credential" } else { "was not added" };
+        Failure::Local(format!("`{}` {result}: {cause}", self.name()))
     }
 
     /// Names a further host after itself. Two upstreams for one URL would both lose their claim on its host.
@@ -196,7 +202,7 @@ impl AddArgs {
     async fn test(&self, config: &Config) -> Result<(), Failure> {
         match ringfence_gateway::test_credential(config, self.name()).await {
             Some(Verdict::Failed(cause)) => {
-                return Err(Failure::Local(format!("`{}` was not added: {cause}", self.name())));
+                return Err(self.failure(&cause));
             }
             Some(Verdict::Unconfirmed(cause)) => output::note(&format!("warning: {cause}")),
             Some(Verdict::Accepted) => output::note("The upstream accepts the secret."),
@@ -282,10 +288,9 @@ async fn add(
         args.edited(&old, &address, &entry, if is_global { UNCHOSEN_LISTENER } else { LISTENER })?;
     let kind = if args.preset.signs_requests() { "Secret access key" } else { "Token or password" };
     let secret = match source {
-        Some(source) => source
-            .into_text(&entry.file(COPIES), args.offline)
-            .await
-            .map_err(|cause| Failure::Local(format!("`{name}` was not added: {cause}")))?,
+        Some(source) => {
+            source.into_text(&entry.file(COPIES), args.offline).await.map_err(|cause| args.failure(&cause))?
+        }
         None => prompt::secret(&format!("{kind} for {}", address.url.as_deref().unwrap_or(name))).await?,
     };
     entry.write(SECRET, &secret)?;
@@ -297,13 +302,7 @@ async fn add(
     if !args.offline {
         args.test(&config).await.inspect_err(|_| address.explain_guess())?;
     }
-    config.warnings().iter().for_each(|warning| output::note(&format!("warning: {warning}")));
-    if !store.is_in_use() && config.presets().len() > 1 {
-        output::note(&format!(
-            "warning: `ringfence up` will also run the other upstreams of {}; review them",
-            file.display()
-        ));
-    }
+    warn_about(&config, &store);
     let unwritable = |error| Failure::local(&format!("failed to write {}", file.display()), error);
     if args.replace {
         store.rewrite(&old, &text).map_err(unwritable)?;
@@ -353,5 +352,15 @@ fn runs_gateway(dir: &Path, store: &Store) -> bool {
 async fn until_served(connection: &ConnectionArgs, name: &str) {
     while !reported_upstreams(connection).await.is_some_and(|all| all.contains_key(name)) {
         tokio::time::sleep(RELOAD_POLL).await;
+    }
+}
+
+fn warn_about(config: &Config, store: &Store) {
+    config.warnings().iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+    if !store.is_in_use() && config.presets().len() > 1 {
+        output::note(&format!(
+            "warning: `ringfence up` will also run the other upstreams of {}; review them",
+            store.config.display()
+        ));
     }
 }

@@ -60,7 +60,7 @@ pub(super) async fn choose(program: &Program, copies: &Path, is_offline: bool) -
             report_missing_files(&here, true, "it behaves differently elsewhere, even with copies of them");
         }
         (_, Some(error)) => {
-            report_missing_files(&here, false, &format!("its reads cannot be watched ({error})"))
+            report_missing_files(&here, false, &format!("its reads cannot be watched ({error})"));
         }
         _ => {}
     }
