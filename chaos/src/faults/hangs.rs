@@ -56,8 +56,10 @@ impl Probe {
         let (access, others) =
             (&scenario.stage.access, scenario.members.iter().copied().filter(|node| *node != hung));
         let leader = access.wait_for_leader(&Vec::from_iter(others)).await?.leader.unwrap_or_default();
-        let (path, body) =
-            (format!("/v1/leases/{}/revoke", self.lease), json!({"reason": "chaos"}).to_string());
+        let (path, body) = (
+            format!("/v1/leases/{}/revoke", self.lease),
+            json!({"reason": "chaos", "fence": self.grant.claims().fence}).to_string(),
+        );
         let response = access.send_to_node(leader, &path, Some(body.into())).await?;
         ensure!(response.status().is_success(), "the revocation failed: {:?}", response.body());
 

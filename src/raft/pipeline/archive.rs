@@ -18,6 +18,8 @@ const MAX_LOOKUP_RETRIES: usize = 2;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of operations that one log entry expires.
 const EXPIRY_BATCH: u64 = 1000;
+/// Another node, or the leader's renewal, can move a job while this node loads it.
+const MAX_JOB_LOADS: usize = 2;
 
 impl Consensus {
     /// Proposes a request through the leader and returns its result and log index. This node may not have
@@ -30,15 +32,17 @@ impl Consensus {
             return proposed;
         }
         let (actor, mut request) = (client.actor, Request::Client(client));
-        let proposed = self.propose_with_lookup(&mut request).await?;
-        let (Err(Refusal::Assignment(_, AssignmentRefusal::Archived(job, numbers))), _) = proposed else {
-            return Ok(proposed);
-        };
-
-        match Box::pin(self.load_job(actor, LookupKey(job), numbers)).await? {
-            Some(rejection) => Ok(rejection),
-            None => self.propose_with_lookup(&mut request).await,
+        for _ in 0..MAX_JOB_LOADS {
+            let proposed = self.propose_with_lookup(&mut request).await?;
+            let (Err(Refusal::Assignment(_, AssignmentRefusal::Archived(job, numbers))), _) = proposed else {
+                return Ok(proposed);
+            };
+            match Box::pin(self.load_job(actor, LookupKey(job), numbers)).await? {
+                None | Some((Err(Refusal::NotFound(_)), _)) => {}
+                Some(rejection) => return Ok(rejection),
+            }
         }
+        self.propose_with_lookup(&mut request).await
     }
 
     /// Brings a job back from the archive. Returns the rejection if that fails.

@@ -30,7 +30,7 @@ use tokio::{
 };
 
 /// Timeout for opening a stream. A follower that starts at a frozen node must also move on within five seconds.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
+const OPEN_TIMEOUT: Duration = Duration::from_millis(4500);
 const TARGET_EVENTS: &str = "/v1/fences?withdrawals=true";
 
 /// A batch of events from one revision.

@@ -165,7 +165,7 @@ pub struct State {
     pub(crate) job_index: job_index::JobIndex,
     /// The job of each earlier ID in the histories that are in memory.
     #[serde(skip)]
-    pub(crate) earlier_job_ids: OrdMap<RunId, digest::Digest>,
+    pub(crate) earlier_job_ids: OrdMap<RunId, Digest>,
     /// The private scopes of each tenant's optimistic jobs.
     #[serde(skip)]
     pub(crate) private_scopes: OrdMap<Tenant, private_scopes::PrivateScopes>,

@@ -19,7 +19,7 @@ fn fixtures(name: &str) -> Vec<PathBuf> {
     let root = Path::new("tests/fixtures");
     let entries = std::fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
     let files: Vec<_> = entries.filter(|path| path.is_dir()).map(|release| release.join(name)).collect();
-    assert!(files.len() >= 5);
+    assert!(files.len() >= 6);
     files
 }
 

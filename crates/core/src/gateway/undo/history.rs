@@ -331,6 +331,18 @@ mod tests {
     }
 
     #[test]
+    fn the_attempts_of_a_job_are_undone_as_one() {
+        let (job, attempts) = (RunId::from_bits(9), [1, 2].map(RunId::from_bits).into());
+        let verdict = |writes: &[ObjectWrite]| {
+            job_history(job, &attempts, "notes/plan".parse().unwrap(), writes.to_vec()).unwrap().item.verdict
+        };
+        assert_eq!(verdict(&[write(1, 0, 6), write(2, 6, 7)]), Delete);
+        assert_eq!(verdict(&[write(1, 5, 6), write(3, 6, 7), write(2, 7, 8)]), Changed);
+        assert_eq!(verdict(&[write(1, 5, 6), write(2, 6, 7), write(3, 7, 8).undoing(1)]), AsBefore);
+        assert_eq!(verdict(&[write(1, 5, 6), write(2, 6, 7), write(3, 7, 6).undoing(2)]), Restore);
+    }
+
+    #[test]
     fn target_is_the_state_before_the_first_write() {
         assert_eq!(verdict(&[write(2, 0, 5), write(1, 5, 6), write(1, 6, 0)]), Restore);
         assert_eq!(verdict(&[write(1, 0, 6), write(1, 6, 7)]), Delete);

@@ -2,13 +2,13 @@
 use super::*;
 
 impl Job {
-    fn archive(&mut self) {
+    pub(super) fn archive(&mut self) {
         self.tick(30_000);
         self.tick(limits::RECENT_JOB_MS);
         assert!(self.world.state.missing_job_key(self.id).is_some());
     }
 
-    fn replay(&mut self, step: &str) -> Option<String> {
+    pub(super) fn replay(&mut self, step: &str) -> Option<String> {
         self.event(&begin(step, 0, None)).unwrap().result
     }
 }

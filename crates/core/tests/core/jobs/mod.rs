@@ -1,8 +1,9 @@
 //! Strict jobs, with a worker and a node that the tests stand in for.
 use crate::world::{World, entry, key};
 use ringfence_core::{
-    Actor, ArchiveRecord, ArchivedJob, AssignmentRequest, LookupKey, NewAssignment, Refusal, Reply, Request,
-    RequestKind, Takeover, Terms, level, limits,
+    Actor, ArchiveLookup, ArchiveRecord, ArchivedJob, AssignmentRequest, ClientRequest, ExpiredEntries,
+    LookupKey, NewAssignment, Refusal, Reply, Request, RequestKey, RequestKind, Takeover, Terms, level,
+    limits,
 };
 use ringfence_protocol::{
     LeaseId, Mode, RunId,
@@ -20,6 +21,7 @@ struct Job {
     worker: RunId,
     sequence: u64,
     disk: Vec<ArchivedJob>,
+    terms: Terms,
 }
 
 type Outcome<T> = Result<T, AssignmentRefusal>;
@@ -36,7 +38,9 @@ macro_rules! assert_refused {
 
 mod archive;
 mod history;
+mod identity;
 mod recovery;
+mod scopes;
 
 fn begin(step: &str, argument: u8, undoes: Option<&str>) -> Value {
     json!({"begin": {"step": step, "arguments": format!("sha256:{argument:064}"), "undoes": undoes}})
@@ -44,14 +48,22 @@ fn begin(step: &str, argument: u8, undoes: Option<&str>) -> Value {
 
 impl Job {
     fn taken() -> Self {
-        Self::at_level(level::JOBS)
+        Self::at_level(level::JOB_IDENTITY)
     }
 
     fn at_level(level: u32) -> Self {
         let mut world = World::young();
         world.apply(Request::RaiseLevel(level));
         let (planner, none) = (world.token("default", "orchestrator", "planner"), RunId::from_bits(0));
-        let mut job = Self { world, planner, id: none, worker: none, sequence: 0, disk: Vec::new() };
+        let mut job = Self {
+            world,
+            planner,
+            id: none,
+            worker: none,
+            sequence: 0,
+            disk: Vec::new(),
+            terms: Terms::ttl(1000),
+        };
         job.assign(false).unwrap();
         job.retry();
         job
@@ -62,7 +74,27 @@ impl Job {
             let ArchiveRecord::Job(part) = record else { panic!("{record:?}") };
             self.disk.push(*part);
         }
+        self.expire();
         self.world.state.check_invariants().unwrap();
+    }
+
+    fn lookup(&self, keys: Vec<LookupKey>) -> ArchiveLookup {
+        let newest =
+            |key: &LookupKey| self.disk.iter().rfind(|part| part.entry.lookup_keys().any(|own| own == *key));
+        let found = keys.iter().filter_map(newest).map(|part| (*part.entry).clone()).collect();
+        ArchiveLookup { keys, through: self.disk.len() as u64, found }
+    }
+
+    /// Expires the records that are only on disk, as the leader does.
+    fn expire(&mut self) {
+        let state = &self.world.state;
+        let entries = state
+            .uncached_numbers()
+            .map(|number| (*self.disk[usize::try_from(number).unwrap() - 1].entry).clone());
+        let due = Vec::from_iter(entries.take_while(|entry| entry.ended_ms < state.archive_cutoff_ms()));
+        if let Some(expired) = ExpiredEntries::of(&due) {
+            self.world.apply(Request::ExpireArchived(expired)).reply.unwrap();
+        }
     }
 
     fn view(&self) -> AssignedJob {
@@ -86,17 +118,43 @@ impl Job {
     fn ask(&mut self, actor: Actor, request: AssignmentRequest) -> Outcome<Reply> {
         let key =
             matches!(request, AssignmentRequest::Resolve(..)).then(|| key(&self.world.id().to_string(), 0));
-        match self.world.ask(actor, key, RequestKind::Assignment(Box::new(request.clone()))).reply {
+        self.ask_loaded(actor, key, RequestKind::Assignment(Box::new(request))).map_err(|refusal| {
+            let Refusal::Assignment(_, refusal) = refusal else { panic!("{refusal:?}") };
+            refusal
+        })
+    }
+
+    /// Loads the job from the archive if the request needs it, as a node does.
+    fn ask_loaded(
+        &mut self,
+        actor: Actor,
+        key: Option<RequestKey>,
+        request: RequestKind,
+    ) -> Result<Reply, Refusal> {
+        let mut command = ClientRequest {
+            actor,
+            key: key.clone(),
+            operation: request.clone(),
+            request_id: None,
+            lookup: None,
+        };
+        let keys = self.world.state.lookups_for(&command);
+        command.lookup = (!keys.is_empty()).then(|| Box::new(self.lookup(keys)));
+        match self.world.apply(Request::Client(command)).reply {
             Err(Refusal::Assignment(_, AssignmentRefusal::Archived(job, numbers))) => {
                 // Each part arrives twice, as from two nodes.
                 for number in numbers.flat_map(|number| [number; 2]) {
                     let bytes = self.disk[usize::try_from(number).unwrap() - 1].bytes.clone();
-                    self.ask(actor, AssignmentRequest::Load { job: LookupKey(job), number, bytes })?;
+                    let load = Box::new(AssignmentRequest::Load { job: LookupKey(job), number, bytes });
+                    match self.ask_loaded(actor, None, RequestKind::Assignment(load)) {
+                        // A record that is past its retention counts only until its job has returned.
+                        Err(Refusal::NotFound(_)) if self.world.state.missing_job_key(self.id).is_none() => {}
+                        loaded => drop(loaded.unwrap()),
+                    }
                 }
-                self.ask(actor, request)
+                self.ask_loaded(actor, key, request)
             }
-            Err(Refusal::Assignment(_, refusal)) => Err(refusal),
-            reply => Ok(reply.unwrap().reply),
+            reply => Ok(reply?.reply),
         }
     }
 
@@ -124,7 +182,7 @@ impl Job {
     fn take(&mut self, queue_attempt: Option<u64>) -> Outcome<()> {
         let [lease, reservation] = [(); 2].map(|()| LeaseId::from_bits(self.world.id()));
         let run = RunId::from_bits(self.world.id());
-        let takeover = Takeover { assignment: self.id, run, lease, reservation, terms: Terms::ttl(1000) };
+        let takeover = Takeover { assignment: self.id, run, lease, reservation, terms: self.terms };
         self.ask(self.planner, AssignmentRequest::TakeStrict(takeover, queue_attempt))
             .map(|_| self.worker = run)
     }

@@ -1,0 +1,61 @@
+//! Jobs that hold a collection, and the private scopes that fence their attempts.
+use super::*;
+
+impl Job {
+    fn assign_collection(&mut self, name: &str, mode: Mode) -> Result<(), Refusal> {
+        let new = NewAssignment {
+            job: name.parse().unwrap(),
+            write_set: vec![entry("product/**", mode)],
+            allow: Some(vec!["product/**".parse().unwrap()]),
+            ..self.request()
+        };
+        self.id = new.id;
+        let request = Box::new(AssignmentRequest::CreateStrict { new, redo: false });
+        self.ask_loaded(self.planner, None, RequestKind::Assignment(request)).map(drop)
+    }
+
+    /// Starts an attempt, and returns the exclusive scope of its grant.
+    fn private_scope(&mut self) -> String {
+        let [lease, reservation] = [(); 2].map(|()| LeaseId::from_bits(self.world.id()));
+        self.worker = RunId::from_bits(self.world.id());
+        let takeover =
+            Takeover { assignment: self.id, run: self.worker, lease, reservation, terms: self.terms };
+        self.ask(self.planner, AssignmentRequest::TakeStrict(takeover, None)).unwrap();
+
+        let renewal =
+            self.world.ask(Actor::Run(self.worker), None, RequestKind::Renew { lease, progress: None });
+        let Reply::Lease(granted) = renewal.reply.unwrap().reply else { panic!("no lease") };
+        let exclusive = granted.lease.write_set.iter().find(|entry| entry.mode == Mode::Exclusive);
+        exclusive.unwrap().scope.to_string()
+    }
+}
+
+#[test]
+fn a_collection_can_be_held_only_optimistically_and_from_level_13() {
+    let mut job = Job::taken();
+    assert!(job.assign_collection("first", Mode::Exclusive).is_err());
+    for name in ["first", "second"] {
+        job.assign_collection(name, Mode::Optimistic).unwrap();
+        job.take(None).unwrap();
+        assert_eq!(job.view().write_set, [entry("product/**", Mode::Optimistic)]);
+    }
+    assert!(Job::at_level(level::JOBS).assign_collection("first", Mode::Optimistic).is_err());
+}
+
+#[test]
+fn attempts_share_a_private_scope_that_a_later_job_reuses() {
+    let mut job = Job::taken();
+    job.assign_collection("first", Mode::Optimistic).unwrap();
+    let first = job.private_scope();
+    job.tick(1000);
+    assert_eq!(job.private_scope(), first);
+
+    job.assign_collection("second", Mode::Optimistic).unwrap();
+    let second = job.private_scope();
+    assert_ne!(second, first);
+
+    job.finish().unwrap();
+    job.tick(DAY_MS);
+    job.assign_collection("third", Mode::Optimistic).unwrap();
+    assert!([first, second].contains(&job.private_scope()));
+}
