@@ -122,5 +122,6 @@ def test_a_restore_keeps_the_history_and_doubts_that_it_is_complete(jobs, tmp_pa
     jobs.owner = jobs.owner.at(node.start().wait_ready().url)
 
     assert jobs.try_assign("finished")["error"] == "assignment_finished"
-    assert jobs.run("restored", "finish") == RESULT
+    assert "canceled" in jobs.try_assign("restored")["detail"]
+    assert jobs.run("restored", "finish", redo=True) == RESULT
     assert jobs.owner.call("GET", f"/v1/assignments/{jobs.ids['restored']}")["may_be_incomplete"]

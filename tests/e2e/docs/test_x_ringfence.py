@@ -11,7 +11,9 @@ DECLARATION = ITEM["put"]["x-ringfence"]
 
 def test_guard_publishes_the_declaration(cluster, service):
     routes = service.get("/.well-known/ringfence-guard").json()["routes"]
-    assert {**DECLARATION, "method": "PUT", "path": PATH} in routes
+    # This route's action depends on the request. conformance/test_contract.py covers declared ones.
+    common = {name: it for name, it in DECLARATION.items() if name not in ("action", "versioned", "creates")}
+    assert {**common, "method": "PUT", "path": PATH} in routes
     grant = cluster.run().acquire(DECLARATION["resource"].format(id="a"))["grant"]
     policy = {"destinations": [], "severity": "low"}
     created, conflict = (

@@ -30,6 +30,17 @@ RUNNING_NAME = (
 )
 ROUTE_VECTORS = "The test calls a private function, and expects values that are no longer stored."
 UNDECLARED_ROUTE = "A credential or a wrapped `fetch` selects the database, which `routing` must now declare."
+SERVICES = [
+    ("django", "python", "django_async django_rest django_views"),
+    ("fastapi_sql", "python", "fastapi_sqlalchemy fastapi_sqlmodel"),
+    ("fastapi", "python", "fastapi_asyncpg fastapi_psycopg"),
+    ("python", "python", "flask_session starlette_psycopg"),
+    ("express", "typescript", "express express4"),
+    ("prisma", "typescript", "prisma"),
+    ("fastify", "typescript", "fastify"),
+    ("typescript", "typescript", "drizzle hono http"),
+    ("other", "rust", "axum"),
+]
 SDKS = ("python", "typescript", "rust")
 CREDENTIALS = ("credential", "query credential")
 
@@ -129,17 +140,19 @@ JUSTIFIED = [
             "{'revoked': 'skipped'}",
             "The test lists the skipped scenarios, and `collide` has a new one. Its exit code is still 0.",
         )
-        for suite, language, services in [
-            ("django", "python", "django_async django_rest django_views"),
-            ("fastapi_sql", "python", "fastapi_sqlalchemy fastapi_sqlmodel"),
-            ("fastapi", "python", "fastapi_asyncpg fastapi_psycopg"),
-            ("python", "python", "flask_session starlette_psycopg"),
-            ("express", "typescript", "express express4"),
-            ("prisma", "typescript", "prisma"),
-            ("fastify", "typescript", "fastify"),
-            ("typescript", "typescript", "drizzle hono http"),
-            ("other", "rust", "axum"),
-        ]
+        for suite, language, services in SERVICES
+        for service in services.split()
+    ),
+    *(
+        ExpectedFailure(
+            release,
+            f"conformance-{suite}",
+            f"conformance.test_lookups.test_response_is_returned_only_within_the_grant[{language}/{service}]",
+            "ringfence-",
+            "The test allows no further header, but a stored response now names its resource.",
+        )
+        for release in ("0.1.4", "0.1.5")
+        for suite, language, services in SERVICES
         for service in services.split()
     ),
     *(
