@@ -153,6 +153,7 @@ JUSTIFIED = [
         )
         for release in ("0.1.4", "0.1.5")
         for suite, language, services in SERVICES
+        if language == "python"
         for service in services.split()
     ),
     *(
