@@ -15,7 +15,9 @@ from ._revocations import Revocations, is_revocation
 
 _MAX_EVENTS_PER_CALL = 1000
 _WITHDRAW = "SELECT ringfence.withdraw(%s, %s::jsonb, ringfence.now_of('{}'))"
-_LEARN = "SELECT ringfence.learn(%s, %s, %s::jsonb, ringfence.now_of('{}'))"
+# The second column changes when another server or a restored copy takes the database's place.
+_LEARN = """SELECT ringfence.learn(%s, %s, %s::jsonb, ringfence.now_of('{}')),
+    concat(extract(epoch FROM pg_postmaster_start_time()), '/', 'ringfence.marks'::regclass::oid)"""
 
 
 class Follower:
@@ -26,7 +28,8 @@ class Follower:
         self._stopped = threading.Event()
         self._stream: Stream[Batch] | None = None
         self._received: queue.Queue[list[Json]] = queue.Queue()
-        self._has_failed = False
+        self._needs_snapshot = False
+        self._database: str | None = None
         self.last_message_at: float | None = None
 
     def store_snapshot(self, link: Link) -> None:
@@ -50,11 +53,11 @@ class Follower:
             except Exception:
                 # The next snapshot has the live leases, so they need not pile up during an outage.
                 self._received.put(list(filter(is_revocation, events)))
-                self._has_failed = True
+                self._needs_snapshot = True
                 raise
-            if self._has_failed:
+            if self._needs_snapshot:
                 # Start from a snapshot, in case a failover has lost stored events.
-                self._has_failed = False
+                self._needs_snapshot = False
                 self._close_stream()
 
     def stop(self) -> None:
@@ -84,5 +87,10 @@ class Follower:
         fences = [event for event in events if "lease" in event]
         # A heartbeat makes a call too, which finds a dead connection.
         for start in range(0, len(fences) or 1, _MAX_EVENTS_PER_CALL):
-            link.rows(_LEARN, *self._realm, json.dumps(fences[start : start + _MAX_EVENTS_PER_CALL]))
+            batch = json.dumps(fences[start : start + _MAX_EVENTS_PER_CALL])
+            [(_, database)] = link.rows(_LEARN, *self._realm, batch)
+
+            # Behind a pooler, a failover between two calls causes no error.
+            self._needs_snapshot |= self._database not in (None, database)
+            self._database = database
         self.last_message_at = time.monotonic()
