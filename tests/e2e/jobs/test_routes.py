@@ -18,7 +18,7 @@ from harness.selection import in_ci
 
 from .driver import Crash, Driver
 from .marks import guard_only
-from .shop import GuardedShop
+from .shop import INVALID, GuardedShop
 
 pytestmark = guard_only
 SECRET = "secret-of-eu"
@@ -214,3 +214,63 @@ def test_single_use_token_reaches_its_write_and_only_routing_values_are_stored(s
     with order.take() as lease:
         lease.step("pay", lambda: order.write(lease, "pay?cvv=123&shard=2", headers=headers_of(1)))
     assert order.job["history"][0]["route"] == {"headers": [], "query": ["shard=2"], "withheld": []}
+
+
+@pytest.mark.parametrize("faults", [["lost response"], []], ids=["not_done", "lost"])
+def test_resumed_write_that_a_lookup_has_missed_is_not_applied_twice(order, router, faults):
+    """The credential is not declared, so the second attempt looks in the wrong database."""
+
+    def send():
+        order.write(lease, "ship", headers=ROUTES["credential"][1], name="ship")
+
+    router.faults += faults
+    with suppress(Crash, OutcomeUnknown), order.take(routing=[]) as lease:
+        lease.resume()
+        send()
+        raise Crash
+
+    with order.take(routing=[]) as lease:
+        lease.resume()
+        send()
+        assert router.shipments == (0, 1)
+        send()
+    assert router.shipments == (0, 2)
+
+
+@pytest.mark.parametrize(("action", "name"), [("start", "other"), ("stop", "start")])
+def test_other_resumed_write_is_new_and_the_history_keeps_its_order(order, router, action, name):
+    router.faults.append("lost request")
+    with pytest.raises(OutcomeUnknown), order.take() as lease:
+        lease.resume()
+        order.write(lease, "start", name="start")
+
+    with order.take() as lease:
+        lease.resume()
+        order.write(lease, action, name=name)
+        order.write(lease, "start", name="start")
+    assert order.outcomes == ["not_done", "done", "done"]
+
+
+def test_one_database_settles_writes_without_their_token_after_a_restart(shop, order, router, upstream):
+    def restarted(request):
+        reply = router.respond(request)
+        headers = {name.lower(): value for name, value in reply.headers.items()}
+        return replace(reply, headers=headers | {"ringfence-guard": "restarted"})
+
+    router.faults += [None, None, "lost request"]
+    with pytest.raises(OutcomeUnknown), order.take(routing=[]) as lease:
+        lease.resume()
+        for name, text in [("pay", ""), ("bill", INVALID), ("ship", "")]:
+            order.send(lease, name, text, headers=headers_of(1), name=name)
+    with shop.pool.connection() as db:
+        db.execute("DELETE FROM ringfence.operations WHERE key = %s", [order.job["history"][0]["key"]])
+        db.execute("DELETE FROM events WHERE name = %s", [order.name])
+
+    upstream.default = restarted
+    with order.take(routing=[]) as lease:
+        assert [each.outcome for each in lease.resume().writes] == ["lost", "not_done", "not_done"]
+        for name in ("pay", "bill", "ship"):
+            order.write(lease, name, "again", headers=headers_of(2), name=name)
+    assert order.effects == ["pay again", "bill again", "ship again"]
+    # A guard can have stored the rejection, so that write has a new key.
+    assert order.outcomes == ["done", "not_done", "not_done", "done", "done"]

@@ -37,7 +37,7 @@ impl<'a> Resumed<'a> {
     /// # Errors
     /// Fails if the name is not one line of at most 256 bytes.
     pub fn write(&self, name: &str) -> Result<JobWrite<'a>, JobError> {
-        Ok(JobWrite::resumed(self.worker, name.parse().map_err(invalid)?))
+        Ok(JobWrite::resumed(self.worker, name.parse().map_err(invalid)?, &self.job.history))
     }
 }
 

@@ -4,15 +4,50 @@ use super::{
     lookup::Found,
     route::{Part, stored_parts},
 };
-use ringfence_protocol::api::{HistoryEntry, Lookup, WriteRoute};
+use ringfence_protocol::api::{HistoryEntry, HistoryOutcome, Lookup, WriteRoute};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{MutexGuard, PoisonError},
 };
 
+const fn is_unwritten(entry: &HistoryEntry) -> bool {
+    matches!(entry.outcome, HistoryOutcome::NotDone | HistoryOutcome::Lost)
+}
+
+/// Whether an entry is a resumed write that no lookup has found. A status can mean a spent key.
+pub(super) const fn is_missing(entry: &HistoryEntry) -> bool {
+    is_unwritten(entry)
+        && entry.status.is_none()
+        && entry.called_in.is_none()
+        && entry.operation.is_none()
+        && entry.resolution.is_none()
+}
+
 impl StrictJob {
     pub(super) fn sent_parts(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Part>>> {
         self.sent_parts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the key of the write that a resumed one repeats, which an undeclared route can hide.
+    pub(super) async fn take_missing_key(
+        &self,
+        missing: &[HistoryEntry],
+    ) -> Result<Option<String>, JobError> {
+        // The key keeps its position in the history, which must show the effects in their order.
+        let history = self.taken.client().job(self.id).await?.body.history;
+        let last_effect = history.iter().rfind(|it| !is_unwritten(it)).map_or(0, |it| it.number);
+
+        let mut sent = self.sent_parts();
+        let Some(entry) = missing.iter().find(|it| it.number > last_effect && !sent.contains_key(&it.key))
+        else {
+            return Ok(None);
+        };
+        // A concurrent write of the same name must not get this key too.
+        sent.insert(entry.key.clone(), Vec::new());
+        drop(sent);
+
+        tracing::debug!(entry.number, "the write is repeated under its key");
+        Ok(Some(entry.key.clone()))
     }
 
     /// Returns the route to record for a write.

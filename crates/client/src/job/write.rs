@@ -5,6 +5,7 @@ use super::{
     approval::{self, Decision},
     invalid,
     route::Part,
+    routing::is_missing,
 };
 use crate::{Error, OperationFilter, SendError, fresh_key};
 use bytes::Bytes;
@@ -37,6 +38,8 @@ pub struct JobWrite<'a> {
     /// The version with which the last request was rejected as stale.
     pub(super) stale: Option<String>,
     approval_wait: Duration,
+    /// The missing writes of earlier attempts that have the name of this resumed one, until its first request.
+    missing: Vec<HistoryEntry>,
 }
 
 /// The members of an error that describe the record of a key.
@@ -103,9 +106,12 @@ impl<'a> JobWrite<'a> {
         Self::new(job, SendWrite { step: Some(step), ..SendWrite::default() }, entry)
     }
 
-    pub(super) fn resumed(job: &'a StrictJob, name: Reason) -> Self {
+    pub(super) fn resumed(job: &'a StrictJob, name: Reason, history: &[HistoryEntry]) -> Self {
+        let missing =
+            history.iter().filter(|it| it.name.as_ref() == Some(&name) && is_missing(it)).cloned().collect();
         let key = Some(fresh_key().as_str().to_owned());
-        Self::new(job, SendWrite { key, name: Some(name), ..SendWrite::default() }, HistoryEntry::default())
+        let announcement = SendWrite { key, name: Some(name), ..SendWrite::default() };
+        Self { missing, ..Self::new(job, announcement, HistoryEntry::default()) }
     }
 
     fn new(job: &'a StrictJob, announcement: SendWrite, entry: HistoryEntry) -> Self {
@@ -120,6 +126,7 @@ impl<'a> JobWrite<'a> {
             unanswered: None,
             stale: None,
             approval_wait: Duration::ZERO,
+            missing: Vec::new(),
         }
     }
 
@@ -174,6 +181,13 @@ impl<'a> JobWrite<'a> {
             return Err(outcome_unknown(&format!(
                 "{first} may still take effect; send it again before any other write"
             )));
+        }
+        self.missing.retain(|it| target.is_some() && it.target == target);
+        if !self.missing.is_empty() {
+            if let Some(key) = self.job.take_missing_key(&self.missing).await? {
+                self.announcement.key = Some(key);
+            }
+            self.missing.clear();
         }
         self.announcement.target = target;
 

@@ -46,15 +46,20 @@ export class WriteKeys {
     if (job) this.#jobKeys = new JobKeys(job);
   }
 
-  /** Sets the write's key unless it has one, and calls `send`. */
-  async send(adapter: Adapter, request: Prepared, send: () => Promise<Response>): Promise<Response> {
+  /** Sets the write's key unless it has one, and calls `send`. `chooseKey` can replace a random key. */
+  async send(
+    adapter: Adapter,
+    request: Prepared,
+    send: () => Promise<Response>,
+    chooseKey?: () => string | undefined,
+  ): Promise<Response> {
     const [given, identity] = [keyOf(request), identityOf(adapter, request)];
     const earlier =
       given === undefined
         ? this.#takeRetried(identity, request)
         : this.#take(({ issued }) => issued.key === given);
     if (earlier && earlier.digest !== identity.digest) earlier.issued.isRebuilt = true;
-    const issued = earlier?.issued ?? (given === undefined ? this.#issue(identity) : undefined);
+    const issued = earlier?.issued ?? (given === undefined ? this.#issue(identity, chooseKey?.()) : undefined);
     const overwritten = earlier ? [] : this.#overwrittenBy(identity);
     // Concurrent writes that fail together must not keep each other from retrying.
     const retract = earlier?.mayHaveEffect ? undefined : this.noteWrite(identity.lease);
@@ -95,8 +100,8 @@ export class WriteKeys {
     for (const open of this.#open) open.hasLaterLease = true;
   }
 
-  #issue({ series }: Identity): IssuedKey {
-    return this.#jobKeys?.issue(series) ?? { key: randomUUID() };
+  #issue({ series }: Identity, chosen?: string): IssuedKey {
+    return this.#jobKeys?.issue(series) ?? { key: chosen ?? randomUUID() };
   }
 
   #takeRetried(identity: Identity, request: Prepared): OpenWrite | undefined {

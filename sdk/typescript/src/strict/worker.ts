@@ -8,8 +8,9 @@ import { labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
 import type { AssignedJob, HistoryEntry } from "../types.js";
 import { warnAboutSteps } from "./advice.js";
-import type { Begin } from "./events.js";
+import { type Begin, targetOf } from "./events.js";
 import { type History, historyOf } from "./history.js";
+import { MissingWrites } from "./missing.js";
 import { Recorder } from "./recorder.js";
 import { checkNotRefused, sendIfRead, unnamedWrite } from "./refusals.js";
 import { storedResponses } from "./responses.js";
@@ -34,6 +35,7 @@ export class Worker {
   /** Once the cluster may have the request to resume, it no longer stops a gateway write. */
   #isResuming = false;
   #isResumed = false;
+  #missing?: MissingWrites;
   #isAdopting = false;
   #ending?: { verb: string; done: Promise<void> };
 
@@ -190,7 +192,9 @@ export class Worker {
       if (error instanceof StepError) this.#isResuming = false;
       throw error;
     });
-    const history = await historyOf(this.#recorder, await this.#recorder.job());
+    const job = await this.#recorder.job();
+    const history = await historyOf(this.#recorder, job);
+    this.#missing ??= new MissingWrites(this.#recorder, job.history);
     this.#isResumed = true;
     debugJob(this.#recorder.lease, "the attempt has resumed, so its writes are new");
     return history;
@@ -218,7 +222,10 @@ export class Worker {
 
     return this.#during("a write", async () => {
       const [request, { keys }] = [await preparing, this.#recorder.lease.run];
-      return keys.send(adapter, request, () => sendResumed(this.#recorder, adapter, request));
+      const missing = adapter.isGateway ? undefined : this.#missing;
+      const matches = (await missing?.matching(adapter.name, targetOf(request))) ?? [];
+      const missingKey = () => missing?.takeKey(matches);
+      return keys.send(adapter, request, () => sendResumed(this.#recorder, adapter, request), missingKey);
     });
   }
 

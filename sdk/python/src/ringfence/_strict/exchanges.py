@@ -170,7 +170,7 @@ class _RecordedExchange(JobExchange):
 
 
 class ResumedExchange(_RecordedExchange):
-    """A new write of a resumed attempt. Its key is chosen as under a plain lease."""
+    """A write of a resumed attempt. Unless it repeats a missing one, it gets a key as under a lease."""
 
     def __init__(self, job: StrictJob, request: Any, is_gateway: bool, name: str | None) -> None:
         super().__init__(job, request, is_gateway)
@@ -179,8 +179,16 @@ class ResumedExchange(_RecordedExchange):
 
     async def start(self, request: Any) -> None:
         self.add_key(request)
+        await self._reuse_missing_key(request)
         await self._announce()
         self._renew_grant(request)
+
+    async def _reuse_missing_key(self, request: Any) -> None:
+        if self._is_gateway or not self._write or self._write.is_retry:
+            return
+        if key := await self._job.take_missing_key(self._session, self._name, self._target):
+            self._write.key = key
+            self.replace_key(request, key)
 
     async def _announce(self) -> None:
         # The cluster records a gateway write itself, and lacks only its name.

@@ -54,6 +54,7 @@ class StrictJob:
         self._sequence = itertools.count(1)
         self.begins = DeferredBegins(self._sequence)
         self._has_empty_step = False
+        self._missing: dict[str, Entry] = {}
 
     def debug(self, message: str, *args: object) -> None:
         log.debug(f"job %r: {message}", self.lease.job, *args)
@@ -207,9 +208,25 @@ class StrictJob:
         done = [each for each in job.history if each.outcome == "done"]
         history = history_of(job, await self.responses(session, done[-MAX_RESPONSES:]))
 
+        if not self.is_resumed:
+            self._missing = {each.key: each for each in job.history if each.is_missing}
         self.is_resumed = True
         self.debug("the attempt has resumed, so its writes are new")
         return history
+
+    async def take_missing_key(self, session: Session, name: str | None, target: str) -> str | None:
+        """Return the key of the write that a resumed one repeats, which an undeclared route can hide."""
+        matches = [
+            each for each in self._missing.copy().values() if (each.name, each.target) == (name, target)
+        ]
+        history = (await self.read(session)).history if matches else []
+        for entry in matches:
+            # The key keeps its position in the history, which must show the effects in their order.
+            is_last = all(each.is_unwritten for each in history[entry.number - 1 :])
+            if self._missing.pop(entry.key, None) and is_last:
+                self.debug("write %d is repeated under its key", entry.number)
+                return entry.key
+        return None
 
     def warn_of_empty_step(self, name: str) -> None:
         if not self._has_empty_step:

@@ -107,6 +107,16 @@ class Entry:
         """The entry's name on a command line."""
         return self.name if self.name and self.called_in else str(self.number)
 
+    @property
+    def is_unwritten(self) -> bool:
+        return self.outcome in ("not_done", "lost")
+
+    @property
+    def is_missing(self) -> bool:
+        """Whether this is a named, resumed write that no lookup has found. A status can mean a spent key."""
+        is_resumed = bool(self.name) and not (self.called_in or self.operation or self.resolution)
+        return is_resumed and self.is_unwritten and self.status is None
+
     def finding(self, kind: FindingKind, status: int | None = None, guard: str | None = None) -> Finding:
         return Finding(self.number, self.sends, kind, status, guard)
 
