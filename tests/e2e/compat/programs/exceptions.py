@@ -29,7 +29,12 @@ RUNNING_NAME = (
     "The test expects a stuck job. A call of a step that is still running now ends only its attempt."
 )
 ROUTE_VECTORS = "The test calls a private function, and expects values that are no longer stored."
-UNDECLARED_ROUTE = "A credential or a wrapped `fetch` selects the database, which `routing` must now declare."
+FALSE_LOSS = "An undeclared credential selects the database, which looks like a restore. `redo` ships once."
+FALSE_ABSENCE = (
+    "An undeclared credential selects the database, which looks like a lost request. The step keeps its key "
+    "and ships once, but its undo would be skipped."
+)
+OTHER_DATABASE = "The program itself retries in another database, which looks like a new token. Both ship."
 SERVICES = [
     ("django", "python", "django_async django_rest django_views"),
     ("fastapi_sql", "python", "fastapi_sqlalchemy fastapi_sqlmodel"),
@@ -356,7 +361,8 @@ JUSTIFIED = [
 ]
 
 # A correct program needs the change that the changelog names. The probes that made it unnecessary in 0.1.5
-# stopped programs of 0.1.4 whose token changes between attempts.
+# stopped programs of 0.1.4 whose token changes between attempts. Without them, each case looks exactly like
+# one with a single database, whose guard has a new ID after every restart.
 ANNOUNCED = [
     *(
         ExpectedFailure(
@@ -364,10 +370,15 @@ ANNOUNCED = [
             "jobs-test_routes",
             f"jobs.test_routes.test_{test}[{sdk}-{case}-guard]",
             error,
-            UNDECLARED_ROUTE,
+            reason,
         )
-        for test, cases, error in [
-            ("finished_write_is_not_taken_for_lost_and_no_credential_is_stored", CREDENTIALS, "WriteLost"),
+        for test, cases, error, reason in [
+            (
+                "finished_write_is_not_taken_for_lost_and_no_credential_is_stored",
+                CREDENTIALS,
+                "WriteLost",
+                FALSE_LOSS,
+            ),
             (
                 "unknown_write_is_settled_only_by_its_own_database",
                 [
@@ -376,9 +387,15 @@ ANNOUNCED = [
                     for each in CREDENTIALS
                 ],
                 "['not_done'] ==",
+                FALSE_ABSENCE,
             ),
-            ("workers_client_can_supply_the_credential", ["another-secret-unknown"], "['not_done'] =="),
-            ("retry_is_not_sent_to_another_database", ["credential"], "DID NOT RAISE"),
+            (
+                "workers_client_can_supply_the_credential",
+                ["another-secret-unknown"],
+                "['not_done'] ==",
+                FALSE_ABSENCE,
+            ),
+            ("retry_is_not_sent_to_another_database", ["credential"], "DID NOT RAISE", OTHER_DATABASE),
         ]
         for case in cases
         for sdk in SDKS
@@ -388,7 +405,7 @@ ANNOUNCED = [
         "typescript-client",
         "a step > stays unknown if its own `fetch` has sent it to another database",
         "Missing expected rejection",
-        UNDECLARED_ROUTE,
+        OTHER_DATABASE,
     ),
 ]
 
