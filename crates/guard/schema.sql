@@ -135,6 +135,7 @@ CREATE TABLE ringfence.operations (
     -- The provider's ID for an external effect.
     reference text,
     -- The stored response. If a finished operation has none, `without_answer` is the reason: `too_large` or `retired`.
+    -- `rolled_back` marks an unknown outcome from `record_unknown`, which does not block its resource.
     status integer,
     headers jsonb,
     body bytea,
@@ -361,7 +362,7 @@ BEGIN
         THEN
             SELECT * INTO other FROM ringfence.operations
             WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
-                AND state IN ('running', 'unknown') AND (principal, key) <> (of_principal, of_key)
+                AND state IN ('running', 'unknown') AND without_answer IS NULL AND (principal, key) <> (of_principal, of_key)
             LIMIT 1;
             IF other.key IS NOT NULL THEN
                 RETURN ringfence.unresolved(other, now_unix_ms);
@@ -829,6 +830,7 @@ END $$;
 
 -- Records that a write which was rolled back may have had an effect outside its transaction. It admits nothing, because the next holder
 -- needs the record most if the lease has been lost. Returns false if another attempt has taken the key or the business key since.
+-- Other keys can still write to the resource, because a correct handler that had nothing to change leaves the same record.
 CREATE FUNCTION ringfence.record_unknown(attempt jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     claims jsonb := attempt->'grant';
@@ -843,7 +845,13 @@ BEGIN
 
     PERFORM pg_advisory_xact_lock(ringfence.lock_of_key(claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key'));
     PERFORM ringfence.claim(attempt, 1, jsonb_build_object('approval', attempt #> '{approval,operation}'), ringfence.now_of(attempt));
-    RETURN ringfence.finish(attempt, NULL, of_state => 'unknown');
+    IF NOT ringfence.finish(attempt, NULL, of_state => 'unknown') THEN
+        RETURN false;
+    END IF;
+
+    UPDATE ringfence.operations SET without_answer = 'rolled_back'
+    WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal' AND key = attempt->>'key';
+    RETURN true;
 END $$;
 
 -- Returns a JSON array of the fields that were changed after `version`, for the response to a write that expected that version.
@@ -1781,7 +1789,8 @@ BEGIN
         CONTINUE WHEN NOT candidate.is_adopted OR NOT EXISTS (SELECT FROM ringfence.operations
             WHERE cluster = candidate.other AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'));
         SELECT * INTO known FROM ringfence.operations
-        WHERE cluster = candidate.other AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown');
+        WHERE cluster = candidate.other AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown')
+            AND without_answer IS NULL;
         IF FOUND THEN
             RETURN ringfence.unresolved(known, now_unix_ms);
         END IF;
@@ -2508,7 +2517,11 @@ BEGIN
         WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
     THEN
         SELECT * INTO blocker FROM ringfence.operations
-        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown');
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown')
+            AND without_answer IS NULL;
+        IF NOT FOUND THEN
+            RETURN NULL;
+        END IF;
         verdict := ringfence.unresolved(blocker, ringfence.now_of('{}'));
         problem := 'on which another operation has no outcome yet; wait for it or resolve it';
     ELSE

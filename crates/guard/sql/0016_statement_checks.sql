@@ -106,7 +106,7 @@ BEGIN
         THEN
             SELECT * INTO other FROM ringfence.operations
             WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
-                AND state IN ('running', 'unknown') AND (principal, key) <> (of_principal, of_key)
+                AND state IN ('running', 'unknown') AND without_answer IS NULL AND (principal, key) <> (of_principal, of_key)
             LIMIT 1;
             IF other.key IS NOT NULL THEN
                 RETURN ringfence.unresolved(other, now_unix_ms);
@@ -170,7 +170,86 @@ BEGIN
 
     PERFORM pg_advisory_xact_lock(ringfence.lock_of_key(claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key'));
     PERFORM ringfence.claim(attempt, 1, jsonb_build_object('approval', attempt #> '{approval,operation}'), ringfence.now_of(attempt));
-    RETURN ringfence.finish(attempt, NULL, of_state => 'unknown');
+    IF NOT ringfence.finish(attempt, NULL, of_state => 'unknown') THEN
+        RETURN false;
+    END IF;
+
+    UPDATE ringfence.operations SET without_answer = 'rolled_back'
+    WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal' AND key = attempt->>'key';
+    RETURN true;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.resource_in_other_cluster(attempt jsonb, now_unix_ms bigint) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    of_tenant text := attempt #>> '{grant,tenant}';
+    of_resource text := attempt->>'resource';
+    of_action text := attempt->>'action';
+    of_business_key text := attempt->>'business_key';
+    candidate record;
+    known ringfence.operations;
+    verdict jsonb;
+BEGIN
+    FOR candidate IN SELECT * FROM ringfence.other_clusters(attempt #>> '{grant,iss}', of_tenant) ORDER BY other LOOP
+        CONTINUE WHEN NOT candidate.is_adopted AND of_business_key IS NULL;
+        SELECT * INTO known FROM ringfence.operations WHERE of_business_key IS NOT NULL
+            AND cluster = candidate.other AND tenant = of_tenant AND resource = of_resource AND action = of_action
+            AND business_key = of_business_key AND outcome = 'created' AND state <> 'failed';
+        IF FOUND AND NOT candidate.is_adopted THEN
+            RETURN ringfence.refusal('outcome_unknown', jsonb_build_object('other_cluster', known.cluster));
+        ELSIF known.account <> attempt->>'account' THEN
+            RETURN ringfence.refusal('fingerprint_conflict', '{"other_account": true}');
+        ELSIF known.state NOT IN ('running', 'unknown') THEN
+            verdict := ringfence.told(known, 'reused', 9000000000000000, now_unix_ms);
+            IF verdict->>'verdict' = 'done' THEN
+                PERFORM ringfence.claim(attempt, 1, NULL, now_unix_ms, known);
+            END IF;
+            RETURN verdict;
+        END IF;
+        CONTINUE WHEN NOT candidate.is_adopted OR NOT EXISTS (SELECT FROM ringfence.operations
+            WHERE cluster = candidate.other AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'));
+        SELECT * INTO known FROM ringfence.operations
+        WHERE cluster = candidate.other AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown')
+            AND without_answer IS NULL;
+        IF FOUND THEN
+            RETURN ringfence.unresolved(known, now_unix_ms);
+        END IF;
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.lack_of_cover(attempt jsonb, of_resource text) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := ringfence.expand_grant(attempt->'grant');
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    verdict jsonb := ringfence.cover(attempt || jsonb_build_object('grant', claims, 'resource', of_resource));
+    blocker ringfence.operations;
+    problem text;
+BEGIN
+    IF verdict->>'error' = 'out_of_scope' THEN
+        problem := 'which no scope of the grant covers; acquire a lease that includes it';
+    ELSIF verdict->>'verdict' = 'refused' THEN
+        problem := 'on which the grant does not allow this action; check its mode and actions';
+    ELSIF verdict->'needs_approval' = 'true' AND NOT (starts_with(of_resource, (attempt->>'resource') || '/')
+        AND ringfence.cover(jsonb_set(attempt, '{grant}', claims))->'needs_approval' = 'true')
+    THEN
+        verdict := ringfence.refusal('approval_required');
+        problem := 'which needs its own approval; change it in a separate write';
+    ELSIF EXISTS (SELECT FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
+    THEN
+        SELECT * INTO blocker FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown')
+            AND without_answer IS NULL;
+        IF NOT FOUND THEN
+            RETURN NULL;
+        END IF;
+        verdict := ringfence.unresolved(blocker, ringfence.now_of('{}'));
+        problem := 'on which another operation has no outcome yet; wait for it or resolve it';
+    ELSE
+        RETURN NULL;
+    END IF;
+    RETURN verdict || jsonb_build_object('resource', of_resource, 'detail', format('the write changes %s, %s', of_resource, problem));
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.version(resource text) RETURNS bigint

@@ -106,7 +106,7 @@ def test_versions_settle_the_conflicts_of_optimistic_holders_of_a_collection(age
 
 
 @pytest.mark.parametrize("admission", [None, admit, judge])
-def test_unknown_outcome_blocks_the_next_holder_until_it_is_resolved(agent, admission):
+def test_rolled_back_write_blocks_only_its_key_until_it_is_resolved(agent, admission):
     attempt, successor = request(version(agent)), Grant("cluster", 2, {"note/1": "x"})
     record = "SELECT ringfence.record_unknown(%s)"
     with agent.transaction():
@@ -117,10 +117,25 @@ def test_unknown_outcome_blocks_the_next_holder_until_it_is_resolved(agent, admi
         assert value(agent, record, attempt)
 
     retry = attempt | {"grant": successor.claims}
-    assert judge(agent, retry) == judge(agent, retry | {"key": "other"}) == "outcome_unknown"
+    assert judge(agent, retry) == "outcome_unknown"
+    assert write(agent, retry | {"key": "other"}, "SELECT")["outcome"] == OK
     assert value(agent, "SELECT ringfence.free(%s)", attempt)
     assert write(agent, retry)["outcome"] == OK
     assert not value(agent, record, attempt) and judge(agent, retry) == "done"
+
+
+@pytest.mark.parametrize("resource", ["note/1", "note/2"])
+def test_rolled_back_write_neither_blocks_a_row_nor_hides_an_effect_on_it(agent, resource):
+    def change_first_note():
+        return write(agent, request(version(agent, resource), resource, "note/**"))["outcome"]
+
+    assert value(agent, "SELECT ringfence.record_unknown(%s)", request(version(agent)))
+    assert change_first_note() == OK
+
+    effect = request(version(agent), deadline_ms=60_000)
+    admit(agent, effect)
+    assert value(agent, "SELECT ringfence.finish(%s, NULL, of_state => 'unknown')", effect)
+    assert change_first_note() == "outcome_unknown"
 
 
 def test_only_a_resource_with_a_row_has_a_version(agent):

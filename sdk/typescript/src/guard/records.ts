@@ -179,7 +179,7 @@ export class OperationRecord {
     ];
   }
 
-  /** Ends an admitted write without an outcome, which blocks its key and its resource until it is resolved. */
+  /** Ends an admitted write without an outcome, which blocks its key until it is resolved. */
   recordUnknown(): Promise<boolean> {
     return evaluate(this.db, "ringfence.record_unknown($1)", [this.#argument()]);
   }

@@ -120,13 +120,16 @@ def test_a_retry_does_not_repeat_a_write_that_the_guard_cannot_see(guard, note, 
 
     headers = note.headers(versioned=versioned)
     first, retry = (note.write(headers, handler, versioned=versioned) for _ in range(2))
-    new_key = note.write(note.headers(versioned=versioned), handler, versioned=versioned)
-    assert result(first) == result(retry) == result(new_key) == (409, "outcome_unknown")
+    assert result(first) == result(retry) == (409, "outcome_unknown")
     assert b"second connection" in first.body and note.text == "old!"
 
     [unknown] = (each for each in guard.unknown() if each.resource == note.resource)
     guard.resolve(unknown, Response.json({}), evidence="the note has the change")
     assert result(note.write(headers, handler, versioned=versioned)) == (200, "replayed")
+
+
+def test_a_handler_with_nothing_to_save_during_an_edit_blocks_no_later_write(note):
+    assert result(note.write(note.headers(), lambda _: note.sql(APPEND))) == (409, "outcome_unknown")
     assert result(note.write(note.headers())) == CREATED
 
 

@@ -49,7 +49,7 @@ export default function databases() {
       pool.query(append, [id]).then(ignore),
     );
     const key = newKey();
-    for (const headers of [key, key, newKey()]) {
+    for (const headers of [key, key]) {
       assert.equal((await post(200, headers)).outcome, "409 outcome_unknown: a!");
     }
     assert.match(errors.join(), /`guard.db`/);

@@ -133,6 +133,13 @@ export default function joins() {
     );
   });
 
+  test("a handler that returns early blocks no later write", async (t) => {
+    const work = async (id, { text }, pool) => void (text && (await pool.query(UPDATE, [id, text])));
+    const { agent, etag } = await serveNotes(t, { work });
+    assert.equal((await agent(await etag(), {})).result, "409 outcome_unknown");
+    assert.equal((await agent(await etag())).result, "200 created");
+  });
+
   test("a handler's commits need `commits`, and are durable only with the guard's", async (t) => {
     const client = await newClient(t);
     const work = async (id) => {
