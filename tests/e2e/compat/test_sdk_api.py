@@ -57,8 +57,6 @@ ACCEPTED_0_1_4 = {
 ACCEPTED_0_1_5: dict[str, str] = {
     "FinishOptions: *dismiss*": "A FailedCall is a ToolCall with further optional members.",
     "Unfinished: *readonly calls:*": "A FailedCall is a ToolCall with further optional members.",
-    "versionHeaders: *": "It has a new optional parameter.",
-    "RouteTable: now required: *reads*": "The discovery document has a new member.",
 }
 ACCEPTED = {
     "0.1.1": ACCEPTED_0_1_1 | ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,

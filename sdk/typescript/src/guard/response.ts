@@ -39,10 +39,13 @@ const FRAMING_HEADERS = ["content-length", "transfer-encoding"];
 const MAX_CHANGED_FIELDS = 64;
 
 /** Returns the headers of a response that represents one version of a resource. An agent's job needs its ID too. */
-export function versionHeaders(version: Version, resource?: string): Record<string, string> {
+export function versionHeaders(version: Version, resource: string | undefined): Record<string, string>;
+export function versionHeaders(version: Version): Record<string, string>;
+export function versionHeaders(version: Version, resource?: unknown): Record<string, string> {
   const text = versionText(version);
   const headers = { etag: `"${text}"`, "ringfence-version": text, "cache-control": "no-transform" };
-  return resource === undefined ? headers : { ...headers, [RESOURCE_HEADER]: resource };
+  // `versions.map(versionHeaders)` passes an index.
+  return typeof resource === "string" ? { ...headers, [RESOURCE_HEADER]: resource } : headers;
 }
 
 /** Replaces a response's version by that of a protected resource, which is `null` after its deletion. */

@@ -205,7 +205,7 @@ export class RouteTable<Context = void> {
   }
 
   /** Returns the discovery document, to serve as JSON at {@link DISCOVERY_PATH}. */
-  discovery(): { routes: PublishedRoute[]; reads: { path: string; resource: string }[] } {
+  discovery(): { routes: PublishedRoute[]; reads?: { path: string; resource: string }[] } {
     const routes = this.#published.map((route) => {
       const paths = this.#reads.filter(({ resource }) => resource === route.resource).map(({ path }) => path);
       const read = paths.includes(route.path) ? route.path : paths.sort((a, b) => a.length - b.length)[0];

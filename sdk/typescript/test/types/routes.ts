@@ -5,6 +5,7 @@ import type { Pool } from "pg";
 import type { Guard, GuardedRoutes } from "../../src/guard/express.js";
 import type { FastifyRoutes } from "../../src/guard/fastify.js";
 import type { HonoRoutes } from "../../src/guard/hono.js";
+import { type RouteTable, versionHeaders } from "../../src/guard/index.js";
 
 const options = { resource: "note/{id}", action: "edit" };
 
@@ -48,4 +49,10 @@ export function database(guard: Guard, pool: Pool, open: (pool: Pool) => { note:
   // @ts-expect-error An ORM needs the function that creates its client.
   guard.db({}, open(pool));
   return [guard.db({}, pool), guard.db({}, open(pool), open).note];
+}
+
+export const headers = [versionHeaders(1, "note/1"), ...[2, 3].map(versionHeaders)];
+
+export function mergedDiscovery(tables: RouteTable[]): object {
+  return tables.map((table) => table.discovery()).reduce((a, b) => ({ routes: [...a.routes, ...b.routes] }));
 }

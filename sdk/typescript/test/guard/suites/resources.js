@@ -1,6 +1,7 @@
 // The names, commands and declarations from which a job or a gateway learns how to write.
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { versionHeaders } from "ringfence/guard";
 import { FRAMEWORKS } from "../support/frameworks.js";
 import { serveNotes } from "../support/notes.js";
 import { CREATE, PREVIEW, serve } from "../support/service.js";
@@ -9,6 +10,11 @@ const NEW = { resource: "notes/new", action: "create", protected: true, creates:
 const named = ({ result, headers }) => `${result} ${headers["ringfence-resource"]}`;
 
 export default function resources() {
+  test("`versionHeaders` names a resource, but not the index that `map` passes", () => {
+    assert.equal(versionHeaders(7, "note/1")["ringfence-resource"], "note/1");
+    assert.deepEqual([7].map(versionHeaders), [versionHeaders(7)]);
+  });
+
   for (const framework of FRAMEWORKS) {
     test(`${framework.name}: a response about a version names its resource`, async (t) => {
       const { agent, etag, id, lease, path, person, send } = await serveNotes(t, { framework });
