@@ -111,8 +111,7 @@ def test_response_is_returned_only_within_the_grant(job):
         assert base64.b64decode(record["body"], validate=True) == written.content
         headers = dict(record["headers"])
         assert headers["etag"] == written.headers["etag"]
-        own = {name for name in headers if name.startswith("ringfence-")}
-        assert own <= {"ringfence-version", "ringfence-resource"}
+        assert [name for name in headers if name.startswith("ringfence-")] in ([], ["ringfence-version"])
     for scope in (f"note/{job.id[:-1]}/**", f"note/{job.id}/part"):
         assert job.record(job.take(scope=scope), responses=True) == {"state": "succeeded", "status": 201}
 

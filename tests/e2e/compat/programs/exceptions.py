@@ -150,19 +150,6 @@ JUSTIFIED = [
     ),
     *(
         ExpectedFailure(
-            release,
-            f"conformance-{suite}",
-            f"conformance.test_lookups.test_response_is_returned_only_within_the_grant[{language}/{service}]",
-            "ringfence-",
-            "The test allows no further header, but a stored response now names its resource.",
-        )
-        for release in ("0.1.4", "0.1.5")
-        for suite, language, services in SERVICES
-        if language == "python"
-        for service in services.split()
-    ),
-    *(
-        ExpectedFailure(
             "0.1.2",
             "typescript-guard",
             f"guard > transactions > a version that middleware has read is not accepted, with alone: {alone}",
@@ -249,16 +236,6 @@ JUSTIFIED = [
         "a write without a key > does not pass its key to another write or a preview",
         "is not its immediate retry",
         "After another write, an equal one may be a new action, which the replay swallowed. It needs a key.",
-    ),
-    *(
-        ExpectedFailure(
-            release,
-            "readmes",
-            "additions.test_readmes.test_quickstart[.-python]",
-            "name 'client' is not defined",
-            "The README shows an excerpt of examples/takeover.py, and not a complete program.",
-        )
-        for release in ("0.1.4", "0.1.5")
     ),
     *(
         ExpectedFailure("0.1.4", "typescript-client", *entry)

@@ -32,7 +32,8 @@ class Suite:
         assert files, f"no file in {self.directory} matches {self.patterns}"
         if self.directory == TYPESCRIPT:
             return [result for file in files for result in run_node(tree, file, bin_dir)]
-        return run_pytest(tree, [*files, "-k", self.keyword], bin_dir)
+        keyword = " and ".join(filter(None, [self.keyword, f"not ({SOAKS})"]))
+        return run_pytest(tree, [*files, "-k", keyword], bin_dir)
 
 
 ADDITIONS = "tests/e2e/additions"
@@ -45,6 +46,8 @@ TYPESCRIPT = "sdk/typescript/test"
 # Each keyword selects one to three of the conformance services.
 ADAPTERS = "django fastapi_sql fastapi python express prisma fastify typescript"
 JOB_MODULES = "test_property test_clients test_python test_routes test_steps test_stale test_takeover"
+# These cases run thousands of jobs, which exceeds a suite's time limit. The current long suite has them too.
+SOAKS = "test_property and long"
 
 
 def _split(name: str, directory: str, patterns: str, keywords: str, **releases: str) -> list[Suite]:

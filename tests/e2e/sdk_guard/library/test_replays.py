@@ -4,7 +4,7 @@ import uuid
 from dataclasses import replace
 
 import pytest
-from ringfence.guard import ExternalEffect, Response, Route
+from ringfence.guard import ExternalEffect, Response, Route, version_headers
 
 from .support import outcome, request_for, vectors
 
@@ -26,6 +26,17 @@ def test_replayed_headers_match_the_vectors(guard, db, name):
         for added in ("ringfence-outcome", "ringfence-resource", "ringfence-retry", "idempotency-replayed"):
             del headers[added]
         assert headers == dict(case["replayed"])
+
+
+@pytest.mark.parametrize("own", [None, "item/created"])
+def test_a_replay_names_its_resource_but_only_the_handlers_name_is_stored(guard, db, name, own):
+    request, response = request_for(name, {}), Response(200, version_headers(1, own))
+    for handler in (lambda _: response, pytest.fail):
+        headers = guard.execute(db, ROUTE, request, handler).headers
+        assert headers["ringfence-resource"] == (own or f"item/{name}")
+
+    [(stored,)] = db.execute("SELECT headers FROM ringfence.operations WHERE resource = %s", [f"item/{name}"])
+    assert dict(stored).get("ringfence-resource") == own
 
 
 def test_stored_routes_match_the_vectors(guard, db, name):

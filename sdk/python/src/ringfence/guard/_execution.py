@@ -239,7 +239,7 @@ class Execution:
             raise self._rejection_for(verdict)
 
         response = stored_response(verdict, self._attempt.route_digest)
-        # The record of an earlier release names no resource, and may have the version of a created one.
+        # On a protected route, an earlier release may have stored a created row's version without its name.
         if response.status < 400 and (route.versioned or not route.protected):
             self._name_resource(response)
         self._omit_collection(response)
@@ -254,9 +254,7 @@ class Execution:
         return rejection
 
     def _name_resource(self, response: Response) -> None:
-        route = self._attempt.route
-        # On a protected route, the database replaces this name with that of a created resource.
-        if route.protected or not route.creates:
+        if not self._attempt.route.creates:
             response.headers.setdefault(RESOURCE_HEADER, self._attempt.resource)
 
     def _omit_collection(self, response: Response) -> None:
@@ -277,11 +275,14 @@ class Execution:
         attempt, write, response = self._attempt, self._write, await self._handle()
         if write._confinement.ended:
             raise transaction_ended()
-        if not attempt.route.protected:
+        if attempt.route.protected:
+            # The database replaces this name by that of a created resource, which a replay cannot derive.
+            response.headers.setdefault(RESOURCE_HEADER, attempt.resource)
+        else:
             await self._check_own_version(response)
 
-        self._name_resource(response)
         await self._finish(response, write.changed_fields[:MAX_CHANGED_FIELDS])
+        self._name_resource(response)
         self._omit_collection(response)
 
         is_deletion = attempt.request.method == "DELETE" and attempt.expected and write.version is None
