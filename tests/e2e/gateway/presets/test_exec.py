@@ -406,7 +406,9 @@ def test_the_command_gets_no_credential_but_its_run_s(make_gateway, session, ten
     files = [file for file in (*directory.rglob("*"), *scratch.rglob("*")) if file.is_file()]
     assert Path(command.env["SSL_CERT_FILE"]) in files
     assert stat.S_IMODE(directory.stat().st_mode) == 0o700
-    places = {str(file): file.read_text(errors="replace") for file in files}
+    # More than a hundred of these names are links to git's executable.
+    distinct = {(file.stat().st_dev, file.stat().st_ino): file for file in files}
+    places = {str(file): file.read_text(encoding="latin-1") for file in distinct.values()}
     assert not [name for name, text in places.items() if "PRIVATE KEY" in text or "key-data" in text]
     assert command.finish() == 0
     places |= command.env | {"responses": str(responses), "output": command.process.stdout}

@@ -112,8 +112,9 @@ def test_another_user_can_neither_read_the_password_nor_use_the_socket(session, 
     while processes[-1] != command.process.pid:
         processes.append(int(Path(f"/proc/{processes[-1]}/stat").read_text().rpartition(")")[2].split()[1]))
     files = [file for file in directory.rglob("*") if file.is_file()]
-    for file in (*files, *(f"/proc/{pid}/environ" for pid in processes)):
-        assert "Permission denied" in as_nobody("cat", file).stderr, file
+    files += [Path(f"/proc/{pid}/environ") for pid in processes]
+    errors = as_nobody("cat", *files).stderr
+    assert errors.count("Permission denied") == len(files), errors
     arguments = as_nobody("cat", *(f"/proc/{pid}/cmdline" for pid in processes)).stdout
     assert "exec" in arguments
     assert password not in arguments and command.env["RINGFENCE_TOKEN"] not in arguments
