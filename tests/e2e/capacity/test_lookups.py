@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from approvals.tenant import outcome
+from harness.selection import first_in_ci
 
 from .history import CLAIM, KEY
 
@@ -49,7 +50,7 @@ def truncate_all_files(index):
 
 
 # At this size only the index's metadata is on disk. The unit tests of `KeyTree` corrupt its tables.
-@pytest.mark.parametrize("damage", [shutil.rmtree, overwrite_all_files, truncate_all_files])
+@pytest.mark.parametrize("damage", first_in_ci(overwrite_all_files, shutil.rmtree, truncate_all_files))
 def test_index_is_rebuilt_without_missing_a_key(evicted, damage):
     node = evicted.node.start()
     evicted.assert_retained(node)

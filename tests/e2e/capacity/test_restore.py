@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from approvals.tenant import outcome
+from harness.selection import first_in_ci
 
 from .history import CLAIM, ENOUGH_TO_ARCHIVE, KEY, REFERENCE, finish_many
 
@@ -106,7 +107,7 @@ def corrupt_archive(history, node):
 
 
 unrestorable = pytest.mark.parametrize(
-    "cause", [unspecified_key, wrong_key, missing_archive, corrupt_archive]
+    "cause", [*first_in_ci(wrong_key, unspecified_key), *first_in_ci(corrupt_archive, missing_archive)]
 )
 
 

@@ -9,20 +9,10 @@ import pytest
 from harness import wait_until
 from harness.api import HTTP
 
-from .services import ONE_PER_LANGUAGE, SERVICES, services
+from .services import services
 
 # These scenarios send few requests, and their outcome depends on the adapter.
 WIRING = ["proper", "first-test", "lost-answer", "altered", "stale-fence", "variant"]
-# Further combinations of an adapter and a driver that other services also have.
-VARIANTS = {
-    "python/django_rest",
-    "python/fastapi_psycopg",
-    "python/fastapi_sqlalchemy",
-    "python/fastapi_sqlmodel",
-    "typescript/express",
-    "typescript/express4",
-}
-ONE_PER_ADAPTER = set(SERVICES) - VARIANTS
 
 
 def collide(cluster, service, tmp_path, routes, *scenarios):
@@ -68,12 +58,12 @@ def assert_effects_happen_once(cluster, service, tmp_path, *scenarios):
 
 
 # With one service of each language, `test_json_writes_in_every_scenario` includes these scenarios.
-@services(ONE_PER_ADAPTER - set(ONE_PER_LANGUAGE))
+@services(chosen=())
 def test_json_writes(cluster, service, tmp_path):
     assert_safe(cluster, service, tmp_path, "notes.yaml", *WIRING, "no-grant", "preview", "fault")
 
 
-@services(ONE_PER_ADAPTER)
+@services()
 def test_external_effects(cluster, service, tmp_path):
     assert_effects_happen_once(cluster, service, tmp_path, "proper", "lost-answer", "stale-fence")
 

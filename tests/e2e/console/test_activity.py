@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Run
@@ -48,6 +49,7 @@ def test_retries_and_a_resent_receipt_are_one_execution(tenant, open_console):
     expect(verdict(page).last).to_contain_text("The target sent no receipt")
 
 
+@pytest.mark.matrix
 def test_two_writes_are_two_executions(tenant, open_console):
     run = holder(tenant, "billing", ORDER)
     operation = start_charge(run, KEY)
@@ -83,6 +85,7 @@ def test_verdict_claims_no_more_than_the_journal_shows(tenant, open_console):
     expect(page.get_by_text("This does not prove that nothing was executed")).to_be_visible()
 
 
+@pytest.mark.matrix
 def test_records_are_newest_first_and_expand(tenant, open_console):
     release(holder(tenant, "billing", ORDER))
     holder(tenant, "other", "orders/7")

@@ -42,6 +42,7 @@ def test_inbox(open_console, tenant):
     check_appearance(page, "approve")
 
 
+@pytest.mark.matrix
 def test_unknown_outcomes(open_console, tenant):
     operation = unknown(tenant, business_key="order-7")
     Run(tenant, name="refunds").acquire("orders/7").claim(resource="orders/7", action="refund")
@@ -55,6 +56,7 @@ def test_unknown_outcomes(open_console, tenant):
     check_appearance(page, "resolve")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", ["cluster", "policies"])
 def test_reference_pages(open_console, tenant, name):
     limits = {"scope": "orders/**", "max_ttl_ms": 60_000, "one_at_a_time": True, "exact": ["/amount"]}

@@ -97,6 +97,7 @@ def test_a_diff_shows_the_agents_text_as_text(open_console, tenant, start, notes
     check_appearance(page, "diff")
 
 
+@pytest.mark.matrix
 def test_a_long_diff_leaves_its_notice_and_the_decision_in_view(open_console, tenant, start, notes):
     tenant.set_rules(EACH | {"approval": "per_run"})
     agent, text = start(), "".join(f"{number} {'x' * 200}\n" for number in range(200))
@@ -188,6 +189,7 @@ def test_a_runs_page_lists_the_same_changes_as_the_cli(open_console, tenant, sta
     check_appearance(page, "run-changes")
 
 
+@pytest.mark.matrix
 def test_an_approver_learns_that_a_runs_reads_are_missing(open_console, tenant):
     run = Run(tenant).acquire()
     run.claim()
@@ -214,6 +216,7 @@ def test_the_timeline_shows_the_read_and_the_change_behind_each_conflict(open_co
     check_appearance(page, "timeline-conflicts")
 
 
+@pytest.mark.matrix
 def test_rejected_retries_show_one_outside_change(open_console, start, notes):
     agent = start()
     read(agent)

@@ -1,5 +1,6 @@
 """Every page shows a degraded cluster, and the Cluster page shows differing settings and failing webhooks."""
 
+import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Tenant
@@ -48,6 +49,7 @@ def test_every_page_shows_an_unreachable_member_and_a_lost_quorum(make_cluster, 
     expect(banners).to_be_empty()
 
 
+@pytest.mark.matrix
 def test_the_archive_has_a_limit_only_below_feature_level_7(open_console, cluster):
     page = open_console("/ui/cluster", "operator")
     expect(page.locator(".gauges")).to_contain_text("Approvals")
@@ -58,6 +60,7 @@ def test_the_archive_has_a_limit_only_below_feature_level_7(open_console, cluste
     expect(page.locator(".gauges")).to_contain_text("Archived operations")
 
 
+@pytest.mark.matrix
 def test_navigation_and_heartbeats_do_not_read_the_health(open_console):
     page = open_console("/ui", "approver", fresh=True)
     page.clock.install()
@@ -73,6 +76,7 @@ def test_navigation_and_heartbeats_do_not_read_the_health(open_console):
     assert [url for url in requests if url.endswith("/health")] == []
 
 
+@pytest.mark.matrix
 def test_differing_settings_and_failing_webhooks_are_shown(make_cluster, upstream, open_console):
     upstream.default = Reply(503)
     cluster = make_cluster(config=SLOW_TIMERS, start=False)

@@ -36,6 +36,7 @@ def test_pages_recover_from_a_leader_kill(make_cluster, open_console):
     expect(on_follower.get_by_text("Out of date")).to_have_count(0)
 
 
+@pytest.mark.matrix
 def test_a_lost_quorum_is_visible_and_keeps_typed_text(make_cluster, open_console):
     cluster = make_cluster()
     tenant, leader, followers = Tenant(cluster), cluster.leader(), cluster.followers()
@@ -65,6 +66,7 @@ def test_a_lost_quorum_is_visible_and_keeps_typed_text(make_cluster, open_consol
     assert tenant.state(operation) == "canceled"
 
 
+@pytest.mark.matrix
 def test_a_node_that_hangs_is_reported(open_console, tenant):
     pending(tenant)
     page = open_console("/ui", "approver", fresh=True)
@@ -87,6 +89,7 @@ def deny_quorum(route):
     route.fulfill(json=route.fetch().json() | {"quorum": False})
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("role", "heartbeat", "fail"),
     first_in_ci(
@@ -108,6 +111,7 @@ def test_one_failed_heartbeat_is_not_reported_as_an_outage(open_console, role, h
     assert page.evaluate("states") == []
 
 
+@pytest.mark.matrix
 def test_the_outage_banner_is_accessible(open_console, tenant):
     pending(tenant)
     page = open_console("/ui", "approver", fresh=True)
@@ -117,6 +121,7 @@ def test_the_outage_banner_is_accessible(open_console, tenant):
     check_appearance(page, "offline")
 
 
+@pytest.mark.matrix
 def test_an_open_page_sends_about_one_and_a_half_requests_a_second(open_console, tenant):
     pending(tenant)
     page = open_console("/ui", "approver")

@@ -94,6 +94,7 @@ def test_a_second_key_at_a_guard_is_found_by_its_receipts(tenant, make_service, 
         expect(page).to_have_url(re.compile(f"/ui/resources/{resource}$"))
 
 
+@pytest.mark.matrix
 def test_operations_without_receipts_are_compared(tenant, visit):
     run = holder(tenant, "billing", ORDER)
     first = start_charge(run, A, business_key="order-1042")
@@ -115,6 +116,7 @@ def test_operations_without_receipts_are_compared(tenant, visit):
     check_appearance(page, "verdict-duplicate")
 
 
+@pytest.mark.matrix
 def test_late_receipts_count_once_each(tenant, visit):
     run = holder(tenant, "billing", ORDER)
     for key in (A, B):
@@ -127,6 +129,7 @@ def test_late_receipts_count_once_each(tenant, visit):
         expect_verdict(visit("key", key), TWICE, "repeated")
 
 
+@pytest.mark.matrix
 def test_keys_that_only_receipts_name_are_compared(tenant, visit):
     run = holder(tenant, "billing", ORDER)
     for key, stage in ((A, "completed"), (A, "replayed"), (B, "completed")):
@@ -155,6 +158,7 @@ def test_a_second_key_that_had_no_effect_is_not_a_duplicate(tenant, visit):
     expect_verdict(visit("key", "charge-declined"), headline, "unknown")
 
 
+@pytest.mark.matrix
 def test_receipts_that_name_no_write_or_no_command_are_never_green(tenant, visit):
     run = holder(tenant, "billing", ORDER)
     operation = start_charge(run, A)

@@ -101,6 +101,7 @@ def test_role_sees_only_its_actions_and_data(tenant, open_console, cleanup, role
         assert set(content.locator("button.danger").all_inner_texts()) == actions.get(name, set()), name
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "text", ["W" * 200, pytest.param("deploy checkout 1.4.2", marks=pytest.mark.long)], ids=["wide", "plain"]
 )

@@ -25,6 +25,7 @@ def refund(tenant):
     return run.claim(resource="orders/eu/1042", action="refund", command=REFUND)
 
 
+@pytest.mark.matrix
 @pytest.mark.usefixtures("refund")
 def test_a_row_shows_the_amount_after_long_values(open_console, viewport):
     page = open_console("/ui", "approver", viewport=viewport)

@@ -3,6 +3,7 @@
 import re
 from dataclasses import replace
 
+import pytest
 from playwright.sync_api import expect
 
 from gateway.http_support import APPROVAL, TICKETS, result
@@ -35,6 +36,7 @@ def test_rejections_of_all_replicas_are_counted_together(make_agent, open_consol
     expect(page).to_have_url(re.compile(f"/ui/runs/{first.run.id}$"))
 
 
+@pytest.mark.matrix
 def test_replicas_that_disagree_are_flagged(make_agent, open_console):
     agent = make_agent()
     agent.release()
@@ -54,6 +56,7 @@ def test_replicas_that_disagree_are_flagged(make_agent, open_console):
     expect(rows(page, "Recent rejections")).to_have_count(17)
 
 
+@pytest.mark.matrix
 def test_a_tenant_without_a_gateway_sees_the_freeze_and_what_to_do(open_console):
     page = open_console("/ui/gateway", "auditor", "admin")
     expect(page.get_by_text("No gateway is reporting")).to_be_visible()
@@ -65,6 +68,7 @@ def test_a_tenant_without_a_gateway_sees_the_freeze_and_what_to_do(open_console)
     expect(page.locator(".tiles")).to_contain_text("Frozenincident 7")
 
 
+@pytest.mark.matrix
 def test_the_page_names_the_role_that_it_needs(open_console):
     page = open_console("/ui/gateway", "approver")
     expect(page.locator(".empty")).to_contain_text(re.compile("cannot see the gateway.*auditor", re.DOTALL))

@@ -98,6 +98,7 @@ def test_every_page_leads_with_the_effect_and_shows_the_whole_request(open_conso
     expect_request(page.get_by_role("dialog"))
 
 
+@pytest.mark.matrix
 def test_show_names_the_hidden_fields_and_flags_the_missing(review, make_agent):
     agent = make_agent(APPROVAL, create='show = ["/transfer/amount", "/reference"]')
     card = review(agent.create(body=b"transfer[amount]=990000&iban=DE44", headers=FORM))
@@ -109,6 +110,7 @@ def test_show_names_the_hidden_fields_and_flags_the_missing(review, make_agent):
     check_appearance(card.page, "gateway-approval")
 
 
+@pytest.mark.matrix
 def test_the_inbox_marks_and_filters_requests_with_warnings(open_console, make_agent):
     agent = make_agent(APPROVAL, create='show = ["/title"]')
     agent.create("complete")
@@ -131,6 +133,7 @@ def test_a_shortened_request_has_a_warning_and_keeps_the_selected_fields(review,
     assert_no_overflow(card.page)
 
 
+@pytest.mark.matrix
 def test_an_upload_shows_its_size_and_type(review, make_agent):
     upload = ("PUT", "/tracker/projects/ops/files/logs.zip", b"\xff" * 300_000)
     card = review(make_agent(APPROVAL).send(*upload, headers={"Content-Type": "application/zip"}))
@@ -141,6 +144,7 @@ def test_an_upload_shows_its_size_and_type(review, make_agent):
     expect(warnings(card.page.get_by_role("dialog"))).to_contain_text("not shown")
 
 
+@pytest.mark.matrix
 def test_a_text_body_keeps_its_lines(review, make_agent):
     body = f"first\n{MARKUP}{INVISIBLE}"
     card = review(make_agent(APPROVAL).create(body=body.encode(), headers={"Content-Type": "text/plain"}))
@@ -169,6 +173,7 @@ def test_a_tool_call_shows_the_tool_its_description_and_its_arguments(
     assert rows(card, "Arguments") == [["/path", '"a"']]
 
 
+@pytest.mark.matrix
 def test_right_to_left_arguments_are_drawn_in_the_order_sent(review, request_ssh):
     letters = ["\u05d0", "\u05d1"]
     card = review(request_ssh({"from": letters[0], "to": letters[1]}))
@@ -223,12 +228,14 @@ def test_an_operation_cannot_pose_as_a_gateway_call(open_console, tenant, marker
     expect(part(card, "Request")).to_have_count(0)
 
 
+@pytest.mark.matrix
 def test_a_numeric_field_name_does_not_hide_the_marker(review, make_agent):
     # JavaScript enumerates such a member before all others.
     card = review(make_agent(APPROVAL, create='show = ["/0"]').create(body={"0": "first"}))
     assert rows(card) == [["/0", '"first"']]
 
 
+@pytest.mark.matrix
 def test_a_claim_by_release_0_1_1_warns_that_the_body_was_not_recorded(open_console, tenant):
     command = {"$gateway": {"request": f"POST {TICKETS}", "body_sha256": "0" * 64}, "title": "disk full"}
     claim = {"key": "k", "resource": "tickets/ops", "action": "create", "command": command}
@@ -252,6 +259,7 @@ def test_a_claim_by_release_0_1_1_warns_that_the_body_was_not_recorded(open_cons
     expect_warning(page)
 
 
+@pytest.mark.matrix
 def test_a_role_that_may_not_read_the_request_is_told_so(open_console, make_agent):
     make_agent(APPROVAL).create()
     card = open_console("/ui", "admin").get_by_role("article")

@@ -77,6 +77,7 @@ def test_an_operation_cannot_pose_as_an_admission(open_console, tenant):
     expect(card.get_by_role("heading")).to_have_text(f"admit {RELEASE}")
 
 
+@pytest.mark.matrix
 def test_the_inbox_shows_what_a_decision_needs(open_console, tenant):
     Run(tenant, name="hotfix").acquire(purpose="patch the config")
     _, operation = pending(tenant, expected_version="41")
@@ -97,6 +98,7 @@ def test_the_inbox_shows_what_a_decision_needs(open_console, tenant):
     expect(countdown).not_to_have_text(countdown.inner_text())
 
 
+@pytest.mark.matrix
 def test_a_superseded_approval_cannot_be_given(open_console, tenant):
     run, operation = pending(tenant)
     page = open_console(approval_page(operation), "approver")
@@ -165,6 +167,7 @@ def test_a_lost_response_is_retried_with_the_same_key(open_console, tenant):
     assert tenant.state(operation) == "queued"
 
 
+@pytest.mark.matrix
 def test_an_approval_needs_only_the_keyboard(open_console, tenant):
     _, operation = pending(tenant)
     page = open_console("/ui", "approver", fresh=True)

@@ -1,5 +1,6 @@
 """The list of jobs, and a job's attempts and history, and the resolution of its steps."""
 
+import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Run
@@ -67,6 +68,7 @@ def test_a_job_shows_its_attempts_and_history(tenant, open_console):
         expect(page.get_by_role("region", name="History")).to_have_count(0)
 
 
+@pytest.mark.matrix
 def test_a_full_history_is_paged_and_filtered(tenant, open_console):
     job = assign(tenant, "import")
     Worker(tenant, job).write("row")
@@ -111,6 +113,7 @@ def test_paused_and_stuck_jobs_are_listed_with_their_cause(tenant, open_console)
         expect(page.get_by_role("button", name="Resolve")).to_have_count(0)
 
 
+@pytest.mark.matrix
 def test_an_unknown_tool_call_is_resolved_as_done(tenant, open_console):
     job = assign(tenant, "refund")
     worker = Worker(tenant, job)

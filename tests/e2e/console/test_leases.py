@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Run, Tenant
@@ -65,6 +66,7 @@ def test_tree_expands_by_keyboard_searches_and_pages(tenant, open_console):
     assert [url for url in requests if "/v1/leases" in url] == []
 
 
+@pytest.mark.matrix
 def test_a_root_blocker_links_to_the_approval_that_it_waits_for(tenant, open_console, cleanup):
     tenant.set_rules(RULE)
     deployer = holder(tenant, "deployer", RELEASE)
@@ -170,6 +172,7 @@ def test_freeze_and_unfreeze_record_their_reasons(tenant, open_console):
         assert (tenant.admin.call("GET", "/v1/summary")["freeze_reason"] is not None) == frozen
 
 
+@pytest.mark.matrix
 def test_unavailable_lease_points_to_the_journal(cluster, open_console):
     lease = holder(Tenant(cluster), "stranger", RELEASE).lease
     page = open_console(f"/ui/leases/{lease['id']}", "auditor")

@@ -72,6 +72,7 @@ def test_the_console_stays_below_the_prefix(serve, new_page, strips):
     assert [request for request in requests if not request.startswith(f"{url}/ui")] == []
 
 
+@pytest.mark.matrix
 def test_a_node_that_is_opened_directly_adds_the_prefix(serve, new_page):
     tenant, _ = serve(strips=True)
     [node] = tenant.cluster.urls

@@ -2,6 +2,7 @@
 
 import shutil
 
+import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Run, Tenant
@@ -64,6 +65,7 @@ def test_only_an_operation_that_finished_before_the_backup_is_exact(make_cluster
         expect(page.get_by_text(RESTORED)).to_contain_text("it may have been executed")
 
 
+@pytest.mark.matrix
 def test_a_gateway_write_that_was_sent_again_is_not_executed_once(
     make_cluster, make_agent, open_console, tmp_path
 ):

@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Run, Tenant
@@ -65,6 +66,7 @@ def test_an_auditor_finds_a_finished_operation_by_its_keys_and_resource(open_con
     assert found(page, "Resources") == [f"/ui/resources/{ORDER}"]
 
 
+@pytest.mark.matrix
 def test_other_roles_search_without_the_journal(open_console, tenant):
     finished = charge(tenant, "charge-7")
     lost, (_, waiting) = unknown(tenant, key="lost-1"), pending(tenant, key="deploy-1")
@@ -84,6 +86,7 @@ def test_other_roles_search_without_the_journal(open_console, tenant):
     assert [url for url in requests if "/v1/audit" in url] == []
 
 
+@pytest.mark.matrix
 def test_a_name_finds_runs_and_leads_to_the_filtered_list(open_console, tenant):
     runs = [Run(tenant, name=f"Nightly reindex {number}") for number in range(7)]
     Run(tenant, name="deployer")
@@ -101,6 +104,7 @@ def test_a_name_finds_runs_and_leads_to_the_filtered_list(open_console, tenant):
     expect(page.get_by_text("No ended runs with this name")).to_be_visible()
 
 
+@pytest.mark.matrix
 def test_a_prefix_finds_resources_and_their_requests(open_console, tenant):
     _, operation = pending(tenant, name=HOSTILE)
     holder(tenant, "migration", "release/prod-us/db")
@@ -135,6 +139,7 @@ def test_another_tenant_and_odd_text_find_nothing(open_console, cluster, tenant)
         assert page.locator(".empty-title, .notice, .result").all_inner_texts() == ["Nothing found"], text
 
 
+@pytest.mark.matrix
 def test_a_failed_lookup_is_reported_beside_the_other_results(open_console, tenant):
     _, operation = pending(tenant)
     page = open_console("/ui/policies", "approver")
@@ -147,6 +152,7 @@ def test_a_failed_lookup_is_reported_beside_the_other_results(open_console, tena
     expect(page.get_by_role("alert")).to_have_count(0)
 
 
+@pytest.mark.matrix
 def test_the_operator_has_no_search(open_console):
     page = open_console("/ui/search?q=release", "operator")
     expect(page.get_by_text("The operator has no tenant")).to_be_visible()
@@ -163,6 +169,7 @@ def finished_charges(tenant, count):
     return paths
 
 
+@pytest.mark.matrix
 def test_a_resource_finds_its_unknown_outcomes_and_then_its_newest_operations(open_console, tenant):
     lost = Run(tenant).lose_outcome(ORDER)
     expected = [f"/ui/operations/{lost['id']}", *reversed(finished_charges(tenant, 8))]
@@ -175,6 +182,7 @@ def test_a_resource_finds_its_unknown_outcomes_and_then_its_newest_operations(op
     assert found(page, "Operations") == expected
 
 
+@pytest.mark.matrix
 def test_a_search_reports_that_it_did_not_reach_the_newest_operations(open_console, tenant):
     finished_charges(tenant, 3)
     page = open_console("/ui", "approver")

@@ -3,6 +3,7 @@
 import re
 from itertools import pairwise
 
+import pytest
 from playwright.sync_api import expect
 
 from approvals.tenant import Run
@@ -59,6 +60,7 @@ def test_picture_explains_a_stale_fence(tenant, open_console, cleanup):
     expect(rows.first).to_contain_text(explanation)
 
 
+@pytest.mark.matrix
 def test_picture_explains_a_stale_version_and_how_leases_ended(tenant, open_console):
     expired = holder(tenant, "paused", POLICY, "optimistic", ttl_ms=1000)
     wait_until("the lease expires", lambda: read_lease(tenant, expired.lease)["state"] == "ended")
@@ -86,6 +88,7 @@ def test_picture_explains_a_stale_version_and_how_leases_ended(tenant, open_cons
     )
 
 
+@pytest.mark.matrix
 def test_late_receipts_return_to_their_leases_in_order(tenant, open_console):
     runs = []
     for name in ("agent A", "agent B", "agent C"):
@@ -110,6 +113,7 @@ def test_late_receipts_return_to_their_leases_in_order(tenant, open_console):
     assert within == [[0], [1], [], []]
 
 
+@pytest.mark.matrix
 def test_operation_and_its_receipt_are_one_mark(tenant, open_console):
     run = holder(tenant, "billing", ORDER)
     operation = start_charge(run, "charge-7f3a9c1e")
@@ -121,6 +125,7 @@ def test_operation_and_its_receipt_are_one_mark(tenant, open_console):
     expect(page.locator(".mark text")).to_have_text(["accepted", "unknown"])
 
 
+@pytest.mark.matrix
 def test_timeline_loads_older_records_and_follows_new_ones(tenant, open_console):
     release(holder(tenant, "early", POLICY))
     run = holder(tenant, "writer", POLICY)

@@ -129,6 +129,7 @@ def test_a_stale_write_is_explained_with_its_request_and_time(open_console, star
     )
 
 
+@pytest.mark.matrix
 def test_a_waiting_write_shows_its_blocker_and_is_not_a_retry(open_console, start, upstream, background):
     new_agent = start()
     first, second = new_agent("first"), new_agent("second")
@@ -161,6 +162,7 @@ def test_a_waiting_write_shows_its_blocker_and_is_not_a_retry(open_console, star
     expect(page.get_by_role("region", name="Verdict")).to_contain_text(re.compile("Executed once.*0 replays"))
 
 
+@pytest.mark.matrix
 def test_a_settled_write_is_not_described_as_blocking(open_console, start, upstream):
     agent = start("settle_ms = 1000")("agent")
     upstream.script(DROP, DROP)
@@ -199,6 +201,7 @@ def test_an_unknown_write_shows_when_it_settles(open_console, start, upstream):
     check_appearance(page, "transparent-unknown")
 
 
+@pytest.mark.matrix
 def test_a_resent_write_that_still_blocks_can_be_resolved(open_console, start, upstream):
     new_agent = start(put="repeatable = true")
     first, second = new_agent("first"), new_agent("second")
@@ -223,6 +226,7 @@ def test_a_resent_write_that_still_blocks_can_be_resolved(open_console, start, u
     expect(page.get_by_role("region", name="Verdict")).to_contain_text("The gateway started 2 attempts")
 
 
+@pytest.mark.matrix
 def test_waiting_for_an_identical_request_is_not_a_retry(open_console, start, upstream, background):
     agent = start()("agent")
     gate = upstream.hold(200)
@@ -236,6 +240,7 @@ def test_waiting_for_an_identical_request_is_not_a_retry(open_console, start, up
     expect(rows).to_have_count(4)
 
 
+@pytest.mark.matrix
 def test_the_lease_of_an_approved_write_is_on_the_timeline(open_console, start):
     agent = start('approval = "writes"')("agent")
     agent.approve(put(agent))
@@ -270,6 +275,7 @@ def test_a_rejection_quotes_the_holder_as_text(open_console, start, key):
         check_appearance(page, "transparent-rejected-operation")
 
 
+@pytest.mark.matrix
 def test_a_write_to_an_unreachable_upstream_is_a_rejection(open_console, start, upstream):
     agent = start()("agent")
     upstream.close()

@@ -48,6 +48,7 @@ def test_resolving_a_write_unblocks_the_next(open_console, make_agent, upstream)
     assert result(agent.update("next")) == 200
 
 
+@pytest.mark.matrix
 def test_an_operation_can_be_resolved_as_failed_from_the_list(open_console, tenant):
     operation = unknown(tenant)
     page = open_console("/ui/unknown", "approver")
@@ -59,6 +60,7 @@ def test_an_operation_can_be_resolved_as_failed_from_the_list(open_console, tena
     assert tenant.state(operation) == "failed"
 
 
+@pytest.mark.matrix
 def test_a_phone_shows_short_rows_and_resolves_one_operation_after_another(open_console, tenant):
     run = Run(tenant, name="billing")
     operations = [run.lose_outcome(f"orders/{number}") for number in range(12)]
@@ -90,6 +92,7 @@ def test_a_phone_shows_short_rows_and_resolves_one_operation_after_another(open_
     expect(page.get_by_role("article", name="write orders/1")).to_be_visible()
 
 
+@pytest.mark.matrix
 def test_an_operation_that_another_approver_resolves_stays_open(open_console, tenant):
     first, _ = (Run(tenant).lose_outcome(f"orders/{number}") for number in range(2))
     page = open_console("/ui/unknown", "approver")
@@ -126,6 +129,7 @@ def test_the_resolver_sees_the_unconfirmed_response(open_console, make_agent, up
     expect_response(part(page.get_by_role("dialog"), "Unconfirmed response"))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("reply", "description"),
     [

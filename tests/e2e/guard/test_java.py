@@ -80,6 +80,7 @@ def test_collide_passes_the_example(collide, releases):
     assert (code, labels, "warning" in summary) == (0, UNCONFIGURED, False)
 
 
+@pytest.mark.long
 def test_collide_finds_executed_previews_and_revoked_leases_by_default(collide, start):
     service = start(IGNORE_PREVIEWS, IGNORE_STREAM)
     code, labels, summary = collide(service, "")

@@ -33,7 +33,9 @@ def conflicts() -> Iterator[Any]:
     for own, other in overlaps:
         for own_mode, mode in ["xx", "xs", "xo", "ox", "os"]:
             name = f"{own}:{own_mode}-{other}:{mode}"
-            yield pytest.param({own: own_mode}, newer(other, mode), id=name)
+            # CI runs each pair of modes on one resource, and each overlap of two exclusive scopes.
+            marks = [] if own == other or own_mode == mode else [pytest.mark.matrix]
+            yield pytest.param({own: own_mode}, newer(other, mode), id=name, marks=marks)
     events = {
         "second-scope": ({"a/b": "x", "c": "x"}, newer("c", "s")),
         "many-scopes": (

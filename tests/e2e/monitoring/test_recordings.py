@@ -49,6 +49,7 @@ def test_rules_match_the_recording(name, tmp_path):
     replay(recording, tmp_path)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", FALLBACKS)
 def test_rules_work_with_only_the_metrics_of_0_1_2(name, tmp_path):
     replay(Recording.load(name), tmp_path, without=ADDED_AFTER_0_1_2)

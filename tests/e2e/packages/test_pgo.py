@@ -11,6 +11,7 @@ import pytest
 
 from harness import REPOSITORY
 from harness.process import environment
+from harness.selection import first_in_ci
 
 CALLS = 54321
 NOTICE = "notice: building without profile-guided optimization"
@@ -128,7 +129,7 @@ def test_the_compiler_warns_about_the_profile_of_other_code(toy):
     assert "hash mismatch" in warnings
 
 
-@pytest.mark.parametrize("version", [None, "14.0.6"])
+@pytest.mark.parametrize("version", first_in_ci(None, "14.0.6"))
 def test_without_a_matching_profdata_the_build_succeeds_with_a_notice(toy, version):
     if version:
         toy.script("bin/llvm-profdata", f"echo 'LLVM version {version}'")
@@ -138,6 +139,7 @@ def test_without_a_matching_profdata_the_build_succeeds_with_a_notice(toy, versi
     toy.assert_runs_without_instrumentation()
 
 
+@pytest.mark.matrix
 def test_a_failed_training_fails_the_build_even_if_it_left_a_profile(toy):
     toy.let_setup_install_profdata()
     toy.write("packaging/training.py", f"{TRAINING}sys.exit(3)")

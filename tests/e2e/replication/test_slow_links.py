@@ -64,6 +64,7 @@ def test_follower_catches_up_from_the_log(make_cluster, count, mbit_per_s):
     assert_catches_up(cluster, follower, count * 200_000)
 
 
+@pytest.mark.matrix
 @backlogs((7, 16), (95, None), (7, 2))
 def test_follower_catches_up_on_commands_that_grow_when_canonicalized(make_cluster, count, mbit_per_s):
     cluster, follower = start_cluster(make_cluster)

@@ -309,6 +309,7 @@ def test_pydantic_ai_approval_keeps_the_slot(client, once):
     )
 
 
+@pytest.mark.matrix
 def test_openai_agents_contexts_stay_out_of_the_command(client, once):
     from agents import Agent, RunContextWrapper, Runner, function_tool
     from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call

@@ -106,6 +106,7 @@ def test_green_threads(client, start, setup):
     assert process.stdout == "exercised\nheld\n"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("patch", first_in_ci(GEVENT, EVENTLET), ids=["gevent", "eventlet"])
 def test_green_threads_with_a_tls_client_from_before_the_patch(
     make_cluster, start, tmp_path, binaries, patch
@@ -234,6 +235,7 @@ def test_gunicorn_with_a_preloaded_client(client, start, worker, pool):
     assert client.get_resource(SCOPE)["holders"] == []
 
 
+@pytest.mark.matrix
 def test_celery_prefork(client, start):
     app = """
         import celery

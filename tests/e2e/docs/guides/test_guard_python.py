@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from docs.pages import blocks
 from harness import wait_until
 from harness.api import HTTP
@@ -56,6 +58,7 @@ def test_existing_application(guide):
     guide.pytest("test_shop.py")
 
 
+@pytest.mark.matrix
 @runs("protect_products.py", "shop.py", "flask_shop.py", "discount.py")
 def test_flask_on_a_table_that_alembic_protects(guide):
     protect_products(guide)
@@ -85,6 +88,7 @@ def test_fastapi(guide):
     assert guide.get("/v1/notes/a").headers["etag"] == '"2"'
 
 
+@pytest.mark.matrix
 @runs("models.py", "fastapi_app.py", "form_app.py")
 def test_form(guide):
     guide.serve("form_app.py", "uvicorn form_app:app --port 8080")
@@ -102,12 +106,14 @@ def test_form(guide):
     assert guide.sql("TABLE notes") == "f|1|[de] Hallo"
 
 
+@pytest.mark.matrix
 @runs("models.py", "flask_app.py")
 def test_flask(guide):
     guide.serve("flask_app.py", "flask --app flask_app run --port 8080")
     edit_twice(guide, "d")
 
 
+@pytest.mark.matrix
 @runs("starlette_app.py")
 def test_starlette(guide):
     guide.sql(TABLE)
@@ -115,6 +121,7 @@ def test_starlette(guide):
     edit_twice(guide, "e")
 
 
+@pytest.mark.matrix
 @runs("wsgi_app.py")
 def test_another_framework(guide):
     guide.serve("wsgi_app.py")

@@ -53,6 +53,7 @@ def test_express(guide):
     assert (read.headers["etag"], read.json()) == ('"3"', {"text": "más"})
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "name",
     [
@@ -65,6 +66,7 @@ def test_other_stacks(guide, name):
     create_and_update(guide)
 
 
+@pytest.mark.matrix
 @runs("db.ts", "notes.ts", "express-app.ts", "notes-test.ts")
 def test_recipe_for_testing_a_route(guide):
     guide.run("notes-test.ts", command="node --test --test-reporter=dot notes-test.js", output=".\n")

@@ -89,6 +89,7 @@ def test_program_with_a_foreign_url_is_not_started(guide):
     guide.run("remote.py", output=f"{guide.url(3000)}\n")
 
 
+@pytest.mark.matrix
 def test_type_errors_name_the_line_in_the_page(tmp_path):
     link_packages(tmp_path)
     wrong = PAGE.replace('"release/eu"', "7").replace("port: number", "port: string")

@@ -1,10 +1,13 @@
 """The programs in docs/guides/temporal.md."""
 
+import pytest
+
 from queues.servers import temporal_server
 
 from . import runs
 
 
+@pytest.mark.matrix
 @runs("activities.py", "workflows.py", "onboard.py")
 def test_temporal(guide, tmp_path):
     guide.example("groups")

@@ -31,6 +31,7 @@ def test_guarded_writes(guide):
         guide.run(name)
 
 
+@pytest.mark.matrix
 @runs("bullmq-worker.ts", "submit.ts")
 def test_bullmq(guide, tmp_path):
     groups = guide.example("groups")

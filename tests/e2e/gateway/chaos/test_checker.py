@@ -26,6 +26,7 @@ def test_proxy_that_resends_is_detected(scenario):
     assert "duplicate" in scenario.finish()
 
 
+@pytest.mark.matrix
 def test_false_idempotency_declaration_is_detected(scenario):
     scenario.ledger.honors_keys = False
     scenario.await_write(KEYED)
@@ -40,6 +41,7 @@ def test_wrong_resolve_is_detected(scenario, point, violation):
     assert {violation, "misrecorded"} <= scenario.finish().keys()
 
 
+@pytest.mark.matrix
 def test_resolve_of_a_write_in_flight_is_detected(scenario):
     scenario.took_effect = lambda operation: False
     with scenario.held("before send", PLAIN):
@@ -47,12 +49,14 @@ def test_resolve_of_a_write_in_flight_is_detected(scenario):
     assert "reordered" in scenario.finish()
 
 
+@pytest.mark.matrix
 def test_proxy_that_finishes_a_cut_response_is_detected(scenario):
     scenario.network.finishes_responses = True
     scenario.cut_response("later", PLAIN)
     assert "reordered" in scenario.finish()
 
 
+@pytest.mark.matrix
 def test_false_unique_version_declaration_is_detected(scenario):
     scenario.ledger.checks_versions = False
     scenario.drop("after send", VERSIONED)

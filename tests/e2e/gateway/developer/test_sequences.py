@@ -5,8 +5,8 @@ import pytest
 from .developer import USE_LFS
 from .sequence import Sequence
 
-IN_CI = (0, 12)
-SEEDS = [seed if seed in IN_CI else pytest.param(seed, marks=pytest.mark.long) for seed in range(100)]
+WITH_EVERY_OUTCOME = (0, 12)
+SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 100))]
 BY_BRANCH_NAME = [
     {"scope": "code/*/*/refs/heads/agent/**", "when": ["force", "delete"], "approval": "none"},
     {"scope": "code/**", "when": ["force", "delete"], "approval": "per_operation"},
@@ -24,7 +24,7 @@ def test_three_agents_share_a_repository(developer, repository, forge, seed):
     print("pushes:", dict(checker.counts))
     assert not checker.violations, "\n".join(checker.violations)
     assert checker.counts["added"]
-    if seed in IN_CI:
+    if seed in WITH_EVERY_OUTCOME:
         assert {"rewrote", "approved", "denied"} <= set(checker.counts)
 
     for change in checker.changes:

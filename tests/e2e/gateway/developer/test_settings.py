@@ -145,6 +145,7 @@ def test_the_protected_host_works_with_a_later_ca_for_it(developer, forge):
     developer.passes(f"git config http.{SITE}/{OWNER}.sslCAInfo {forge.ca_file}; git fetch")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("source", in_ci(SOURCES, "clone-c"))
 def test_the_users_directory_of_cas_is_trusted(over_https, repository, source):
     over_https.run("mkdir ~/cas; cp $VALUE ~/cas/own.pem; openssl rehash ~/cas")

@@ -87,6 +87,7 @@ def test_a_wrong_token_at_the_gateway_leaves_the_stored_password(site, refused):
     assert "unknown" not in site.states()
 
 
+@pytest.mark.matrix
 def test_git_itself_erases_a_password_that_the_server_refuses(site):
     stored = site.injector.url.replace("://", f"://{OWNER}:wrong@") + "\n"
     site.files = {**site.files, ".git-credentials": stored}
@@ -95,6 +96,7 @@ def test_git_itself_erases_a_password_that_the_server_refuses(site):
     assert (user.home / ".git-credentials").read_text() == ""
 
 
+@pytest.mark.matrix
 def test_after_an_outage_the_same_push_is_sent_at_once_and_another_waits(site, tenant):
     site.configure(NEVER_SETTLES)
     site.injector.inject(error(503), site.is_write, times=100)

@@ -55,6 +55,7 @@ def push_compressed(site, compress=gzip.compress):
     return site.agent.run(f"curl -sS {headers} --data-binary @work/body $URL/git-receive-pack")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("library", in_ci(LIBRARIES, "dulwich"))
 def test_a_library_clones_and_pushes(site, library):
     for actor in (site.direct(), site.agent):
@@ -98,6 +99,7 @@ def test_a_signed_push_has_the_resources_of_its_refs(site):
     assert [each["resource"] for each in operations(site.tenant)] == [MAIN]
 
 
+@pytest.mark.matrix
 def test_a_cookie_file_does_not_stop_git(site):
     site.files = {**site.files, "cookies": f"{HOST}\tFALSE\t/\tTRUE\t0\tsession\town\n"}
     site.agent.run(f"git config --global http.cookieFile ~/cookies; {COMMIT}; git push")

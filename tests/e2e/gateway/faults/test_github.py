@@ -167,6 +167,7 @@ def test_an_error_without_an_effect_is_retried_and_holds_back_nothing(site, writ
     site.rival.run(f"gh api -X PATCH {ISSUE} -f body=next")
 
 
+@pytest.mark.matrix
 def test_a_write_follows_the_redirect_of_a_renamed_repository(site):
     site.configure(NEVER_SETTLES)
     location = {"Location": f"https://{HOST}/api/v3/repositories/41/issues"}
@@ -200,7 +201,7 @@ TOGGLES = {
 }
 
 
-@pytest.mark.parametrize("toggle", in_ci(TOGGLES, "close", "rest-label", "star"))
+@pytest.mark.parametrize("toggle", in_ci(TOGGLES, "close"))
 def test_an_abandoned_update_is_sent_again_after_the_run_has_undone_it(site, toggle):
     do, undo = TOGGLES[toggle]
     site.abandon(do)
@@ -211,6 +212,7 @@ def test_an_abandoned_update_is_sent_again_after_the_run_has_undone_it(site, tog
     assert repr(site.github.widgets) == done
 
 
+@pytest.mark.matrix
 def test_an_abandoned_update_is_not_replayed_after_another_run_has_undone_it(site):
     site.abandon("gh issue close 1")
     site.rival.run("gh issue reopen 1")
@@ -226,6 +228,7 @@ def test_an_abandoned_create_is_replayed_even_after_other_writes(site):
     assert [each["body"] for each in site.github.widgets.comments] == ["old", "once", "other"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", ["notes", "other"], ids=["same-file", "other-file"])
 def test_the_holder_of_a_branch_does_not_wait_for_a_run_that_waits_for_it(site, tenant, name):
     site.upstream = f"[limits]\nwait_ms = 600000\n{site.upstream}"
@@ -243,6 +246,7 @@ def test_the_holder_of_a_branch_does_not_wait_for_a_run_that_waits_for_it(site, 
     assert site.github.widgets.files["notes"] == b"theirs"
 
 
+@pytest.mark.matrix
 def test_posts_that_only_render_text_are_reads(site):
     site.injector.inject(error(200, {}), is_write, times=2)
     site.agent.run(f"gh api markdown -f text=a; gh api {REPOSITORY}/releases/generate-notes -f tag_name=v1")

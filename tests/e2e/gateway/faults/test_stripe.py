@@ -132,6 +132,7 @@ def test_two_principals_and_a_direct_client_with_one_key_make_one_charge(site, k
     assert site.keys() == [key] * 3
 
 
+@pytest.mark.matrix
 def test_a_principal_whose_key_is_in_use_gets_the_others_charge(site):
     may_finish = threading.Event()
     site.api.execute = lambda request: may_finish.wait(60) and site.stripe.forward(request)
@@ -156,11 +157,13 @@ def test_each_connected_account_has_its_own_keys(site):
     assert len(site.stripe.items("charges")) == 2
 
 
+@pytest.mark.matrix
 def test_a_key_can_be_used_again_after_a_validation_error(site):
     invalid, charge = site.same_results(ORDER.replace("amount", "amuont"), ORDER)
     assert (invalid["status"], charge["amount"]) == (400, 500)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "fault", in_ci([LOST_RESPONSE, LOST_REQUEST], LOST_RESPONSE), ids=["response", "request"]
 )
@@ -177,12 +180,14 @@ def test_a_stored_server_error_is_unknown_but_holds_back_nothing(site):
     site.agent.run(NEXT_UPDATE)
 
 
+@pytest.mark.matrix
 @cases({"delete": NETWORK_FAULTS}, "delete-lost-response")
 def test_a_deletion_is_never_worse(site, write, fault):
     step = f'{write}_customer("{CUSTOMER}")'
     site.compare(f"{script(step)} | grep '\"id\"'", fault, site.executions)
 
 
+@pytest.mark.matrix
 def test_api_v2_executes_a_failed_request_again(site):
     replies = [stripe_error(424, "api_error"), Reply(200, {"id": "acct_1"})] * 2
     site.api.execute = lambda _: replies.pop(0)

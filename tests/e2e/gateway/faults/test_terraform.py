@@ -73,6 +73,7 @@ def test_a_fault_in_a_save_is_never_worse(apply_both_ways, fault):
     assert fenced.succeeded == (fault not in ("400", "401", "403", "409")), fenced.output
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "fault", in_ci(["lost-response", "timeout-before-landing", "429", "503"], "lost-response")
 )
@@ -94,6 +95,7 @@ def test_the_next_apply_does_not_wait_after_a_save_whose_outcome_is_known(inject
     assert "1 added, 0 changed, 1 destroyed" in succeeded(start("second", APPLY))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("settle_ms", [3000])
 def test_the_next_apply_succeeds_once_a_save_with_status_503_has_settled(injector, start):
     # The protocol defines no errors, and a proxy can send this one after it has forwarded the request.

@@ -220,6 +220,7 @@ def test_clone_with_20_branches_then_fetch_and_push(compare, server, version):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_shallow_clone_can_push_and_be_deepened(compare):
     def scenario(side):
         side.init()
@@ -274,6 +275,7 @@ def test_several_refs_tags_forced_updates_and_deletions(compare):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_a_ref_can_be_created_again_after_its_deletion(compare):
     def scenario(side):
         side.init()
@@ -286,6 +288,7 @@ def test_a_ref_can_be_created_again_after_its_deletion(compare):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_a_missing_repository_is_reported_as_by_the_server(compare):
     def scenario(side):
         missing = side.url.replace(".git", "-missing.git")
@@ -344,6 +347,7 @@ def test_a_run_limited_to_agent_branches_cannot_push_main(seeded, make_client):
     assert client.refs() == before
 
 
+@pytest.mark.matrix
 @only_http_backend
 def test_a_large_push_from_a_limited_run_is_accepted_or_explained(seeded, make_client):
     client = make_client("refs/heads/agent/**")
@@ -364,6 +368,7 @@ def test_a_limited_run_cannot_clone_another_repository(server, make_client):
     assert re.search(rf"(?m)^(remote|fatal): .*outside_allowance.*{other}", output), output
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("server", ["gitea_server"], indirect=True)
 def test_each_spelling_of_a_repository_has_one_resource_id(seeded, make_client, repository, tenant):
     client = make_client("refs/heads/agent/**")

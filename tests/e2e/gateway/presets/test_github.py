@@ -227,6 +227,7 @@ def test_a_run_limited_to_a_repository_lists_all_pages(compare, direct, fenced, 
     assert sum("/repositories/41/" in request.path for request in direct.github.server.requests) == 2
 
 
+@pytest.mark.matrix
 @clients(
     "pygithub",
     gh="""
@@ -315,6 +316,7 @@ def test_spellings_of_a_repository_share_one_resource(compare, direct, fenced, t
     assert operations(tenant) == [(f"{WIDGETS}/issues/1", "update", "succeeded")] * 3
 
 
+@pytest.mark.matrix
 @clients(
     "pygithub",
     gh="""
@@ -335,6 +337,7 @@ def test_urls_in_bodies_can_be_followed(compare, command):
     assert compare(command, *ONLY_WIDGETS) == ["fixed", "Acme/Widgets"]
 
 
+@pytest.mark.matrix
 @clients(
     "gh",
     gh="gh api user --jq .login; gh api rate_limit --jq .rate.used",
@@ -436,6 +439,7 @@ def test_a_mutation_inside_a_fragment_is_rejected(fenced):
     assert fenced.github.server.requests == []
 
 
+@pytest.mark.matrix
 def test_pygithub_sends_graphql(compare, tenant):
     script = f"""
         for query in ("{{ viewer {{ login }} }}", 'mutation {{ {create_issue()} }}'):

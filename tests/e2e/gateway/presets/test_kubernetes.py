@@ -367,6 +367,7 @@ def test_objects_with_generated_names_are_all_created(run, home, apiserver, name
     assert len(stored) == 2
 
 
+@pytest.mark.matrix
 def test_namespaces_and_cluster_scoped_objects_are_the_same_as_directly(compare, writes):
     compare("kubectl create namespace $NS-new")
     compare("kubectl label namespace $NS-new team=a")
@@ -438,6 +439,7 @@ def test_watch_prints_each_event_while_it_is_open(start, run, namespace):
     assert (watch.running, watch.stdout.count("\n"), watch.stderr) == (True, 3, "")
 
 
+@pytest.mark.matrix
 def test_a_quiet_watch_outlasts_the_upstream_timeout(start_gateway, start, apiserver, namespace):
     command = "kubectl -n $NS get configmaps --watch -o name"
     watch = start(command, gateway=start_gateway("timeout_ms = 1000"))
@@ -540,6 +542,7 @@ def test_a_lease_on_a_namespace_holds_back_the_apply_of_another_run(
     assert mode() == "second"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "command",
     [
@@ -627,6 +630,7 @@ def test_a_delete_is_a_dry_run_only_if_the_api_server_treats_it_as_one(
     assert writes("any") == (["delete k8s/NS/configmaps/settings"] if is_write else [])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "command",
     [
@@ -693,6 +697,7 @@ def test_the_kubeconfig_of_the_user_keeps_its_contexts(
     assert file.read_bytes() == before
 
 
+@pytest.mark.matrix
 def test_a_relative_path_in_the_kubeconfig_still_starts_at_that_file(run, home, cleanup):
     (home / ".kube").mkdir()
     cert, key = certificate(home / ".kube", "other")

@@ -19,7 +19,7 @@ from cryptography import x509
 
 from harness import wait_until
 from harness.gateway import Reply
-from harness.selection import in_ci
+from harness.selection import first_in_ci, in_ci
 from harness.wait import holds_for
 from maintenance.clock import DAY_S, Clock
 
@@ -116,7 +116,7 @@ def test_an_unchanged_client_writes_through_the_gateway(launch, gateway, upstrea
     assert "proxy-authorization" not in request.headers and operation["state"] == "succeeded"
 
 
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "curl", "fetch"))
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "curl"))
 def test_the_default_hosts_are_the_address_and_a_test_name(make_gateway, session, upstream, plain, client):
     command = session(make_gateway(api_config(upstream.url, ""), FILES), env={"NO_PROXY": "127.0.0.1"})
     hosts = (f"127.0.0.1:{upstream.port}", "api.ringfence.test")
@@ -126,7 +126,7 @@ def test_the_default_hosts_are_the_address_and_a_test_name(make_gateway, session
     assert [request.headers["authorization"] for request in plain.requests] == ["Bearer own"]
 
 
-@pytest.mark.parametrize("client", ["curl", "fetch"])
+@pytest.mark.parametrize("client", first_in_ci("curl", "fetch"))
 def test_a_name_matches_in_any_case_and_on_any_port(session, gateway, upstream, client):
     command = session(gateway)
     for site in (f"https://{HOST}:8443", f"http://{HOST}:8080", f"https://{HOST.upper()}"):
@@ -181,7 +181,7 @@ STREAM = "fetch(url).then(async got => { for await (const part of got.body) proc
 STREAMING_CLIENTS = {"curl": [*CURL, "--no-buffer"], "fetch": ["node", "-e", NODE + STREAM]}
 
 
-@pytest.mark.parametrize("client", ["curl", "fetch"])
+@pytest.mark.parametrize("client", first_in_ci("curl", "fetch"))
 def test_a_response_is_streamed(launch, gateway, upstream, cleanup, client):
     proceed = threading.Event()
     cleanup.callback(proceed.set)

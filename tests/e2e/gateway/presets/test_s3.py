@@ -352,6 +352,7 @@ def test_boto3_handles_awkward_keys(compare, style):
     compare(scenario)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("style", in_ci(["path", "virtual"], "path"))
 def test_boto3_handles_empty_segments_and_invalid_json(compare, style):
     def scenario(side):
@@ -373,6 +374,7 @@ def test_boto3_handles_empty_segments_and_invalid_json(compare, style):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_boto3_deletes_1000_keys_in_one_request(compare):
     def scenario(side):
         side.store({f"logs/{number}": b"x" for number in range(0, 1000, 10)} | {"kept": b"x"})
@@ -405,6 +407,7 @@ def test_boto3_sets_reads_and_deletes_tags(compare):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_boto3_gets_ranges_conditions_and_errors_from_the_server(compare):
     def scenario(side):
         results = side.boto3("""
@@ -475,6 +478,7 @@ def test_rclone_syncs_moves_and_deletes(compare):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_rclone_can_take_its_credential_from_the_environment(make_client):
     client = make_client()
     client.store({"a": b"content"})
@@ -533,6 +537,7 @@ def test_only_a_download_of_the_content_clears_a_stale_read(make_client):
     assert (first.stored("plan"), first.stored("template")) == (b"first", b"template")
 
 
+@pytest.mark.matrix
 def test_a_listing_does_not_make_the_upload_of_another_key_stale(make_client):
     first, second = make_client(), make_client()
     second.boto3('attempt(s3.list_objects_v2); attempt(s3.list_objects_v2, Prefix="site/")')
@@ -540,6 +545,7 @@ def test_a_listing_does_not_make_the_upload_of_another_key_stale(make_client):
     assert second.boto3('attempt(s3.put_object, Key="site/second", Body=b"second")') == [[200]]
 
 
+@pytest.mark.matrix
 def test_rclone_prints_why_its_upload_is_stale(make_client):
     first, second = make_client(), make_client()
     first.store({"plan": b"start"})
@@ -581,6 +587,7 @@ def test_a_batch_delete_with_one_key_outside_allow_deletes_nothing(make_client):
     assert client.keys() == ["private/a", "public/a"]
 
 
+@pytest.mark.matrix
 def test_a_run_limited_to_a_prefix_syncs_it_and_cannot_list_a_sibling(make_client):
     client = make_client("reports/**")
     client.store({"reports/old": b"old", "reports-private/a": b"a", "salaries/a": b"a"})
@@ -610,6 +617,7 @@ def test_rclone_limited_to_a_prefix_syncs_it_and_cannot_list_a_sibling(make_clie
     assert "outside_allowance" in client_output(client.rclone("ls", "s3:BUCKET/salaries/", status=1))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("options", ['actions = ["read", "put"]'])
 def test_actions_narrow_the_preset(make_client):
     client = make_client()

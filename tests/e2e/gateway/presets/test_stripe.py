@@ -160,6 +160,7 @@ def test_customers_are_created_updated_listed_and_deleted(compare, fenced, tenan
     )
 
 
+@pytest.mark.matrix
 @libraries("node")
 def test_a_charge_is_made_expanded_and_refunded(compare, fenced, tenant, library):
     command = library.command(
@@ -183,6 +184,7 @@ def test_a_charge_is_made_expanded_and_refunded(compare, fenced, tenant, library
     ]
 
 
+@pytest.mark.matrix
 @libraries("node")
 def test_a_declined_card_raises_the_same_error_and_is_recorded_as_failed(compare, tenant, library):
     command = library.command(
@@ -235,6 +237,7 @@ def test_a_refund_waits_for_approval_and_happens_once(fenced, tenant, library):
     assert operations(tenant) == REFUNDED
 
 
+@pytest.mark.matrix
 @libraries("node")
 def test_a_refund_happens_once_if_the_library_retries_while_it_waits(fenced, tenant, library):
     tenant.set_rules(GATED)
@@ -275,6 +278,7 @@ def test_a_programs_own_key_is_replayed_in_a_later_run(fenced, library):
     assert fenced.refunds() == [1250]
 
 
+@pytest.mark.matrix
 @libraries("python")
 def test_a_denial_is_raised_with_its_reason(fenced, tenant, library):
     tenant.set_rules(GATED)
@@ -364,6 +368,7 @@ def test_an_existing_sitecustomize_still_runs(fenced, tmp_path):
     ]
 
 
+@pytest.mark.matrix
 def test_existing_node_options_still_apply(fenced, tmp_path):
     hook = tmp_path / "own hook.cjs"
     hook.write_text("globalThis.hooked = true;")

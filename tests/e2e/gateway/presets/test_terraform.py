@@ -78,6 +78,7 @@ def test_the_commands_are_the_same_as_directly(start, checkout, store, upstream,
     ] * 3
 
 
+@pytest.mark.matrix
 def test_lock_addresses_and_methods_of_the_user_work(begin, start, store, holders):
     env = {
         "TF_HTTP_LOCK_ADDRESS": f"{ADDRESS}/lock",
@@ -104,6 +105,7 @@ def test_a_lock_with_another_method_never_reaches_the_store(start, upstream, sto
     assert (len(upstream.writes), store.owners, holders()) == (1, ["first"], [])
 
 
+@pytest.mark.matrix
 def test_a_backend_with_its_own_authorization_header_works(launch, gateway, checkout, store):
     home = checkout("first")
     headers = '"http" { headers = { Authorization = "Bearer unused" } }'
@@ -113,6 +115,7 @@ def test_a_backend_with_its_own_authorization_header_works(launch, gateway, chec
     assert store.owners == ["first"]
 
 
+@pytest.mark.matrix
 def test_an_address_in_the_backend_block_is_locked_too(launch, gateway, checkout, start, store, holders):
     home = checkout("first")
     addresses = "".join(f'\n{name}address = "{ADDRESS}"' for name in ("", "lock_", "unlock_"))
@@ -138,6 +141,7 @@ def test_a_second_apply_reports_who_holds_the_lock(begin, start, tenant, store, 
     assert (first.finish(), store.owners, holders()) == (0, ["first"], [])
 
 
+@pytest.mark.matrix
 def test_an_apply_with_a_lock_timeout_follows_the_holder(begin, start, store):
     first = begin("first")
     second = start("second", f"{APPLY} -lock-timeout=60s")
@@ -147,6 +151,7 @@ def test_an_apply_with_a_lock_timeout_follows_the_holder(begin, start, store):
     assert store.owners == ["first", "second"]
 
 
+@pytest.mark.matrix
 def test_a_lock_holds_back_only_the_writers_of_its_state(begin, start, store):
     succeeded(start("first", APPLY))
     second = begin("second")
@@ -172,6 +177,7 @@ def test_killing_exec_frees_the_lock_within_the_ttl(begin, start, store, holders
     assert store.owners == ["second"]
 
 
+@pytest.mark.matrix
 def test_killing_only_opentofu_frees_the_lock_within_the_ttl(begin, start, store, holders):
     script = f"{APPLY}; while [ -e hold ]; do sleep 0.1; done; {APPLY}"
     first = begin("first", *TTL, command=script)
@@ -184,6 +190,7 @@ def test_killing_only_opentofu_frees_the_lock_within_the_ttl(begin, start, store
     assert (first.finish(), store.owners) == (0, ["second", "first"]), first.process.stderr
 
 
+@pytest.mark.matrix
 def test_an_interrupted_apply_saves_and_unlocks(begin, store, holders):
     first = begin("first", "--ttl", "60s")
     os.kill(first.process.pid, signal.SIGINT)
@@ -244,6 +251,7 @@ def test_an_expired_lock_is_not_taken_again_after_a_rival(
     assert "first" not in store.owners and holders() == []
 
 
+@pytest.mark.matrix
 def test_an_expired_lock_is_not_taken_again_after_an_outside_write(begin, start, store, holders):
     succeeded(start("earlier", APPLY))
     first = begin("first", *TTL)
@@ -277,6 +285,7 @@ def test_force_unlock_frees_a_lock_of_the_run_and_fences_its_holder(begin, start
     assert store.owners == ["second"]
 
 
+@pytest.mark.matrix
 def test_force_unlock_by_another_run_names_the_command_that_frees_the_lock(
     begin, start, tenant, store, leases
 ):
@@ -290,6 +299,7 @@ def test_force_unlock_by_another_run_names_the_command_that_frees_the_lock(
     assert (first.finish(), store.owners) == (1, ["second"])
 
 
+@pytest.mark.matrix
 def test_force_unlock_with_another_id_fails_and_leaves_the_lock(begin, start, tenant, store, leases):
     token = Run(tenant).api.token
     first = begin("first", token=token)
@@ -325,6 +335,7 @@ def test_once_runs_an_apply_under_its_own_lease_and_only_once(begin, start, tena
     assert operation["state"] == "succeeded"
 
 
+@pytest.mark.matrix
 def test_the_lease_of_a_run_outlives_the_locks_that_it_covers(begin, store, leases):
     script = f"{APPLY} -var owner=earlier >/dev/null; rm pid; touch hold; exec {APPLY}"
     first = begin("first", "--scope", "states/prod", command=script)
@@ -335,6 +346,7 @@ def test_the_lease_of_a_run_outlives_the_locks_that_it_covers(begin, store, leas
     assert (first.finish(), store.owners) == (0, ["earlier", "first"])
 
 
+@pytest.mark.matrix
 def test_a_killed_apply_under_once_is_unknown_and_is_not_run_again(begin, start, tenant, store, holders):
     first = begin("first", *ONCE, *TTL)
     os.kill(first.process.pid, signal.SIGKILL)
@@ -350,6 +362,7 @@ def freeze(tenant):
     tenant.admin.call("POST", "/v1/gateway/freeze", {"frozen": True, "reason": "incident 7"})
 
 
+@pytest.mark.matrix
 def test_a_freeze_rejects_the_lock_with_its_reason(start, tenant, store, holders):
     freeze(tenant)
     error = failure(start("first", APPLY))

@@ -92,6 +92,7 @@ def test_the_next_command_of_the_run_needs_its_own_approval(start, tenant, upstr
     assert len(upstream.writes) == 2
 
 
+@pytest.mark.matrix
 def test_a_save_under_a_lock_from_before_the_rule_asks_and_keeps_the_lock(begin, tenant, store, leases):
     tenant.set_rules()
     first = begin("first", *TTL)
@@ -105,11 +106,13 @@ def test_a_save_under_a_lock_from_before_the_rule_asks_and_keeps_the_lock(begin,
     assert store.owners == ["first"]
 
 
+@pytest.mark.matrix
 def test_the_console_needs_no_approval(start, approvals):
     assert succeeded(start("first", "echo 1+1 | timeout -s KILL 30 tofu console")).endswith("2\n")
     assert approvals() == []
 
 
+@pytest.mark.matrix
 def test_an_approval_outlasts_a_pause(begin, store, approve_next, holders):
     first = begin("first", *TTL, meanwhile=approve_next)
     with expired(holders, first.pid):
@@ -119,6 +122,7 @@ def test_an_approval_outlasts_a_pause(begin, store, approve_next, holders):
     )
 
 
+@pytest.mark.matrix
 def test_an_apply_under_the_lease_of_its_run_asks_first(begin, store, approve_next):
     first = begin("first", "--scope", "states/prod", meanwhile=approve_next)
     assert (first.finish(), store.owners, times_asked(first.process)) == (0, ["first"], 1), (
@@ -126,6 +130,7 @@ def test_an_apply_under_the_lease_of_its_run_asks_first(begin, store, approve_ne
     )
 
 
+@pytest.mark.matrix
 def test_an_apply_behind_another_asks_only_once(begin, start, store, approve_next):
     first = begin("first", meanwhile=approve_next)
     second = start("second", f"{APPLY} -lock-timeout=60s")
@@ -136,6 +141,7 @@ def test_an_apply_behind_another_asks_only_once(begin, start, store, approve_nex
     assert (store.owners, times_asked(second)) == (["first", "second"], 1)
 
 
+@pytest.mark.matrix
 def test_the_approval_of_an_abandoned_apply_is_withdrawn(start, checkout, approvals):
     apply = start("first", f"{APPLY} & until [ -e go ]; do sleep 0.1; done; kill -9 $!")
     wait_for_message(apply, "waiting for approval")

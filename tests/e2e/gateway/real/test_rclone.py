@@ -195,6 +195,7 @@ def test_upload_after_a_stale_download_is_rejected(proxied, new_remote):
     assert stored.read_text() == "start\nsecond\nfirst\n"
 
 
+@pytest.mark.matrix
 def test_one_of_two_concurrent_edits_is_stored(proxied, new_remote):
     remotes, stored = {name: new_remote() for name in ("first", "second")}, proxied.root / "notes"
     stored.write_text("start\n")

@@ -90,6 +90,7 @@ def test_java_keeps_the_user_s_options_and_trust_store(
     assert credentials(upstream) == [GATEWAYS] and secure.requests[0].headers["user-agent"].startswith("own")
 
 
+@pytest.mark.matrix
 def test_java_keeps_a_ca_that_was_added_to_the_jdk(
     session, gateway, upstream, secure, authority, home, put_with
 ):
@@ -98,12 +99,14 @@ def test_java_keeps_a_ca_that_was_added_to_the_jdk(
     assert (credentials(upstream), credentials(secure)) == ([GATEWAYS], [OWN])
 
 
+@pytest.mark.matrix
 def test_java_keeps_an_encrypted_trust_store(session, gateway, secure, authority, home, put_with):
     options = " ".join(trust_store(home / "store", authority, "PKCS12"))
     session(gateway, env={"JAVA_TOOL_OPTIONS": options}).output(*put_with("HttpURLConnection"), secure.url)
     assert credentials(secure) == [OWN]
 
 
+@pytest.mark.matrix
 def test_java_can_name_a_trust_store_without_its_password(
     session, gateway, secure, authority, home, put_with
 ):
