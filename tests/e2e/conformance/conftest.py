@@ -38,14 +38,20 @@ def service(
 
 
 @pytest.fixture
+def node_count() -> int:
+    return 1
+
+
+@pytest.fixture
 def deployment(
     request: pytest.FixtureRequest,
     tmp_path: Path,
     make_cluster: Callable[..., Cluster],
     postgres: Postgres,
     cleanup: ExitStack,
+    node_count: int,
 ) -> Deployment:
     provider = cleanup.enter_context(temporary_database(postgres))
     database = cleanup.enter_context(closing(Database(postgres.bin_dir)))
     database.start()
-    return Deployment(request.param, tmp_path, make_cluster(1), database, provider, cleanup)
+    return Deployment(request.param, tmp_path, make_cluster(node_count), database, provider, cleanup)

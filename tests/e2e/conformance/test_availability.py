@@ -1,9 +1,13 @@
 """Writes and revocations continue beside slow writes and poolers, and resume after outages."""
 
+import os
+import signal
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from guard.proxies import pgbouncer
-from harness import wait_until
+from harness import Api, wait_until
 
 from .database import query
 from .deployment import PYTHON, RUST, TYPESCRIPT, Note, each_language, is_retryable, outcome, stalled
@@ -20,6 +24,10 @@ def wait_stored(deployment, lease, id):
     raised = "SELECT true FROM ringfence.marks WHERE scope = %s AND exclusive > %s"
     dsn = deployment.database.dsn
     wait_until("the revocation is stored", lambda: query(dsn, raised, f"note/{id}", lease["fence"]))
+
+
+def open_streams(node):
+    return node.metric("ringfence_streams") or 0
 
 
 def assert_writes_until_revoked(deployment, id):
@@ -64,6 +72,46 @@ def test_revocations_continue_after_a_failover_leaves_connections_silent(deploym
 
     wait_stored(deployment, lease, "a")
     wait_until("the guard logs the failure", lambda: process.stderr != logged)
+    deployment.wait_fenced(lease, "a")
+
+
+@each_language(RUST)
+def test_revocation_survives_a_failover_that_fails_no_query(deployment, cleanup):
+    database = deployment.database
+    deployment.service.process.kill()
+    deployment.add_service(cleanup.enter_context(pgbouncer(database.dsn)))
+    lease, service = deployment.acquire("a"), deployment.service.process
+    note = deployment.write(lease, Note("a"))
+    replica = database.lagging_replica()
+    replica.promote()
+    deployment.revoke(lease)
+    wait_stored(deployment, lease, "a")
+
+    # The pooler hides the failover from a guard that sends no query meanwhile.
+    os.killpg(service.pid, signal.SIGSTOP)
+    database.primary.shut_down()
+    database.switch_to(replica)
+    os.killpg(service.pid, signal.SIGCONT)
+
+    wait_stored(deployment, lease, "a")
+    assert outcome(deployment.put(lease, note)) == "409 stale_fence"
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("node_count", [3])
+@each_language(PYTHON)
+def test_guard_leaves_a_frozen_node(deployment):
+    cluster, lease = deployment.cluster, deployment.acquire("a")
+    deployment.write(lease, Note("a"))
+    wait_until("one stream is open", lambda: sum(map(open_streams, cluster.nodes)) == 1)
+    *others, followed = sorted(cluster.nodes, key=open_streams)
+    admin = Api([node.url for node in others], cluster.role("admin").token)
+
+    os.killpg(followed.process.pid, signal.SIGSTOP)
+    admin.call("POST", f"/v1/leases/{lease['id']}/revoke", {"reason": "test", "fence": lease["fence"]})
+
+    # Without heartbeats, the guard would stay for at least 25 s.
+    wait_until("the guard follows another node", lambda: any(map(open_streams, others)), timeout_s=24)
     deployment.wait_fenced(lease, "a")
 
 

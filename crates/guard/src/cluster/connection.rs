@@ -3,7 +3,12 @@ use super::{BoxError, Client, ConnectError, SharedStore, StoreTask, TaskResult, 
 use crate::{Guard, receipt_for_cluster};
 use ringfence_client::EventBatch;
 use ringfence_protocol::body::TargetEvent;
-use std::{convert::Infallible, error::Error, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    error::Error,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch},
     time::{sleep, timeout},
@@ -21,6 +26,14 @@ type Ready = oneshot::Sender<Result<(), ConnectError>>;
 #[derive(Debug, thiserror::Error)]
 #[error("the store did not respond within {STORE_TIMEOUT:?}")]
 struct StoreTimeout;
+
+/// The result of the last poll of the store.
+#[derive(Debug, PartialEq, Eq)]
+enum StoreState {
+    Unknown,
+    Failed,
+    Instance(Option<String>),
+}
 
 pub(super) struct Connection<S> {
     guard: Guard,
@@ -113,9 +126,9 @@ impl<S: SharedStore> Connection<S> {
     }
 
     pub(super) async fn deliver_receipts(self: Arc<Self>) {
-        let mut store_failed = false;
+        let mut store = StoreState::Unknown;
         loop {
-            match self.deliver_batch(&mut store_failed).await {
+            match self.deliver_batch(&mut store).await {
                 Ok(0) => sleep(RECEIPT_INTERVAL).await,
                 Ok(_) => {}
                 Err(error) => {
@@ -127,11 +140,18 @@ impl<S: SharedStore> Connection<S> {
     }
 
     /// Delivers at least once: a receipt stays in the outbox until the cluster has accepted it.
-    async fn deliver_batch(&self, store_failed: &mut bool) -> Result<usize, BoxError> {
-        let pending = self.run(Work::ReadReceipts).await.inspect_err(|_| *store_failed = true)?;
-        if std::mem::take(store_failed) {
+    async fn deliver_batch(&self, store: &mut StoreState) -> Result<usize, BoxError> {
+        let instance = Arc::new(OnceLock::new());
+        let pending = self.run(Work::ReadReceipts(Arc::clone(&instance))).await;
+        let pending = pending.inspect_err(|_| *store = StoreState::Failed)?;
+
+        // A pool reconnects silently, so a failover between two polls causes no error.
+        let previous = std::mem::replace(store, StoreState::Instance(instance.get().cloned()));
+        if previous != StoreState::Unknown && previous != *store {
+            tracing::info!("the store may have lost events; reading a new snapshot");
             self.store_recovered.notify_one();
         }
+
         for message in &pending {
             if let Some(receipt) = receipt_for_cluster(&message.letter.body) {
                 self.client().add_receipt(&receipt).await?;

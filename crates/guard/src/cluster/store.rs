@@ -32,7 +32,8 @@ pub(super) enum Work {
     /// The last events of the stream's initial snapshot.
     FinishSnapshot(Vec<TargetEvent>),
     ReportClusters,
-    ReadReceipts,
+    /// Also reads [`Transaction::instance`].
+    ReadReceipts(Arc<OnceLock<String>>),
     Acknowledge(u64),
     LookUp(Arc<PendingLookup>),
     ReadVersion(ResourceId, Arc<OnceLock<Option<Version>>>),
@@ -65,7 +66,10 @@ impl StoreTask {
                 version.set(transaction.version_of(resource).await?).ok();
                 transaction.commit().await?;
             }
-            Work::ReadReceipts => return Ok(self.guard.outbox(transaction, RECEIPTS, RECEIPT_BATCH).await?),
+            Work::ReadReceipts(instance) => {
+                instance.set(transaction.instance().await?).ok();
+                return Ok(self.guard.outbox(transaction, RECEIPTS, RECEIPT_BATCH).await?);
+            }
             Work::Acknowledge(number) => self.guard.sent(transaction, &[*number]).await?,
         }
         Ok(Vec::new())

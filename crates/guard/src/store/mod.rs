@@ -73,6 +73,12 @@ pub trait Transaction: Sized + Send {
         async { Ok(None) }
     }
 
+    /// Returns a value that changes when another server or a restored copy takes the store's place.
+    #[doc(hidden)]
+    fn instance(&mut self) -> impl Future<Output = Result<String, GuardError<Self::Error>>> + Send {
+        async { Ok(String::new()) }
+    }
+
     /// Returns the application's account to which a record belongs.
     #[doc(hidden)]
     fn account_of(

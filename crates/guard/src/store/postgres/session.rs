@@ -130,6 +130,11 @@ impl<S: Session> Transaction for S {
         Ok(send_one(self, statement).await?.and_then(|version| Version::new(version.as_u64()?)))
     }
 
+    async fn instance(&mut self) -> Result<String, GuardError<S::Error>> {
+        let sql = "SELECT jsonb_build_array(extract(epoch FROM pg_postmaster_start_time()), 'ringfence.marks'::regclass::oid)";
+        Ok(send_one(self, Statement::new(sql, [])).await?.unwrap_or_default().to_string())
+    }
+
     async fn account_of(&mut self, id: &RecordId) -> Result<Option<String>, GuardError<S::Error>> {
         let sql = "SELECT to_jsonb(account) FROM ringfence.operations WHERE (cluster, tenant, principal, key) = ($1, $2, $3, $4)";
         let account = send_one(self, Statement { sql, ..rows::record_of(id) }).await?;
