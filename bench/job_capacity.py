@@ -100,6 +100,8 @@ async def fill(cluster: Cluster, assigner: Api, args: argparse.Namespace) -> Non
     heading("Jobs", "Jobs/s", "Node CPU ms/job", "Peak MiB", "Disk MiB")
     for first in range(0, size * PARTS, size):
         numbers, started, used_s = iter(range(first, first + size)), time.monotonic(), cpu_s(node)
+        # This resets the peak, so that the rows show whether it levels off.
+        Path(f"/proc/{node.process.pid}/clear_refs").write_text("5")
         await asyncio.gather(*(work(assigner, numbers, steps) for _ in range(args.clients)))
 
         rate, cpu_ms = size / (time.monotonic() - started), (cpu_s(node) - used_s) * 1000 / size

@@ -26,7 +26,10 @@ fn digests(level: u32) -> [String; 2] {
         let EntryEffects { command, level, who, came, events, classes, archived, .. } =
             apply_command(&mut state, command.to_bytes().into()).unwrap().caused;
         journal.record(AppliedEntry { log_index, command, level, who, came, events, classes });
-        states.update(state.to_bytes());
+        let mut chunks = Vec::new();
+        state.encode_in_chunks(&mut |chunk| chunks.extend_from_slice(chunk));
+        assert_eq!(chunks, state.to_bytes());
+        states.update(chunks);
         states.update(postcard::to_allocvec(&archived).unwrap());
     }
     journal.close();

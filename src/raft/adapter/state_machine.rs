@@ -32,7 +32,8 @@ use ringfence_core::{
     Success, level,
 };
 use std::{
-    io, mem,
+    io::{self, Write as _},
+    mem,
     sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
 };
 
@@ -70,8 +71,8 @@ pub(crate) struct Replica {
     feed: Feed,
     position: watch::Sender<Position>,
     compared: ComparisonSlot,
-    /// Set only for openraft's storage test suite, which applies entries with gaps.
-    allows_gaps: bool,
+    /// Set only for openraft's storage test suite, which applies entries with gaps and installs what it builds.
+    is_in_suite: bool,
 }
 
 impl Replica {
@@ -81,7 +82,7 @@ impl Replica {
             feed: Feed::default(),
             position: watch::Sender::default(),
             compared: ComparisonSlot::default(),
-            allows_gaps: false,
+            is_in_suite: false,
         }
     }
 
@@ -141,7 +142,7 @@ impl Replica {
         let log_id = entry.log_id;
         let mut content = self.content.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(last) =
-            content.last_applied.filter(|last| log_id.index != last.index + 1 && !self.allows_gaps)
+            content.last_applied.filter(|last| log_id.index != last.index + 1 && !self.is_in_suite)
         {
             return Err(io::Error::other(format!(
                 "entry {} cannot be applied after entry {}",
@@ -298,10 +299,10 @@ impl StateMachine {
         Ok(Self { replica, snapshots })
     }
 
-    /// Creates an empty state machine that accepts gaps between entries.
+    /// Creates an empty state machine for openraft's storage test suite.
     #[cfg(test)]
-    pub(super) fn allowing_gaps(snapshots: Arc<SnapshotStore>) -> Self {
-        Self { replica: Arc::new(Replica { allows_gaps: true, ..Replica::new() }), snapshots }
+    pub(super) fn for_suite(snapshots: Arc<SnapshotStore>) -> Self {
+        Self { replica: Arc::new(Replica { is_in_suite: true, ..Replica::new() }), snapshots }
     }
 
     /// Returns the origin and index that the journals must cover, or `None` before genesis.
@@ -363,6 +364,7 @@ pub(crate) struct SnapshotBuilder {
     content: Option<AppliedState>,
     /// Completes when the journals are durable up to the snapshot's index.
     journals: Option<SyncReceivers>,
+    returns_data: bool,
 }
 
 /// Waits until the journals are durable, which is required before compacting the log.
@@ -382,50 +384,59 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let content =
             self.content.take().ok_or_else(|| io::Error::other("the snapshot builder was already used"))?;
         durable(self.journals.take()).await?;
-        let write = move || {
-            let started = clock::monotonic();
-            let encoded = EncodedSnapshot::of(&content, content.state.to_bytes().into())?;
-            // Free the parts of the state that have since changed before waiting for the disk.
-            drop(content);
-            tracing::debug!(millis = clock::since(started).as_millis(), "serialized the state");
-            io::Result::Ok(encoded)
-        };
-        let encoded = in_background("snapshot", write).await??;
-        retry_while_disk_full(&self.snapshots, move |snapshots| encoded.store(snapshots)).await
+
+        // openraft keeps only the metadata, and calls `get_current_snapshot` for the data that it sends.
+        let snapshot = if self.returns_data { content.state.to_bytes().into() } else { Bytes::new() };
+        let meta = Meta { last_log_id: content.last_applied, last_membership: content.membership.clone() };
+
+        let header = SnapshotHeader::of(&content)?;
+        let state = Arc::new(content.state);
+        let shared = Arc::clone(&state);
+        let write =
+            move |snapshots: &SnapshotStore| header.store(snapshots, |write| shared.encode_in_chunks(write));
+        retry_while_disk_full(&self.snapshots, write).await?;
+        // Freeing the parts of the state that have since changed is slow.
+        in_background("snapshot", move || drop(state)).await?;
+        Ok(SnapshotOf::<TypeConfig, Bytes> { meta, snapshot })
     }
 }
 
-/// A serialized snapshot that is ready to be written.
-struct EncodedSnapshot {
-    index: u64,
-    term: u64,
-    head: Vec<u8>,
-    data: Bytes,
-    meta: SnapshotMetaOf<TypeConfig>,
+/// The parts of a snapshot file other than the state.
+struct SnapshotHeader {
+    position: Position,
+    meta: Vec<u8>,
 }
 
-impl EncodedSnapshot {
-    /// Adds snapshot metadata to `data`, the serialized state.
-    fn of(content: &AppliedState, data: Bytes) -> io::Result<Self> {
+impl SnapshotHeader {
+    fn of(content: &AppliedState) -> io::Result<Self> {
         Ok(Self {
-            index: content.last_applied.map_or(0, |log_id| log_id.index),
-            term: content.state.term(),
-            head: encode_header(content.last_applied, content.membership.clone())?,
-            data,
-            meta: SnapshotMetaOf::<TypeConfig> {
-                last_log_id: content.last_applied,
-                last_membership: content.membership.clone(),
-            },
+            position: content.position(),
+            meta: encode_header(content.last_applied, content.membership.clone())?,
         })
     }
 
-    /// Persists the snapshot and returns it in openraft's representation.
-    fn store(&self, snapshots: &SnapshotStore) -> Result<SnapshotOf<TypeConfig, Bytes>, SnapshotError> {
-        let started = clock::monotonic();
-        snapshots.write(self.index, &self.term.to_string(), &self.head, &self.data)?;
-        let (bytes, millis) = (self.data.len(), clock::since(started).as_millis());
-        tracing::info!(bytes, millis, index = self.index, "wrote a snapshot");
-        Ok(SnapshotOf::<TypeConfig, Bytes> { meta: self.meta.clone(), snapshot: self.data.clone() })
+    /// Persists a snapshot whose data `encode` supplies in chunks, so that it need not be in memory as a whole.
+    fn store(
+        &self,
+        snapshots: &SnapshotStore,
+        encode: impl FnOnce(&mut dyn FnMut(&[u8])),
+    ) -> Result<(), SnapshotError> {
+        let (started, Position { index, term }) = (clock::monotonic(), self.position);
+        let mut bytes = 0;
+        snapshots.write_with(index, &term.to_string(), &self.meta, |writer| {
+            let mut result = Ok(());
+            encode(&mut |chunk| {
+                // Only the first error shows whether the disk is full.
+                if result.is_ok() {
+                    result = writer.write_all(chunk);
+                    bytes += chunk.len();
+                }
+            });
+            result
+        })?;
+
+        tracing::info!(bytes, millis = clock::since(started).as_millis(), index, "wrote a snapshot");
+        Ok(())
     }
 }
 
@@ -462,6 +473,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             snapshots: Arc::clone(&self.snapshots),
             content: Some(self.replica.snapshot()),
             journals: self.journals().map(Journals::request_sync),
+            returns_data: self.replica.is_in_suite,
         }
     }
 
@@ -479,15 +491,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let state = State::from_bytes(&snapshot)
                 .map_err(|error| invalid("failed to decode the snapshot state", error))?;
             let content = AppliedState { state, last_applied, membership };
-            EncodedSnapshot::of(&content, snapshot).map(|encoded| (encoded, content))
+            SnapshotHeader::of(&content).map(|header| (header, snapshot, content))
         };
-        let (encoded, content) = in_background("snapshot", read).await??;
+        let (header, data, content) = in_background("snapshot", read).await??;
         self.snapshots.set_installing(true);
         if let (Some(journals), Some(origin)) = (self.journals(), origin_of(&content.state)) {
             durable(Some(journals.replaced(origin, position_of(&content).index))).await?;
         }
         // Persist first: the log that the snapshot replaces is purged after this returns.
-        retry_while_disk_full(&self.snapshots, move |snapshots| encoded.store(snapshots)).await?;
+        retry_while_disk_full(&self.snapshots, move |snapshots| {
+            header.store(snapshots, |write| write(&data))
+        })
+        .await?;
         self.snapshots.set_installing(false);
         let replica = Arc::clone(&self.replica);
         blocking(move || drop(replica.replace(content))).await
@@ -515,6 +530,11 @@ mod tests {
         machine.apply(futures_util::stream::iter(indexes.map(entry))).await.unwrap();
     }
 
+    async fn snapshot_of(machine: &mut StateMachine) -> SnapshotOf<TypeConfig, Bytes> {
+        machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        machine.get_current_snapshot().await.unwrap().unwrap()
+    }
+
     fn machine(directory: &tempfile::TempDir) -> StateMachine {
         StateMachine::open(Arc::new(SnapshotStore::open(directory.path()).unwrap())).unwrap()
     }
@@ -531,7 +551,7 @@ mod tests {
 
         assert_eq!(machine.replica().read(|state, index| (state.term(), index)), (9, 9));
         assert_eq!(made.meta.last_log_id, then.last_applied);
-        assert_eq!(made.snapshot, then.state.to_bytes());
+        assert_eq!(machine.get_current_snapshot().await.unwrap().unwrap().snapshot, then.state.to_bytes());
         let reopened = self::machine(&directory);
         assert_eq!(reopened.replica().read(|state, index| (state.term(), index)), (3, 3));
     }
@@ -541,7 +561,7 @@ mod tests {
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (mut leader, mut follower) = (machine(&from), machine(&to));
         apply(&mut leader, 1..=3).await;
-        let made = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        let made = snapshot_of(&mut leader).await;
         apply(&mut follower, 1..=6).await;
         follower.install_snapshot(&made.meta, made.snapshot).await.unwrap_err();
         assert_eq!(follower.replica().read(|_, index| index), 6);
@@ -560,7 +580,7 @@ mod tests {
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let mut leader = machine(&from);
         apply(&mut leader, 1..=5).await;
-        let made = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        let made = snapshot_of(&mut leader).await;
         let mut follower = machine(&to);
         apply(&mut follower, 1..=2).await;
         let mut position = follower.replica().watch();

@@ -30,7 +30,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for OnDisk {
         let wal = Wal::create(&directory.path().join("log"), options).unwrap();
         let log = LogStore::new(wal, &RecoveredLog::default()).unwrap();
         let snapshots = Arc::new(SnapshotStore::open(&directory.path().join("snapshots")).unwrap());
-        Ok((directory, log, StateMachine::allowing_gaps(snapshots)))
+        Ok((directory, log, StateMachine::for_suite(snapshots)))
     }
 }
 

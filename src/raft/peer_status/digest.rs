@@ -19,5 +19,8 @@ pub(crate) async fn follow(shared: Arc<Shared>) {
 }
 
 fn digest(content: &AppliedState) -> Digest {
-    Digest(Sha256::digest(content.state().to_bytes()).into())
+    // A snapshot may be encoded at the same time, so a second buffer would raise the node's peak memory.
+    let mut hash = Sha256::new();
+    content.state().encode_in_chunks(&mut |chunk| hash.update(chunk));
+    Digest(hash.finalize().into())
 }

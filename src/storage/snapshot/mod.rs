@@ -113,8 +113,19 @@ impl SnapshotStore {
         meta: &[u8],
         data: &[u8],
     ) -> Result<SnapshotFile, SnapshotError> {
+        self.write_with(index, id, meta, |writer| writer.write_all(data))
+    }
+
+    /// Writes a snapshot whose data comes from `fill`.
+    pub(crate) fn write_with(
+        &self,
+        index: u64,
+        id: &str,
+        meta: &[u8],
+        fill: impl FnOnce(&mut SnapshotWriter) -> io::Result<()>,
+    ) -> Result<SnapshotFile, SnapshotError> {
         let mut writer = self.writer(index, id, meta)?;
-        writer.write_all(data).map_err(|error| SnapshotError::io("write", writer.path(), error))?;
+        fill(&mut writer).map_err(|error| SnapshotError::io("write", writer.path(), error))?;
         writer.finish()
     }
 

@@ -3,6 +3,7 @@
 //! The rest of the crate sees one shape of each type. This module maps that shape to bytes, and always chooses the
 //! oldest form that can express a value. Nodes of different releases therefore agree on every byte until a new feature
 //! is used. `docs/reference/formats.md` explains how to add a field or a command.
+mod chunks;
 mod commands;
 mod state;
 #[cfg(test)]
@@ -155,6 +156,18 @@ impl State {
             encode_large(&[STATE_VERSION], self, 0)
         } else {
             encode_large(&[EXTENDED_STATE_VERSION], &(self, fields), 0)
+        }
+    }
+
+    /// Passes the bytes of [`Self::to_bytes`] to `consume` in order, without keeping them all in memory.
+    pub fn encode_in_chunks(&self, consume: &mut dyn FnMut(&[u8])) {
+        let fields = state::tagged_tables(self);
+        if self.finished_keys.len() > 0 {
+            chunks::encode(&(FINISHED_KEYS_STATE_VERSION, self, fields, &self.finished_keys), consume);
+        } else if fields.first_tag().is_none() {
+            chunks::encode(&(STATE_VERSION, self), consume);
+        } else {
+            chunks::encode(&(EXTENDED_STATE_VERSION, self, fields), consume);
         }
     }
 

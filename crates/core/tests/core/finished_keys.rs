@@ -66,6 +66,9 @@ fn an_evicted_lease_keeps_its_key_for_exactly_its_retention_in_either_form() {
         history.world.state.check_invariants().unwrap();
         let bytes = history.world.state.to_bytes();
         assert_eq!(bytes[0], format);
+        let mut chunks = Vec::new();
+        history.world.state.encode_in_chunks(&mut |chunk| chunks.push(chunk.to_vec()));
+        assert!(chunks.len() > 1 && chunks.concat() == bytes);
         let restored = State::from_bytes(&bytes).unwrap();
         assert!(restored == history.world.state);
         history.world.state = restored;
