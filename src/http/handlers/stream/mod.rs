@@ -48,8 +48,10 @@ use subscriber::{StartPosition, Subscriber};
     ("after" = Option<String>, Query, description = "Revision after which to resume. Default: start with the current leases."),
     ("withdrawals" = Option<bool>, Query,
         description = "Also send withdrawn approvals, as `{\"withdrawn\": ID, \"until_unix_ms\": N}`. Default: false."),
-    ("Last-Event-ID" = Option<String>, Header, description = "The last `id:` received. Takes precedence over `after`.")),
+    ("Last-Event-ID" = Option<String>, Header, description = "The last `id:` received. Takes precedence over `after`."),
+    ("Ringfence-Heartbeats" = Option<String>, Header, description = "Set to `1` to get a comment every second while the node is healthy.")),
     responses((status = 200, body = Vec<FenceEvent>, content_type = "text/event-stream",
+        headers(("Ringfence-Idle-Timeout-Ms" = u64, description = "With heartbeats, the silence after which to try another node.")),
         description = "One list of events per message, with the revision in `id:`. An empty list advances the \
              revision every 15 s.")))]
 pub(crate) async fn fences(call: Call, opening: StreamRequest) -> Result<Response, ApiError> {
@@ -74,8 +76,10 @@ pub(crate) async fn fences(call: Call, opening: StreamRequest) -> Result<Respons
 #[utoipa::path(get, path = "/v1/watch", operation_id = "watch", tag = "leases", params(
     ("scope" = Option<Scope>, Query, description = "Send only events that overlap this scope. Default: all of the tenant's events."),
     ("after" = Option<String>, Query, description = "Revision after which to resume. Default: start with the next event."),
-    ("Last-Event-ID" = Option<String>, Header, description = "The last `id:` received. Takes precedence over `after`.")),
+    ("Last-Event-ID" = Option<String>, Header, description = "The last `id:` received. Takes precedence over `after`."),
+    ("Ringfence-Heartbeats" = Option<String>, Header, description = "Set to `1` to get a comment every second while the node is healthy.")),
     responses((status = 200, body = Vec<WatchEvent>, content_type = "text/event-stream",
+        headers(("Ringfence-Idle-Timeout-Ms" = u64, description = "With heartbeats, the silence after which to try another node.")),
         description = "One list of events per message, with the revision in `id:`. An empty list advances the \
              revision every 15 s.")))]
 pub(crate) async fn watch(call: Call, opening: StreamRequest) -> Result<Response, ApiError> {
