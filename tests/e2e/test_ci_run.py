@@ -8,7 +8,7 @@ import pytest
 
 from harness import REPOSITORY
 
-CHECKS = "cargo setup lints check-features lint-python lint-typescript docs deny test"
+CHECKS = "cargo setup lints lint-python lint-typescript docs deny test"
 CHECK = """#!/bin/sh
 echo "ran ${0##*/} with vectors ${RINGFENCE_VECTORS:-unset}"
 [ "${0##*/}" != "$FAILING" ] && echo "test result: ok. 1 passed"
@@ -58,7 +58,7 @@ def test_a_wrong_directory_is_an_error(ci):
 
 @pytest.mark.parametrize(
     ("failing", "printed"),
-    [("test", "ran check-features"), ("lints", "ran lints"), ("lint-python", "the Rust checks so far")],
+    [("test", "ran lints"), ("lints", "ran lints"), ("lint-python", "the Rust checks so far")],
 )
 def test_a_failed_run_prints_the_log_of_the_lints(ci, failing, printed):
     result = ci(FAILING=failing)
