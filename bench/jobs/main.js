@@ -17,7 +17,7 @@ function readOptions() {
     options: {
       rounds: { type: "string", default: "6" },
       seconds: { type: "string", default: "2" },
-      "warm-up": { type: "string", default: "12" },
+      "warm-up": { type: "string", default: "25" },
       "at-once": { type: "string", default: "1,32" },
       partitions: { type: "string", default: "1" },
       alone: { type: "boolean" },
@@ -68,13 +68,14 @@ async function startSystems(target, resources, { alone, against, partitions, pro
   return systems;
 }
 
-/** The order rotates, so that a change in the machine's speed affects every system alike. */
+/** The order rotates and then reverses, so that neither the machine's speed nor a predecessor favours one system. */
 async function measureRounds(systems, target, count, load) {
   const rounds = Array.from({ length: count }, () => ({}));
   for (const [number, round] of rounds.entries()) {
     const first = number % systems.length;
-    for (const system of [...systems.slice(first), ...systems.slice(0, first)])
-      round[system.name] = await system.measure(target, load);
+    const order = [...systems.slice(first), ...systems.slice(0, first)];
+    if (Math.floor(number / systems.length) % 2) order.reverse();
+    for (const system of order) round[system.name] = await system.measure(target, load);
   }
   return rounds;
 }
