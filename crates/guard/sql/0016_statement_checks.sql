@@ -198,7 +198,9 @@ BEGIN
             RETURN ringfence.refusal('outcome_unknown', jsonb_build_object('other_cluster', known.cluster));
         ELSIF known.account <> attempt->>'account' THEN
             RETURN ringfence.refusal('fingerprint_conflict', '{"other_account": true}');
-        ELSIF known.state NOT IN ('running', 'unknown') THEN
+        ELSIF known.state IN ('running', 'unknown') THEN
+            RETURN ringfence.unresolved(known, now_unix_ms);
+        ELSIF FOUND THEN
             verdict := ringfence.told(known, 'reused', 9000000000000000, now_unix_ms);
             IF verdict->>'verdict' = 'done' THEN
                 PERFORM ringfence.claim(attempt, 1, NULL, now_unix_ms, known);

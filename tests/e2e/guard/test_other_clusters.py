@@ -59,6 +59,16 @@ def test_adopted_unknown_effect_blocks_its_resource_until_it_is_resolved(databas
     assert write(database, NEW, resource="order/2")
 
 
+@pytest.mark.parametrize("grant", [OLD, NEW], ids=["own", "adopted"])
+def test_write_that_may_have_escaped_blocks_only_its_key_and_its_business_key(database, grant):
+    escaped = {"key": "escaped", "resource": "order/3", "business_key": "invoice"}
+    assert value(database, "SELECT ringfence.record_unknown(%s)", OLD.attempt(**escaped))
+    decide(database, "adopt")
+    for key in ("escaped", "second"):
+        assert judge(database, grant.attempt(**escaped) | {"key": key}) == "outcome_unknown"
+    assert by_judge(database, grant, key="third", resource="order/3", business_key="refund")
+
+
 def test_discarded_records_stay_with_their_cluster(database):
     decide(database, "adopt")
     decide(database, "discard")
