@@ -60,6 +60,10 @@ export interface GatewayOptions extends FetchOptions {
  * the equal write throws `InvalidRequest` unsent. Send it with that error's `key` to retry, or with a new key.
  * With an attempt, every call has the attempt's key, so make one write in each run-once function.
  *
+ * A request with another tenant header, such as `X-Tenant`, is a new write. One with another credential, region or host
+ * header still counts as equal, so set the keys yourself if that selects the tenant. If a job lists that header in
+ * `routing`, such a request throws `InvalidRequest` instead.
+ *
  * In a job, a write throws `StepError` unless it is inside `lease.step` or follows `lease.resume`.
  *
  * A write does not follow redirects, because that would send the grant to another host. A streamed body over 8 MiB goes

@@ -18,6 +18,7 @@ from harness.selection import in_ci
 
 from .driver import Crash, Driver
 from .marks import guard_only
+from .sdks import needs
 from .shop import INVALID, GuardedShop
 
 pytestmark = guard_only
@@ -164,6 +165,35 @@ def test_resumed_job_sees_its_routed_write(order, router):
         lease.resume()
         order.send(lease, "ship?region=in-eu", name="ship")
     assert order.take().resume().writes[0].outcome == "done"
+
+
+def refused_key(send, *arguments):
+    with pytest.raises(ringfence.InvalidRequest) as raised:
+        send(*arguments)
+    assert raised.value.code == "idempotency_key_missing"
+    return re.search(r"Idempotency-Key to (\S+)", str(raised.value))[1]
+
+
+@needs("resumed keys")
+@pytest.mark.parametrize("route", ["header", "declared header", "credential"])
+def test_equal_write_on_another_route_is_not_a_retry(order, router, route):
+    def send(headers):
+        order.write(lease, "ship", headers=headers)
+
+    other = ROUTES[route][1]
+    router.faults.append("lost response")
+    with order.take() as lease:
+        lease.resume()
+        with pytest.raises(OutcomeUnknown):
+            send({})
+
+        # Unlike another tenant, another pool or token could also be a retry.
+        if route != "header":
+            refused_key(send, other)
+            other = other | {"Idempotency-Key": order.name}
+        send(other)
+        send({"Idempotency-Key": refused_key(send, {})})
+    assert router.shipments == (1, 1)
 
 
 def test_new_declared_credential_is_accepted_if_its_database_has_the_write(order, router):

@@ -116,6 +116,31 @@ def test_equal_write_needs_a_key_after_another_write_or_lease(run, upstream, sen
         assert keys(upstream) == "aa"
 
 
+@each_library
+@pytest.mark.parametrize("method", ["POST", "PUT"])
+def test_write_for_another_tenant_neither_retries_nor_replaces_a_lost_one(lease, upstream, send, method):
+    def write(tenant, token):
+        headers = {"X-Tenant-Id": tenant, "Authorization": token}
+        with suppress(*LOST):
+            send(method, upstream.url, headers=headers, auth=ringfence.GuardAuth(lease))
+
+    upstream.script(DROP, DROP)
+    for tenant, token in [("a", "first"), ("b", "first"), ("b", "second"), ("c", "second")]:
+        write(tenant, token)
+    assert keys(upstream) == "abbc"
+    with pytest.raises(ringfence.InvalidRequest, match="another write has followed it"):
+        write("a", "second")
+
+
+def test_retry_in_another_region_keeps_its_key_with_a_warning(lease, upstream, caplog):
+    upstream.script(DROP, DROP)
+    for region in ("eu", "eu", "us"):
+        with suppress(*LOST):
+            requests.post(upstream.url, headers={"X-Region": region}, auth=ringfence.GuardAuth(lease))
+        assert ("another region" in caplog.text) == (region == "us")
+    assert keys(upstream) == "aaa"
+
+
 def test_retry_that_fails_before_its_headers_leaves_the_key_to_the_next(lease, upstream):
     upstream.script(DROP)
     for proxies in ({}, {"http": "http://"}, {}):

@@ -67,6 +67,10 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     value to write again. To compare requests without their own key, a file is read twice, and any other
     stream over 1 MiB is copied to a temporary file.
 
+    A request with another tenant header, such as `X-Tenant`, is a new write. One with another credential,
+    region or host header still counts as equal, so set the keys yourself if that selects the tenant. If a job
+    lists that header in `routing`, such a request raises `InvalidRequest` instead.
+
     In a job, each write is recorded in the history, and one in a step has that step's key. A write
     outside a step and before `resume()` raises `StepError`. In a superseded, non-strict assignment, a key
     derives from the assignment's name, the method, the path and a count.

@@ -16,11 +16,12 @@ from ._evidence import Writes, count_write
 from ._green import has_green_threads
 from ._responses import evidence_in, field_of, is_gateway_read
 from ._session import key_header, new_key
+from ._strict.route import RoutingNames, headers_of
 from ._write_keys import Identity, Outcome, Write, WriteKeys
 
 KEY = "Idempotency-Key"
 READS = ("GET", "HEAD", "OPTIONS")
-# Other headers, such as a trace ID or a retry count, can differ in a retry.
+# A retry has the same conditions and tenant. Other headers, such as a trace ID or a token, can differ.
 CONDITIONS = ("If-Match", "If-None-Match", "Ringfence-If-Version")
 CODED = (409, 410, 422)
 RESENT = (307, 308)
@@ -60,6 +61,7 @@ class Exchange:
     ) -> None:
         self._keys, self._context, self._adds_key, self._is_gateway = keys, lease, adds_key, is_gateway
         self._method = request.method
+        self._routing_names = RoutingNames()
         self._write: Write | None = None
         self._outcome: Outcome | None = None
         self._overtakes = False
@@ -91,7 +93,8 @@ class Exchange:
             self._write = self._keys.resume(key_of(request))
         elif self._adds_key:
             if is_write(request):
-                self._write, is_immediate_retry = self._keys.begin(identity_of(request), self._context)
+                identity = identity_of(request, self._routing_names)
+                self._write, is_immediate_retry = self._keys.begin(identity, self._context)
             request.headers.update(key_header(self._write.key if self._write else new_key()))
 
         self._overtakes = is_write(request) and not is_immediate_retry
@@ -255,11 +258,20 @@ def settle_prepared(response: Any, stream: bool = False, **_: Any) -> None:
         exchange.settle(response)
 
 
-def identity_of(request: Any) -> Identity:
+def identity_of(request: Any, names: RoutingNames) -> Identity:
     url, attempt = urlsplit(str(request.url)), CURRENT.get(None)
     content = repr([url.netloc, *map(request.headers.get, CONDITIONS), body_digest(request)])
     target = (url.path or "/") + (f"?{url.query}" if url.query else "")
-    return Identity(request.method, target, content, attempt.key if attempt else "")
+    parts = tuple(filter(names.counts, headers_of(request, url.netloc.rpartition("@")[2])))
+    return Identity(
+        request.method,
+        target,
+        content,
+        attempt.key if attempt else "",
+        tenant=tuple(part for part in parts if part.is_tenant),
+        route=tuple(part for part in parts if part.is_tenant or names.is_declared(part)),
+        location=parts,
+    )
 
 
 def _is_rejection(response: Any) -> bool:

@@ -9,13 +9,14 @@ import hashlib
 import threading
 from collections import defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
-from typing import NamedTuple
 
 from . import _fork
 from ._job_numbers import Position, Series
+from ._log import warn_once
 from ._session import new_key
+from ._strict.route import Parts
 from .errors import InvalidRequest
 
 MAX_UNSETTLED = 1024
@@ -42,7 +43,8 @@ class Outcome(Enum):
     UNKNOWN = auto()
 
 
-class Identity(NamedTuple):
+@dataclass(frozen=True)
+class Identity:
     method: str
     target: str
     """The path and the query."""
@@ -50,6 +52,11 @@ class Identity(NamedTuple):
     """A digest of the rest of the request."""
     operation: str
     """The key of the run-once function that sends it, if any."""
+    tenant: Parts
+    route: Parts
+    """The tenant's headers, and those that a job has declared."""
+    location: Parts = field(compare=False)
+    """All routing headers."""
 
     @property
     def series(self) -> str:
@@ -84,9 +91,11 @@ def _key_at(job: str, identity: Identity, position: Position) -> str:
     return job_key(job, f"{identity.series} {position.number}")
 
 
-def _ambiguous(earlier: Write) -> InvalidRequest:
+def _ambiguous(earlier: Write, identity: Identity) -> InvalidRequest:
     method, path = earlier.identity.method, earlier.identity.target.partition("?")[0]
     cause = "another write has followed it" if earlier.later_writes else "it had another lease or name"
+    if earlier.identity.route != identity.route:
+        cause = "it had other routing headers"
     error = InvalidRequest(
         f"{method} {path} was not sent, because an equal request may have taken effect and {cause}; set "
         f"Idempotency-Key to {earlier.key} to retry that request, or to a new value to write again",
@@ -113,15 +122,26 @@ class WriteKeys:
         """Return the write of a request, and whether that is the immediate retry of a lost one."""
         with self._lock:
             writes = self._unsettled.values()
-            lost = [each for each in writes if each.identity.target == identity.target and each.is_lost()]
+            on_any_route = [it for it in writes if it.identity.target == identity.target and it.is_lost()]
+            lost = [each for each in on_any_route if each.identity.route == identity.route]
             if earlier := self._retried(identity, lost):
                 # A run-once function names its write, although each of its attempts has a new lease.
                 has_moved_on = earlier.later_writes or (earlier.context != context and not identity.operation)
                 if has_moved_on and earlier.identity == identity and not earlier.is_pending:
-                    raise _ambiguous(earlier)
+                    raise _ambiguous(earlier, identity)
+                if earlier.identity.location != identity.location:
+                    warn_once(
+                        "a write with another region or host header was taken for the retry of an equal one; "
+                        "if they are separate writes, give each its own Idempotency-Key"
+                    )
                 retry = earlier.retry(identity)
                 retry.context = context
                 return self._add(retry), not has_moved_on
+
+            # For the same tenant, another route can lead to the same database or to another one.
+            for earlier in on_any_route:
+                if replace(earlier.identity, route=identity.route) == identity and not earlier.is_pending:
+                    raise _ambiguous(earlier, identity)
 
             write = self._new(identity)
             write.context = context

@@ -1,9 +1,10 @@
 import { randomUUID } from "node:crypto";
-import { InvalidRequest } from "../errors.js";
+import { InvalidRequest, warnOnce } from "../errors.js";
 import { invocations } from "../once/invocation.js";
 import { type Evidence, evidenceOf, evidenceOfError } from "../request/evidence.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
+import { counted, type Declared, isTenant, partsOf } from "../strict/route.js";
 import { type IssuedKey, JobKeys } from "./job.js";
 import { type Usage, usageOf } from "./usage.js";
 
@@ -17,6 +18,11 @@ interface Identity {
   /** The writes that a job numbers together. */
   series: string;
   digest: string;
+  tenant: string;
+  /** The tenant's headers, and those that a job has declared. */
+  route: string;
+  /** All routing headers. */
+  location: string;
   name?: string;
   /** The ID of the adapter's lease, if it was given one. */
   lease?: string;
@@ -52,14 +58,16 @@ export class WriteKeys {
     request: Prepared,
     send: () => Promise<Response>,
     chooseKey?: () => string | undefined,
+    declared: Declared = [],
   ): Promise<Response> {
-    const [given, identity] = [keyOf(request), identityOf(adapter, request)];
+    const [given, identity] = [keyOf(request), identityOf(adapter, request, declared)];
     const earlier =
       given === undefined
         ? this.#takeRetried(identity, request)
         : this.#take(({ issued }) => issued.key === given);
     if (earlier && earlier.digest !== identity.digest) earlier.issued.isRebuilt = true;
-    const issued = earlier?.issued ?? (given === undefined ? this.#issue(identity, chooseKey?.()) : undefined);
+    const issued =
+      earlier?.issued ?? (given === undefined ? this.#issue(identity, chooseKey?.()) : undefined);
     const overwritten = earlier ? [] : this.#overwrittenBy(identity);
     // Concurrent writes that fail together must not keep each other from retrying.
     const retract = earlier?.mayHaveEffect ? undefined : this.noteWrite(identity.lease);
@@ -105,17 +113,26 @@ export class WriteKeys {
   }
 
   #takeRetried(identity: Identity, request: Prepared): OpenWrite | undefined {
-    const { method, series, digest } = identity;
-    const isEqual = (open: OpenWrite) => open.series === series && open.digest === digest;
-    const retried = this.#take((open) => isEqual(open) && !isAmbiguous(open, identity));
+    const { method, series, digest, route, tenant } = identity;
+    const isEqual = (open: OpenWrite) =>
+      open.series === series && open.digest === digest && open.tenant === tenant;
+    const retried = this.#take(
+      (open) => isEqual(open) && open.route === route && !isAmbiguous(open, identity),
+    );
+    if (retried && retried.location !== identity.location)
+      warnOnce(
+        "a write with another region or host header was taken for the retry of an equal one",
+        "if they are separate writes, give each its own Idempotency-Key",
+      );
     if (retried) return retried;
 
-    const ambiguous = [...this.#open].find(isEqual);
+    // For the same tenant, another route can lead to the same database or to another one.
+    const ambiguous = [...this.#open].find((open) => isEqual(open) && open.mayHaveEffect);
     if (ambiguous) throw needsKey(request, ambiguous.issued.key);
 
     // A job that rereads after a lost update sends another body, which must not land under a second number.
     return this.#jobKeys && UPDATES.includes(method)
-      ? this.#take((open) => open.series === series)
+      ? this.#take((open) => open.series === series && open.route === route)
       : undefined;
   }
 
@@ -130,17 +147,23 @@ export class WriteKeys {
   }
 
   /** After "close" is lost and "reopen" succeeds, another "close" must be executed and not replayed. */
-  #overwrittenBy({ url, method }: Identity): OpenWrite[] {
+  #overwrittenBy({ url, method, route }: Identity): OpenWrite[] {
     if (!UPDATES.includes(method)) return [];
-    return [...this.#open].filter((open) => open.url === url && UPDATES.includes(open.method));
+    return [...this.#open].filter(
+      (open) => open.url === url && open.route === route && UPDATES.includes(open.method),
+    );
   }
 }
 
-function identityOf({ name, lease }: Adapter, { url, digest, init: { method } }: Prepared): Identity {
+function identityOf({ name, lease }: Adapter, { url, digest, init }: Prepared, declared: Declared): Identity {
+  const { method, headers } = init;
   const { pathname, search } = new URL(url);
   // A repeated job skips the run-once functions that have finished, so each of them counts its own writes.
   const series = `${invocations.getStore()?.attempt.key ?? ""} ${method} ${pathname}${search}`.trimStart();
-  return { url, method, series, digest, name, lease: lease?.id };
+  const parts = counted(partsOf(url, headers, declared), declared);
+  const [tenant, location] = [JSON.stringify(parts.filter(isTenant)), JSON.stringify(parts)];
+  const route = JSON.stringify(parts.filter((part) => isTenant(part) || declared.includes(part[0])));
+  return { url, method, series, digest, tenant, route, location, name, lease: lease?.id };
 }
 
 /** Returns whether a write that equals an open one could be either its retry or a new action. */
@@ -152,8 +175,8 @@ function isAmbiguous(open: OpenWrite, { lease, name }: Identity): boolean {
 function needsKey(request: Prepared, key: string): InvalidRequest {
   return new InvalidRequest(
     "idempotency_key_missing",
-    `${labelOf(request)} was not sent, because it equals a write of unknown outcome and is not its immediate retry; ` +
-      `set Idempotency-Key to ${key} to retry that write, or to a new value to make another`,
+    `${labelOf(request)} was not sent, because it equals a write of unknown outcome and is not its immediate retry ` +
+      `on the same route; set Idempotency-Key to ${key} to retry that write, or to a new value to make another`,
     { key },
   );
 }

@@ -20,11 +20,12 @@ const CREDENTIAL_NAME = RegExp(
     "|private|pw|secret|sess|sid|sig|ticket|token|xsrf",
   "i",
 );
-const ROUTING_NAME = RegExp(
-  "^(x-)?(forwarded-)?(account|cell|cluster|customer|database|db|env|environment|host|namespace|org" +
-    "|organization|partition|project|realm|region|schema|shard|site|tenant|workspace|zone)([-_]?(id|name))?$",
-  "i",
+const TENANT_NAME = RegExp(
+  "^(x-)?(forwarded-)?(account|customer|database|db|env|environment|namespace|org|organization|partition" +
+    "|project|realm|schema|shard|tenant|workspace)([-_]?(id|name))?$",
 );
+/** Unlike its tenant, a retry can change these when it fails over. */
+const LOCATION_NAME = /^(x-)?(forwarded-)?(cell|cluster|host|region|site|zone)([-_]?(id|name))?$/;
 const PLAIN = /^[\w.:-]{0,64}$/;
 const NAME = /^[^\s?=&:,*]+$/;
 
@@ -46,9 +47,12 @@ export function declare(names: readonly string[] = []): Declared {
 
 /** Returns the parts that select a database: the usual ones and the declared ones. */
 export function counted(parts: Part[], declared: Declared): Part[] {
-  return parts.filter(
-    (part) => part[0] === OVERFLOW || declared.includes(labelOf(part)) || ROUTING_NAME.test(labelOf(part)),
-  );
+  const isUsual = (part: Part) => isTenant(part) || LOCATION_NAME.test(labelOf(part));
+  return parts.filter((part) => isUsual(part) || part[0] === OVERFLOW || declared.includes(labelOf(part)));
+}
+
+export function isTenant(part: Part): boolean {
+  return TENANT_NAME.test(labelOf(part));
 }
 
 /** Returns the headers of a request by name, and then its query parameters in their order. */

@@ -40,7 +40,7 @@ export class Routing {
   constructor(
     private readonly lease: TakenLease,
     private readonly storesRoutes: boolean,
-    private readonly declared: Declared,
+    readonly declared: Declared,
     private readonly fetch: Fetch = globalThis.fetch,
   ) {}
 
@@ -101,7 +101,7 @@ export class Routing {
 
     warnOnce(
       `${originOf(last.target!)} does not answer lookups, so unknown or lost writes cannot be found`,
-      "upgrade its guard, or pass `take` a `fetch` that has the service's credentials and trusts its CA",
+      "pass `take` a `fetch` that has the service's credentials and trusts its CA, or upgrade its guard",
     );
     return undefined;
   }

@@ -225,7 +225,8 @@ export class Worker {
       const missing = adapter.isGateway ? undefined : this.#missing;
       const matches = (await missing?.matching(adapter.name, targetOf(request))) ?? [];
       const missingKey = () => missing?.takeKey(matches);
-      return keys.send(adapter, request, () => sendResumed(this.#recorder, adapter, request), missingKey);
+      const send = () => sendResumed(this.#recorder, adapter, request);
+      return keys.send(adapter, request, send, missingKey, this.#recorder.routing.declared);
     });
   }
 

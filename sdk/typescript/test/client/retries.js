@@ -87,6 +87,29 @@ describe("a write without a key", { concurrency: 4, timeout: 120_000 }, () => {
       assert.deepEqual(keys(), [1, 2, 3, 1, 4]);
     });
 
+  for (const method of ["POST", "PUT"])
+    it(`is neither retried nor replaced by an equal ${method} for another tenant`, async (t) => {
+      const { send, keys } = await target(t, "lose", "lose");
+      const write = (tenant, token) => send(json(method, 5, { "X-Tenant-Id": tenant, Authorization: token }));
+      await assert.rejects(write("a", "first"), lost);
+      await assert.rejects(write("b", "first"), lost);
+      await write("b", "second");
+      await write("c", "second");
+      await assert.rejects(write("a", "second"), needsKey);
+      assert.deepEqual(keys(), [1, 2, 2, 3]);
+    });
+
+  it("keeps its key in another region, with a warning", async (t) => {
+    const { send, keys } = await target(t, "lose", "lose");
+    const { mock } = t.mock.method(process, "emitWarning", () => {});
+    for (const region of ["eu", "eu", "us"]) {
+      await send(json("POST", 5, { "X-Region": region })).catch(() => {});
+      const hasWarned = mock.calls.some((call) => /another region/.test(call.arguments[0]));
+      assert.equal(hasWarned, region === "us");
+    }
+    assert.deepEqual(keys(), [1, 1, 1]);
+  });
+
   it("is not sent under a later lease, but its own lease can still retry it", async (t) => {
     const { run, url, send, keys } = await target(t, "lose");
     await assert.rejects(send(json("POST", 5)), lost);

@@ -43,7 +43,7 @@ class JobExchange(Exchange):
         super().__init__(job.lease.run.keys, request, is_gateway=is_gateway)
         url = str(request.url)
         path = httpx.URL(url).raw_path.decode().partition("?")[0]
-        self._job, self._request = job, request
+        self._job, self._request, self._routing_names = job, request, job.routing.names
         self._target = f"{request.method} {origin_of(url)}{path}"
         self._session = job.session(blocking=True)
         self._is_async = False
@@ -241,7 +241,8 @@ class StepExchange(_RecordedExchange):
         # The advice of `OutcomeUnknown` leads a caller to pass the step's key.
         has_own_key = self._has_own_key(request) and key_of(request) != self._step.entry.key
         # One URL of a gateway can serve both reads and writes, as with GraphQL.
-        self._identity = identity_of(request) if self._is_gateway and not has_own_key else self._target
+        is_compared = self._is_gateway and not has_own_key
+        self._identity = identity_of(request, self._routing_names) if is_compared else self._target
         if observer := OBSERVER.get():
             self._resend = observer.on_write(request, self._is_gateway)
         try:

@@ -27,10 +27,12 @@ _CREDENTIAL_NAME = re.compile(
     r"access|assert|auth|bearer|cert|code|cookie|cred|csrf|dsn|hash|jwt|key|login|mac|nonce|otp|pass|pin"
     r"|private|pw|secret|sess|sid|sig|ticket|token|xsrf"
 )
-_ROUTING_NAME = re.compile(
-    r"(x-)?(forwarded-)?(account|cell|cluster|customer|database|db|env|environment|host|namespace|org"
-    r"|organization|partition|project|realm|region|schema|shard|site|tenant|workspace|zone)([-_]?(id|name))?"
+_TENANT_NAME = re.compile(
+    r"(x-)?(forwarded-)?(account|customer|database|db|env|environment|namespace|org|organization|partition"
+    r"|project|realm|schema|shard|tenant|workspace)([-_]?(id|name))?"
 )
+# Unlike its tenant, a retry can change these when it fails over.
+_LOCATION_NAME = re.compile(r"(x-)?(forwarded-)?(cell|cluster|host|region|site|zone)([-_]?(id|name))?")
 _PLAIN = re.compile(r"[\w.:-]{0,64}", re.ASCII)
 _NAME = re.compile(r"[^\s?=&:,*]+")
 
@@ -49,6 +51,10 @@ class Part(NamedTuple):
     def label(self) -> str:
         """The name by which a worker declares the part."""
         return unquote(self.name.removeprefix("?") or self.value).lower()
+
+    @property
+    def is_tenant(self) -> bool:
+        return bool(_TENANT_NAME.fullmatch(self.label))
 
     @property
     def pair(self) -> str:
@@ -93,8 +99,11 @@ class RoutingNames:
         self._declared = {unquote(name).lower() for name in names}
 
     def counts(self, part: Part) -> bool:
-        label = part.label
-        return part.name == _OVERFLOW or label in self._declared or bool(_ROUTING_NAME.fullmatch(label))
+        is_usual = part.is_tenant or bool(_LOCATION_NAME.fullmatch(part.label))
+        return is_usual or part.name == _OVERFLOW or self.is_declared(part)
+
+    def is_declared(self, part: Part) -> bool:
+        return part.label in self._declared
 
     def route_of(self, job: str, parts: Parts) -> Route:
         parts = tuple(filter(self.counts, parts))
@@ -117,12 +126,17 @@ class RoutingNames:
 def parts_of(request: Any, names: RoutingNames) -> Parts:
     """Return the headers of a request by name, and then its query parameters in their order."""
     url = httpx.URL(str(request.url))
-    headers = sorted(Part(_text(name).lower(), _text(value)) for name, value in request.headers.items())
-    headers = [part for part in headers if part != Part("host", url.netloc.decode())]
+    headers = headers_of(request, url.netloc.decode())
     return (
         *(part for part in headers if names.counts(part) or not _IGNORED_HEADER.fullmatch(part.name)),
         *(_query_part(pair) for pair in url.query.decode().split("&") if pair),
     )
+
+
+def headers_of(request: Any, host: str) -> list[Part]:
+    """Return the headers by name, without a `Host` that only repeats the URL."""
+    headers = sorted(Part(_text(name).lower(), _text(value)) for name, value in request.headers.items())
+    return [part for part in headers if part != Part("host", host)]
 
 
 def _query_part(pair: str) -> Part:

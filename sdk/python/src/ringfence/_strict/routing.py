@@ -105,7 +105,7 @@ class Routing:
 
         warn_once(
             f"{_origin_of(last)} does not answer lookups, so unknown or lost writes cannot be found there; "
-            "upgrade its guard, and pass a client with its credentials and CA to `take` as `http`"
+            "pass a client with its credentials and CA to `take` as `http`, or upgrade its guard"
         )
         return []
 
