@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from xml.etree import ElementTree
 
-TIMEOUT_S = 600
+# With the cleanup, this stays below the limit of each test in pyproject.toml.
+TIMEOUT_S = 840
 CLEANUP_TIMEOUT_S = 30
 
 
