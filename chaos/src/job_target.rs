@@ -28,6 +28,11 @@ pub(crate) struct JobTarget {
 impl JobTarget {
     /// The guard follows no stream, so only a write or a lookup fences out an earlier worker.
     pub(crate) fn open(cluster: ClusterId, keys: serde_json::Value) -> Result<Self> {
+        let keys = Arc::new(Keys::pinned(cluster, &serde_json::from_value(keys)?)?);
+        Self::with_guard(Guard::new(Verifier::new(keys, "default".parse()?)))
+    }
+
+    fn with_guard(guard: Guard) -> Result<Self> {
         let mut database = Connection::open_in_memory()?;
         sqlite::migrate(&mut database)?;
         database.execute_batch(
@@ -35,9 +40,9 @@ impl JobTarget {
         )?;
         let database = Arc::new(Mutex::new(database));
 
-        let keys = Arc::new(Keys::pinned(cluster, &serde_json::from_value(keys)?)?);
-        let guard = Guard::new(Verifier::new(keys, "default".parse()?)).with_lookups(Arc::clone(&database));
-        let (layer, store) = (GuardLayer::new(guard.clone()), Arc::clone(&database));
+        let guard = guard.with_lookups(Arc::clone(&database));
+        // This declares that every handler is guarded. Otherwise a lookup could not show that a POST is absent.
+        let (layer, store) = (GuardLayer::new(guard.clone()).with_previews(), Arc::clone(&database));
 
         let append = move |Path(row): Path<(u32, u32, String)>, action: GuardedAction| async move {
             let attempt = action.attempt(Command::new(&format!("jobs/{}", row.0), "append", &row)?)?;
@@ -70,5 +75,28 @@ impl JobTarget {
             recorder.record(row?);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringfence_guard::testing::TestGrants;
+    use ringfence_protocol::{
+        GRANT_HEADER,
+        api::{Lookup, LookupResult},
+    };
+
+    #[tokio::test]
+    async fn lookup_settles_a_request_that_never_arrived() {
+        let grants = TestGrants::default();
+        let lookup = Request::get("/1/0/release")
+            .header(GRANT_HEADER, grants.grant(&["jobs/1"]))
+            .header(Lookup::HEADER, r#"{"method": "POST", "keys": ["lost"], "responses": false}"#);
+
+        let target = JobTarget::with_guard(grants.guard()).unwrap();
+        let response = target.send(lookup.body(Bytes::new()).unwrap()).await;
+        let result: LookupResult = serde_json::from_slice(response.body()).unwrap();
+        assert!(result.fenced && result.records.is_empty(), "{result:?}");
     }
 }
