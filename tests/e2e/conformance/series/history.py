@@ -15,8 +15,9 @@ LOG_REPLACEMENTS = """
     CREATE TRIGGER log_replacement AFTER INSERT OR UPDATE ON notes
     FOR EACH ROW EXECUTE FUNCTION log_replacement()"""
 TEMPORARY = {"503 busy", "503 outcome_uncertain"}
-# A charge whose attempt was interrupted blocks its retries until its deadline.
-UNSETTLED = {"409 operation_in_progress", "409 outcome_unknown"}
+# A charge whose attempt was interrupted blocks its retries until its deadline. If a failover loses the
+# claim of a running charge, that attempt cannot record its outcome, and must be retried too.
+UNSETTLED = {"409 operation_in_progress", "409 outcome_unknown", "409 invalid_transition"}
 FINAL = {"ok", "409 stale_fence", "412 stale_version"}
 
 
