@@ -725,6 +725,22 @@ BEGIN
         FROM jsonb_array_elements(claims->'groups') AS parent, jsonb_array_elements_text(parent->'n') AS name);
 END $$;
 
+-- Makes the advisory locks that this session holds last until the end of the transaction. A guard commits after its handler has returned,
+-- so a handler that unlocks after its own commit would otherwise let the next holder in before its changes are visible.
+--
+-- A session gets a lock that it already holds at once, even if others are queued for it. `pg_locks` does not show a lock's level, so the
+-- transaction's own locks are taken again too, which has no effect. A rollback to an earlier savepoint undoes this call.
+CREATE FUNCTION ringfence.retain_advisory_locks() RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    -- `objsubid` is 1 for a `bigint` key, whose halves are `classid` and `objid`, and 2 for a pair of integers.
+    PERFORM CASE
+        WHEN objsubid = 1 AND mode = 'ExclusiveLock' THEN pg_try_advisory_xact_lock((classid::bigint << 32) | objid::bigint)
+        WHEN objsubid = 1 THEN pg_try_advisory_xact_lock_shared((classid::bigint << 32) | objid::bigint)
+        WHEN mode = 'ExclusiveLock' THEN pg_try_advisory_xact_lock(classid::integer, objid::integer)
+        ELSE pg_try_advisory_xact_lock_shared(classid::integer, objid::integer) END
+    FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid();
+END $$;
+
 
 -- 3. Recording the outcome
 
@@ -3277,10 +3293,10 @@ INSERT INTO ringfence.schema_version VALUES (5);
 
 -- The migrations that were applied after that version. Older guards can still use the schema after these.
 CREATE TABLE ringfence.migrations (step integer PRIMARY KEY);
-INSERT INTO ringfence.migrations VALUES (6), (7), (8), (9), (10), (11), (12), (13), (14), (15), (16), (17), (18);
+INSERT INTO ringfence.migrations VALUES (6), (7), (8), (9), (10), (11), (12), (13), (14), (15), (16), (17), (18), (19);
 
 -- Returns the number of the last migration, from which `sql/0000_after_schema_dump.sql` refills that table. Each migration replaces it.
-CREATE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 18 $$;
+CREATE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 19 $$;
 
 -- Returns the arguments with which the recorder of each table was generated. Unlike `protected_tables`, its source is in a dump without data.
 CREATE FUNCTION ringfence.installed_recorders()

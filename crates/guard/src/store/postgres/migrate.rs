@@ -4,7 +4,7 @@ use crate::error::GuardError;
 use serde_json::Value as Json;
 
 /// The migrations, in order. A released migration is never modified.
-pub const STEPS: [&str; 18] = [
+pub const STEPS: [&str; 19] = [
     include_str!("../../../sql/0001_tables.sql"),
     include_str!("../../../sql/0002_marks.sql"),
     include_str!("../../../sql/0003_operations.sql"),
@@ -23,6 +23,7 @@ pub const STEPS: [&str; 18] = [
     include_str!("../../../sql/0016_statement_checks.sql"),
     include_str!("../../../sql/0017_table_owners.sql"),
     include_str!("../../../sql/0018_change_keys.sql"),
+    include_str!("../../../sql/0019_denials_and_locks.sql"),
 ];
 /// The newest supported schema version. A step raises the version only if older guards cannot use its result;
 /// compatible steps record themselves in the migrations table instead.
