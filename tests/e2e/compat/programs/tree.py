@@ -25,14 +25,15 @@ CURRENT = (
 
 
 def extract(release: Release, tree: Path) -> Path:
-    """Fill the directory `tree` and return it."""
+    """Fill the empty directory `tree` and return it."""
     excluded = [f":(exclude){path}" for path in CURRENT]
     command = ["git", "archive", release.commit, "--", *RELEASED, *excluded]
     archive = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
     assert archive.returncode == 0, (
         f"cannot read {release} from Git history; run `git fetch --unshallow`: {archive.stderr.decode()}"
     )
-    tree.mkdir(exist_ok=True)
+    # Some tests read an earlier release from the history.
+    subprocess.run(["git", "clone", "--quiet", "--shared", "--no-checkout", REPOSITORY, tree], check=True)
     subprocess.run(["tar", "-x"], cwd=tree, input=archive.stdout, check=True)
     for path in CURRENT:
         (tree / path).parent.mkdir(parents=True, exist_ok=True)
