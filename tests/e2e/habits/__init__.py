@@ -1,0 +1,1 @@
+"""Common habits of handlers, with and without each guard."""
