@@ -532,30 +532,54 @@ LANGUAGE sql IMMUTABLE STRICT AS $$
     FROM unnest(string_to_array(pattern, '/'), string_to_array(resource, '/')) AS pair (wanted, segment)
 $$;
 
--- Returns whether the first of a grant's `rules` that matches the resource and action requires approval. A rule that requires
--- approval matches its actions case-insensitively, so that another spelling cannot avoid it.
-CREATE FUNCTION ringfence.rules_require_approval(rules jsonb, resource text, action text) RETURNS boolean
+-- Returns the first of a grant's `rules` that matches the resource and action, or null. A rule that requires approval, as every denial
+-- also does, matches its actions case-insensitively, so that another spelling cannot avoid it.
+CREATE FUNCTION ringfence.deciding_rule(rules jsonb, resource text, action text) RETURNS jsonb
 LANGUAGE sql IMMUTABLE AS $$
-    SELECT coalesce((
-        SELECT (rule->>'apr')::boolean FROM jsonb_array_elements(rules) WITH ORDINALITY AS listed (rule, number)
-        WHERE coalesce(ringfence.pattern_covers(rule->>'p', resource), rule->>'s' = ANY (ringfence.covering(resource) || resource))
-            AND (coalesce(rule->'a', '["*"]') ?| ARRAY['*', action]
-                OR ((rule->>'apr')::boolean AND lower((rule->>'a') COLLATE "C")::jsonb ? lower(action COLLATE "C")))
-        ORDER BY number LIMIT 1), false)
+    SELECT rule FROM jsonb_array_elements(rules) WITH ORDINALITY AS listed (rule, number)
+    WHERE coalesce(ringfence.pattern_covers(rule->>'p', resource), rule->>'s' = ANY (ringfence.covering(resource) || resource))
+        AND (coalesce(rule->'a', '["*"]') ?| ARRAY['*', action]
+            OR ((rule->>'apr')::boolean AND lower((rule->>'a') COLLATE "C")::jsonb ? lower(action COLLATE "C")))
+    ORDER BY number LIMIT 1
 $$;
 
+-- Returns whether the deciding rule requires approval.
+CREATE FUNCTION ringfence.rules_require_approval(rules jsonb, resource text, action text) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce((ringfence.deciding_rule(rules, resource, action)->>'apr')::boolean, false)
+$$;
+
+-- Returns a rejection if a rule denies the attempt's action on a resource, which may be outside the grant's scopes. Otherwise returns null.
+CREATE FUNCTION ringfence.denial(attempt jsonb, resource text) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    rules jsonb := attempt #> '{grant,rules}';
+BEGIN
+    IF rules @> '[{"deny": true}]' AND ringfence.deciding_rule(rules, resource, attempt->>'action')->'deny' = 'true' THEN
+        RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('denied', true, 'resource', resource, 'detail',
+            format('the write changes %s, on which a rule denies the action `%s`; no approval can permit it, so leave that resource '
+                'unchanged or ask an administrator to change the rule', resource, attempt->>'action')));
+    END IF;
+    RETURN NULL;
+END $$;
+
 -- Checks the attempt's approval statement. Returns a rejection if the statement is missing, used, withdrawn, for another write or
--- expired, and null if it is valid. `other` names the first part of the write that differs from the statement.
+-- expired, or if a rule denies the write, and null otherwise. `other` names the first part of the write that differs from the statement.
 CREATE FUNCTION ringfence.lack_of_approval(attempt jsonb, now_unix_ms bigint) RETURNS jsonb
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     claims jsonb := attempt->'grant';
     statement jsonb := nullif(attempt->'approval', 'null');
     versions jsonb := coalesce(nullif(attempt->'expected_versions', 'null'), '[]');
+    denial jsonb;
     other text;
 BEGIN
+    -- A denied write gets this too. Its client then asks the cluster for an approval, and the cluster reports the denial.
     IF statement IS NULL THEN
         RETURN ringfence.refusal('approval_required');
+    END IF;
+    denial := ringfence.denial(attempt, attempt->>'resource');
+    IF denial IS NOT NULL THEN
+        RETURN denial;
     END IF;
     IF EXISTS (SELECT FROM ringfence.operations AS used
         WHERE used.cluster = statement->>'iss' AND used.tenant = statement->>'tenant'
@@ -2366,6 +2390,18 @@ CREATE FUNCTION ringfence.yield_to_people() RETURNS trigger LANGUAGE plpgsql AS 
 DECLARE
     ignored boolean;
 BEGIN
+    -- The Rust guard sees none of its handler's statements, and sets this for people and agents to have them noted here. The query is
+    -- that of `retain_advisory_locks`, which a handler that has changed its role may not be able to call.
+    IF current_setting('ringfence.statements', true) <> '' THEN
+        ignored := set_config('ringfence.statements', 'write', true) IS NULL;
+        PERFORM CASE
+            WHEN objsubid = 1 AND mode = 'ExclusiveLock' THEN pg_try_advisory_xact_lock((classid::bigint << 32) | objid::bigint)
+            WHEN objsubid = 1 THEN pg_try_advisory_xact_lock_shared((classid::bigint << 32) | objid::bigint)
+            WHEN mode = 'ExclusiveLock' THEN pg_try_advisory_xact_lock(classid::integer, objid::integer)
+            ELSE pg_try_advisory_xact_lock_shared(classid::integer, objid::integer) END
+        FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid();
+    END IF;
+
     IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
         RETURN NULL;
     END IF;
@@ -2486,8 +2522,8 @@ BEGIN
         RETURN;
     END IF;
 
-    -- Only the end of the write shows whether a resource is new.
-    IF ringfence.is_create_route(state) THEN
+    -- Only the end of the write shows whether a resource is new. A denial applies either way.
+    IF ringfence.is_create_route(state) AND NOT rejection ? 'denied' THEN
         -- A trigger or function of an INSERT can change the new row before that is noted.
         IF current_setting('ringfence.last_insert', true) = date_part('epoch', statement_timestamp())::text THEN
             RETURN;
@@ -2511,17 +2547,20 @@ CREATE FUNCTION ringfence.is_create_route(state jsonb) RETURNS boolean LANGUAGE 
 $$;
 
 -- Returns a rejection unless an admitted attempt may also change this resource. Admission has checked the fence of the whole grant.
--- An approval names one resource, and extends to those below it.
+-- An approval names one resource, and extends to those below it that no rule denies.
 CREATE FUNCTION ringfence.lack_of_cover(attempt jsonb, of_resource text) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     claims jsonb := ringfence.expand_grant(attempt->'grant');
     of_cluster text := claims->>'iss';
     of_tenant text := claims->>'tenant';
     verdict jsonb := ringfence.cover(attempt || jsonb_build_object('grant', claims, 'resource', of_resource));
+    denial jsonb := ringfence.denial(attempt, of_resource);
     blocker ringfence.operations;
     problem text;
 BEGIN
-    IF verdict->>'error' = 'out_of_scope' THEN
+    IF denial IS NOT NULL THEN
+        RETURN denial;
+    ELSIF verdict->>'error' = 'out_of_scope' THEN
         problem := 'which no scope of the grant covers; acquire a lease that includes it';
     ELSIF verdict->>'verdict' = 'refused' THEN
         problem := 'on which the grant does not allow this action; check its mode and actions';
@@ -2603,6 +2642,7 @@ BEGIN
         ELSIF is_create_route AND 'INSERT' = ANY (change.operations)
             AND ringfence.is_new_resource(change.resource, change.table_numbers, change.added_rows, change.removes_old_rows)
         THEN
+            PERFORM ringfence.reject(ringfence.denial(attempt, change.resource));
             created := array_append(created, change.resource);
         ELSE
             PERFORM ringfence.reject(ringfence.lack_of_cover(attempt, change.resource));

@@ -125,3 +125,16 @@ def test_bulk_update_takes_linear_time(person, table, is_guarded):
         person.execute("COMMIT")
         costs.append((int(usage.read_text().split()[0]) - before_ns) / rows)
     assert costs[1] < 3 * costs[0]
+
+
+@pytest.mark.parametrize(("setting", "after", "is_free"), [("", "", True), ("none", "write", False)])
+def test_statement_is_noted_and_keeps_its_locks_only_if_the_guard_asks(
+    agent, superuser, setting, after, is_free
+):
+    """The handler's role has no privilege on the guard's schema, and its statement changes no row."""
+    agent.execute("GRANT ALL ON notes TO pg_monitor")
+    with superuser.transaction():
+        superuser.execute(f"SET LOCAL ringfence.statements = '{setting}'; SET LOCAL ROLE pg_monitor")
+        superuser.execute(f"SELECT pg_advisory_lock(7); {edit(9)} SELECT pg_advisory_unlock(7)")
+        assert value(superuser, "SHOW ringfence.statements") == after
+        assert value(agent, "SELECT pg_try_advisory_xact_lock(7)") == is_free
