@@ -929,13 +929,17 @@ END $$;
 --
 -- Each resource `a/b` has two locks. `a/b` protects the marks of `a/b` and `a/b/**`, and `a/b/` protects the marks of all scopes
 -- below it. A transaction takes a shared lock on the marks that it compares, and an exclusive lock on the marks that it raises. Writes
--- under known grants therefore do not wait for each other, and a newer grant waits for the writes that it would make stale.
+-- under known grants therefore do not wait for each other, and a newer grant waits for the writes that it would make stale. Each scope of a
+-- grant has its own lock mode, so a job that raises its private scope `ringfence-job/N` still shares its collections with other jobs.
 --
 -- Transactions that raise marks below `a/b` must exclude those that compare `a/b/**`, but not each other. The lock `a/b/` therefore has
 -- 16 parts. A comparison shares all of them, and a raise takes any one exclusively.
 --
 -- To prevent deadlocks, all locks are taken in sorted order, and each at once in the strongest mode that will be needed. The locks with
 -- parts come last, so that a transaction that waits for a busy resource occupies no part.
+--
+-- The mode is chosen before the wait, during which another transaction may raise the mark. A transaction that then no longer needs its
+-- exclusive lock releases all that it has just taken, by rolling back a block, and starts again. Otherwise all waiters would write in turn.
 
 -- Records a grant without admitting a write, so that older holders are rejected from now on. A service calls it for a read that
 -- carries a grant, and after it has rolled back a write.
@@ -975,6 +979,16 @@ BEGIN
     -- A newer incarnation replaces an older one, never the reverse. That makes all older grants stale, so it locks every scope.
     is_new_incarnation := NOT EXISTS (SELECT FROM ringfence.lives
         WHERE cluster = of_cluster AND (incarnation = of_incarnation OR witness > of_fence));
+    IF is_new_incarnation THEN
+        BEGIN
+            PERFORM ringfence.lock_scopes(of_cluster, of_tenant, '{}', true, true);
+            IF EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND (incarnation = of_incarnation OR witness > of_fence)) THEN
+                RAISE 'another transaction has recorded the incarnation' USING ERRCODE = 'RF001';
+            END IF;
+        EXCEPTION WHEN SQLSTATE 'RF001' THEN
+            is_new_incarnation := false;
+        END;
+    END IF;
 
     -- A grant with one exclusive scope whose mark is already high enough takes a shortcut. It gets the locks that `raise_marks` would
     -- take, so the full check below can follow without upgrading a lock.
@@ -1079,54 +1093,91 @@ CREATE FUNCTION ringfence.current_holder(
                 AND (greatest(exclusive, shared, optimistic) > of_fence OR (exclusive = of_fence AND NOT is_announced AND scope = ANY (scopes))))
 $$;
 
--- Locks the scopes of `entries`, such as `[{"s": "a/b", "m": "x", "fence": 7}]`, and raises each mark that is lower than its entry's
--- fence. `of_fence` applies to entries without a fence. `exclusively` is as in `see`, and `entering` as in `lock_scopes`.
+-- Locks the scopes of `entries`, such as `[{"s": "a/b", "m": "x", "fence": 7}]`, and raises the marks that `rising_scopes` names.
+-- `of_fence` applies to entries without a fence. `exclusively` is as in `see`, and `entering` as in `lock_marks`.
 CREATE FUNCTION ringfence.raise_marks(
     of_cluster text, of_tenant text, entries jsonb, of_fence bigint DEFAULT NULL, exclusively boolean DEFAULT false,
     entering boolean DEFAULT false
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    scopes text[];
-    rising boolean;
-BEGIN
+    scopes text[] := ARRAY(SELECT s FROM jsonb_to_recordset(entries) AS entry (s text));
     -- This read needs no lock. Marks never fall, so one that is high enough stays so, and the others are raised under the lock.
-    SELECT array_agg(entry.s), bool_or(coalesce(
-        CASE entry.m WHEN 'x' THEN exclusive WHEN 's' THEN shared ELSE optimistic END, 0) < coalesce(entry.fence, of_fence)
-            AND (entry.m = 'x' OR NOT ringfence.joins_holders(of_cluster, of_tenant, entry.s, entry.m, coalesce(entry.fence, of_fence))))
-    INTO scopes, rising
-    FROM jsonb_to_recordset(entries) AS entry (s text, m text, fence bigint)
-    LEFT JOIN LATERAL ringfence.marks_at(of_cluster, of_tenant, ARRAY[entry.s]) AS mark ON NOT is_announced;
-    PERFORM ringfence.lock_scopes(of_cluster, of_tenant, scopes, exclusively OR rising, entering);
-    IF rising THEN
+    rising text[] := ringfence.rising_scopes(of_cluster, of_tenant, entries, of_fence, scopes);
+    locked text[];
+BEGIN
+    LOOP
+        IF rising = '{}' OR exclusively OR entering THEN
+            PERFORM ringfence.lock_marks(of_cluster, of_tenant, scopes, CASE WHEN exclusively THEN scopes ELSE rising END, entering);
+            EXIT;
+        END IF;
+        -- Each further round has fewer rising scopes.
+        BEGIN
+            locked := rising;
+            PERFORM ringfence.lock_marks(of_cluster, of_tenant, scopes, locked, false);
+            rising := ringfence.rising_scopes(of_cluster, of_tenant, entries, of_fence, locked);
+            EXIT WHEN rising @> locked;
+            RAISE 'another transaction has raised a mark' USING ERRCODE = 'RF001';
+        EXCEPTION WHEN SQLSTATE 'RF001' THEN
+            NULL;
+        END;
+    END LOOP;
+
+    -- The other rows stay untouched, because their row locks would make the holders of a scope wait for each other.
+    IF rising <> '{}' THEN
         INSERT INTO ringfence.marks AS mark (cluster, tenant, scope, exclusive, shared, optimistic)
         SELECT of_cluster, of_tenant, s, coalesce(max(seen) FILTER (WHERE m = 'x'), 0),
             coalesce(max(seen) FILTER (WHERE m = 's'), 0), coalesce(max(seen) FILTER (WHERE m = 'o'), 0)
         FROM jsonb_to_recordset(entries) AS entry (s text, m text, fence bigint),
             LATERAL (SELECT coalesce(fence, of_fence) AS seen) AS known
-        GROUP BY s
+        WHERE s = ANY (rising) GROUP BY s
         ON CONFLICT (scope, cluster, tenant, is_announced) DO UPDATE SET exclusive = greatest(mark.exclusive, excluded.exclusive),
             shared = greatest(mark.shared, excluded.shared), optimistic = greatest(mark.optimistic, excluded.optimistic);
     END IF;
 END $$;
 
+-- Returns those of the `candidates` whose mark must rise for their entry. The other parameters are those of `raise_marks`.
+CREATE FUNCTION ringfence.rising_scopes(of_cluster text, of_tenant text, entries jsonb, of_fence bigint, candidates text[]) RETURNS text[]
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT entry.s FROM jsonb_to_recordset(entries) AS entry (s text, m text, fence bigint)
+        LEFT JOIN LATERAL ringfence.marks_at(of_cluster, of_tenant, ARRAY[entry.s]) AS mark ON NOT is_announced
+        WHERE entry.s = ANY (candidates) AND CASE
+            WHEN CASE entry.m WHEN 'x' THEN exclusive WHEN 's' THEN shared ELSE optimistic END >= coalesce(entry.fence, of_fence) THEN false
+            ELSE entry.m = 'x' OR NOT ringfence.joins_holders(of_cluster, of_tenant, entry.s, entry.m, coalesce(entry.fence, of_fence)) END);
+END $$;
+
 -- Returns whether a shared or optimistic lease can write beside the current holders without raising a mark, and so without waiting for
--- them. Its announcement already rejects older grants, and an earlier holder in the same mode has waited for their writes.
+-- them. Its announcement already rejects older grants, so only their writes in progress remain. Such a write either raises its own mark,
+-- under an exclusive lock for which this lease waits, or relies on a committed mark, which this function sees. So it is enough that there
+-- is no conflicting mark, or that a later holder in this lease's mode has waited for the writes under it.
 CREATE FUNCTION ringfence.joins_holders(of_cluster text, of_tenant text, of_scope text, mode text, of_fence bigint) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     announced bigint;
     presented bigint;
     highest record;
+    conflicting bigint;
 BEGIN
     SELECT max(fence) FILTER (WHERE is_announced), max(fence) FILTER (WHERE NOT is_announced) INTO announced, presented
     FROM ringfence.marks_at(of_cluster, of_tenant, ARRAY[of_scope]),
         LATERAL (SELECT CASE mode WHEN 's' THEN shared ELSE optimistic END AS fence) AS own;
-    IF coalesce(announced, 0) < of_fence OR presented IS NULL THEN
+    IF coalesce(announced, 0) < of_fence THEN
         RETURN false;
     END IF;
     highest := ringfence.overlapping(of_cluster, of_tenant, of_scope);
-    RETURN presented > greatest(highest.exclusive, CASE mode WHEN 's' THEN highest.optimistic ELSE highest.shared END);
+    conflicting := greatest(highest.exclusive, CASE mode WHEN 's' THEN highest.optimistic ELSE highest.shared END);
+    IF conflicting = 0 OR presented > conflicting THEN
+        RETURN true;
+    END IF;
+    -- A fence is bound only after its lease has waited once, so a late grant that was rejected does not make the lease wait again.
+    RETURN EXISTS (SELECT FROM ringfence.fence_holders WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant);
 END $$;
+
+-- Returns whether a scope is the one by which the attempts of an optimistic job supersede each other.
+CREATE FUNCTION ringfence.is_private(scope text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT scope COLLATE "C" ~ '^ringfence-job/[0-9]+$'
+$$;
 
 -- Takes a lock such as `a/b/`: one of its parts exclusively, or all of them shared.
 CREATE FUNCTION ringfence.lock_below(lock_id bigint, rising boolean) RETURNS void LANGUAGE plpgsql AS $$
@@ -1152,20 +1203,20 @@ BEGIN
     PERFORM pg_advisory_xact_lock(lock_id # (pg_backend_pid() % 16));
 END $$;
 
--- Takes the locks that protect a comparison with the marks of `scopes`. With `rising`, it also takes the exclusive locks that are
--- needed to raise them. With `entering` (a new incarnation), it takes one exclusive lock for the whole cluster instead.
+-- Takes the locks that protect a comparison with the marks of `scopes`, and the exclusive locks that are needed to raise those among them
+-- that are in `rising`. With `entering` (a new incarnation), it takes one exclusive lock for the whole cluster instead.
 --
--- PostgreSQL's lock table has a fixed size. A call with over 32 scopes therefore locks the top-level subtrees that contain them, or the
--- whole cluster if there are over 4 of those.
-CREATE FUNCTION ringfence.lock_scopes(
-    of_cluster text, of_tenant text, scopes text[], rising boolean, entering boolean DEFAULT false
-) RETURNS void LANGUAGE plpgsql AS $$
+-- PostgreSQL's lock table has a fixed size. A call with over 32 scopes for which `reserve_locks` has no room therefore locks the top-level
+-- subtrees that contain them, or the whole cluster if there are over 4 of those.
+CREATE FUNCTION ringfence.lock_marks(of_cluster text, of_tenant text, scopes text[], rising text[], entering boolean) RETURNS void
+LANGUAGE plpgsql AS $$
 DECLARE
     cluster_lock bigint := hashtextextended(of_cluster, 0);
     tenant_seed bigint := hashtextextended(of_tenant, cluster_lock);
     lock_names text[] := '{}';
     exclusive_names text[] := '{}';
     scope text;
+    is_rising boolean;
     segment text;
     prefix text;
     lock_name text;
@@ -1179,21 +1230,18 @@ BEGIN
     IF current_setting('idle_in_transaction_session_timeout') = '0' THEN
         ignored := set_config('idle_in_transaction_session_timeout', '10s', true) IS NULL;
     END IF;
-    IF cardinality(scopes) > 32 THEN
-        scopes := ARRAY(SELECT DISTINCT split_part(name, '/', 1) || '/**' FROM unnest(scopes) AS name);
-        entering := entering OR cardinality(scopes) > 4;
-    END IF;
     IF entering THEN
         PERFORM pg_advisory_xact_lock(cluster_lock);
         RETURN;
     END IF;
-    ignored := pg_advisory_xact_lock_shared(cluster_lock) IS NULL;
 
     -- Comparing `a/b` needs `a` and `a/b`, and comparing `a/b/**` also needs `a/b/`. Raising either needs `a/` and `a/b` exclusively.
     FOREACH scope IN ARRAY scopes LOOP
+        is_rising := scope = ANY (rising);
         prefix := NULL;
         FOREACH segment IN ARRAY string_to_array(ringfence.resource_of(scope), '/') LOOP
-            IF rising AND prefix IS NOT NULL THEN
+            -- The cluster grants no subtree of private scopes, so no write compares one, and the 16 parts need not limit the jobs.
+            IF is_rising AND prefix IS NOT NULL AND NOT ringfence.is_private(scope) THEN
                 exclusive_names := exclusive_names || (prefix || '/');
             END IF;
             prefix := concat_ws('/', prefix, segment);
@@ -1202,16 +1250,29 @@ BEGIN
         IF right(scope, 3) = '/**' THEN
             lock_names := lock_names || (prefix || '/');
         END IF;
-        IF rising THEN
+        IF is_rising THEN
             exclusive_names := exclusive_names || prefix;
         END IF;
     END LOOP;
 
     -- The shared locks of a single scope are already sorted.
-    IF rising OR cardinality(scopes) > 1 THEN
+    IF rising <> '{}' OR cardinality(scopes) > 1 THEN
         lock_names := ARRAY(SELECT name FROM unnest(lock_names || exclusive_names) AS name
             GROUP BY name ORDER BY right(name, 1) = '/', name COLLATE "C");
     END IF;
+
+    IF cardinality(scopes) > 32 THEN
+        IF NOT ringfence.reserve_locks((
+            SELECT sum(CASE WHEN right(name, 1) = '/' AND name <> ALL (exclusive_names) THEN 16 ELSE 1 END) FROM unnest(lock_names) AS name))
+        THEN
+            scopes := ringfence.top_level_scopes(scopes);
+            PERFORM ringfence.lock_marks(of_cluster, of_tenant, scopes, ringfence.top_level_scopes(rising),
+                cardinality(scopes) > 4 + (SELECT bool_or(ringfence.is_private(name))::integer FROM unnest(scopes) AS name));
+            RETURN;
+        END IF;
+    END IF;
+
+    ignored := pg_advisory_xact_lock_shared(cluster_lock) IS NULL;
     FOREACH lock_name IN ARRAY lock_names LOOP
         IF right(lock_name, 1) = '/' THEN
             -- The scopes of a grant do not overlap, so it never needs this lock in both modes.
@@ -1223,6 +1284,43 @@ BEGIN
         END IF;
     END LOOP;
 END $$;
+
+-- Calls `lock_marks` for scopes of which all or none rise.
+CREATE FUNCTION ringfence.lock_scopes(
+    of_cluster text, of_tenant text, scopes text[], rising boolean, entering boolean DEFAULT false
+) RETURNS void LANGUAGE sql AS $$
+    SELECT ringfence.lock_marks(of_cluster, of_tenant, scopes, CASE WHEN rising THEN scopes ELSE '{}' END, entering)
+$$;
+
+-- Reserves entries of PostgreSQL's lock table until the end of the transaction, or returns false without waiting. Large grants may use
+-- three quarters of the entries that the table has for client connections. Each slot, a lock itself, stands for those of one connection.
+CREATE FUNCTION ringfence.reserve_locks(entries bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    missing bigint := entries;
+BEGIN
+    -- A transaction that holds the locks of whole subtrees must not add those of their scopes, which come earlier in the order.
+    IF current_setting('ringfence.lacks_room', true) = 'on' THEN
+        RETURN false;
+    END IF;
+    FOR slot IN 1..current_setting('max_connections')::integer * 3 / 4 LOOP
+        IF pg_try_advisory_xact_lock(hashtextextended('ringfence.slot ' || slot, 0)) THEN
+            missing := missing - current_setting('max_locks_per_transaction')::integer;
+        END IF;
+        IF missing <= 0 THEN
+            RETURN true;
+        END IF;
+    END LOOP;
+    RAISE 'too few slots are free' USING ERRCODE = 'RF001';
+EXCEPTION WHEN SQLSTATE 'RF001' THEN
+    PERFORM set_config('ringfence.lacks_room', 'on', true);
+    RETURN false;
+END $$;
+
+-- Returns the top-level subtrees that contain the scopes. A private scope stays as it is, because its subtree has those of all jobs.
+CREATE FUNCTION ringfence.top_level_scopes(scopes text[]) RETURNS text[] LANGUAGE sql IMMUTABLE AS $$
+    SELECT ARRAY(SELECT DISTINCT CASE WHEN ringfence.is_private(name) THEN name ELSE split_part(name, '/', 1) || '/**' END
+        FROM unnest(scopes) AS name)
+$$;
 
 -- Returns the highest mark of each mode among the scopes that overlap `of_scope`. These are its resource, the subtrees that cover
 -- that resource and, if `of_scope` is a subtree, all scopes below it. `0` is the character after `/`, so it ends their range.

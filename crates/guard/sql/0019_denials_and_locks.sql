@@ -1,4 +1,5 @@
--- Honours the denials in a grant, and adds `retain_advisory_locks`. It locks no table. `../schema.sql` explains the functions.
+-- Honours the denials in a grant, locks each scope of a grant in its own mode, and adds `retain_advisory_locks`. It locks no table.
+-- `../schema.sql` explains the functions.
 
 CREATE FUNCTION ringfence.deciding_rule(rules jsonb, resource text, action text) RETURNS jsonb
 LANGUAGE sql IMMUTABLE AS $$
@@ -80,6 +81,283 @@ BEGIN
         ELSE pg_try_advisory_xact_lock_shared(classid::integer, objid::integer) END
     FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid();
 END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.see(claims jsonb, exclusively boolean DEFAULT false) RETURNS jsonb
+LANGUAGE plpgsql AS $$
+DECLARE
+    of_cluster text := claims->>'iss';
+    of_tenant text := claims->>'tenant';
+    of_incarnation text := claims->>'inc';
+    of_fence bigint := (claims->>'fence')::bigint;
+    first_scope text := claims #>> '{scopes,0,s}';
+    resource text;
+    overlapping text[];
+    is_new_incarnation boolean;
+    newest ringfence.lives;
+    entry record;
+    marks record;
+    conflicting record;
+    highest_fence bigint := of_fence;
+    superseded_by jsonb;
+    ignored boolean;
+BEGIN
+    is_new_incarnation := NOT EXISTS (SELECT FROM ringfence.lives
+        WHERE cluster = of_cluster AND (incarnation = of_incarnation OR witness > of_fence));
+    IF is_new_incarnation THEN
+        BEGIN
+            PERFORM ringfence.lock_scopes(of_cluster, of_tenant, '{}', true, true);
+            IF EXISTS (SELECT FROM ringfence.lives WHERE cluster = of_cluster AND (incarnation = of_incarnation OR witness > of_fence)) THEN
+                RAISE 'another transaction has recorded the incarnation' USING ERRCODE = 'RF001';
+            END IF;
+        EXCEPTION WHEN SQLSTATE 'RF001' THEN
+            is_new_incarnation := false;
+        END;
+    END IF;
+
+    IF NOT is_new_incarnation AND jsonb_array_length(claims->'scopes') = 1 AND claims #>> '{scopes,0,m}' = 'x'
+        AND EXISTS (SELECT FROM ringfence.marks
+            WHERE scope = first_scope AND cluster = of_cluster AND tenant = of_tenant AND NOT is_announced AND exclusive >= of_fence)
+    THEN
+        ignored := ringfence.lock_scopes(of_cluster, of_tenant, ARRAY[first_scope], exclusively) IS NULL;
+        resource := ringfence.resource_of(first_scope);
+        overlapping := ringfence.covering(resource) || resource;
+        IF EXISTS (SELECT FROM ringfence.current_holder(
+            of_cluster, of_tenant, of_incarnation, claims->>'lease', of_fence, ARRAY[first_scope], overlapping))
+        THEN
+            IF first_scope = resource OR NOT ringfence.is_newer_below(
+                of_cluster, of_tenant, of_fence, ARRAY[resource || '/'], ARRAY[resource || '0'], '{x}')
+            THEN
+                RETURN NULL;
+            END IF;
+        END IF;
+    ELSIF NOT is_new_incarnation AND jsonb_array_length(claims->'scopes') = 1 AND claims #>> '{scopes,0,m}' = 'x' THEN
+        ignored := ringfence.lock_scopes(of_cluster, of_tenant, ARRAY[first_scope], true) IS NULL;
+        INSERT INTO ringfence.marks AS mark (cluster, tenant, scope, exclusive) VALUES (of_cluster, of_tenant, first_scope, of_fence)
+        ON CONFLICT (scope, cluster, tenant, is_announced) DO UPDATE SET exclusive = greatest(mark.exclusive, excluded.exclusive);
+    ELSE
+        PERFORM ringfence.raise_marks(of_cluster, of_tenant, claims->'scopes', of_fence, exclusively, is_new_incarnation);
+    END IF;
+    IF is_new_incarnation THEN
+        INSERT INTO ringfence.lives AS known (cluster, incarnation, witness) VALUES (of_cluster, of_incarnation, of_fence)
+        ON CONFLICT (cluster) DO UPDATE SET incarnation = excluded.incarnation, witness = excluded.witness
+        WHERE known.incarnation <> excluded.incarnation AND known.witness <= excluded.witness;
+        PERFORM FROM ringfence.history WHERE is_only_row AND NOT has_several_clusters FOR UPDATE;
+        UPDATE ringfence.history SET has_several_clusters = true
+        WHERE is_only_row AND NOT has_several_clusters AND EXISTS (SELECT FROM ringfence.lives WHERE cluster > '' AND cluster <> of_cluster);
+    END IF;
+    SELECT * INTO newest FROM ringfence.lives WHERE cluster = of_cluster;
+    IF newest.incarnation <> of_incarnation THEN
+        RETURN jsonb_build_object('kind', 'life', 'fence', newest.witness);
+    END IF;
+
+    FOR entry IN SELECT s, m FROM jsonb_to_recordset(claims->'scopes') AS scope (s text, m text) LOOP
+        marks := ringfence.overlapping(of_cluster, of_tenant, entry.s);
+        CONTINUE WHEN coalesce(greatest(marks.exclusive, marks.shared, marks.optimistic), 0) <= highest_fence;
+        SELECT mark.fence, mark.mode INTO conflicting
+        FROM (VALUES ('x', marks.exclusive), ('s', marks.shared), ('o', marks.optimistic)) AS mark (mode, fence)
+        WHERE mark.fence > highest_fence AND (entry.m = 'x' OR entry.m <> mark.mode) ORDER BY mark.fence DESC LIMIT 1;
+        IF FOUND THEN
+            highest_fence := conflicting.fence;
+            superseded_by := jsonb_build_object(
+                'kind', 'grant', 'scope', entry.s, 'mode', conflicting.mode, 'fence', highest_fence);
+        END IF;
+    END LOOP;
+
+    IF superseded_by IS NULL AND NOT claims @> '{"scopes": [{"m": "x"}]}' THEN
+        SELECT jsonb_build_object('kind', 'end', 'fence', fence) INTO superseded_by
+        FROM ringfence.ends WHERE cluster = of_cluster AND lease = claims->>'lease' AND fence > of_fence;
+    END IF;
+
+    IF superseded_by IS NULL THEN
+        INSERT INTO ringfence.fence_holders (cluster, tenant, fence, lease)
+        SELECT of_cluster, of_tenant, of_fence, claims->>'lease'
+        WHERE NOT EXISTS (SELECT FROM ringfence.history WHERE is_only_row
+            AND (coalesce((claims->>'iat')::numeric, 0) * 1000 < failover_unix_ms + 5000
+                OR (timeline IS NOT NULL AND timeline <> ringfence.timeline())))
+        ON CONFLICT DO NOTHING;
+        SELECT jsonb_build_object('kind', 'end', 'fence', fence, 'duplicate', true) INTO superseded_by
+        FROM ringfence.fence_holders
+        WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant AND lease <> claims->>'lease';
+    END IF;
+    RETURN superseded_by;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.raise_marks(
+    of_cluster text, of_tenant text, entries jsonb, of_fence bigint DEFAULT NULL, exclusively boolean DEFAULT false,
+    entering boolean DEFAULT false
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    scopes text[] := ARRAY(SELECT s FROM jsonb_to_recordset(entries) AS entry (s text));
+    rising text[] := ringfence.rising_scopes(of_cluster, of_tenant, entries, of_fence, scopes);
+    locked text[];
+BEGIN
+    LOOP
+        IF rising = '{}' OR exclusively OR entering THEN
+            PERFORM ringfence.lock_marks(of_cluster, of_tenant, scopes, CASE WHEN exclusively THEN scopes ELSE rising END, entering);
+            EXIT;
+        END IF;
+        BEGIN
+            locked := rising;
+            PERFORM ringfence.lock_marks(of_cluster, of_tenant, scopes, locked, false);
+            rising := ringfence.rising_scopes(of_cluster, of_tenant, entries, of_fence, locked);
+            EXIT WHEN rising @> locked;
+            RAISE 'another transaction has raised a mark' USING ERRCODE = 'RF001';
+        EXCEPTION WHEN SQLSTATE 'RF001' THEN
+            NULL;
+        END;
+    END LOOP;
+
+    IF rising <> '{}' THEN
+        INSERT INTO ringfence.marks AS mark (cluster, tenant, scope, exclusive, shared, optimistic)
+        SELECT of_cluster, of_tenant, s, coalesce(max(seen) FILTER (WHERE m = 'x'), 0),
+            coalesce(max(seen) FILTER (WHERE m = 's'), 0), coalesce(max(seen) FILTER (WHERE m = 'o'), 0)
+        FROM jsonb_to_recordset(entries) AS entry (s text, m text, fence bigint),
+            LATERAL (SELECT coalesce(fence, of_fence) AS seen) AS known
+        WHERE s = ANY (rising) GROUP BY s
+        ON CONFLICT (scope, cluster, tenant, is_announced) DO UPDATE SET exclusive = greatest(mark.exclusive, excluded.exclusive),
+            shared = greatest(mark.shared, excluded.shared), optimistic = greatest(mark.optimistic, excluded.optimistic);
+    END IF;
+END $$;
+
+CREATE FUNCTION ringfence.rising_scopes(of_cluster text, of_tenant text, entries jsonb, of_fence bigint, candidates text[]) RETURNS text[]
+LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN ARRAY(
+        SELECT entry.s FROM jsonb_to_recordset(entries) AS entry (s text, m text, fence bigint)
+        LEFT JOIN LATERAL ringfence.marks_at(of_cluster, of_tenant, ARRAY[entry.s]) AS mark ON NOT is_announced
+        WHERE entry.s = ANY (candidates) AND CASE
+            WHEN CASE entry.m WHEN 'x' THEN exclusive WHEN 's' THEN shared ELSE optimistic END >= coalesce(entry.fence, of_fence) THEN false
+            ELSE entry.m = 'x' OR NOT ringfence.joins_holders(of_cluster, of_tenant, entry.s, entry.m, coalesce(entry.fence, of_fence)) END);
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.joins_holders(of_cluster text, of_tenant text, of_scope text, mode text, of_fence bigint) RETURNS boolean
+LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    announced bigint;
+    presented bigint;
+    highest record;
+    conflicting bigint;
+BEGIN
+    SELECT max(fence) FILTER (WHERE is_announced), max(fence) FILTER (WHERE NOT is_announced) INTO announced, presented
+    FROM ringfence.marks_at(of_cluster, of_tenant, ARRAY[of_scope]),
+        LATERAL (SELECT CASE mode WHEN 's' THEN shared ELSE optimistic END AS fence) AS own;
+    IF coalesce(announced, 0) < of_fence THEN
+        RETURN false;
+    END IF;
+    highest := ringfence.overlapping(of_cluster, of_tenant, of_scope);
+    conflicting := greatest(highest.exclusive, CASE mode WHEN 's' THEN highest.optimistic ELSE highest.shared END);
+    IF conflicting = 0 OR presented > conflicting THEN
+        RETURN true;
+    END IF;
+    RETURN EXISTS (SELECT FROM ringfence.fence_holders WHERE fence = of_fence AND cluster = of_cluster AND tenant = of_tenant);
+END $$;
+
+CREATE FUNCTION ringfence.is_private(scope text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT scope COLLATE "C" ~ '^ringfence-job/[0-9]+$'
+$$;
+
+CREATE FUNCTION ringfence.lock_marks(of_cluster text, of_tenant text, scopes text[], rising text[], entering boolean) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    cluster_lock bigint := hashtextextended(of_cluster, 0);
+    tenant_seed bigint := hashtextextended(of_tenant, cluster_lock);
+    lock_names text[] := '{}';
+    exclusive_names text[] := '{}';
+    scope text;
+    is_rising boolean;
+    segment text;
+    prefix text;
+    lock_name text;
+    ignored boolean;
+BEGIN
+    IF current_setting('lock_timeout') = '0' THEN
+        ignored := set_config('lock_timeout', '3s', true) IS NULL;
+    END IF;
+    IF current_setting('idle_in_transaction_session_timeout') = '0' THEN
+        ignored := set_config('idle_in_transaction_session_timeout', '10s', true) IS NULL;
+    END IF;
+    IF entering THEN
+        PERFORM pg_advisory_xact_lock(cluster_lock);
+        RETURN;
+    END IF;
+
+    FOREACH scope IN ARRAY scopes LOOP
+        is_rising := scope = ANY (rising);
+        prefix := NULL;
+        FOREACH segment IN ARRAY string_to_array(ringfence.resource_of(scope), '/') LOOP
+            IF is_rising AND prefix IS NOT NULL AND NOT ringfence.is_private(scope) THEN
+                exclusive_names := exclusive_names || (prefix || '/');
+            END IF;
+            prefix := concat_ws('/', prefix, segment);
+            lock_names := lock_names || prefix;
+        END LOOP;
+        IF right(scope, 3) = '/**' THEN
+            lock_names := lock_names || (prefix || '/');
+        END IF;
+        IF is_rising THEN
+            exclusive_names := exclusive_names || prefix;
+        END IF;
+    END LOOP;
+
+    IF rising <> '{}' OR cardinality(scopes) > 1 THEN
+        lock_names := ARRAY(SELECT name FROM unnest(lock_names || exclusive_names) AS name
+            GROUP BY name ORDER BY right(name, 1) = '/', name COLLATE "C");
+    END IF;
+
+    IF cardinality(scopes) > 32 THEN
+        IF NOT ringfence.reserve_locks((
+            SELECT sum(CASE WHEN right(name, 1) = '/' AND name <> ALL (exclusive_names) THEN 16 ELSE 1 END) FROM unnest(lock_names) AS name))
+        THEN
+            scopes := ringfence.top_level_scopes(scopes);
+            PERFORM ringfence.lock_marks(of_cluster, of_tenant, scopes, ringfence.top_level_scopes(rising),
+                cardinality(scopes) > 4 + (SELECT bool_or(ringfence.is_private(name))::integer FROM unnest(scopes) AS name));
+            RETURN;
+        END IF;
+    END IF;
+
+    ignored := pg_advisory_xact_lock_shared(cluster_lock) IS NULL;
+    FOREACH lock_name IN ARRAY lock_names LOOP
+        IF right(lock_name, 1) = '/' THEN
+            ignored := ringfence.lock_below(hashtextextended(lock_name, tenant_seed), lock_name = ANY (exclusive_names)) IS NULL;
+        ELSIF lock_name = ANY (exclusive_names) THEN
+            ignored := pg_advisory_xact_lock(hashtextextended(lock_name, tenant_seed)) IS NULL;
+        ELSE
+            ignored := pg_advisory_xact_lock_shared(hashtextextended(lock_name, tenant_seed)) IS NULL;
+        END IF;
+    END LOOP;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.lock_scopes(
+    of_cluster text, of_tenant text, scopes text[], rising boolean, entering boolean DEFAULT false
+) RETURNS void LANGUAGE sql AS $$
+    SELECT ringfence.lock_marks(of_cluster, of_tenant, scopes, CASE WHEN rising THEN scopes ELSE '{}' END, entering)
+$$;
+
+CREATE FUNCTION ringfence.reserve_locks(entries bigint) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    missing bigint := entries;
+BEGIN
+    IF current_setting('ringfence.lacks_room', true) = 'on' THEN
+        RETURN false;
+    END IF;
+    FOR slot IN 1..current_setting('max_connections')::integer * 3 / 4 LOOP
+        IF pg_try_advisory_xact_lock(hashtextextended('ringfence.slot ' || slot, 0)) THEN
+            missing := missing - current_setting('max_locks_per_transaction')::integer;
+        END IF;
+        IF missing <= 0 THEN
+            RETURN true;
+        END IF;
+    END LOOP;
+    RAISE 'too few slots are free' USING ERRCODE = 'RF001';
+EXCEPTION WHEN SQLSTATE 'RF001' THEN
+    PERFORM set_config('ringfence.lacks_room', 'on', true);
+    RETURN false;
+END $$;
+
+CREATE FUNCTION ringfence.top_level_scopes(scopes text[]) RETURNS text[] LANGUAGE sql IMMUTABLE AS $$
+    SELECT ARRAY(SELECT DISTINCT CASE WHEN ringfence.is_private(name) THEN name ELSE split_part(name, '/', 1) || '/**' END
+        FROM unnest(scopes) AS name)
+$$;
 
 CREATE OR REPLACE FUNCTION ringfence.yield_to_people() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE

@@ -92,7 +92,7 @@ def test_schema_file_defines_each_object_once():
 @pytest.mark.parametrize(
     ("old", "new", "difference"),
     [
-        ("cardinality(scopes) > 32", "cardinality(scopes) >= 32", "function lock_scopes"),
+        ("cardinality(scopes) > 32", "cardinality(scopes) >= 32", "function lock_marks"),
         ("'the principal'", "'the  principal'", "function lack_of_approval"),
         ("\nLANGUAGE plpgsql SECURITY DEFINER", "\nLANGUAGE plpgsql", "function prune_fence_holders"),
         ("REVOKE EXECUTE ON FUNCTION ringfence.prune", "--", "function prune_fence_holders"),

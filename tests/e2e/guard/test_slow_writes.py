@@ -9,7 +9,10 @@ from contextlib import ExitStack
 import psycopg
 import pytest
 
-from .grants import Grant, announce, await_block, by_judge, by_pass, observe, repeated, revoke
+from harness.selection import in_ci
+
+from .grants import Grant, announce, await_block, by_enter, by_judge, by_pass, observe, repeated, revoke
+from .support import value
 
 
 @pytest.fixture
@@ -112,19 +115,144 @@ def test_announced_optimistic_lease_waits_for_an_exclusive_holder(slow, other, n
         assert_waits(other, joining)
 
 
-def test_grant_with_many_scopes_locks_only_their_top_level_subtree(slow, other, name):
+@pytest.mark.parametrize("pattern", ["a/{}", "a/{}/**", "{}"])
+def test_grant_with_many_scopes_delays_only_their_next_holders(slow, other, name, pattern):
+    grant = Grant(name, 5, {pattern.format(number): "x" for number in range(40)})
+    for fence in (6, 7):
+        with slow.transaction():
+            assert by_judge(slow, grant)
+            assert by_judge(other, Grant(name, fence, {pattern.format(40): "x"}))
+            assert_waits(other, Grant(name, 8, {pattern.format(39): "x"}))
+
+
+@pytest.fixture
+def full_lock_table(connect):
+    """Other large grants have reserved their whole share of the lock table."""
+    holder = connect()
+    with holder.transaction():
+        share = int(value(holder, "SHOW max_connections")) * 3 // 4
+        entries = share * int(value(holder, "SHOW max_locks_per_transaction"))
+        assert value(holder, f"SELECT ringfence.reserve_locks({entries})")
+        yield
+
+
+def test_without_room_a_grant_with_many_scopes_locks_their_top_level_subtree(
+    slow, other, name, full_lock_table
+):
     sibling = repeated(other, Grant(name, 4, {"a/sibling": "x"}))
     grant = Grant(name, 5, {f"a/{number}": "x" for number in range(40)})
-    assert by_judge(slow, grant)
+    with slow.transaction():
+        assert by_judge(slow, grant)
+        assert_waits(other, sibling)
     with slow.transaction():
         assert by_judge(slow, grant)
         assert by_judge(other, sibling) and by_judge(other, Grant(name, 6, {"b/c": "x"}))
         assert_waits(other, Grant(name, 7, {"a/39": "x"}))
 
 
-def test_grant_with_many_top_level_scopes_locks_the_cluster(slow, other, name):
+def test_without_room_a_grant_with_many_top_level_scopes_locks_the_cluster(
+    slow, other, name, full_lock_table
+):
     grant = Grant(name, 5, {f"{number}": "x" for number in range(40)})
     with slow.transaction():
         assert by_judge(slow, grant)
         revoke(other, grant, 6)
         assert_waits(other, Grant(name, 7, {"b": "x"}))
+
+
+def job(database, cluster, fence, scopes, number=None):
+    """Return the announced grant of an attempt of a job that holds its scopes optimistically."""
+    grant = Grant(cluster, fence, dict.fromkeys(scopes, "o") | {f"ringfence-job/{number or fence}": "x"})
+    announce(database, grant)
+    return grant
+
+
+def write_row(database, grant):
+    """Write to a resource that no other job writes."""
+    scope = list(grant.scopes)[grant.fence % (len(grant.scopes) - 1)]
+    return by_enter(database, grant, resource=scope.replace("**", str(grant.fence)))
+
+
+def assert_jobs_write_at_once(connect, cluster, scopes, count):
+    with ExitStack() as writes:
+        for fence in range(2, 2 + count):
+            writer = connect()
+            grant = job(writer, cluster, fence, scopes)
+            writes.enter_context(writer.transaction())
+            writer.execute("SET LOCAL lock_timeout = '20ms'")
+            assert write_row(writer, grant)
+
+
+JOB_SCOPES = {
+    "collection": ["a/**"],
+    "many rows": [f"a/{number}" for number in range(255)],
+    "many roots": [f"{number}/**" for number in range(33)],
+}
+
+
+@pytest.mark.parametrize(("kind", "count"), [("collection", 17), ("many rows", 8), ("many roots", 8)])
+@pytest.mark.parametrize("has_earlier_job", [False, pytest.param(True, marks=pytest.mark.matrix)])
+def test_first_writes_of_optimistic_jobs_run_at_once(connect, slow, name, kind, count, has_earlier_job):
+    if has_earlier_job:
+        assert write_row(slow, job(slow, name, 1, JOB_SCOPES[kind]))
+    assert_jobs_write_at_once(connect, name, JOB_SCOPES[kind], count)
+
+
+def test_without_room_jobs_with_many_scopes_still_write_at_once(connect, slow, name, full_lock_table):
+    assert_jobs_write_at_once(connect, name, [f"{number % 4}/{number}" for number in range(40)], 3)
+
+
+@pytest.mark.parametrize("cause", ["exclusive holder", "new incarnation"])
+def test_jobs_that_have_waited_for_the_first_one_write_at_once(connect, other, name, cause):
+    if cause == "exclusive holder":
+        assert by_judge(other, Grant(name, 1, {"a/b": "x"}))
+    first, *later = [(connect(), job(other, name, fence, ["a/**"])) for fence in (2, 3, 4)]
+    with ThreadPoolExecutor() as pool, ExitStack() as writes:
+        with first[0].transaction():
+            assert write_row(*first)
+            results = []
+            for writer, grant in later:
+                writes.enter_context(writer.transaction())
+                writer.execute("SET LOCAL lock_timeout = '10s'")
+                results.append(pool.submit(write_row, writer, grant))
+                await_block(first[0], writer.info.backend_pid)
+        assert all(result.result() for result in results)
+
+
+@pytest.mark.parametrize("kind", in_ci(JOB_SCOPES, "collection", "many roots"))
+@pytest.mark.parametrize("is_first_write", [False, True])
+def test_next_attempt_of_a_job_waits_for_its_write_and_rejects_a_late_one(
+    slow, other, name, kind, is_first_write
+):
+    replaced = job(other, name, 5, JOB_SCOPES[kind], number=1)
+    assert is_first_write or write_row(slow, replaced)
+    with slow.transaction():
+        assert write_row(slow, replaced)
+        # The guard has not heard that the first attempt has ended.
+        attempt = Grant(name, 7, replaced.scopes)
+        announce(other, Grant(name, 7, dict.fromkeys(JOB_SCOPES[kind], "o")))
+        assert_waits(other, attempt)
+    assert write_row(other, attempt)
+    assert not write_row(slow, replaced)
+
+
+@pytest.mark.parametrize("scope", ["a/**", "a/b"])
+def test_job_and_the_first_write_of_an_exclusive_holder_wait_for_each_other(slow, other, name, scope):
+    with slow.transaction(force_rollback=True):
+        assert by_judge(slow, Grant(name, 4, {scope: "x"}))
+        grant = job(other, name, 5, ["a/**"])
+        assert_waits(other, grant)
+    with slow.transaction():
+        assert write_row(slow, grant)
+        assert_waits(other, Grant(name, 6, {scope: "x"}))
+    assert not by_judge(other, Grant(name, 4, {scope: "x"}))
+    assert by_judge(other, Grant(name, 6, {scope: "x"}))
+    assert not write_row(slow, grant)
+
+
+def test_rejected_older_grant_does_not_make_running_jobs_take_turns(slow, other, name):
+    first, second = (job(other, name, fence, ["a/**"]) for fence in (5, 6))
+    assert write_row(slow, first) and write_row(other, second)
+    assert not by_judge(other, Grant(name, 4, {"a/b": "x"}))
+    with slow.transaction():
+        assert write_row(slow, first) and write_row(other, second)
