@@ -157,6 +157,6 @@ HABITS = (
         "inner_route",
         "Inserts the tag `outer`. Then calls the guarded handler of `edit`, as a PATCH may call the PUT.",
         Result(Rows("new", ("outer", "taken"))),
-        services="python/*",
+        services="python/django_*",
     ),
 )

@@ -1,6 +1,7 @@
 """One application on FastAPI, Starlette and Flask. Its middleware loads the note before the handler."""
 
 from typing import Annotated
+from unittest import mock
 
 import fastapi
 import flask
@@ -191,3 +192,34 @@ def test_agent_can_be_a_dependency_whose_inputs_may_change_in_a_retry(shared_dsn
 def test_a_session_that_the_handler_cannot_reach_is_refused(guard, engine):
     with pytest.raises(ConfigurationError, match="new object each time"):
         flask_client(guard, engine, database=sessionmaker(engine))
+
+
+def test_a_flask_view_that_calls_another_is_one_write(guard, engine, note, grants):
+    app, db = flask.Flask(__name__), scoped_session(sessionmaker(engine))
+    app.teardown_appcontext(lambda _: db.remove())
+
+    @on_flask.guarded(guard, database=db, **OPTIONS | {"action": "replace"})
+    def replace(id):
+        return save(db, db.get(Note, id), "inner")
+
+    @app.patch("/notes/<int:id>")
+    @on_flask.guarded(guard, database=db, **OPTIONS)
+    def edit(id):
+        return replace(id=id) | {"method": "PATCH"}
+
+    limited = note.headers() | {"Ringfence-Grant": grants.issue(note.resource, actions=["edit"])}
+    assert app.test_client().patch(note.path, headers=limited).json["error"] == "action_not_permitted"
+    response = app.test_client().patch(note.path, headers=note.headers())
+    assert response.json == {"text": "inner", "method": "PATCH"} and note.text == "inner"
+
+
+def test_flask_checks_each_database_once(guard, engine):
+    app, db = flask.Flask(__name__), scoped_session(sessionmaker(engine))
+    for name in "abc":
+        app.put(f"/{name}/<id>", endpoint=name)(
+            on_flask.guarded(guard, database=db, **OPTIONS)(lambda id: "")
+        )
+    with mock.patch.object(guard, "check", wraps=guard.check) as check:
+        on_flask.install(app)
+    db.remove()
+    assert check.call_count == 1

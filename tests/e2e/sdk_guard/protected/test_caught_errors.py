@@ -1,6 +1,8 @@
 """A lost conflict over locks, or a row outside the grant, fails a write whose handler catches the error."""
 
+import asyncio
 import inspect
+from contextlib import nullcontext
 
 import psycopg
 import pytest
@@ -73,3 +75,18 @@ async def test_a_caught_rejection_of_a_statement_is_the_response(write, make_not
     for options in ({}, {"status": 200}, {"commits": False}, {"protected": False}):
         assert await write(UPDATE.format(id=other.id), **options) == (403, "out_of_scope")
     assert other.text == "old"
+
+
+@pytest.mark.parametrize("overlaps", [False, True])
+async def test_a_failed_statement_in_autocommit_undoes_no_other(guard, note, shared_dsn, overlaps):
+    async def handler(_):
+        statements = [db.execute(query) for query in ("SELECT 1 / 0", UPDATE.format(id=note.id))]
+        for group in [statements] if overlaps else zip(statements):
+            await asyncio.gather(*group, return_exceptions=True)
+
+    route, request = Route("note/{id}", "edit", protected=True), note.request(note.headers())
+    async with await psycopg.AsyncConnection.connect(shared_dsn, autocommit=True) as db:
+        # Statements that overlap cannot be undone separately, so the whole write fails.
+        with pytest.raises(psycopg.errors.InFailedSqlTransaction) if overlaps else nullcontext():
+            await guard.execute_async(db, route, request, handler)
+    assert note.text == ("old" if overlaps else "agent")

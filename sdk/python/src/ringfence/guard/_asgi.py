@@ -51,6 +51,7 @@ async def read_request(request: requests.Request, form: bool) -> Request:
     result = Request(
         request.method, request.scope["path"], headers, request.path_params, b"", request.query_params
     )
+    result.native = request
     result.received_at = request.scope.get(RECEIVED_AT, result.received_at)
     if form and is_form(headers):
         result.form = form_of(

@@ -34,7 +34,7 @@ class LookupMiddleware:
         unrouted, headers = dict(scope), Headers(scope=scope)
 
         def find(method: str) -> Endpoint | None:
-            return self._find(self._owner.routes, unrouted | {"method": method})
+            return self._find(self._owner.routes, unrouted | {"method": method})[0]
 
         def identify(endpoint: Endpoint) -> str | None:
             return from_thread.run(self._account_of, endpoint, Request(scope, receive))
@@ -49,10 +49,21 @@ class LookupMiddleware:
         is_lookup = scope["method"] == "GET" and LOOKUP_HEADER in headers
         if is_lookup and (answer := await run_in_threadpool(answer_lookup, headers, find, identify)):
             return await Response(answer.body, answer.status, answer.headers)(scope, receive, send)
+
+        if "ringfence-grant" in headers and "if-match" in headers:
+            self._hide_version(scope, headers)
         await self._app(scope, receive, send_with_guard_id if "ringfence-grant" in headers else send)
 
-    def _find(self, routes: Any, scope: Scope) -> Endpoint | None:
-        """Return the guarded endpoint that the router would choose."""
+    def _hide_version(self, scope: Scope, headers: Headers) -> None:
+        endpoint, route = self._find(self._owner.routes, dict(scope))
+        if endpoint and endpoint.hides_if_match(scope["method"], headers) and not _requires_if_match(route):
+            scope["headers"] = [
+                (b"ringfence-if-version" if name == b"if-match" else name, value)
+                for name, value in scope["headers"]
+            ]
+
+    def _find(self, routes: Any, scope: Scope) -> tuple[Endpoint | None, Any]:
+        """Return the guarded endpoint that the router would choose, and its route."""
         for route in self._flatten(routes):
             match, child_scope = route.matches(scope)
             if match != Match.FULL:
@@ -61,8 +72,19 @@ class LookupMiddleware:
             view = child_scope.get("endpoint")
             # A mounted application that answers lookups does so behind its own middleware.
             if any(each.cls is LookupMiddleware for each in getattr(view, "user_middleware", ())):
-                return None
+                return None, None
             if nested := getattr(route, "routes", None):
                 return self._find(nested, {**scope, **child_scope})
-            return endpoint_of(getattr(view, scope["method"].lower(), view))
-        return None
+            return endpoint_of(getattr(view, scope["method"].lower(), view)), route
+        return None, None
+
+
+def _requires_if_match(route: Any) -> bool:
+    """Whether FastAPI would reject a request without that header."""
+
+    def requires(dependant: Any) -> bool:
+        fields = (each for each in dependant.header_params if each.alias.lower() == "if-match")
+        is_own = any(each.field_info.is_required() for each in fields)
+        return is_own or any(map(requires, dependant.dependencies))
+
+    return bool(dependant := getattr(route, "dependant", None)) and requires(dependant)

@@ -4,10 +4,12 @@ The schema rejects a commit without the guard's record. It cannot reject what ru
 has removed every trace of the guard, so those statements must never reach the server.
 """
 
+import inspect
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from ..errors import ConfigurationError
+from ._advisory_locks import RETAIN, unlocks
 
 _KEYWORD = re.compile(r"\b(abort|close|commit|end|prepare|rollback)\b", re.IGNORECASE)
 _ENDING = re.compile(r"(abort|commit|end|prepare transaction|rollback(?!( work| transaction)? to ))\b")
@@ -46,6 +48,20 @@ class Confinement:
         """Whether the handler has ended the transaction, or tried to. Its write can then only fail."""
         self.closed_cursors = False
         """Whether the handler has run `CLOSE ALL`, which also closes the cursor that rejects a commit."""
+        self.has_missed_unlock = False
+        """Whether the handler's last advisory unlock could not run, so that its session keeps the lock."""
+
+    async def prepare(self, query: str, is_idle: bool, execute: Callable[[str], object]) -> None:
+        """Check a query, and retain the advisory locks if it releases one. `execute` may be `async`."""
+        if not unlocks(query):
+            return self.check(query, is_idle)
+
+        # Both steps fail if the transaction has ended or failed, as the unlock itself would.
+        self.has_missed_unlock = True
+        self.check(query, is_idle)
+        if inspect.isawaitable(result := execute(RETAIN)):
+            await result
+        self.has_missed_unlock = False
 
     def check(self, query: str, is_idle: bool) -> None:
         """Raise if a statement of `query` would run after the end of the transaction.

@@ -79,6 +79,10 @@ class Database(ABC):
     async def require_patchable(self) -> None:
         """Raise `ConfigurationError` if the driver lacks a name that the guard's patches need."""
 
+    @abstractmethod
+    async def disconnect(self) -> None:
+        """Close the connection on which the handler has run, so that no pool reuses its session."""
+
     def imitating_autocommit(self) -> AbstractContextManager[None]:
         """Return a context manager within which a statement fails as it would in a person's request."""
         return nullcontext()

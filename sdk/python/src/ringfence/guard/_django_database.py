@@ -10,7 +10,7 @@ from django.db import connections, transaction
 from ..errors import ConfigurationError
 from . import _django_patches, _psycopg_patches
 from ._confinement import Confinement
-from ._database import Database
+from ._database import Database, run_blocking
 from ._overrides import overridden
 from ._psycopg_patches import is_idle, text_of
 
@@ -28,10 +28,9 @@ def connection_of(alias: str) -> Any:
 
 
 class Django(Database):
-    def __init__(self, alias: str, is_shared: bool = False) -> None:
+    def __init__(self, alias: str) -> None:
         super().__init__(connection_of(alias))
-        # A view that serves only agents was written for the guard's transaction.
-        self._expects_autocommit = is_shared and not self.in_transaction()
+        self._expects_autocommit = not self.in_transaction()
 
     def in_transaction(self) -> bool:
         return bool(self.native.in_atomic_block or not self.native.settings_dict["AUTOCOMMIT"])
@@ -43,8 +42,13 @@ class Django(Database):
         return transaction.atomic(self.native.alias)
 
     def confined(self, confinement: Confinement) -> Any:
+        def run(statement: str) -> None:
+            with self.native.cursor() as cursor:
+                cursor.execute(statement)
+
         def check(execute: Callable[..., Any], query: Any, *arguments: Any) -> Any:
-            confinement.check(text_of(query, self.native.connection), is_idle(self.native.connection))
+            driver = self.native.connection
+            run_blocking(confinement.prepare(text_of(query, driver), is_idle(driver), run))
             return execute(query, *arguments)
 
         return self.native.execute_wrapper(check)
@@ -56,6 +60,11 @@ class Django(Database):
         return (
             _django_patches.imitating_autocommit(self.native) if self._expects_autocommit else nullcontext()
         )
+
+    async def disconnect(self) -> None:
+        if self.native.connection and not self.in_test_case():
+            self.native.connection.close()  # Django would only return it to its pool.
+            self.native.close()
 
     async def require_patchable(self) -> None:
         _django_patches.require_patchable(self.native)

@@ -14,6 +14,7 @@ from django.http.request import RawPostDataException
 from django.utils.datastructures import MultiValueDict
 
 from ..errors import ConfigurationError
+from ._headers import move_if_match
 from ._messages import (
     RECEIVED_AT,
     Request,
@@ -26,6 +27,7 @@ from ._messages import (
     split_status,
 )
 from ._rejection import Json
+from ._startup import Endpoint
 
 _IMPORTED_AT = time.monotonic()
 
@@ -48,8 +50,17 @@ def request_among(arguments: tuple[Any, ...]) -> Any:
     return arguments[-1]
 
 
+def hide_version(native: Any, endpoint: Endpoint | None) -> None:
+    """Move the guard's version out of `If-Match`, if the endpoint's application must not see it there."""
+    request = native._request if _is_rest_framework(native) else native
+    if endpoint and endpoint.hides_if_match(request.method, request.headers):
+        move_if_match(request.META)
+        vars(request).pop("headers", None)  # This property is cached.
+
+
 def read_request(native: Any, params: Json, form: bool) -> Request:
     request = Request(native.method or "", native.path, native.headers, params, b"", native.GET)
+    request.native = native
     # Django imports the views, and so this module, only after its first requests have arrived.
     earliest = _IMPORTED_AT if native.resolver_match else request.received_at
     request.received_at = getattr(native, "scope", native.META).get(RECEIVED_AT, earliest)
@@ -58,7 +69,7 @@ def read_request(native: Any, params: Json, form: bool) -> Request:
         _read_parsed_body(native, request)
     elif form and is_form(request.headers):
         request.form = form_of(_pairs(*_parse_form(native)))
-    else:
+    elif type(native) is not HttpRequest:  # A view may make a bare request, without a body, for another view.
         try:
             request.body = native.body
         except RawPostDataException:

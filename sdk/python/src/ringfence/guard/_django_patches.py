@@ -12,6 +12,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.base.creation import BaseDatabaseCreation
 from django.http import HttpRequest
 
+from ._advisory_locks import RETAIN_AT_COMMIT
 from ._confinement import controls_transaction
 from ._keys import log
 from ._overrides import overridden, require_names
@@ -74,6 +75,8 @@ class Savepoints:
         if self._savepoint:
             log.debug("the handler's commit sets a savepoint")
             self._connection.savepoint_commit(self._savepoint)
+            with self._connection.cursor() as cursor:
+                cursor.execute(RETAIN_AT_COMMIT)
             self._set()
 
     def _rollback(self) -> None:
@@ -110,6 +113,10 @@ class _Autocommit:
     def set_constraints(self, mode: Literal["DEFERRED", "IMMEDIATE"]) -> None:
         if self._constraints:
             self._run(f"SET CONSTRAINTS {self._constraints} {mode}")
+
+    def commit_block(self) -> None:
+        self.set_constraints("IMMEDIATE")
+        self._run(RETAIN_AT_COMMIT)
 
     def set_autocommit(self, autocommit: bool, **_: object) -> None:
         # This comes first, so that a rollback to the handler's savepoint does not undo it.
@@ -183,7 +190,7 @@ def _wrap_atomic() -> None:
     ) -> None:
         if kind is None and (autocommit := _autocommit_at(1, block.using)):
             try:
-                autocommit.set_constraints("IMMEDIATE")
+                autocommit.commit_block()
             except Exception as failure:
                 plain_exit(block, type(failure), failure, None)
                 raise

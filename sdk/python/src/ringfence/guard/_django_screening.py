@@ -8,14 +8,14 @@ from django.http import Http404, HttpRequest
 from django.urls import URLResolver, get_resolver
 
 from ._django_patches import after_authentication, wrap_rest_framework
-from ._django_views import is_rest_framework, view_of, writes_of
+from ._django_views import declared_by, is_rest_framework, writes_of
 from ._screening import SCREENING, Screening, screeners_among
-from ._startup import Endpoint, endpoint_of
+from ._startup import Endpoint
 
 
 @functools.lru_cache(64)
 def screeners_of(resolver: URLResolver) -> list[Endpoint]:
-    found = (_declared(callback, method) for method, _, _, callback in writes_of(resolver, "/"))
+    found = (declared_by(callback, method) for method, _, _, callback in writes_of(resolver, "/"))
     screeners = screeners_among(filter(None, found))
     if screeners and _uses_rest_framework():
         wrap_rest_framework()
@@ -29,7 +29,9 @@ def screen(request: HttpRequest, callback: object) -> None:
         return
 
     method = request.method or ""
-    screening = Screening(screeners, _declared(callback, method), method, request.path_info, request.headers)
+    screening = Screening(
+        screeners, declared_by(callback, method), method, request.path_info, request.headers
+    )
     setattr(request, SCREENING, screening)
     if not is_rest_framework(callback):
         screening.ask(request, _status_of)
@@ -40,11 +42,6 @@ def screen(request: HttpRequest, callback: object) -> None:
 
 def screening_of(request: object) -> Screening | None:
     return getattr(request, SCREENING, None)
-
-
-def _declared(callback: object, method: str) -> Endpoint | None:
-    # The decorator can also wrap a whole class-based view.
-    return endpoint_of(view_of(callback, method.lower())) or endpoint_of(callback)
 
 
 def _uses_rest_framework() -> bool:

@@ -48,6 +48,11 @@ def endpoint_for(callback: Any, method: str) -> Endpoint | None:
     return endpoint_of(view) if method in getattr(view, METHODS, ()) else None
 
 
+def declared_by(callback: object, method: str) -> Endpoint | None:
+    # The decorator can also wrap a whole class-based view.
+    return endpoint_of(view_of(callback, method.lower())) or endpoint_of(callback)
+
+
 def writes_of(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, str, Any, Any]]:
     """Yield each write method with each path template, and the view and URL callback that would serve it."""
     for template, callback in _callbacks(resolver, prefix):

@@ -18,6 +18,7 @@ from ._confinement import transaction_ended
 from ._connection import Source, transact
 from ._database import Database, entered, resolved, run_blocking
 from ._drivers import is_disconnection, raised_rejection, transient_rejection, watch_connections
+from ._inner_routes import OpenWrite, accepting_inner_routes
 from ._keys import log
 from ._messages import RESOURCE_HEADER, Response, split_status, version_headers
 from ._receipts import MAX_CHANGED_FIELDS, Receipts, claims_of_attempt
@@ -25,6 +26,7 @@ from ._recent import RecentWrites, record_deletion
 from ._rejection import Json, Rejection, from_verdict
 from ._replays import stored_headers, stored_response
 from ._revocations import Revocations
+from ._rollback_hook import RollbackHook
 from ._second_connections import Watch, watching
 from ._setup import DatabaseCheck
 from ._spellings import fold
@@ -56,6 +58,7 @@ class Services:
     receipts: Receipts | None
     recent: RecentWrites
     database_check: DatabaseCheck
+    on_rollback: Callable[[Any], object] | None = None
     warnings: RouteWarnings = field(default_factory=RouteWarnings)
     revocations: Revocations = field(default_factory=Revocations)
     test_database: Callable[[], Database | None] | None = None
@@ -122,6 +125,7 @@ class Execution:
         self._verdict: Json | None = None
         self._finished = False
         self._wrote_nothing = False
+        self._rollback_hook = RollbackHook(services.on_rollback, attempt.request)
 
     async def run(self) -> Response:
         try:
@@ -130,6 +134,8 @@ class Execution:
                 return await (self._preview() if self._attempt.preview else self._run())
         except ErrorResponse as error:
             return error.response
+        finally:
+            await self._rollback_hook.call_if_due(self._finished, self._on_own_connection)
 
     async def _run(self) -> Response:
         try:
@@ -145,6 +151,7 @@ class Execution:
             await self._after_failure(error)
             raise
         if self._finished:
+            self._rollback_hook.is_due = False
             self._note_commit()
         return response
 
@@ -271,6 +278,16 @@ class Execution:
             self._write.check_version(verdict["version"])
 
     async def _apply(self) -> Response:
+        try:
+            return await self._handle_and_store()
+        except BaseException:
+            # A rollback does not release a session's locks, so a pool would keep this one forever.
+            if self._write._confinement.has_missed_unlock:
+                log.warning("closing a connection, because its handler could not release an advisory lock")
+                await self._db.disconnect()
+            raise
+
+    async def _handle_and_store(self) -> Response:
         assert self._verdict
         attempt, write, response = self._attempt, self._write, await self._handle()
         if write._confinement.ended:
@@ -290,6 +307,8 @@ class Execution:
             await record_deletion(self._db, attempt)
         if self._verdict.get("tracked") and self._db.in_test_case():
             await self._db.value(_protection.LEAVE)
+        if self._commits and not attempt.preview:
+            await self._rollback_hook.note_transaction(self._db)
 
         self._finished = self._db.has_write = True
         return with_outcome(response, "created")
@@ -327,13 +346,22 @@ class Execution:
                 await db.reload()
                 if route.protected and route.effect:
                     self._write.claim()
-                with db.imitating_autocommit():
-                    response = _as_response(await resolved(self._handler(self._write)))
+                response = await self._call_handler()
                 if response.status >= 400:
                     raise ErrorResponse(response)
         except psycopg.Rollback as error:  # psycopg's `transaction()` would swallow it.
             raise transaction_ended() from error
         return response
+
+    async def _call_handler(self) -> Response:
+        # A handler that serves only agents was written for the guard's transaction.
+        is_shared = self._attempt.route.protected and self._attempt.request.account is not None
+        self._rollback_hook.is_due = True
+        with (
+            self._db.imitating_autocommit() if is_shared else nullcontext(),
+            accepting_inner_routes(OpenWrite(self._services, self._db, self._write, self._document)),
+        ):
+            return _as_response(await resolved(self._handler(self._write)))
 
     @asynccontextmanager
     async def _watching_connections(self) -> AsyncIterator[None]:
@@ -354,6 +382,8 @@ class Execution:
         with watching(watch):
             with caught_errors:
                 yield
+            if watch.has_second_lock:
+                self._services.warnings.report_second_lock(route)
             # The claim of an effect already keeps a retry from repeating it.
             if not route.effect and not self._write._confinement.ended:
                 self._wrote_nothing = await _protection.wrote_nothing(self._db, watch)

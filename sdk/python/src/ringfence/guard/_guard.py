@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import inspect
 import json
 import secrets
 import threading
@@ -68,6 +69,9 @@ class Guard:
             dependency. The service then starts without the cluster, and agents get 503 until it is reached.
         unguarded: The write routes that agents may use without the guard, such as `"POST /login"`. With this
             list, even an empty one, the adapters refuse an agent's write to any other undeclared route.
+        on_rollback: A plain function to call after the guard has rolled back a handler's work, as for an
+            error, a late rejection or a preview. It takes the framework's request, and runs in the handler's
+            context, so it can drop the events that the handler has queued in memory.
     """
 
     def __init__(
@@ -86,10 +90,17 @@ class Guard:
         key_refresh: Duration = 300,
         agent: Callable[..., Any] | None = None,
         unguarded: Sequence[str] | None = None,
+        on_rollback: Callable[[Any], object] | None = None,
     ) -> None:
         require_source(database)
         if agent is not None and not callable(agent):
             raise ConfigurationError("`agent` is not callable; pass a function that takes the request")
+        if on_rollback is not None and (
+            not callable(on_rollback) or inspect.iscoroutinefunction(on_rollback)
+        ):
+            raise ConfigurationError(
+                "`on_rollback` is not a plain function; pass a `def` that takes the request"
+            )
         self._agent = agent
         self._unguarded = None if unguarded is None else UnguardedRoutes(unguarded)
         self._starter = Starter(self._start)
@@ -110,6 +121,7 @@ class Guard:
             Receipts(receipt_key) if receipts else None,
             RecentWrites(),
             self._database_check,
+            on_rollback,
         )
         self._checked_routes: set[tuple[str, str]] = set()
         self._incarnations: set[str] = set()

@@ -66,6 +66,11 @@ def reject_preconditions(headers: Mapping[str, str]) -> None:
             raise Rejection("invalid_precondition", f"this route does not check versions; remove `{name}`")
 
 
+def move_if_match(environ: dict[str, str]) -> None:
+    """Rename the header in a WSGI environment to one that means the same, but only to the guard."""
+    environ["HTTP_RINGFENCE_IF_VERSION"] = environ.pop("HTTP_IF_MATCH")
+
+
 def expected_version(headers: Mapping[str, str]) -> Expected | None:
     """Return `None` unless the request names a version or requires the resource to be absent."""
     wanted, excluded = headers.get("if-match"), headers.get("if-none-match")

@@ -71,6 +71,8 @@ class Request:
     """The other inputs that the framework passes to the handler. The adapters set this."""
     account: str | None = None
     """The application's account that is calling. The adapters set this from the guard's `agent`."""
+    native: Any = field(default=None, repr=False, compare=False)
+    """The framework's own request, which the guard's `on_rollback` then gets instead of this one."""
 
     def __post_init__(self) -> None:
         headers = form_of((name.lower(), value.strip()) for name, value in self.headers.items())

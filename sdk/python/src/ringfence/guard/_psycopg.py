@@ -1,7 +1,7 @@
 """Writes through a psycopg connection."""
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from typing import Any
 
 from psycopg.rows import tuple_row
@@ -10,10 +10,21 @@ from ..errors import ConfigurationError
 from ._confinement import Confinement
 from ._database import Database, entered, resolved
 from ._overrides import overridden
-from ._psycopg_patches import Savepoints, confined, is_idle, open_blocks, require_patchable
+from ._psycopg_patches import (
+    Savepoints,
+    confined,
+    imitating_autocommit,
+    is_idle,
+    open_blocks,
+    require_patchable,
+)
 
 
 class Psycopg(Database):
+    def __init__(self, native: Any) -> None:
+        super().__init__(native)
+        self._expects_autocommit = native.autocommit and not self.in_transaction()
+
     def in_transaction(self) -> bool:
         return not is_idle(self.native)
 
@@ -32,6 +43,12 @@ class Psycopg(Database):
         await savepoints.set()
         with overridden(self.native, **savepoints.methods(self.is_async)):
             yield
+
+    def imitating_autocommit(self) -> AbstractContextManager[None]:
+        return imitating_autocommit(self.native) if self._expects_autocommit else nullcontext()
+
+    async def disconnect(self) -> None:
+        await resolved(self.native.close())
 
     def require_commit(self) -> None:
         if open_blocks(self.native):

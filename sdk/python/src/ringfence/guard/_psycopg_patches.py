@@ -7,10 +7,11 @@ from typing import Any
 
 import psycopg
 from psycopg import sql
-from psycopg.pq import TransactionStatus
+from psycopg.pq import PipelineStatus, TransactionStatus
 from psycopg.rows import tuple_row
 
-from ._confinement import Confinement
+from ._advisory_locks import RETAIN_AT_COMMIT
+from ._confinement import Confinement, controls_transaction
 from ._database import ErrorListener, resolved, run_blocking
 from ._keys import log
 from ._overrides import overridden, require_names
@@ -22,7 +23,10 @@ Method = Callable[..., Any]
 
 # The attribute of a connection on which a handler is running.
 _CONFINEMENT = "x_ringfence_confinement"
+# The attribute of a connection whose handler expects autocommit.
+_AUTOCOMMIT = "x_ringfence_autocommit"
 _QUERY_METHODS = ("execute", "executemany", "copy", "stream")
+_STATEMENT = "SAVEPOINT ringfence_statement"
 _SET = "SAVEPOINT ringfence_handler"
 
 
@@ -71,14 +75,77 @@ def confined(connection: Connection, confinement: Confinement) -> Iterator[None]
 def _confined_cursor(plain: type) -> type:
     def checked(name: str) -> Method:
         def call(cursor: Cursor, *args: object, **options: object) -> object:
-            if confinement := getattr(cursor.connection, _CONFINEMENT, None):
-                confinement.check(_query_in(cursor, args, options), is_idle(cursor.connection))
             # The method may be wrapped after this class has been cached.
-            return getattr(plain, name)(cursor, *args, **options)
+            send = functools.partial(getattr(plain, name), cursor, *args, **options)
+            if not (confinement := getattr(cursor.connection, _CONFINEMENT, None)):
+                return send()
+
+            query = _query_in(cursor, args, options)
+            if name in ("copy", "stream"):
+                confinement.check(query, is_idle(cursor.connection))
+                return send()
+            execution = _execute(cursor.connection, confinement, query, send)
+            return execution if isinstance(cursor, psycopg.AsyncCursor) else run_blocking(execution)
 
         return call
 
     return type(plain.__name__, (plain,), {name: checked(name) for name in _QUERY_METHODS})
+
+
+async def _execute(connection: Connection, confinement: Confinement, query: str, send: Method) -> object:
+    await confinement.prepare(query, is_idle(connection), functools.partial(_run_unchecked, connection))
+    autocommit: _Autocommit | None = getattr(connection, _AUTOCOMMIT, None)
+    return await (autocommit.execute(confinement, query, send) if autocommit else resolved(send()))
+
+
+async def _run_unchecked(connection: Connection, statement: str) -> None:
+    kind: Method = psycopg.AsyncCursor if isinstance(connection, psycopg.AsyncConnection) else psycopg.Cursor
+    await resolved(kind(connection).execute(statement, prepare=False))
+
+
+class _Autocommit:
+    """Gives a savepoint to each statement that would commit by itself, so that a failure undoes only that."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._outer_blocks = open_blocks(connection)
+        self._running: set[Method] = set()
+
+    async def execute(self, confinement: Confinement, query: str, send: Method) -> object:
+        self._running.add(send)
+        try:
+            if len(self._running) > 1 or not self._would_commit(query):
+                return await resolved(send())
+            return await self._in_savepoint(confinement, send)
+        finally:
+            self._running.remove(send)
+
+    def _would_commit(self, query: str) -> bool:
+        pgconn = self._connection.pgconn
+        return (
+            open_blocks(self._connection) == self._outer_blocks
+            and pgconn.pipeline_status == PipelineStatus.OFF
+            # Releasing our savepoint would also release one that the statement sets.
+            and not controls_transaction(query)
+        )
+
+    async def _in_savepoint(self, confinement: Confinement, send: Method) -> object:
+        connection, queries = self._connection, confinement.queries
+        await _run_unchecked(connection, _STATEMENT)
+        try:
+            result = await resolved(send())
+        except Exception as error:
+            # The rollback would also undo a statement of another task, so then the whole write must fail.
+            if confinement.queries == queries and not connection.closed:
+                log.debug("undoing only the statement that raised %s, as in autocommit", type(error).__name__)
+                await _run_unchecked(connection, f"ROLLBACK TO {_STATEMENT}; RELEASE {_STATEMENT}")
+            raise
+        await _run_unchecked(connection, f"RELEASE {_STATEMENT}")
+        return result
+
+
+def imitating_autocommit(connection: Connection) -> AbstractContextManager[None]:
+    return overridden(connection, **{_AUTOCOMMIT: _Autocommit(connection)})
 
 
 def observing_errors(connection: Connection, listener: ErrorListener) -> AbstractContextManager[None]:
@@ -184,7 +251,7 @@ class Savepoints:
         if self._connection.pgconn.transaction_status == TransactionStatus.INERROR:
             await self._rollback()  # PostgreSQL does the same with the commit of a failed transaction.
         else:
-            await self._run(f"RELEASE {_SET}; {_SET}")
+            await self._run(f"RELEASE {_SET}; {RETAIN_AT_COMMIT}; {_SET}")
 
     async def _rollback(self) -> None:
         # In autocommit mode, the handler takes each of its statements for committed.
@@ -214,7 +281,8 @@ class Savepoints:
     def _would_be_idle(self) -> bool:
         """Whether a `transaction()` block would begin and commit a real transaction without the guard."""
         is_outermost = open_blocks(self._connection) == self._outer_blocks
-        return is_outermost and self._confinement.queries == self._settled_queries
+        is_settled = self._connection.autocommit or self._confinement.queries == self._settled_queries
+        return is_outermost and is_settled
 
     async def _run(self, statement: str) -> None:
         log.debug("standing in for the handler's transaction with `%s`", statement)

@@ -9,6 +9,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 
 from ..errors import ConfigurationError
+from ._advisory_locks import unlocks
 from ._confinement import written_tables
 from ._database import IDENTITY
 from ._keys import log
@@ -30,6 +31,7 @@ class Watch:
     connection: object
     is_own_database: Callable[[str], bool]
     has_own_write: bool = False
+    has_second_lock: bool = False
     has_ended: bool = False
     error: ConfigurationError | None = None
 
@@ -39,6 +41,7 @@ class Watch:
             self.has_own_write = self.has_own_write or bool(written_tables(statement))
             return None
 
+        self.has_second_lock = self.has_second_lock or unlocks(statement)
         tables = [_TABLE.format(name.encode().hex()) for name in written_tables(statement)]
         return _FIND_PROTECTED.format(", ".join(tables)) if tables else None
 

@@ -23,6 +23,7 @@ class SqlAlchemy(Database):
     def __init__(self, native: Any) -> None:
         super().__init__(native)
         _require_driver(getattr(native, "sync_session", native))
+        self._handlers_connection: Connection | None = None
 
     def in_transaction(self) -> bool:
         return bool(self.native.in_transaction())
@@ -32,10 +33,15 @@ class SqlAlchemy(Database):
 
     @asynccontextmanager
     async def confined(self, confinement: Confinement) -> AsyncIterator[None]:
-        connection = await self._sync(_connection)
+        connection = self._handlers_connection = await self._sync(_connection)
         driver: Any = await self._sync(lambda _: connection.connection.driver_connection)
         with confined(connection, driver, confinement):
             yield
+
+    async def disconnect(self) -> None:
+        # A session whose transaction has failed no longer returns its connection.
+        if (connection := self._handlers_connection) and not connection.closed:
+            await self._sync(lambda _: connection.invalidate())
 
     async def require_patchable(self) -> None:
         await self._sync(require_patchable)

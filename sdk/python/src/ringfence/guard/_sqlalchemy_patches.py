@@ -12,8 +12,9 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.orm import Session
 
+from ._advisory_locks import RETAIN_AT_COMMIT
 from ._confinement import Confinement
-from ._database import ErrorListener
+from ._database import ErrorListener, run_blocking
 from ._keys import log
 from ._overrides import require_names
 from ._psycopg_patches import is_idle, text_of
@@ -36,7 +37,7 @@ def confined(connection: Connection, driver: Any, confinement: Confinement) -> I
 
     def check(_connection: object, _cursor: object, query: str, *_: object) -> None:
         idle = is_idle(driver) if hasattr(driver, "pgconn") else not driver.is_in_transaction()
-        confinement.check(text_of(query, driver), idle)
+        run_blocking(confinement.prepare(text_of(query, driver), idle, connection.exec_driver_sql))
         if confinement.closed_cursors:
             event.listen(connection, "commit", _reject_commit)
 
@@ -123,6 +124,8 @@ class Savepoints:
     def commit(self) -> None:
         log.debug("the handler's commit sets a savepoint")
         self.end(keep=True)
+        connection = self._db.connection() if isinstance(self._db, Session) else self._db
+        connection.exec_driver_sql(RETAIN_AT_COMMIT)
         if isinstance(self._db, Session) and self._db.expire_on_commit:
             self._db.expire_all()
         self._set()

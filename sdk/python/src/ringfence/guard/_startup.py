@@ -7,12 +7,13 @@ from typing import Any
 
 from ..errors import ConfigurationError
 from ._guard import Guard
+from ._inner_routes import OpenWrite, enclosing_write
 from ._keys import log
 from ._lookup import LOOKUP_HEADER, Lookup
 from ._messages import Response, problem_response
 from ._rejection import Rejection
 from ._route import DECLARATION, Route
-from ._sharing import account_from, has_guard_header
+from ._sharing import READ_METHODS, account_from, has_guard_header
 from ._write import Write
 
 _ENDPOINT = "x_ringfence_endpoint"
@@ -41,6 +42,21 @@ class Endpoint:
     def is_person(self, account: str | None, header_names: Iterable[str]) -> bool:
         """Whether the handler runs without the guard."""
         return self.is_shared and account is None and not has_guard_header(header_names)
+
+    def hides_if_match(self, method: str, headers: Any) -> bool:
+        """Whether `If-Match` has the guard's version, which the application would take for a stale ETag."""
+        route = self.route
+        if not (route.protected and route.versioned) or method in READ_METHODS:
+            return False
+        if "ringfence-grant" not in headers or "ringfence-if-version" in headers:
+            return False
+        is_input = "if-match" in map(str.lower, route.command_headers)
+        # A number without quotes is invalid in this header, but would be accepted in the other one.
+        return "if-match" in headers and not is_input and not headers["if-match"].strip().isdecimal()
+
+    def enclosing_write(self, headers: Any) -> OpenWrite | None:
+        """Return the write of the guarded view that is calling this one, if any."""
+        return enclosing_write(self.guard._services, headers)
 
     def arguments(self, write: Write) -> tuple[Write, ...]:
         """Return what the guard adds to the handler's arguments."""

@@ -21,11 +21,19 @@ from ._connection import Connection, open_with_timeout
 from ._discovery import discovery_document
 from ._django_database import Django, connection_of
 from ._django_etags import arrival_headers, read_version
-from ._django_messages import from_native, read_request, request_among, to_native
+from ._django_messages import from_native, hide_version, read_request, request_among, to_native
 from ._django_router import PrimaryRouter, has_primary_router, route_reads, warn_of_other_routers
 from ._django_screening import screen, screeners_of, screening_of
 from ._django_tests import support_tests
-from ._django_views import METHODS, endpoint_for, endpoints, is_rest_framework, reads_of, writes_of
+from ._django_views import (
+    METHODS,
+    declared_by,
+    endpoint_for,
+    endpoints,
+    is_rest_framework,
+    reads_of,
+    writes_of,
+)
 from ._etags import TaggedRead
 from ._guard import Guard
 from ._keys import log
@@ -50,6 +58,7 @@ __all__ = [
 ]
 
 _CONDITIONAL_GET = "django.middleware.http.ConditionalGetMiddleware"
+_UNGUARDED = object()
 
 
 def connect(using: str = DEFAULT_DB_ALIAS) -> Connection:
@@ -85,36 +94,46 @@ def guarded(
     def decorate(handler: Callable[..., Any]) -> Callable[..., Any]:
         endpoint = Endpoint(guard, route, handler, using)
 
-        def execute(args: tuple[Any, ...], params: dict[str, Any]) -> HttpResponse | None:
-            """Respond, or return `None` if the handler is to run without the guard."""
+        def execute(args: tuple[Any, ...], params: dict[str, Any]) -> Any:
+            """Respond, or return `_UNGUARDED` if the handler is to run without the guard."""
+
+            def run(write: Write) -> Any:
+                # Django's async queries run in the thread that calls `async_to_sync`, so in its transaction.
+                call = async_to_sync(handler) if iscoroutinefunction(handler) else handler
+                return call(*args, *endpoint.arguments(write), **params)
+
             native = request_among(args)
             if route.protected and native.method in READ_METHODS and native.method not in allowed:
-                return None
+                return _UNGUARDED
+            if outer := endpoint.enclosing_write(native.headers):
+                return outer.call(route, read_request(native, params, route.form), run)
+
             account = endpoint.account_of(native)
             if endpoint.is_person(account, native.headers):
-                return None
+                return _UNGUARDED
             if native.method not in allowed:
                 return HttpResponseNotAllowed(allowed)
             route_reads(is_agents=True)
+            hide_version(native, endpoint)
 
             def call(write: Write) -> Response:
-                # Django's async queries run in the thread that calls `async_to_sync`, so in its transaction.
-                run = async_to_sync(handler) if iscoroutinefunction(handler) else handler
-                return from_native(native, run(*args, *endpoint.arguments(write), **params))
+                return from_native(native, run(write))
 
-            db, request = Django(using, endpoint.is_shared), read_request(native, params, route.form)
+            db, request = Django(using), read_request(native, params, route.form)
             request.account = account
             if native.resolver_match:  # A test can call the view without any middleware.
                 require_screened(guard, request, screening_of(native))
             return to_native(guard.execute(db, route, request, call, commit=not db.in_transaction()))
 
         def view(*args: Any, **params: Any) -> Any:
-            return execute(args, params) or handler(*args, **params)
+            response = execute(args, params)
+            return handler(*args, **params) if response is _UNGUARDED else response
 
         async def async_view(*args: Any, **params: Any) -> Any:
-            return await execute_async(args, params) or await handler(*args, **params)
+            response = await execute_async(args, params)
+            return await handler(*args, **params) if response is _UNGUARDED else response
 
-        async def execute_async(args: tuple[Any, ...], params: dict[str, Any]) -> HttpResponse | None:
+        async def execute_async(args: tuple[Any, ...], params: dict[str, Any]) -> Any:
             if not route.effect:
                 return await sync_to_async(execute)(args, params)
             # Django cancels a view whose client disconnects, which would leave the effect's outcome unknown.
@@ -190,6 +209,8 @@ class LookupMiddleware(MiddlewareMixin):
     def process_view(self, request: HttpRequest, callback: Any, *_: object) -> HttpResponse | None:
         """Respond to a lookup, or to an agent's write to an undeclared route, instead of the view."""
         if request.method not in READ_METHODS:
+            # A decorator above `guarded`, such as `condition`, may check the header too.
+            hide_version(request, declared_by(callback, request.method or ""))
             screen(request, callback)
             return _refusal_of(request)
         if request.method != "GET" or LOOKUP_HEADER not in request.headers:
@@ -244,10 +265,15 @@ def start() -> None:
 
 def _start() -> None:
     found = [(endpoint, callback) for _, _, endpoint, callback in endpoints(get_resolver(), "/")]
+    by_database: dict[tuple[Guard, str], Endpoint] = {}
+    for endpoint, callback in found:
+        by_database.setdefault((endpoint.guard, endpoint.database), endpoint)
+        with checking(endpoint):
+            _require_async_support(callback)
+
     try:
-        for endpoint, callback in found:
+        for endpoint in by_database.values():
             with checking(endpoint):
-                _require_async_support(callback)
                 endpoint.guard.check(Django(endpoint.database))
     finally:
         for connection in connections.all(initialized_only=True):
@@ -263,8 +289,8 @@ def _start() -> None:
     else:
         _warn_of_unguarded_actions()
 
-    for endpoint, _ in found:
-        endpoint.guard.start()
+    for guard in dict.fromkeys(guard for guard, _ in by_database):
+        guard.start()
 
 
 def _require_middleware() -> None:

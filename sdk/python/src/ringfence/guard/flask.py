@@ -19,6 +19,7 @@ from ._drivers import is_scoped_session, outage_response
 from ._etags import etag, read_of
 from ._flask_restful import represent
 from ._guard import Guard
+from ._headers import move_if_match
 from ._lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
 from ._messages import (
     RECEIVED_AT,
@@ -66,6 +67,11 @@ def guarded(
             native, run = flask.request, flask.current_app.ensure_sync(handler)
             if route.protected and is_read(native.method, getattr(native.url_rule, "methods", None)):
                 return run(*args, **params)
+            if outer := endpoint.enclosing_write(native.headers):
+                inner = _read_request(route.form, None, params)
+                return outer.call(
+                    route, inner, lambda write: run(*args, *endpoint.arguments(write), **params)
+                )
             account = endpoint.account_of(native)
             if endpoint.is_person(account, native.headers.keys()):
                 return run(*args, **params)
@@ -74,8 +80,7 @@ def guarded(
                 result = run(*args, *endpoint.arguments(write), **params)
                 return _from_native(represent(args[0], result) if route.protected and args else result)
 
-            request = _read_request(route.form)
-            request.account = account
+            request = _read_request(route.form, account)
             require_screened(guard, request, native.environ.get(SCREENING))
             try:
                 with _open(endpoint) as db:
@@ -105,7 +110,8 @@ def install(app: flask.Flask) -> None:
             "the application has no guarded view; call `install` after registering the views, and make "
             "`guarded` wrap the registered view itself, not a function or method that the view calls"
         )
-    for _, _, endpoint in found:
+    endpoints = [endpoint for _, _, endpoint in found]
+    for endpoint in _one_per_database(endpoints):
         with checking(endpoint), app.test_request_context(), _open(endpoint) as db:
             endpoint.guard.check(db)
             if hasattr(db, "invalidate"):
@@ -121,10 +127,18 @@ def install(app: flask.Flask) -> None:
     app.register_error_handler(Rejection, lambda rejection: _to_native(problem_response(rejection)))
     _serve_lookups(app)
 
-    endpoints = [endpoint for _, _, endpoint in found]
     warn_unless_listed(endpoints)
     if screeners := screeners_among(endpoints):
         _screen_writes(app, screeners)
+
+
+def _one_per_database(endpoints: list[Endpoint]) -> Iterator[Endpoint]:
+    """Skip the endpoints whose check would repeat an earlier one, because each check connects."""
+    seen = []
+    for endpoint in endpoints:
+        if (key := (endpoint.guard, endpoint.database, endpoint.route.protected)) not in seen:
+            seen.append(key)
+            yield endpoint
 
 
 def _screen_writes(app: flask.Flask, screeners: list[Endpoint]) -> None:
@@ -204,6 +218,15 @@ def _start_guards(app: flask.Flask, **_: object) -> None:
 
 
 @flask.request_started.connect
+def _hide_version(app: flask.Flask, **_: object) -> None:
+    request = flask.request
+    whole_view = endpoint_of(app.view_functions.get(request.endpoint or ""))
+    endpoint = _endpoint(app, request.endpoint, request.method) or whole_view
+    if endpoint and endpoint.hides_if_match(request.method, request.headers):
+        move_if_match(request.environ)
+
+
+@flask.request_started.connect
 def _tag_read(app: flask.Flask, **_: object) -> None:
     request = flask.request
     if request.method not in ("GET", "HEAD") or not (read := read_of(_view(app, request.endpoint, "GET"))):
@@ -235,10 +258,11 @@ def _open(endpoint: Endpoint) -> AbstractContextManager[Any]:
     return context
 
 
-def _read_request(form: bool) -> Request:
+def _read_request(form: bool, account: str | None, arguments: Json | None = None) -> Request:
     native = flask.request
-    params = native.environ.get(_MATCHED, {}) | (native.view_args or {})
+    params = native.environ.get(_MATCHED, {}) | (native.view_args or {}) | (arguments or {})
     request = Request(native.method, native.path, dict(native.headers), params, b"", native.args)
+    request.account, request.native = account, native
     request.received_at = native.environ.get(RECEIVED_AT, request.received_at)
     request.body = b"" if form else native.get_data()
     # Once a hook has parsed a form, the body is empty, although the view can still read the form.
