@@ -34,8 +34,16 @@ export function withOwnBatches<T>(work: () => T): T {
 }
 
 /** On Node.js, `import` also resolves to the CommonJS file. */
+function loadedRuntimes(): Runtime[] {
+  // A client that is generated into an `output` directory has its own copy.
+  const copies = loadedModules<Runtime | undefined>("runtime/client.js").filter(
+    (module): module is Runtime => typeof module?.getPrismaClient === "function",
+  );
+  return [...loadedModules<Runtime>("@prisma/client/runtime/client.js"), ...copies];
+}
+
 export function patchPrisma(): void {
-  for (const runtime of loadedModules<Runtime>("@prisma/client/runtime/client.js")) {
+  for (const runtime of loadedRuntimes()) {
     if (runtimes.has(runtime)) continue;
     runtimes.add(runtime);
     try {
