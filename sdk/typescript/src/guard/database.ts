@@ -37,6 +37,13 @@ const BEGIN_DEADLINE_MS = 10_000;
 
 class DeadlineExceeded extends Error {}
 
+const lockHolders = new WeakSet<ClientBase>();
+
+/** Makes {@link inTransaction} release the session's advisory locks before the connection returns to its pool. */
+export function unlockAfterTransaction(db: ClientBase): void {
+  lockHolders.add(db);
+}
+
 /** Lets the work of {@link inTransaction} send the commit together with its last statements. */
 export class Commit {
   #batch: Batch | undefined;
@@ -93,6 +100,9 @@ export async function inTransaction<T>(
     else await within(DEADLINE_MS, db.query("ROLLBACK")).catch(onError);
     throw error;
   } finally {
+    if (lockHolders.delete(db) && !broken) {
+      await within(DEADLINE_MS, db.query("SELECT pg_advisory_unlock_all()")).catch(onError);
+    }
     if (!broken) db.release(false);
     db.off("error", onError);
   }
@@ -155,6 +165,11 @@ export function asRejection(error: unknown, attempt?: Attempt): Rejection | unde
 export function isFailedNowait(error: unknown): boolean {
   const { code, routine = "" } = (error ?? {}) as WrappedError;
   return code === "55P03" && !YIELDING_ROUTINES.includes(routine);
+}
+
+/** Returns whether the guard's schema has raised an error about its setup, such as a table that it cannot check. */
+export function isSetupError(error: unknown): error is Error {
+  return sqlState(error) === "RF500";
 }
 
 /** The checks of protected tables raise their verdict, because they can run as late as the commit. */

@@ -39,7 +39,7 @@ export class Engine {
     readonly report: Report,
   ) {
     this.routed = new RoutedPool(pool);
-    this.databases = new RequestDatabases(pool, settings.prepare !== undefined);
+    this.databases = new RequestDatabases(pool, settings.prepare);
     this.recent = new RecentWrites(settings.clock);
     // A wrapped pool may have no options.
     this.#queues = new ResourceQueues(Math.ceil((pool.options?.max || DEFAULT_POOL_SIZE) / 2));

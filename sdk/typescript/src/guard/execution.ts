@@ -3,7 +3,7 @@ import type { KeyObject } from "node:crypto";
 import type { ClientBase } from "pg";
 import type { Attempt } from "./attempt.js";
 import { Batch } from "./batch.js";
-import { type Commit, asRejection, evaluate } from "./database.js";
+import { type Commit, asRejection, evaluate, raisedRefusal } from "./database.js";
 import type { PendingEvents } from "./fences.js";
 import { type HandlerServices, runHandler } from "./handler.js";
 import { type Decision, queueReceipt, receiptStep, rejected } from "./receipts.js";
@@ -49,14 +49,17 @@ interface Services extends HandlerServices {
 
 type Completion = Ending & { response: GuardResponse };
 
-const ESCAPED =
-  "the handler sent no statement to the guard's transaction, so its changes, if any, were not checked; " +
-  "it must take its database from `guard.db`, with the request that it was given";
+const NO_STATEMENT = "the handler sent no statement to the guard's transaction";
+const CHANGED_OUTSIDE = "the resource changed while its handler wrote nothing in the guard's transaction";
 
 /** The handler has succeeded without the transaction, so it may have written past it. */
 class EscapedWrite extends Rejection {
-  constructor() {
-    super("internal", ESCAPED);
+  constructor(evidence: string) {
+    super(
+      "internal",
+      `${evidence}, so the handler's changes, if any, were not checked; it and its helpers must take their ` +
+        "database from `guard.db`, with the request that it was given",
+    );
   }
 }
 
@@ -77,7 +80,7 @@ export class Execution {
   ) {
     this.#record = new OperationRecord(db, attempt, services.settings);
     this.#hasHelper = !commit;
-    this.#session = new Session(db, attempt.protection);
+    this.#session = new Session(db, () => this.#record.role, attempt.protection);
     this.#session.isPrepared = this.#hasHelper || services.settings.prepare !== undefined;
     this.#write = new Write(this.#session, attempt);
   }
@@ -99,7 +102,7 @@ export class Execution {
     try {
       checkProtection(verdict, this.attempt);
       await this.#checkSpellings();
-      const completion = await this.#call(handler);
+      const completion = await this.#call(handler, verdict);
       if (completion.response.status >= 400) return await this.#decline(completion.response);
       if (this.#write.earlyRead || !this.#record.isDeferred || this.attempt.protection) {
         await new Batch([this.#record.roleReset()]).run(this.db);
@@ -109,7 +112,7 @@ export class Execution {
     } catch (error) {
       if (this.commit?.mayHaveRun) throw error;
       await this.db.query("ROLLBACK TO ringfence_write");
-      if (error instanceof EscapedWrite) return this.#leaveUnknown();
+      if (error instanceof EscapedWrite) return this.#leaveUnknown(error);
       if (error instanceof FinalRejection) {
         return this.#finish({ state: "failed", response: encodeRejection(await this.#describe(error)) });
       }
@@ -140,7 +143,7 @@ export class Execution {
     return verdict;
   }
 
-  async #call(handler: Handler): Promise<Completion> {
+  async #call(handler: Handler, permit: Permit): Promise<Completion> {
     const session = this.#session;
     // A read that the guard cannot see still takes a turn of the event loop, unlike a value from middleware.
     if (this.#hasHelper || this.attempt.alone) setImmediate(() => (session.mayHaveRead = true));
@@ -158,19 +161,19 @@ export class Execution {
         return { state: "succeeded", response: await encodeResult(result), changed: changedFields(result) };
       },
     );
-    if (completion.response.status < 400) this.#checkSuccess();
+    if (completion.response.status < 400) this.#checkSuccess(permit);
     return completion;
   }
 
   /** After a failure, a job would send the write again under a new key. */
-  async #leaveUnknown(): Promise<Outcome> {
+  async #leaveUnknown({ message }: EscapedWrite): Promise<Outcome> {
     const { resource, action } = this.attempt;
     this.services.warnOnce(
-      `a write with the action \`${action}\` has an unknown outcome, because ${ESCAPED}`,
+      `a write with the action \`${action}\` has an unknown outcome, because ${message}`,
     );
     await this.#record.recordUnknown();
     await this.#receipt({ stage: "accepted", state: "unknown", status: 409, error: "outcome_unknown" });
-    const detail = `the service's owner must resolve this write, because ${ESCAPED}`;
+    const detail = `the service's owner must resolve this write, because ${message}`;
     return {
       error: new Rejection("outcome_unknown", detail, { resource, state: "unknown", applied: "unknown" }),
     };
@@ -203,9 +206,25 @@ export class Execution {
     );
   }
 
-  #checkSuccess(): void {
-    if (this.attempt.protection && !this.attempt.effect && !this.#session.hasQueries)
-      throw new EscapedWrite();
+  /** Runs the database's last checks. A conflict that they find may be the handler's own write past the guard. */
+  async #settle<Result>(checks: () => Promise<Result>): Promise<Result> {
+    const { protection, effect } = this.attempt;
+    const wroteNothing =
+      protection && !effect && !this.#session.hasWritten && (await this.#record.isUnchanged());
+    try {
+      return await checks();
+    } catch (error) {
+      const code = raisedRefusal(error)?.error;
+      if (wroteNothing && (code === "stale_version" || code === "busy"))
+        throw new EscapedWrite(CHANGED_OUTSIDE);
+      throw error;
+    }
+  }
+
+  #checkSuccess(permit: Permit): void {
+    // If the database has no row to compare, nothing else would reveal a write past the transaction.
+    if (this.attempt.protection && !this.attempt.effect && !permit.protected && !this.#session.hasQueries)
+      throw new EscapedWrite(NO_STATEMENT);
     if (this.attempt.versioned && !this.attempt.protection && !this.#write.versionChecked) {
       throw new Error(
         "the handler did not check the version; call `write.fencedUpdate` or `write.checkVersion`, " +
@@ -226,7 +245,7 @@ export class Execution {
   }
 
   async #conclude(completion: Completion): Promise<Outcome> {
-    const response = await this.#record.conclude(completion);
+    const response = await this.#settle(() => this.#record.conclude(completion));
     await this.#receipt({ stage: "completed", state: "succeeded", changed: completion.changed, ...response });
     return { response: withOutcome(response, "created"), stored: true };
   }
@@ -273,9 +292,9 @@ export class Execution {
       if (verdict.verdict === "refused") refused = rejectionFor(verdict, this.attempt);
       if (verdict.verdict === "permitted") {
         checkProtection(verdict, this.attempt);
-        const { response } = await this.#call(handler);
+        const { response } = await this.#call(handler, verdict);
         if (response.status >= 400) return { response };
-        if (verdict.tracked) await this.#record.checkChanges();
+        if (verdict.tracked) await this.#settle(() => this.#record.checkChanges());
       }
     } catch (error) {
       refused = asRejection(error, this.attempt);

@@ -4,7 +4,7 @@ import type { Engine } from "./engine.js";
 import { Join } from "./join.js";
 import { Redirect } from "./redirect.js";
 import type { GuardResponse } from "./response.js";
-import type { Session } from "./session.js";
+import { HAS_ENDED, type Session } from "./session.js";
 
 export type HandlerServices = Pick<Engine, "pool" | "settings" | "routed" | "databases">;
 
@@ -21,11 +21,12 @@ export async function runHandler<Result extends { response: GuardResponse }>(
 ): Promise<Result> {
   const redirect = protection && settings.redirect ? new Redirect(session, pool, committed) : undefined;
   const join = redirect ?? (protection && new Join(session));
-  const unbind = databases.bind(request, () => (join ?? session).client(), committed);
+  const binding = databases.bind(request, () => (join ?? session).client(), committed);
 
-  const [result] = await Promise.allSettled([routed.run(session, () => join?.run(handler) ?? handler())]);
+  const view = binding.confinedPool(pool, HAS_ENDED);
+  const [result] = await Promise.allSettled([routed.run(view, () => join?.run(handler) ?? handler())]);
   session.end();
-  unbind();
+  binding.end();
 
   // The handler's own error handling would hide why the write was rejected, or what the owner has to correct.
   session.checkRejection();

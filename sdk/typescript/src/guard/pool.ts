@@ -2,13 +2,13 @@
 import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
 import type { Pool, PoolClient } from "pg";
 import { patchPrisma, withOwnBatches } from "./patches/prisma.js";
-import type { Session } from "./session.js";
 
 type Method = (...parameters: unknown[]) => unknown;
 type Connected = (error: undefined, client: PoolClient, release: () => void) => void;
 
 export class RoutedPool {
-  readonly #sessions = new AsyncLocalStorage<Session>();
+  /** The pool of the running handler. */
+  readonly #pools = new AsyncLocalStorage<Pool>();
   readonly view: Pool;
 
   constructor(private readonly pool: Pool) {
@@ -25,19 +25,18 @@ export class RoutedPool {
     });
   }
 
-  run<T>(session: Session, work: () => Promise<T>): Promise<T> {
-    return this.#sessions.run(session, () => withOwnBatches(work));
+  run<T>(pool: Pool, work: () => Promise<T>): Promise<T> {
+    return this.#pools.run(pool, () => withOwnBatches(work));
   }
 
   readonly #query: Method = (...parameters) => {
-    const target = this.#sessions.getStore()?.client() ?? this.pool;
+    const target = this.#pools.getStore() ?? this.pool;
     return (target.query as Method).apply(target, parameters.map(inContext));
   };
 
   readonly #connect = (callback?: Connected): unknown => {
-    const client = this.#sessions.getStore()?.client();
-    if (!client) return (this.pool.connect as Method).call(this.pool, inContext(callback));
-    return deliverClient(client, callback);
+    const target = this.#pools.getStore() ?? this.pool;
+    return (target.connect as Method).call(target, inContext(callback));
   };
 }
 

@@ -25,7 +25,7 @@ export async function performProtected(
     const record = new OperationRecord(db, attempt, settings, permit);
     await record.resume();
 
-    const session = new Session(db, attempt.protection);
+    const session = new Session(db, () => record.role, attempt.protection);
     session.isPrepared = settings.prepare !== undefined;
     const { response: result } = await runHandler(engine, session, attempt, committed, async () => ({
       response: await encodeResult(await perform(claim)),

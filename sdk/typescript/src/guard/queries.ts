@@ -37,11 +37,11 @@ export function withConventions(
   return undefined;
 }
 
-/** Makes a call, and shows its error to `onError` before the caller gets it. */
+/** Makes a call, and shows its error to `onError` before the caller gets it. A promise also waits for `onError`. */
 export function watchingErrors(
   parameters: unknown[],
   send: Send,
-  onError: (error: unknown) => void,
+  onError: (error: unknown) => unknown,
 ): unknown {
   const query = parameters[0] as Query;
   if (isSubmittable(query)) {
@@ -57,7 +57,7 @@ export function watchingErrors(
     try {
       return await send(...call);
     } catch (error) {
-      onError(error);
+      await onError(error);
       throw error;
     }
   });

@@ -14,6 +14,8 @@ const COMPLETE = "SELECT ringfence.complete($1, $2, $3, $4, $5, $6, $7)";
 const FINISH = "ringfence.finish($1, $2, $3, $4, $5, $8, $9, $6, $7)";
 const CONCLUDE = "ringfence.conclude($1, $2, $3, $4, NULL, $5, $6, $7, $8)";
 const RESUME = "SELECT current_setting('role') AS role, ringfence.resume($1, $2)::text";
+const IS_UNCHANGED = `concat(current_setting('ringfence.subject_state', true),
+  current_setting('ringfence.has_unchecked', true)) = ''`;
 const IDLE_TIMEOUT = "SELECT set_config('idle_in_transaction_session_timeout', $1, true)";
 const RUNNING = `ARRAY(SELECT resource FROM ringfence.operations WHERE cluster = $2 AND tenant = $3
   AND resource <> $4 AND state IN ('running', 'unknown') AND deadline_unix_ms > (SELECT ringfence.now_of($1)))`;
@@ -60,7 +62,8 @@ export async function observeIncarnation(db: ClientBase, grant: GrantClaims): Pr
 export class OperationRecord {
   /** Whether `enter` has left the insert of the record to `completion`. */
   isDeferred = false;
-  #role = "none";
+  /** The role of `enter`. */
+  role = "none";
   #entered: string | undefined;
 
   constructor(
@@ -83,7 +86,7 @@ export class OperationRecord {
       next,
     ]).run(this.db);
     const verdict = JSON.parse(row![0]!) as Verdict;
-    this.#role = row![1]!;
+    this.role = row![1]!;
     this.isDeferred = "record_deferred" in verdict;
     return checkRoute(verdict, routeId);
   }
@@ -95,11 +98,16 @@ export class OperationRecord {
     const [row] = await new Batch([resume, ...this.#idleTimeout(this.attempt.effect?.deadlineMs)]).run(
       this.db,
     );
-    this.#role = row![0]!;
+    this.role = row![0]!;
   }
 
   #idleTimeout(timeoutMs = this.attempt.idleTimeoutMs): Step[] {
     return timeoutMs ? [[IDLE_TIMEOUT, [String(timeoutMs)]]] : [];
+  }
+
+  /** Returns whether the transaction has left every protected row as it was. The checks below reset this. */
+  isUnchanged(): Promise<boolean> {
+    return evaluate(this.db, IS_UNCHANGED);
   }
 
   /** Throws unless the grant covers the changes to protected tables, and the version is still the compared one. */
@@ -132,9 +140,9 @@ export class OperationRecord {
 
   /** Returns to the role of `enter`. A handler may have set one that cannot even name the guard's functions. */
   roleReset(): Step {
-    return this.#role === "none"
+    return this.role === "none"
       ? ["SET LOCAL ROLE NONE"]
-      : ["SELECT set_config('role', $1, true)", [this.#role]];
+      : ["SELECT set_config('role', $1, true)", [this.role]];
   }
 
   /** Returns whether an external effect may still be running on another spelling of the resource. */

@@ -11,6 +11,7 @@ import { type Interceptor, intercepting, patchPg } from "./patches/pg.js";
 import { patchPrisma } from "./patches/prisma.js";
 import { patchSequelize } from "./patches/sequelize.js";
 import { type Query, type Send, isSubmittable, textOf, withConventions } from "./queries.js";
+import { ReadOnlyConnection } from "./read-only.js";
 import { ROLLED_BACK } from "./request-databases.js";
 import type { Session } from "./session.js";
 import { asLocalSettings, controlOf, isSettingCall } from "./statements.js";
@@ -33,6 +34,7 @@ export class Redirect extends Join implements Interceptor {
   readonly #connections: Connections;
   /** The session's client for each of the application's. */
   readonly #clients = new Map<object, PoolClient>();
+  readonly #readers = new Map<object, ReadOnlyConnection>();
 
   constructor(
     session: Session,
@@ -53,7 +55,7 @@ export class Redirect extends Join implements Interceptor {
   }
 
   query(client: ClientBase, parameters: unknown[], send: Send): unknown {
-    if (this.hasEnded) return withConventions(parameters, (...call) => this.#sendLate(send, ...call));
+    if (this.hasEnded) return withConventions(parameters, (...call) => this.#sendLate(client, send, ...call));
     return this.enqueue(parameters, async (query, values, leaveQueue) => {
       if (client === this.session.db || (await this.#connections.canJoin(client, send))) {
         debugGuard("redirected a statement to the guard's transaction");
@@ -104,13 +106,14 @@ export class Redirect extends Join implements Interceptor {
     return this.forward(this.#clients.get(client)!, withParsers(query, client as Client), values, client);
   }
 
-  /** A task that outlives a committed handler is a writer like any other. */
-  async #sendLate(send: Send, query: Query, values: unknown): Promise<unknown> {
-    const sql = textOf(query);
-    const isHarmless = controlOf(sql) === "rollback" || asLocalSettings(sql) || isSettingCall(sql);
-    if (!(await this.committed) && !isHarmless) throw new Error(ROLLED_BACK);
-    debugGuard("a statement follows its handler, and is not checked");
-    return send(query, values);
+  /** A task that outlives a committed handler is a writer like any other. After a rollback, it may only read. */
+  async #sendLate(client: object, send: Send, query: Query, values: unknown): Promise<unknown> {
+    if (await this.committed) {
+      debugGuard("a statement follows its handler, and is not checked");
+      return send(query, values);
+    }
+    if (!this.#readers.has(client)) this.#readers.set(client, new ReadOnlyConnection(send, ROLLED_BACK));
+    return this.#readers.get(client)!.query(query, values);
   }
 }
 

@@ -3,9 +3,9 @@ import type { ClientBase, Pool, PoolClient } from "pg";
 import { debugGuard } from "./diagnostics.js";
 import { overlay, poolView } from "./pool.js";
 import { type Send, withConventions } from "./queries.js";
+import { type Prepare, readOnlyClient, readOnlyPool } from "./read-only.js";
 
-export const ROLLED_BACK =
-  "the guarded write was not committed, so the tasks of its handler cannot use the database";
+export const ROLLED_BACK = "the guarded write was not committed, so the tasks of its handler can only read";
 const NEEDS_OPEN =
   "`guard.db` got neither a pool nor a client of `pg`; for an ORM, also pass a function that creates its " +
   "client on a given pool";
@@ -18,19 +18,24 @@ const SETTINGS_ENDED =
 export type Open = (pool: Pool) => object;
 
 /** The handles of one guarded handler. */
-class Binding {
+export class Binding {
   readonly handles = new Map<object, object>();
   state: "open" | "ended" | "committed" = "open";
 
   constructor(
     private readonly connect: () => PoolClient,
     private readonly committed: Promise<boolean>,
+    private readonly prepare: Prepare,
   ) {}
 
   client(usual: ClientBase): PoolClient {
     const client = this.connect();
+    const reader = readOnlyClient(usual, ROLLED_BACK);
     return overlay(client, {
-      query: this.#query(() => client, usual),
+      query: this.#query(
+        () => client,
+        () => this.#afterEnd(usual, reader),
+      ),
       // The application has taken `usual` from its pool, and may return it through this handle.
       release: (error?: Error) => {
         client.release();
@@ -39,10 +44,20 @@ class Binding {
     });
   }
 
-  /** `later` serves the statements that follow the commit. */
-  pool(model: Pool, later: Pool | undefined): Pool {
-    const connect = async () =>
-      this.state === "open" ? this.connect() : (await this.#afterCommit(later)).connect();
+  /** `usual` serves the statements that follow the handler. */
+  pool(model: Pool, usual: Pool): Pool {
+    return this.#view(model, () => this.#afterEnd(usual, readOnlyPool(usual, ROLLED_BACK)));
+  }
+
+  /** Returns a pool whose statements after the handler can only read, with the settings of `prepare`. */
+  confinedPool(pool: Pool, refusal: string): Pool {
+    return this.#view(pool, async () =>
+      readOnlyPool(pool, (await this.committed) ? refusal : ROLLED_BACK, this.prepare),
+    );
+  }
+
+  #view(model: Pool, later: () => Promise<Pool>): Pool {
+    const connect = async () => (this.state === "open" ? this.connect() : (await later()).connect());
     const view: Pool = poolView(model, {
       query: this.#query(this.connect, later),
       connect: (callback?: Send) => {
@@ -69,21 +84,18 @@ class Binding {
     }
   }
 
-  #query(client: () => PoolClient, later: Pool | ClientBase | undefined): Send {
+  #query(client: () => PoolClient, later: () => Promise<Pool | ClientBase>): Send {
     return (...parameters) => {
       if (this.state === "open") return (client().query as Send)(...parameters);
-      return withConventions(parameters, async (...call) =>
-        ((await this.#afterCommit(later)).query as Send)(...call),
-      );
+      return withConventions(parameters, async (...call) => ((await later()).query as Send)(...call));
     };
   }
 
   /** A task that outlives a committed handler is a writer like any other. */
-  async #afterCommit<Db>(later: Db | undefined): Promise<Db> {
-    if (!(await this.committed)) throw new Error(ROLLED_BACK);
-    if (!later) throw new Error(SETTINGS_ENDED);
+  async #afterEnd<Db>(usual: Db, reader: Db): Promise<Db> {
+    if (!(await this.committed)) return reader;
     debugGuard("a statement follows its request's commit, and is not checked");
-    return later;
+    return usual;
   }
 }
 
@@ -92,14 +104,14 @@ export class RequestDatabases {
 
   constructor(
     private readonly pool: Pool,
-    private readonly hasPrepare: boolean,
+    private readonly prepare: ((db: ClientBase, request: unknown) => unknown) | undefined,
   ) {}
 
-  /** Gives a request the guard's transaction, until the returned function is called. */
-  bind(request: unknown, connect: () => PoolClient, committed: Promise<boolean>): () => void {
-    const binding = new Binding(connect, committed);
+  /** Gives a request the guard's transaction, until the binding ends. */
+  bind(request: unknown, connect: () => PoolClient, committed: Promise<boolean>): Binding {
+    const binding = new Binding(connect, committed, (db) => this.prepare?.(db, request));
     if (request && typeof request === "object") this.#bindings.set(request, binding);
-    return () => binding.end();
+    return binding;
   }
 
   isBound(request: object): boolean {
@@ -114,7 +126,7 @@ export class RequestDatabases {
     if (!open && typeof (usual as Partial<Pool>).connect !== "function") throw new TypeError(NEEDS_OPEN);
     // Drizzle has its driver in `$client`.
     const isConnection = "escapeLiteral" in ((usual as { $client?: object }).$client ?? usual);
-    if (isConnection && !this.hasPrepare) throw new TypeError(NEEDS_PREPARE);
+    if (isConnection && !this.prepare) throw new TypeError(NEEDS_PREPARE);
 
     const binding = this.#bindings.get(request);
     if (!binding || binding.state === "committed") return usual;
@@ -122,7 +134,8 @@ export class RequestDatabases {
     let handle = binding.handles.get(usual);
     if (handle) return handle;
     debugGuard("a handler takes the guard's transaction from its request");
-    if (open) handle = open(binding.pool(this.pool, this.hasPrepare ? undefined : this.pool));
+    if (open && this.prepare) handle = open(binding.confinedPool(this.pool, SETTINGS_ENDED));
+    else if (open) handle = open(binding.pool(this.pool, this.pool));
     else if (isConnection) handle = binding.client(usual as ClientBase);
     else handle = binding.pool(this.pool, usual as Pool);
 

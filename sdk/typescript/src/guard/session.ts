@@ -1,6 +1,13 @@
 /** The guard's transaction as a handler sees it: it can nest transactions, but cannot end the guard's. */
 import type { ClientBase, PoolClient, QueryResult } from "pg";
-import { asRejection, isFailedNowait, raisedRefusal } from "./database.js";
+import { Autocommit, mentionsUnlock } from "./autocommit.js";
+import {
+  asRejection,
+  isFailedNowait,
+  isSetupError,
+  raisedRefusal,
+  unlockAfterTransaction,
+} from "./database.js";
 import { override } from "./held.js";
 import { withoutInterception } from "./patches/pg.js";
 import { overlay } from "./pool.js";
@@ -11,11 +18,14 @@ import { type Control, controlOf, endsTransaction } from "./statements.js";
 type Method = (...parameters: unknown[]) => unknown;
 
 const COMPARING = ["UPDATE", "DELETE", "MERGE"];
+const WRITING = [...COMPARING, "INSERT", "COPY", "TRUNCATE"];
+const FAILED_TRANSACTION = "25P02";
 const SAVEPOINT = "SAVEPOINT ringfence_nested";
 /** `SET LOCAL ROLE` outlives the release of its savepoint. */
 const SAVE_ROLE = "SELECT set_config('ringfence.nested_role', current_setting('role'), true)";
 const RESTORE_ROLE = `SELECT set_config('role', current_setting('ringfence.nested_role'), true)
   WHERE current_setting('ringfence.nested_role') NOT IN ('', current_setting('role'))`;
+export const HAS_ENDED = "the guarded write has ended; await every query in the handler";
 const ENDS_TRANSACTION =
   "the handler tried to end the guard's transaction; return to commit the write, or throw to roll it back";
 const UNSUPPORTED =
@@ -31,6 +41,8 @@ const OVERLAPS =
 export class Session {
   /** Whether a query has completed that can have read or compared a version. */
   hasRead = false;
+  /** Whether a statement has completed whose command is a write, even of no rows. */
+  hasWritten = false;
   /** Whether the application may have read the version under a lock, in a way that the session cannot see. */
   mayHaveRead = false;
   /** Whether the application has had the chance to give the transaction settings before the handler. */
@@ -46,12 +58,20 @@ export class Session {
   /** Whether the savepoint covers more than the statements of one transaction. */
   #isShared = false;
   #queries = 0;
+  readonly #autocommit: Autocommit;
+  /** Whether the handler expects a statement outside its own transactions to commit, or to fail, by itself. */
+  #expectsAutocommit: boolean;
 
   constructor(
     readonly db: ClientBase,
+    /** Returns the role of the guard's own statements. */
+    role: () => string,
     /** Set if the handler was not written for the guard, and so may rely on its commits. */
     private readonly protection?: { commits?: boolean },
-  ) {}
+  ) {
+    this.#autocommit = new Autocommit((sql) => this.send(sql), role);
+    this.#expectsAutocommit = protection !== undefined;
+  }
 
   get hasQueries(): boolean {
     return this.#queries > 0;
@@ -74,6 +94,8 @@ export class Session {
   /** Keeps the underlying client from ending the transaction, because a helper can pass it to the handler. */
   protectClient(): void {
     const { db } = this;
+    // Without the guard, the handler would be in the helper's transaction too.
+    this.#expectsAutocommit = false;
     // If the client is a proxy, `db.query` may be a wrapper that would call the replacement.
     const own = Object.getOwnPropertyDescriptor(db, "query");
     const send: unknown = own ? own.value : (Object.getPrototypeOf(db) as { query?: unknown } | null)?.query;
@@ -103,6 +125,7 @@ export class Session {
   readonly #noteError = (error: unknown): void => {
     const isBinding = this.protection ? !isFailedNowait(error) : raisedRefusal(error) !== undefined;
     if (isBinding) this.#rejection ??= asRejection(error);
+    if (this.protection && isSetupError(error)) this.#misuse ??= error;
   };
 
   checkMisuse(): void {
@@ -121,9 +144,15 @@ export class Session {
       const control = controlOf(textOf(query));
       this.#admit(owner, control && "unsupported");
       this.hasRead = true;
-      return this.send(query, rest);
+      return this.#sendStatement(owner, query, rest);
     }
-    return withConventions([query, ...rest], (config, values) => this.#execute(owner, config, values));
+    return withConventions([query, ...rest], (config, values) =>
+      this.#execute(owner, config, values).catch((error) => {
+        // A lock of the session outlasts the rollback, and would block the next request that needs it.
+        if (!this.#ended && mentionsUnlock(textOf(config))) unlockAfterTransaction(this.db);
+        throw error;
+      }),
+    );
   }
 
   async #execute(owner: object, query: Query, values: unknown): Promise<unknown> {
@@ -139,15 +168,35 @@ export class Session {
     if (control === "begin") return this.#begin(owner);
     if (control === "commit") return this.#commit(owner);
     if (control === "rollback") return this.#rollBack(owner);
-    const result = (await this.send(query, [values])) as QueryResult | QueryResult[];
-    this.hasRead ||= [result]
-      .flat()
-      .some(({ fields, command }) => fields.length > 0 || COMPARING.includes(command));
+
+    const result = (await this.#sendStatement(owner, query, [values])) as QueryResult | QueryResult[];
+    const results = [result].flat();
+    this.hasRead ||= results.some(({ fields, command }) => fields.length > 0 || COMPARING.includes(command));
+    if (results.some(({ command }) => WRITING.includes(command))) {
+      this.hasWritten = true;
+      if (this.#autocommits(owner)) this.#autocommit.noteCommit();
+    }
     return result;
   }
 
+  #autocommits(owner: object): boolean {
+    return this.#expectsAutocommit && !this.#open.has(owner);
+  }
+
+  #sendStatement(owner: object, query: Query, rest: unknown[]): unknown {
+    const undo = this.#autocommit.precede(textOf(query), this.#autocommits(owner));
+    // After the end, the connection may already serve another request.
+    const onError = () => (this.#ended ? undefined : undo?.());
+    return watchingErrors([query, ...rest], (config, ...more) => this.send(config as Query, more), onError);
+  }
+
+  #sendControl(sql: string): Promise<unknown> {
+    this.#autocommit.precede(sql);
+    return this.send(sql);
+  }
+
   #admit(owner: object, control: Control | undefined): void {
-    if (this.#ended) throw new Error("the guarded write has ended; await every query in the handler");
+    if (this.#ended) throw new Error(HAS_ENDED);
     if (this.#misuse) throw this.#misuse;
     if (control === "unsupported") throw this.fail(UNSUPPORTED);
     const isOpen = this.#open.has(owner);
@@ -164,7 +213,7 @@ export class Session {
     this.#open.add(owner);
     if (this.#open.size > 1) return tagged("BEGIN");
     this.#isShared = false;
-    await this.send(`${SAVEPOINT}; ${SAVE_ROLE}`).catch((error: Error) => {
+    await this.#sendControl(`${SAVEPOINT}; ${SAVE_ROLE}`).catch((error: Error) => {
       throw (this.#misuse ??= error);
     });
     return tagged("BEGIN");
@@ -174,12 +223,21 @@ export class Session {
     this.#open.delete(owner);
     if (this.#open.size > 0) return tagged("COMMIT");
     const queries = this.#queries;
-    await this.send(`RELEASE ${SAVEPOINT}; ${RESTORE_ROLE}`).catch((error: Error) => {
+    try {
+      await this.#sendControl(`RELEASE ${SAVEPOINT}; ${RESTORE_ROLE}`);
+    } catch (error) {
       // A statement of the transaction failed. Its owner can still roll back, unless others have followed.
-      if (queries === this.#queries) this.#open.add(owner);
-      else this.#misuse ??= error;
+      if (queries !== this.#queries) {
+        this.#misuse ??= error as Error;
+        throw error;
+      }
+      // PostgreSQL takes the commit of a failed transaction for a rollback.
+      const hasFailed = (error as { code?: string }).code === FAILED_TRANSACTION;
+      if (hasFailed && this.protection && !this.#ended) return this.#rollBack(owner);
+      this.#open.add(owner);
       throw error;
-    });
+    }
+    this.#autocommit.noteCommit();
     return tagged("COMMIT");
   }
 

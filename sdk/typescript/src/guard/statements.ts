@@ -46,6 +46,11 @@ export function endsTransaction(sql: string): boolean {
   return openings(sql).some((words) => ENDING.test(words));
 }
 
+/** Returns whether any statement of a query sets, releases or returns to a savepoint. */
+export function usesSavepoints(sql: string): boolean {
+  return openings(sql).some((words) => /^(savepoint|release|rollback)\b/.test(words));
+}
+
 /** If a query only changes settings of the session, returns the one that changes them for the transaction. */
 export function asLocalSettings(sql: string): string | undefined {
   const found = openings(sql);

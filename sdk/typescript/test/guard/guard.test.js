@@ -1,15 +1,18 @@
 // The suites run in one process, so that they share a PostgreSQL server.
 import { after, before, describe } from "node:test";
 import { migrate } from "ringfence/guard";
+import autocommit from "./suites/autocommit.js";
 import batches from "./suites/batches.js";
 import bodies from "./suites/bodies.js";
 import cluster from "./suites/cluster.js";
 import databases from "./suites/databases.js";
 import effects from "./suites/effects.js";
+import escapes from "./suites/escapes.js";
 import history from "./suites/history.js";
 import inputs from "./suites/inputs.js";
 import joins from "./suites/joins.js";
 import keys from "./suites/keys.js";
+import lateTasks from "./suites/late-tasks.js";
 import lookupRoutes from "./suites/lookup-routes.js";
 import lookups from "./suites/lookups.js";
 import migrations from "./suites/migrations.js";
@@ -59,6 +62,9 @@ describe("guard", { timeout: 300_000 }, () => {
     protectedTables,
     joins,
     databases,
+    autocommit,
+    escapes,
+    lateTasks,
     sharing,
     undeclared,
     resources,

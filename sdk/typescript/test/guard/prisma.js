@@ -2,9 +2,12 @@
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 import { migrate } from "ringfence/guard";
+// This client has its own copy of Prisma's runtime.
+import { PrismaClient as OutputClient } from "../../../../tests/e2e/prisma/stack/node_modules/.prisma-output/index.js";
 import { TABLES } from "../conformance/_notes.js";
 import { PrismaClient, PrismaPg, pg } from "../conformance/_prisma.js";
-import { serveNotes } from "./support/notes.js";
+import { until } from "../support/wait.js";
+import { notesPool, serveForm, serveNotes } from "./support/notes.js";
 import { postgres } from "./support/postgres.js";
 import { idOf, serve } from "./support/service.js";
 
@@ -96,6 +99,58 @@ describe("Prisma", { timeout: 300_000 }, () => {
     assert.equal((await agent(await etag(), { text: "b", fails: true })).result, "500 unhandled");
     assert.equal(await text(id), "a");
     assert.deepEqual([(await agent(await etag())).result, await text(id)], ["200 created", "agent"]);
+  });
+
+  for (const [name, Client] of Object.entries({
+    "the default place": PrismaClient,
+    "`output`": OutputClient,
+  })) {
+    test(`a client that is generated into ${name} keeps an agent's batch apart from a person's`, async (t) => {
+      // Both handlers resume in the same tick, the person's first, so that its context would send both batches.
+      let resume;
+      const together = new Promise((resolve) => (resume = resolve));
+      let isWaiting = false;
+      const { agent, etag, id, options, person, sql, text } = await serveNotes(t, {
+        route: { commits: true },
+        async work(id, { text, note = id }) {
+          if (isWaiting) setImmediate(resume);
+          isWaiting = true;
+          await together;
+          await prisma.$transaction([prisma.note.updateMany({ where: { id: note }, data: { text } })]);
+        },
+      });
+      const prisma = new Client({ adapter: new PrismaPg(options) });
+      t.after(() => prisma.$disconnect());
+      await prisma.$connect();
+      const [own, rival] = [`${id}-person`, `${id}-rival`];
+      await sql("INSERT INTO notes VALUES ($1, 'a'), ($2, 'a')", own, rival);
+
+      const edit = person({}, { text: "person", note: own });
+      await until("the person's handler waits", () => isWaiting);
+      const { result } = await agent(await etag(), { text: "agent", note: rival });
+      assert.deepEqual(
+        [result, await text(rival), (await edit).result, await text(own)],
+        ["403 out_of_scope", "a", "200 plain", "person"],
+      );
+    });
+  }
+
+  test("a request's client recovers from a duplicate key, and reads after a rejected write", async (t) => {
+    const pool = new pg.Pool({ ...(await notesPool()).options });
+    const open = (pool) => new PrismaClient({ adapter: new PrismaPg(pool) });
+    let client;
+    const work = async (db, id, { fails }) => {
+      client = db;
+      const code = await db.$executeRaw`INSERT INTO notes VALUES (${id})`.catch(({ code }) => code);
+      await db.note.updateMany({ where: { id }, data: { text: code } });
+      if (fails) await fail();
+    };
+    const { edit, id } = await serveForm(t, "guard.db", work, { open, pool });
+    t.after(() => pool.end());
+    assert.equal((await edit("agent", { fails: true })).outcome, "500 unhandled: a");
+    assert.deepEqual(await client.$transaction([client.note.count({ where: { id } })]), [1]);
+    await assert.rejects(client.note.deleteMany({ where: { id } }), /not committed/);
+    assert.equal((await edit("agent")).outcome, "200 created: P2010");
   });
 
   test("a second copy of pg fails at startup", async (t) => {

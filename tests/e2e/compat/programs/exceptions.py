@@ -269,12 +269,20 @@ JUSTIFIED = [
             ),
         ]
     ),
-    ExpectedFailure(
-        "0.1.5",
-        "typescript-guard",
-        "guard > joins > a handler that uses only another database fails, and does not run again",
-        "409 outcome_unknown",
-        "A write that may have escaped is now unknown. After the stored 500, a job repeated it.",
+    *(
+        ExpectedFailure(
+            release,
+            "typescript-guard",
+            f"guard > joins > a handler that {test}",
+            "200 created",
+            "The test expects a wrong result: a handler that leaves its resource unchanged now succeeds, "
+            "as it does for a person and in Python. It still runs once.",
+        )
+        for release, test in [
+            ("0.1.5", "uses only another database fails, and does not run again"),
+            ("0.1.6", "uses only another database has an unknown outcome, and does not run again"),
+            ("0.1.6", "returns early blocks no later write"),
+        ]
     ),
     *(
         ExpectedFailure(

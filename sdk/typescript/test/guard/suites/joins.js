@@ -121,7 +121,7 @@ export default function joins() {
     assert.match((await attempt(t, work)).json.detail, /began before/);
   });
 
-  test("a handler that uses only another database has an unknown outcome, and does not run again", async (t) => {
+  test("a handler that uses only another database stays there, and does not run again", async (t) => {
     const names = [];
     const work = async () =>
       void names.push((await postgres.pool.query("SELECT current_database() AS name")).rows[0].name);
@@ -129,15 +129,8 @@ export default function joins() {
     const headers = { ...(await etag()), ...newKey() };
     assert.deepEqual(
       [(await agent(headers)).result, (await agent(headers)).result, names],
-      ["409 outcome_unknown", "409 outcome_unknown", ["postgres"]],
+      ["200 created", "200 replayed", ["postgres"]],
     );
-  });
-
-  test("a handler that returns early blocks no later write", async (t) => {
-    const work = async (id, { text }, pool) => void (text && (await pool.query(UPDATE, [id, text])));
-    const { agent, etag } = await serveNotes(t, { work });
-    assert.equal((await agent(await etag(), {})).result, "409 outcome_unknown");
-    assert.equal((await agent(await etag())).result, "200 created");
   });
 
   test("a handler's commits need `commits`, and are durable only with the guard's", async (t) => {

@@ -110,3 +110,28 @@ export async function serveNotes(t, { framework = EXPRESS, route, work, before, 
     text,
   };
 }
+
+/** The ways in which a handler reaches the guard's transaction. */
+export const FORMS = ["guard.db", "guard.pool", "redirection"];
+
+/** Serves a handler that responds with `work(db, id, body)`. `edit` calls it as a person or as an agent. */
+export async function serveForm(t, form, work, { route, open, ...options } = {}) {
+  const pool = options.pool ?? (await notesPool());
+  const usual = open?.(pool) ?? pool;
+  const handler = async (req, res) => {
+    const { guard } = service;
+    const db = form === "guard.db" ? guard.db(req, usual, open) : form === "guard.pool" ? guard.pool : usual;
+    res.json((await work(db, req.params.id, req.body)) ?? {});
+  };
+  const setup = (routes) => routes.post("/notes/:id", { ...EDIT, commits: true, ...route }, handler);
+  const service = await serveNotes(t, { redirect: form === "redirection", setup, ...options });
+  const { etag, id, lease, path, send, text } = service;
+
+  async function edit(caller, body = {}, headers) {
+    const version = route?.versioned === false ? {} : await etag();
+    const own = caller === "agent" && { ...lease(), ...version };
+    const response = await send("POST", path, { ...own, ...headers }, body);
+    return { ...response, outcome: `${response.result}: ${await text(id)}` };
+  }
+  return { ...service, edit };
+}
