@@ -62,8 +62,9 @@ def matches(service: str, patterns: str) -> bool:
 
 EDITED = Result(Rows("new"))
 NUMBERED = Result(Rows(numbers=(1, 2)))
+# In the implicit form, the TypeScript guard moves the helper's statement into its transaction.
 BYPASSED = Difference(
-    "*",
+    "python/* rust/* typescript/express",
     ("agent",),
     Result(Rows(fees=1), 409, "outcome_unknown"),
     "The guard cannot tell the helper's write from a person's. After a 412, a job would take the fee again.",

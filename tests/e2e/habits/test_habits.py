@@ -11,7 +11,7 @@ from .application import SERVICES, running
 from .table import HABITS, matches
 
 # A sampled `matrix` case would start two processes for one habit, so the other services are `long`.
-IN_CI = ("python/django_orm", "python/fastapi_pool", "rust/axum")
+IN_CI = ("python/django_orm", "python/fastapi_pool", "rust/axum", "typescript/express")
 
 
 @pytest.fixture(scope="module")
