@@ -26,6 +26,22 @@ def test_existing_handlers_on_a_protected_table(guide):
     assert HTTP.delete(f"{guide.url()}/notes/1", headers=probe).status_code == 403
 
 
+@runs("migration.ts", "setup.ts", "layered-app.ts")
+def test_a_proxy_gives_a_service_layer_the_transaction(guide):
+    agent = {"Authorization": "Bearer bot-token"}
+    guide.run("migration.ts", output="")
+    guide.sql("INSERT INTO notes (text) VALUES ('milk')")
+    guide.serve("layered-app.ts")
+    url, probe = f"{guide.url()}/notes/1", agent | {"Ringfence-Grant": "invalid"}
+    wait_until("the guard is ready", lambda: HTTP.put(url, headers=probe).status_code == 401)
+
+    HTTP.put(url, headers={"Authorization": "Bearer ann-token"}, json={"text": "tea"}).raise_for_status()
+    version = guide.sql("SELECT ringfence.version('note/1')")
+    # A write past the transaction would have an unknown outcome.
+    guide.write("PUT", "/notes/1", "note/1", agent | {"If-Match": f'"{version}"'}, json={"text": "coffee"})
+    assert guide.sql("SELECT text FROM notes") == "coffee"
+
+
 @runs("migration.ts", "setup.ts", "handlers.ts", "app.ts", "app-test.ts")
 def test_local_grants_need_no_cluster(guide):
     del guide.env["RINGFENCE_DIR"]
