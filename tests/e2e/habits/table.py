@@ -153,6 +153,14 @@ HABITS = (
         'Responds with 412 if the request has an `If-Match` other than `W/"old"`. Otherwise acts as `edit`.',
         EDITED,
         if_match='W/"old"',
+        differences=(
+            Difference(
+                "typescript/*",
+                ("agent",),
+                Result(Rows(), 412),
+                "The handler sees an agent's `If-Match`, because it may require that header.",
+            ),
+        ),
     ),
     Habit(
         "inner_route",
