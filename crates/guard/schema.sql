@@ -3106,13 +3106,12 @@ END $$;
 
 -- Drops a table's triggers, functions and entry, and keeps its change records.
 CREATE FUNCTION ringfence.uninstall(table_number integer) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    member regclass;
 BEGIN
-    FOR member IN SELECT DISTINCT tgrelid FROM pg_trigger WHERE tgfoid = to_regproc('ringfence.record_' || table_number) LOOP
-        EXECUTE format('DROP TRIGGER IF EXISTS ringfence_yield ON %s', member);
-    END LOOP;
-    EXECUTE format('DROP FUNCTION IF EXISTS ringfence.record_%1$s(), ringfence.find_%1$s(text, text[]) CASCADE', table_number);
+    PERFORM ringfence.run_yielding(
+        'remove the triggers of ' || (SELECT table_name FROM ringfence.protected_tables WHERE number = table_number),
+        ARRAY(SELECT DISTINCT format('DROP TRIGGER IF EXISTS ringfence_yield ON %s', tgrelid::regclass)
+            FROM pg_trigger WHERE tgfoid = to_regproc('ringfence.record_' || table_number))
+        || format('DROP FUNCTION IF EXISTS ringfence.record_%1$s(), ringfence.find_%1$s(text, text[]) CASCADE', table_number));
     DELETE FROM ringfence.protected_tables WHERE number = table_number;
 END $$;
 
@@ -3338,8 +3337,9 @@ CREATE FUNCTION ringfence.create_triggers(relation regclass, table_number intege
 DECLARE
     member regclass;
 BEGIN
-    EXECUTE format('CREATE TRIGGER ringfence_record AFTER INSERT OR UPDATE OR DELETE ON %s '
-        'FOR EACH ROW EXECUTE FUNCTION ringfence.record_%s()', relation, table_number);
+    -- This also locks the partitions, so the other statements do not wait.
+    PERFORM ringfence.run_yielding('protect ' || relation, ARRAY[format('CREATE TRIGGER ringfence_record AFTER INSERT OR UPDATE OR DELETE ON %s '
+        'FOR EACH ROW EXECUTE FUNCTION ringfence.record_%s()', relation, table_number)]);
     FOR member IN SELECT relation UNION SELECT relid FROM pg_partition_tree(relation) LOOP
         EXECUTE format($commands$
             CREATE TRIGGER ringfence_truncate AFTER TRUNCATE ON %1$s EXECUTE FUNCTION ringfence.record_%2$s();
@@ -3435,6 +3435,44 @@ INSERT INTO ringfence.migrations VALUES (6), (7), (8), (9), (10), (11), (12), (1
 
 -- Returns the number of the last migration, from which `sql/0000_after_schema_dump.sql` refills that table. Each migration replaces it.
 CREATE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 19 $$;
+
+-- Runs scripts that lock tables which people use. `task` completes the words "cannot …" in the error.
+--
+-- While a statement waits for a table's lock, all later users of the table wait behind it. So each try waits only briefly, and then
+-- releases its locks. The wait grows to 2 s, because overlapping transactions may never leave a shorter gap. The caller's `lock_timeout`
+-- limits the time of all tries together.
+CREATE FUNCTION ringfence.run_yielding(task text, scripts text[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    own_timeout text := current_setting('lock_timeout');
+    time_limit interval := coalesce(nullif(own_timeout, '0'), '2 min');
+    deadline timestamptz := clock_timestamp() + time_limit;
+    wait_ms integer := 50;
+    script text;
+BEGIN
+    LOOP
+        BEGIN
+            PERFORM set_config('lock_timeout', least(wait_ms, ceil(1000 * date_part('epoch', time_limit)))::text, true);
+            FOREACH script IN ARRAY scripts LOOP
+                EXECUTE script;
+            END LOOP;
+            PERFORM set_config('lock_timeout', own_timeout, true);
+            RETURN;
+        EXCEPTION WHEN lock_not_available THEN
+            IF clock_timestamp() >= deadline THEN
+                RAISE 'cannot %: other transactions have kept a table in use for %; end the long ones in pg_stat_activity, and try again, '
+                    'or set a longer lock_timeout', task, time_limit USING ERRCODE = 'lock_not_available';
+            END IF;
+        END;
+
+        -- If someone waits for a table or row that the caller locked earlier, a pause only delays them, and short waits hide a deadlock.
+        IF EXISTS (SELECT FROM pg_locks WHERE NOT granted AND locktype <> 'advisory' AND pg_backend_pid() = ANY (pg_blocking_pids(pid))) THEN
+            wait_ms := 2000;
+        ELSE
+            PERFORM pg_sleep_for(least(interval '4 ms' * wait_ms, '1 s', deadline - clock_timestamp()));
+            wait_ms := least(wait_ms + 50, 2000);
+        END IF;
+    END LOOP;
+END $$;
 
 -- Returns the arguments with which the recorder of each table was generated. Unlike `protected_tables`, its source is in a dump without data.
 CREATE FUNCTION ringfence.installed_recorders()

@@ -1,5 +1,5 @@
--- Honours the denials in a grant, locks each scope of a grant in its own mode, and adds `retain_advisory_locks`. It locks no table.
--- `../schema.sql` explains the functions.
+-- Honours the denials in a grant, locks each scope of a grant in its own mode, makes `protect` yield to people, and adds
+-- `retain_advisory_locks`. It locks no table. `../schema.sql` explains the functions.
 
 CREATE FUNCTION ringfence.deciding_rule(rules jsonb, resource text, action text) RETURNS jsonb
 LANGUAGE sql IMMUTABLE AS $$
@@ -511,6 +511,33 @@ BEGIN
     IF of_depth = 0 THEN
         PERFORM set_config('ringfence.has_unchecked', '', true);
     END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.uninstall(table_number integer) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM ringfence.run_yielding(
+        'remove the triggers of ' || (SELECT table_name FROM ringfence.protected_tables WHERE number = table_number),
+        ARRAY(SELECT DISTINCT format('DROP TRIGGER IF EXISTS ringfence_yield ON %s', tgrelid::regclass)
+            FROM pg_trigger WHERE tgfoid = to_regproc('ringfence.record_' || table_number))
+        || format('DROP FUNCTION IF EXISTS ringfence.record_%1$s(), ringfence.find_%1$s(text, text[]) CASCADE', table_number));
+    DELETE FROM ringfence.protected_tables WHERE number = table_number;
+END $$;
+
+CREATE OR REPLACE FUNCTION ringfence.create_triggers(relation regclass, table_number integer) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    member regclass;
+BEGIN
+    PERFORM ringfence.run_yielding('protect ' || relation, ARRAY[format('CREATE TRIGGER ringfence_record AFTER INSERT OR UPDATE OR DELETE ON %s '
+        'FOR EACH ROW EXECUTE FUNCTION ringfence.record_%s()', relation, table_number)]);
+    FOR member IN SELECT relation UNION SELECT relid FROM pg_partition_tree(relation) LOOP
+        EXECUTE format($commands$
+            CREATE TRIGGER ringfence_truncate AFTER TRUNCATE ON %1$s EXECUTE FUNCTION ringfence.record_%2$s();
+            CREATE TRIGGER ringfence_yield BEFORE INSERT OR UPDATE OR DELETE ON %1$s EXECUTE FUNCTION ringfence.yield_to_people();
+            ALTER TABLE %1$s ENABLE ALWAYS TRIGGER ringfence_record, ENABLE ALWAYS TRIGGER ringfence_truncate
+            $commands$, member, table_number);
+    END LOOP;
+EXCEPTION WHEN object_in_use THEN
+    RAISE 'cannot protect %: this transaction has deferred checks on it; run SET CONSTRAINTS ALL IMMEDIATE first', relation USING ERRCODE = 'RF400';
 END $$;
 
 CREATE OR REPLACE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 19 $$;

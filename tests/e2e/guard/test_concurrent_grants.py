@@ -13,7 +13,7 @@ SCOPES = ["/**", "/**", "/p", "/p/**", "/p/r"]
 
 
 def random_grant(rng: random.Random, cluster: str, fence: int) -> Grant:
-    modes = rng.choice(["o", "o", "o", "x", "xos"])
+    modes = rng.choice(["o", "o", "x", "xos"])
     scopes = {root + rng.choice(SCOPES): rng.choice(modes) for root in rng.sample("abc", rng.randint(1, 2))}
     if rng.random() < 0.2:
         scopes |= {rng.choice(["d/{}", "d{}"]).format(number): modes[0] for number in range(33)}
@@ -43,9 +43,9 @@ def test_no_write_overlaps_or_follows_one_of_a_newer_conflicting_grant(connect, 
     def work(seed):
         rng, database, writes = random.Random(seed), connect(), []
         for _ in range(200):
-            if not grants or rng.random() < 0.3:
+            if not grants or rng.random() < 0.15:
                 grants.append(random_grant(rng, name, next(fences)))
-            grant = rng.choice(grants[-5:])
+            grant = rng.choice(grants[-3:])
             if rng.random() < 0.6:
                 announce(database, grant)
             # The Rust guard uses its fast path only for small grants.
@@ -56,7 +56,7 @@ def test_no_write_overlaps_or_follows_one_of_a_newer_conflicting_grant(connect, 
                     database.execute("SET LOCAL ringfence.lacks_room = on")
                 if write(database, grant):
                     start = next(clock)
-                    value(database, "SELECT pg_sleep(0.01)")
+                    value(database, f"SELECT pg_sleep({rng.choice([0, 0, 0.15])})")
                     if commits:
                         writes.append((grant, start, next(clock)))
         return writes

@@ -7,20 +7,28 @@ import { SCRIPTS } from "./scripts.js";
 const MAX_SCHEMA_VERSION = 5;
 const AFTER_SCHEMA_DUMP = "0000_after_schema_dump.sql";
 const REPLICA_IDENTITY = "0001_tables_with_replication.sql";
+const RUN_YIELDING = "0019_before_migrations.sql";
 /** Needs the `CREATE` privilege on the database even if the schema exists. */
 const CREATE_SCHEMA = "CREATE SCHEMA IF NOT EXISTS ringfence;";
 
-/** Installs or upgrades the schema in one transaction. Several processes can call it concurrently. */
+/**
+ * Installs or upgrades the schema in one transaction. Several processes can call it concurrently.
+ *
+ * If a table is in use, it yields to other writers and retries, for two minutes or the connection's `lock_timeout`.
+ */
 export async function migrate(pool: Pool): Promise<void> {
   await checkPool(pool);
   await inTransaction(pool, async (db) => {
     await db.query("SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'))");
     await db.query(SCRIPTS[AFTER_SCHEMA_DUMP]!);
+    const files = await pendingFiles(db);
+    if (files.length === 0) return;
+
     const hasSchema = await evaluate(db, "EXISTS (SELECT FROM pg_namespace WHERE nspname = 'ringfence')");
-    for (const file of await pendingFiles(db)) {
-      const script = SCRIPTS[file]!;
-      await db.query(hasSchema ? script.replace(CREATE_SCHEMA, "") : script);
-    }
+    if (!hasSchema) await db.query(CREATE_SCHEMA);
+    if (files.includes(RUN_YIELDING)) await db.query(SCRIPTS[RUN_YIELDING]!);
+    const scripts = files.map((file) => SCRIPTS[file]!.replace(CREATE_SCHEMA, ""));
+    await db.query("SELECT ringfence.run_yielding('migrate the schema ringfence', $1)", [scripts]);
   });
 }
 

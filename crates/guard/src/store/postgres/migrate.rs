@@ -23,7 +23,10 @@ pub const STEPS: [&str; 19] = [
     include_str!("../../../sql/0016_statement_checks.sql"),
     include_str!("../../../sql/0017_table_owners.sql"),
     include_str!("../../../sql/0018_change_keys.sql"),
-    include_str!("../../../sql/0019_denials_and_locks.sql"),
+    concat!(
+        include_str!("../../../sql/0019_before_migrations.sql"),
+        include_str!("../../../sql/0019_denials_and_locks.sql")
+    ),
 ];
 /// The newest supported schema version. A step raises the version only if older guards cannot use its result;
 /// compatible steps record themselves in the migrations table instead.

@@ -13,15 +13,19 @@ from ._owner_connection import Run, transaction_on
 _MAX_SCHEMA_VERSION = 5
 _AFTER_SCHEMA_DUMP = "0000_after_schema_dump.sql"
 _REPLICA_IDENTITY = "0001_tables_with_replication.sql"
+_RUN_YIELDING = "0019_before_migrations.sql"
 # This needs the CREATE privilege on the database even if the schema exists.
-_CREATE_SCHEMA = b"CREATE SCHEMA IF NOT EXISTS ringfence;"
+_CREATE_SCHEMA = "CREATE SCHEMA IF NOT EXISTS ringfence;"
 _ENSURE_SCHEMA = (
-    b"DO $$ BEGIN IF to_regnamespace('ringfence') IS NULL THEN CREATE SCHEMA ringfence; END IF; END $$;"
+    "DO $$ BEGIN IF to_regnamespace('ringfence') IS NULL THEN CREATE SCHEMA ringfence; END IF; END $$"
 )
 
 
 def migrate(database: Source | Any) -> None:
     """Apply pending migrations in one transaction. Several processes may call this at once.
+
+    If a table is in use, this yields to other writers and retries, for two minutes or the connection's
+    `lock_timeout`.
 
     `database` can also be the open connection of your own migration, whose transaction this then joins:
     `schema_editor.connection` in Django, `op.get_bind()` in Alembic, or a psycopg connection.
@@ -29,11 +33,17 @@ def migrate(database: Source | Any) -> None:
     is_source = isinstance(database, str) or callable(database)
     with connect(database) if is_source else nullcontext(database) as db, transaction_on(db) as run:
         run("SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'))")
-        run(_scripts()[_AFTER_SCHEMA_DUMP].decode())
-        for script in _pending(run):
-            text = script.replace(_CREATE_SCHEMA, _ENSURE_SCHEMA).decode()
-            # asyncpg takes only one statement at a time.
-            run(f"DO $migration$ BEGIN EXECUTE $script${text}$script$; END $migration$")
+        run(_scripts()[_AFTER_SCHEMA_DUMP])
+        if not (pending := _pending(run)):
+            return
+
+        run(_ENSURE_SCHEMA)
+        if _RUN_YIELDING in pending:
+            run(pending[_RUN_YIELDING])
+        scripts = ", ".join(
+            f"$script${text.replace(_CREATE_SCHEMA, '')}$script$" for text in pending.values()
+        )
+        run(f"SELECT ringfence.run_yielding('migrate the schema ringfence', ARRAY[{scripts}])")
 
 
 def require_migrated(database: Source) -> None:
@@ -44,7 +54,7 @@ def require_migrated(database: Source) -> None:
             )
 
 
-def _pending(run: Run) -> list[bytes]:
+def _pending(run: Run) -> dict[str, str]:
     version = _highest(run, "ringfence.schema_version", "version")
     if version > _MAX_SCHEMA_VERSION:
         raise ConfigurationError(
@@ -52,19 +62,19 @@ def _pending(run: Run) -> list[bytes]:
             f"{_MAX_SCHEMA_VERSION}; upgrade the ringfence package"
         )
     applied = max(version, _highest(run, "ringfence.migrations", "step"))
-    return [
-        script
+    return {
+        name: script
         for name, script in sorted(_scripts().items())
         if int(name[:4]) > applied or (name == _REPLICA_IDENTITY and applied < _MAX_SCHEMA_VERSION)
-    ]
+    }
 
 
-def _scripts() -> dict[str, bytes]:
+def _scripts() -> dict[str, str]:
     directory = files("ringfence.guard") / "sql"
     if not directory.is_dir():
         # Only a built package has its own copy. This is a checkout, as in an editable installation.
         directory = Path(__file__).resolve().parents[5] / "crates/guard/sql"
-    return {file.name: file.read_bytes() for file in directory.iterdir()}
+    return {file.name: file.read_bytes().decode() for file in directory.iterdir()}
 
 
 def _highest(run: Run, table: str, column: str) -> int:

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { readFileSync, readdirSync } from "node:fs";
 import { before, beforeEach, test } from "node:test";
 import { Guard, migrate } from "ringfence/guard";
+import { until } from "../../support/wait.js";
 import { postgres } from "../support/postgres.js";
 
 const DIRECTORY = new URL("../../../../../crates/guard/sql/", import.meta.url);
@@ -36,6 +37,24 @@ export default function migrations() {
       await migrate(pool);
       await assertCurrent();
     }
+  });
+
+  test("other writers continue while a migration waits for a long transaction", async () => {
+    const last = SCRIPTS.findIndex((script) => script.includes("ringfence.migrations VALUES (17)"));
+    await pool.query(SCRIPTS.slice(0, last + 1).join(""));
+    const report = await pool.connect();
+    await report.query("BEGIN; TABLE ringfence.changes");
+    const migrated = migrate(pool);
+    try {
+      const waiters = "SELECT FROM pg_locks WHERE relation = 'ringfence.changes'::regclass AND NOT granted";
+      await until("the migration waits", async () => (await report.query(waiters)).rowCount > 0);
+      await pool.query("SET LOCAL lock_timeout = '10s'; DELETE FROM ringfence.changes");
+    } finally {
+      await report.query("COMMIT");
+      report.release();
+      await migrated;
+    }
+    await assertCurrent();
   });
 
   test("a schema without its rows is completed", async () => {
