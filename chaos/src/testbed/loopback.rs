@@ -1,34 +1,39 @@
 //! Loopback networking for unprivileged users. Network faults are injected only by relays.
 use super::relay::PeerResolver;
-use rand::RngExt;
 use std::{
     collections::BTreeMap,
-    fs,
-    net::{SocketAddr, TcpListener},
+    fs, io,
+    net::SocketAddr,
     sync::{Arc, Mutex, PoisonError},
 };
+use tokio::net::TcpSocket;
 
 #[derive(Debug)]
 pub(super) struct Loopback {
-    ports: BTreeMap<u64, (u16, u16)>,
+    ports: BTreeMap<u64, [TcpSocket; 2]>,
     pids: Arc<Mutex<BTreeMap<u64, u32>>>,
 }
 
-/// Returns a free port below the ephemeral range, so that a stopped node can bind it again on restart.
-fn free_port() -> u16 {
-    let free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    let ports = std::iter::repeat_with(|| rand::rng().random_range(10_240..32_000));
-    ports.take(10_000).find(free).unwrap_or(0)
+/// Binds a socket that never listens. Its node can still listen on the port, and no other process gets it while the node is down.
+fn reserve_port() -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind(([127, 0, 0, 1], 0).into())?;
+    socket.set_reuseaddr(true)?;
+    Ok(socket)
 }
 
 impl Loopback {
-    pub(super) fn new(ids: &[u64]) -> Self {
-        Self { ports: ids.iter().map(|id| (*id, (free_port(), free_port()))).collect(), pids: Arc::default() }
+    pub(super) fn new(ids: &[u64]) -> io::Result<Self> {
+        let ports = ids.iter().map(|id| Ok((*id, [reserve_port()?, reserve_port()?])));
+        Ok(Self { ports: ports.collect::<io::Result<_>>()?, pids: Arc::default() })
     }
 
     pub(super) fn addresses(&self, id: u64) -> (String, String) {
-        let (api, peer) = self.ports.get(&id).copied().unwrap_or_default();
-        (format!("127.0.0.1:{api}"), format!("127.0.0.1:{peer}"))
+        let address = |at: usize| {
+            let reserved = self.ports.get(&id).and_then(|ports| ports[at].local_addr().ok());
+            format!("127.0.0.1:{}", reserved.map_or(0, |address| address.port()))
+        };
+        (address(0), address(1))
     }
 
     pub(super) fn started(&self, id: u64, pid: u32) {

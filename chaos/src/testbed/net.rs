@@ -74,7 +74,7 @@ impl Net {
             let (host, who) = (place.host(), place.peer_resolver());
             return Self::new(Isolation::Namespaces(place), ids, relayed.then_some((host, who)));
         }
-        let place = Loopback::new(ids);
+        let place = Loopback::new(ids)?;
         let who = place.peer_resolver();
         Self::new(Isolation::Loopback(place), ids, Some(("127.0.0.1".to_owned(), who)))
     }

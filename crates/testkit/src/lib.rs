@@ -8,6 +8,8 @@ pub mod guard_cost;
 pub mod issuer;
 #[cfg(feature = "mutation")]
 pub mod mutation;
+#[cfg(target_os = "linux")]
+pub mod ports;
 #[cfg(feature = "guard")]
 pub mod postgres;
 #[cfg(feature = "core")]

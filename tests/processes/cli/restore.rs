@@ -1,5 +1,8 @@
 //! `ringfence cluster backup` and `restore` with a local cluster.
-use crate::harness::{local::Local, ringfence, stderr};
+use crate::harness::{
+    local::{Local, Ports},
+    ringfence, stderr,
+};
 use serde_json::Value;
 use std::{fs, path::Path};
 
@@ -101,10 +104,10 @@ fn restore_populates_a_new_directory_and_invalid_backup_changes_nothing() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&bad, bytes).unwrap();
-    let new = local.dir().join("new");
+    let (new, ports) = (local.dir().join("new"), Ports::reserve());
     let restore = |file: &Path| {
         let mut command = ringfence();
-        command.args(["cluster", "restore"]).arg(file).arg("--dir").arg(&new).args(["--port", "0"]);
+        command.args(["cluster", "restore"]).arg(file).arg("--dir").arg(&new).args(ports.arguments());
         command.output().unwrap()
     };
     let corrupt = restore(&bad);
@@ -112,7 +115,7 @@ fn restore_populates_a_new_directory_and_invalid_backup_changes_nothing() {
     assert!(!new.join("node-1/data").exists());
     let done = restore(&file);
     assert!(done.status.success(), "{}", stderr(&done));
-    let again = Local::adopt(&new);
+    let again = Local::adopt(&new, ports);
     let status = again.json(&["cluster", "status"]);
     assert_eq!(status["cluster"], local.cluster_json()["cluster"]);
     acquire(&again, "svc/kept");

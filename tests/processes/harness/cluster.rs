@@ -1,20 +1,17 @@
 //! A cluster of real processes on this machine, each of which can be killed, stopped and started again.
 use super::{mount::Mount, ringfence, until};
-use rand::RngExt;
 use ringfence_client::{Call, Client, Error};
 use ringfence_protocol::{
     ErrorCode,
     body::{AcquireLease, CreateRun, CreateToken, Lease, Run},
     planted,
 };
+use ringfence_testkit::ports::ReservedPort;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
-    collections::BTreeSet,
     fs,
-    net::TcpListener,
     path::{Path, PathBuf},
     process::{Child, ExitStatus, Output, Stdio},
-    sync::Mutex,
     time::Duration,
 };
 use tempfile::TempDir;
@@ -25,10 +22,12 @@ struct Node {
     config: PathBuf,
     log: PathBuf,
     child: Option<Child>,
+    _ports: [ReservedPort; 2],
 }
 
 impl Node {
-    fn prepare(root: &Path, id: u64, (api, peer): (u16, u16), initial: &str, more: &str) -> Self {
+    fn prepare(root: &Path, id: u64, ports: [ReservedPort; 2], initial: &str, more: &str) -> Self {
+        let [api, peer] = ports.each_ref().map(|port| port.number);
         let config = root.join(format!("node-{id}.toml"));
         let text = format!(
             "node = {{ id = {id}, data_dir = \"node-{id}\" }}\n\
@@ -46,6 +45,7 @@ impl Node {
             config,
             log: root.join(format!("node-{id}.log")),
             child: None,
+            _ports: ports,
         }
     }
 }
@@ -58,14 +58,6 @@ pub(crate) struct Cluster {
     nodes: Vec<Node>,
     pub(crate) orchestrator: String,
     pub(crate) operator: String,
-}
-
-/// Returns a free, unassigned port below the ephemeral range, so that a restarted node can bind it again.
-fn free_port() -> u16 {
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let free =
-        |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok() && GIVEN.lock().unwrap().insert(*port);
-    std::iter::repeat_with(|| rand::rng().random_range(10_240..32_000)).find(free).unwrap()
 }
 
 impl Cluster {
@@ -145,9 +137,12 @@ impl Cluster {
         make(&["cluster", "keygen"], &key, &[]);
         let operator = "operator-token-of-a-test".to_owned();
         fs::write(root.join("operator.token"), &operator).unwrap();
-        let ports: Vec<_> = (0..count).map(|_| (free_port(), free_port())).collect();
-        let initial: Vec<_> =
-            ports.iter().zip(1..).map(|((_, peer), id)| format!("\"{id}=127.0.0.1:{peer}\"")).collect();
+        let ports: Vec<_> = (0..count).map(|_| [ReservedPort::new(), ReservedPort::new()]).collect();
+        let initial: Vec<_> = ports
+            .iter()
+            .zip(1..)
+            .map(|([_, peer], id)| format!("\"{id}=127.0.0.1:{}\"", peer.number))
+            .collect();
         let initial = initial.join(", ");
         let node = |(ports, id)| Node::prepare(root, id, ports, &initial, more);
         let nodes = ports.into_iter().zip(1..).map(node).collect();
@@ -161,7 +156,13 @@ impl Cluster {
     /// Configures a new non-member node without starting it, and returns its ID.
     pub(crate) fn prepare_newcomer(&mut self) -> u64 {
         let id = self.nodes.len() as u64 + 1;
-        self.nodes.push(Node::prepare(self.directory.path(), id, (free_port(), free_port()), "", ""));
+        self.nodes.push(Node::prepare(
+            self.directory.path(),
+            id,
+            [ReservedPort::new(), ReservedPort::new()],
+            "",
+            "",
+        ));
         id
     }
 

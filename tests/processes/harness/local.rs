@@ -1,5 +1,6 @@
 //! A `ringfence up` cluster in a dedicated directory, and helpers for running commands against it.
 use super::{is_alive, pid, ringfence, stderr, wait_for};
+use ringfence_testkit::ports::ReservedPort;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
@@ -10,11 +11,25 @@ use std::{
 };
 use tempfile::TempDir;
 
+/// The ports that `--port` gives to three nodes.
+pub(crate) struct Ports(Vec<ReservedPort>);
+
+impl Ports {
+    pub(crate) fn reserve() -> Self {
+        Self(ReservedPort::with_offsets(&[1, 2, 100, 101, 102]))
+    }
+
+    pub(crate) fn arguments(&self) -> [String; 2] {
+        ["--port".to_owned(), self.0[0].number.to_string()]
+    }
+}
+
 /// A running `ringfence up`.
 pub(crate) struct Local {
     dir: PathBuf,
     /// `None` if the caller owns the directory.
     _directory: Option<TempDir>,
+    ports: Ports,
     up: Option<Child>,
     pub(crate) ready: String,
 }
@@ -32,15 +47,15 @@ impl Local {
 
     fn start_with(options: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let dir = directory.path().to_owned();
-        let mut local = Self { dir, _directory: Some(directory), up: None, ready: String::new() };
+        let (dir, ports) = (directory.path().to_owned(), Ports::reserve());
+        let mut local = Self { dir, _directory: Some(directory), ports, up: None, ready: String::new() };
         local.run_up(options);
         local
     }
 
     /// Runs `up` in an existing directory, which is not removed on drop.
-    pub(crate) fn adopt(dir: &Path) -> Self {
-        let mut local = Self { dir: dir.to_owned(), _directory: None, up: None, ready: String::new() };
+    pub(crate) fn adopt(dir: &Path, ports: Ports) -> Self {
+        let mut local = Self { dir: dir.to_owned(), _directory: None, ports, up: None, ready: String::new() };
         local.start_again();
         local
     }
@@ -52,7 +67,7 @@ impl Local {
 
     fn run_up(&mut self, options: &[&str]) {
         let mut up = ringfence();
-        up.args(["up", "--port", "0", "--dir"]).arg(self.dir()).args(options);
+        up.args(["up", "--dir"]).arg(self.dir()).args(self.ports.arguments()).args(options);
         let log = fs::File::create(self.dir().join("up.log")).unwrap();
         let mut child = up.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
         let out = BufReader::new(child.stdout.take().unwrap());

@@ -1,5 +1,6 @@
 //! An example service as a process that can be killed and started again at the same address.
 use crate::harness::{is_alive, local::Local, pid, ringfence, wait_for};
+use ringfence_testkit::ports::ReservedPort;
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::{
@@ -29,6 +30,7 @@ while grep -qs ') [^Z]' "/proc/$pid/stat"; do sleep 0.01; done
 pub(crate) struct Service {
     directory: TempDir,
     pub(crate) url: String,
+    _port: ReservedPort,
 }
 
 /// A response from the service.
@@ -65,14 +67,15 @@ impl Service {
         let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).unwrap();
         write("program", program.to_str().unwrap());
-        write("address", "127.0.0.1:0");
+        let port = ReservedPort::new();
+        write("address", &format!("127.0.0.1:{}", port.number));
         write("db", db);
         write("arguments", &format!("--cluster {} {more}", local.ready));
         for (name, script) in [("start", START), ("kill", KILL)] {
             write(name, script);
             fs::set_permissions(directory.path().join(name), fs::Permissions::from_mode(0o755)).unwrap();
         }
-        let mut service = Self { directory, url: String::new() };
+        let mut service = Self { directory, url: String::new(), _port: port };
         assert!(Command::new(service.script("start")).status().unwrap().success());
         wait_for("the service listens", || {
             let out = service.read("out");
@@ -81,7 +84,6 @@ impl Service {
             !service.url.is_empty() || !service.read("log").is_empty()
         });
         assert!(!service.url.is_empty(), "{}", service.read("log"));
-        fs::write(service.script("address"), service.url.trim_start_matches("http://")).unwrap();
         service
     }
 

@@ -88,7 +88,7 @@ async fn disconnect_after_apply_is_retried_on_another_node_with_the_same_key() {
 #[tokio::test]
 async fn leases_survive_one_black_holed_node_of_three() {
     let cluster = Cluster::new();
-    let sockets = Sockets::new().black_hole().await.node(&cluster).await.closed().await;
+    let sockets = Sockets::new().black_hole().await.node(&cluster).await.closed();
     let client = Client::new(sockets.urls.clone(), "secret").unwrap();
     cluster.script(
         |seen| {
@@ -110,7 +110,7 @@ async fn leases_survive_one_black_holed_node_of_three() {
 
 #[tokio::test]
 async fn closed_port_is_unreachable_and_black_hole_is_unknown() {
-    let closed = Sockets::new().closed().await.closed().await;
+    let closed = Sockets::new().closed().closed();
     let client = Client::builder().nodes(closed.urls.clone()).deadline(ms(300)).build().unwrap();
     let error = timeout(GENEROUS, client.acquire(&lease_spec("a/b", 1000), None)).await.unwrap().unwrap_err();
     assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");

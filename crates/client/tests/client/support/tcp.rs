@@ -6,7 +6,7 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use std::{io, sync::Arc};
 use tokio::{
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, TcpSocket, TcpStream},
     task::JoinSet,
 };
 
@@ -15,11 +15,12 @@ use tokio::{
 pub(crate) struct Sockets {
     pub(crate) urls: Vec<String>,
     tasks: JoinSet<()>,
+    closed: Vec<TcpSocket>,
 }
 
 impl Sockets {
     pub(crate) fn new() -> Self {
-        Self { urls: Vec::new(), tasks: JoinSet::new() }
+        Self { urls: Vec::new(), tasks: JoinSet::new(), closed: Vec::new() }
     }
 
     /// Adds a node that follows the cluster's script.
@@ -49,8 +50,12 @@ impl Sockets {
     }
 
     /// A node whose port refuses connections.
-    pub(crate) async fn closed(mut self) -> Self {
-        drop(self.listener().await);
+    pub(crate) fn closed(mut self) -> Self {
+        // The socket keeps the port from the servers of other tests.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        self.urls.push(format!("http://{}", socket.local_addr().unwrap()));
+        self.closed.push(socket);
         self
     }
 
