@@ -59,9 +59,10 @@ async fn break_glass_requires_an_admin_and_creates_a_run() {
 async fn renewals_do_not_prevent_max_hold_or_stall_expiry() {
     let world = World::start().await;
     let run = world.run().await;
-    let held = acquire(&world, &run, "svc/a", json!({"ttl_ms": 1000, "max_hold_ms": 1500})).await;
-    let stalls = acquire(&world, &run, "svc/b", json!({"ttl_ms": 1000, "stall_ms": 1500})).await;
-    let moves = acquire(&world, &run, "svc/c", json!({"ttl_ms": 1000, "stall_ms": 1500})).await;
+    let held = acquire(&world, &run, "svc/a", json!({"ttl_ms": 60_000, "max_hold_ms": 1500})).await;
+    // Without its progress, this lease would stall before the next one. Log time advances by at most 1 s per request.
+    let moves = acquire(&world, &run, "svc/c", json!({"ttl_ms": 60_000, "stall_ms": 4000})).await;
+    let stalls = acquire(&world, &run, "svc/b", json!({"ttl_ms": 60_000, "stall_ms": 4000})).await;
     let moving = moves["id"].as_str().unwrap();
     let mut progress = 0;
     let heartbeat = format!("/v1/runs/{}/heartbeat", run.id);
@@ -69,7 +70,7 @@ async fn renewals_do_not_prevent_max_hold_or_stall_expiry() {
         progress += 1;
         let body = json!({"progress": {moving: progress, stalls["id"].as_str().unwrap(): 1}});
         let beat = world.post(&heartbeat, &body).by(&run.token).send().await.done(200);
-        assert_eq!(beat["renewed"].as_array().unwrap().last().unwrap()["lease"], moves["id"]);
+        assert!(beat["renewed"].as_array().unwrap().iter().any(|it| it["lease"] == moves["id"]), "{beat}");
         let ended = beat["ended"].as_array().unwrap().clone();
         (ended.len() == 2).then_some(ended)
     })

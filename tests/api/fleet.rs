@@ -14,6 +14,8 @@ use std::{
 const AGENTS: usize = 8;
 const LOST: usize = 3;
 const ISSUES: usize = 20;
+/// A lease that no stall of the test ends.
+const LONG_TTL_MS: u64 = 600_000;
 
 /// State of the issues, as recorded by the agents.
 #[derive(Default)]
@@ -29,25 +31,22 @@ impl Board {
 }
 
 /// Builds a request that atomically acquires an issue, its branch and its worktree.
-fn claim(issue: usize) -> Value {
+fn claim(issue: usize, ttl_ms: u64) -> Value {
     let scopes = ["issue", "branch", "worktree"].map(|kind| format!("{kind}/{issue}"));
-    json!({"ttl_ms": 1000, "write_set": scopes.map(|scope| json!({"scope": scope, "mode": "exclusive"}))})
+    json!({"ttl_ms": ttl_ms, "write_set": scopes.map(|scope| json!({"scope": scope, "mode": "exclusive"}))})
 }
 
-/// Processes issues until none remain. With `is_lost`, crashes after acquiring the first.
-async fn agent(world: &World, board: &Board, is_lost: bool) {
+/// Processes issues until none remain.
+async fn agent(world: &World, board: &Board) {
     let run = world.run().await;
     eventually("every issue is done", async || {
         for issue in board.open() {
-            let claimed = world.post("/v1/leases", &claim(issue)).by(&run.token).send().await;
+            let claimed = world.post("/v1/leases", &claim(issue, LONG_TTL_MS)).by(&run.token).send().await;
             if claimed.status == 409 {
                 claimed.refused(ErrorCode::WriteSetConflict);
                 continue;
             }
             let lease = claimed.done(201);
-            if is_lost {
-                return Some(());
-            }
             if board.open().contains(&issue) {
                 assert!(board.worked_on.borrow_mut().insert(issue), "two are at issue {issue}");
                 world.get(&path_of(&lease)).by(&run.token).send().await.done(200);
@@ -64,9 +63,12 @@ async fn agent(world: &World, board: &Board, is_lost: bool) {
 #[tokio::test]
 async fn each_issue_has_one_agent_and_abandoned_issues_are_taken_over_in_doubt() {
     let (world, board) = (World::start().await, Board::default());
-    // Run the crashing agents first, so that each holds an issue when it crashes.
-    join_all((0..LOST).map(|_| agent(&world, &board, true))).await;
-    join_all((LOST..AGENTS).map(|_| agent(&world, &board, false))).await;
+    // Each of these agents crashes while it holds an issue.
+    for issue in 0..LOST {
+        let run = world.run().await;
+        world.post("/v1/leases", &claim(issue, 1000)).by(&run.token).send().await.done(201);
+    }
+    join_all((LOST..AGENTS).map(|_| agent(&world, &board))).await;
     let done = board.done.borrow();
     assert_eq!(done.len(), ISSUES);
     let in_doubt = done.values().filter(|previous| previous[0]["ended"] == "expired");
@@ -77,7 +79,7 @@ async fn each_issue_has_one_agent_and_abandoned_issues_are_taken_over_in_doubt()
 async fn merge_attempt_reports_the_holder_of_the_branch() {
     let world = World::start().await;
     let (author, merger) = (world.run().await, world.run().await);
-    let lease = world.post("/v1/leases", &claim(7)).by(&author.token).send().await.done(201);
+    let lease = world.post("/v1/leases", &claim(7, LONG_TTL_MS)).by(&author.token).send().await.done(201);
     let problem = world.acquire("branch/7").by(&merger.token).send().await;
     let problem = problem.refused(ErrorCode::WriteSetConflict);
     assert_eq!(

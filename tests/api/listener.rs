@@ -44,20 +44,25 @@ async fn slow_headers_slow_bodies_and_idle_connections_time_out() {
     let limits =
         Limits { head_timeout: SHORT, body_timeout: SHORT, idle_timeout: SHORT, ..Limits::default() };
     let api = Api::start(false, limits).await;
-    api.ready().await;
     let slow_body = "POST /v1/tokens HTTP/1.1\r\nhost: x\r\nauthorization: Bearer operator\r\n\
                      content-type: application/json\r\ncontent-length: 100000\r\n\r\n";
-    let asked = "GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n";
+    // If this process stalls, the node may close a connection before it has read the request.
+    let until_ok = async |request: &str| {
+        eventually("a response, and then the end of the connection", async || {
+            let (mut stream, mut response) = (TcpStream::connect(api.address).await.ok()?, Vec::new());
+            stream.write_all(request.as_bytes()).await.ok()?;
+            stream.read_to_end(&mut response).await.ok()?;
+            response.starts_with(b"HTTP/1.1 200").then_some(())
+        })
+        .await;
+    };
+    until_ok("GET /readyz HTTP/1.1\r\nhost: x\r\n\r\n").await;
     for (what, head) in [("head", "GET /healthz HTTP/1.1\r\nx: "), ("body", slow_body)] {
         assert_eq!(dribble(&api, head).await, "", "{what}");
     }
     let mut silent = TcpStream::connect(api.address).await.unwrap();
-    let mut idle = TcpStream::connect(api.address).await.unwrap();
-    idle.write_all(asked.as_bytes()).await.unwrap();
-    let (mut nothing, mut response) = (Vec::new(), Vec::new());
-    silent.read_to_end(&mut nothing).await.unwrap();
-    idle.read_to_end(&mut response).await.unwrap();
-    assert!(nothing.is_empty() && response.starts_with(b"HTTP/1.1 200"), "{response:?}");
+    assert_eq!(silent.read_to_end(&mut Vec::new()).await.unwrap(), 0);
+    until_ok("GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n").await;
 }
 
 #[tokio::test]

@@ -112,11 +112,14 @@ async fn live_lease_blocks_jobs_until_it_ends_and_only_if_requested() {
 async fn expired_lease_does_not_block_jobs() {
     let world = World::start().await;
     let run = world.run().await;
-    let request = json!({"write_set": [{"scope": "release/prod-eu", "mode": "exclusive"}], "ttl_ms": 1000});
-    world.post("/v1/leases", &request).by(&run.token).send().await.done(201);
+    let held = world.lease(&run, "release/prod-eu").await;
     let plan = json!({"jobs": [job("deploy", "release/prod-eu", "exclusive")]});
     let first = ask(&world, &plan).await.done(200);
     assert_eq!(first["waves"], json!([[], ["deploy"]]), "all are blocked: nothing can start now");
+    world.delete(&crate::world::path_of(&held)).by(&run.token).send().await.done(200);
+
+    let request = json!({"write_set": [{"scope": "release/prod-eu", "mode": "exclusive"}], "ttl_ms": 1000});
+    world.post("/v1/leases", &request).by(&run.token).send().await.done(201);
     eventually("the lease has expired", async || {
         let response = ask(&world, &plan).await.done(200);
         (response["waves"] == json!([["deploy"]])).then_some(())

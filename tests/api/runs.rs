@@ -91,9 +91,13 @@ async fn run_revocation_precedes_other_errors_and_spares_other_runs() {
 #[tokio::test]
 async fn run_expires_by_cluster_time() {
     let world = World::start().await;
+    let longer = world.run_with(json!({"name": "longer", "lifetime_ms": 60_000})).await;
+    let request =
+        json!({"write_set": [{"scope": "release/prod-eu", "mode": "exclusive"}], "ttl_ms": 600_000});
+    let lease = world.post("/v1/leases", &request).by(&longer.token).send().await.done(201);
+    assert!(lease["expires_in_ms"].as_u64().unwrap() <= 60_000, "capped by the run: {lease}");
+
     let run = world.run_with(json!({"name": "short", "lifetime_ms": 1000})).await;
-    let lease = world.lease(&run, "release/prod-eu").await;
-    assert!(lease["expires_in_ms"].as_u64().unwrap() <= 1000, "capped by the run: {lease}");
     let path = format!("/v1/runs/{}", run.id);
     eventually("the run expires", async || {
         let shown = world.get(&path).by(&world.orchestrator).send().await.done(200);
