@@ -261,6 +261,7 @@ impl Consensus {
         let has_jobs = move || replica.read(|state, _| state.has_archived_jobs());
         tasks.spawn("job index", ExitPolicy::StopsNode, self.archive().clone().index_jobs(has_jobs));
         tasks.spawn("archive expiry", ExitPolicy::StopsNode, super::pipeline::archive::expire(self.clone()));
+        tasks.spawn("lookups", ExitPolicy::StopsNode, super::pipeline::archive::test_lookups(self.clone()));
         let waits = Arc::clone(&self.inner.shared.replica.feed().waits);
         tasks.spawn("waits", ExitPolicy::StopsNode, waiters::report_waiters(self.clone(), waits));
         tasks.spawn("leadership", ExitPolicy::StopsNode, follow_leadership(shared()));

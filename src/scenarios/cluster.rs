@@ -2,23 +2,56 @@
 use super::message::Message;
 use crate::{
     http::{App, InProcess, Limits, SecretHash, Settings},
-    raft::simulation::single_node,
+    raft::simulation::SingleNode,
     tasks::Tasks,
 };
 use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use ringfence_client::{Exchange, SendError, Transport};
 use ringfence_protocol::jws::Signer25519;
-use std::{path::Path, sync::Mutex, time::Duration};
+use std::{
+    fmt,
+    path::Path,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 use tokio_util::sync::CancellationToken;
 
 pub(super) const OPERATOR_TOKEN: &str = "the-operator-of-the-scenarios";
 
-#[derive(Debug, Clone)]
-pub(super) struct Node(InProcess);
+#[derive(Clone)]
+pub(super) struct Node {
+    /// A restart replaces this for all clones.
+    running: Arc<Mutex<(SingleNode, InProcess)>>,
+    tasks: Tasks,
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Node")
+    }
+}
 
 impl Node {
     pub(super) async fn start(directory: &Path, tasks: &Tasks) -> Self {
+        let running = Self::with_api(SingleNode::start(directory, tasks).await, tasks);
+        Self { running: Arc::new(Mutex::new(running)), tasks: tasks.clone() }
+    }
+
+    pub(super) async fn restart(&self) {
+        let restarted = self.single().restart().await;
+        *self.running.lock().unwrap() = Self::with_api(restarted, &self.tasks);
+    }
+
+    pub(super) fn single(&self) -> SingleNode {
+        self.running.lock().unwrap().0.clone()
+    }
+
+    fn api(&self) -> InProcess {
+        self.running.lock().unwrap().1.clone()
+    }
+
+    fn with_api(node: SingleNode, tasks: &Tasks) -> (SingleNode, InProcess) {
         let settings = Settings {
             signers: vec![Signer25519::from_seed(&[1; 32])],
             operator_token: SecretHash::of(OPERATOR_TOKEN),
@@ -28,15 +61,15 @@ impl Node {
             limits: Limits::default(),
         };
         let metrics = PrometheusBuilder::new().build_recorder().handle();
-        let app = App::new(single_node(directory, tasks).await, metrics, CancellationToken::new(), settings);
-        Self(InProcess::new(&app.unwrap(), tasks))
+        let app = App::new(node.consensus().clone(), metrics, CancellationToken::new(), settings);
+        (node, InProcess::new(&app.unwrap(), tasks))
     }
 
     pub(super) async fn send(self, request: Message) -> Message {
         let (method, target) = request.start.split_once(' ').unwrap();
         let builder = http::Request::builder().method(method).uri(target);
         let builder = request.headers.into_iter().fold(builder, |all, (name, value)| all.header(name, value));
-        let (head, body) = self.0.send(builder.body(request.body.into()).unwrap()).await.into_parts();
+        let (head, body) = self.api().send(builder.body(request.body.into()).unwrap()).await.into_parts();
         Message {
             start: head.status.as_str().to_owned(),
             headers: head.headers.iter().map(|(name, it)| (name.to_string(), it.as_bytes().into())).collect(),
@@ -63,7 +96,7 @@ impl Transport for Link {
     fn send(&self, request: http::Request<Bytes>) -> Exchange {
         let fault = self.fault.lock().unwrap().clone();
         let fault = fault.filter(|(_, path)| request.uri().path().starts_with(path)).map(|(fault, _)| fault);
-        let Node(api) = self.node.clone();
+        let api = self.node.api();
         Box::pin(async move {
             if fault == Some(Fault::LoseRequests) {
                 return Err(SendError::NotSent("the link is down".to_owned()));

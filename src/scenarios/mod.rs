@@ -18,6 +18,7 @@ use cluster::Node;
 use futures_util::FutureExt;
 use script::Script;
 use std::{
+    cell::Cell,
     env, fs,
     panic::AssertUnwindSafe,
     path::{Path, PathBuf},
@@ -35,11 +36,24 @@ fn sorted_entries(directory: &Path) -> Vec<PathBuf> {
     paths
 }
 
+thread_local! {
+    static PACE: Cell<Duration> = const { Cell::new(Duration::from_millis(1)) };
+}
+
+/// Runs work that takes a long time and uses no socket, without a timer in every millisecond.
+async fn unpaced(work: impl Future<Output = ()>) {
+    let (usual, slow) = (PACE.get(), Duration::from_millis(500));
+    PACE.set(slow);
+    work.await;
+    PACE.set(usual);
+    tokio::time::sleep(slow).await;
+}
+
 /// tokio advances a paused clock to the next timer whenever no task is ready, even if a socket is. With a timer in
 /// every millisecond, a message on loopback takes that long instead of running into its timeout.
 async fn pace_clock() {
     loop {
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        tokio::time::sleep(PACE.get()).await;
     }
 }
 
@@ -121,7 +135,7 @@ macro_rules! groups {
     };
 }
 
-groups!(check, collisions, explicit, mcp, policy, transparent);
+groups!(aging, check, collisions, explicit, mcp, policy, transparent);
 
 #[test]
 fn every_script_is_in_a_group_and_the_filter_selects_a_scenario() {

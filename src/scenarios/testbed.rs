@@ -154,6 +154,8 @@ impl Testbed {
     async fn act(&mut self, verb: &str, arguments: &mut Arguments) {
         match verb {
             "wait" => sleep(humantime::parse_duration(&arguments.required()).unwrap()).await,
+            "age" => super::unpaced(self.node.single().age(arguments.required().parse().unwrap())).await,
+            "restart" => self.node.restart().await,
             "upstream" => self.upstream.command(arguments),
             "disconnect" => {
                 let actor = arguments.required();

@@ -4,7 +4,7 @@ use crate::audit::{FindError, View};
 use ringfence_core::{ArchiveEntry, ArchiveLookup, LookupKey, limits};
 use std::{
     convert::Infallible,
-    io,
+    io, mem,
     ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
@@ -19,7 +19,8 @@ use tokio::{
 /// Interval between compactions, and between attempts to open the index.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Returns the number of new records that triggers indexing. Their entries are still cached, so no lookup waits for them.
+/// Returns the number of new records that triggers indexing. In a busy cluster their entries are still cached, so no
+/// lookup waits for them.
 fn batch_records() -> u64 {
     limits::cached_operations() as u64 / 4
 }
@@ -47,6 +48,12 @@ impl Archive {
         numbers: Range<u64>,
     ) -> Result<ArchiveLookup, FindError> {
         let Range { start, end } = numbers;
+        if end <= 1 {
+            // No record is on disk, so there is no index to wait for.
+            return Ok(ArchiveLookup { keys, ..ArchiveLookup::default() });
+        }
+        self.awaited.send_if_modified(|awaited| mem::replace(awaited, (end - 1).max(*awaited)) < end - 1);
+
         let mut index = self.keys.subscribe();
         let ready = index.wait_for(|index| index.as_ref().is_some_and(|(_, through)| through + 1 >= end));
         let ready = timeout(WRITE_TIMEOUT, ready).await.ok().and_then(|index| index.ok()?.clone());
@@ -123,11 +130,23 @@ impl Archive {
 
     /// Waits for records to index. While retained ones are missing, the index would skip them for good.
     async fn next_batch(&self, through: u64, first_retained: &FirstRetained<'_>) -> io::Result<View> {
-        let mut progress = self.journal.progress();
-        progress
-            .wait_for(|progress| progress.size >= through + batch_records())
-            .await
-            .map_err(io::Error::other)?;
+        let has_records = async |count| {
+            let mut progress = self.journal.progress();
+            progress.wait_for(|progress| progress.size >= through + count).await.map(drop)
+        };
+        // An entry also leaves the cache by age, so in a quiet cluster a lookup can need less than a batch.
+        let is_awaited = async {
+            self.awaited.subscribe().wait_for(|awaited| *awaited > through).await?;
+            has_records(1).await
+        };
+        tokio::select! {
+            biased;
+            // Both are cancel safe.
+            result = has_records(batch_records()) => result,
+            result = is_awaited => result,
+        }
+        .map_err(io::Error::other)?;
+
         let mut attempts = 0_u64;
         loop {
             let view = self.journal.view().ok_or_else(|| io::Error::other("the archive is not open"))?;

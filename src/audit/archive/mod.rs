@@ -22,6 +22,7 @@ use index::Index;
 use ringfence_core::{ArchiveRecord, Archived, ArchivedOperation, OperationFilter};
 use ringfence_protocol::{OperationId, Tenant, api::Operation};
 use std::{ops::Range, sync::Arc, time::Duration};
+use tokio::sync::watch;
 
 /// Maximum time a read waits for applied operations to be written.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -108,11 +109,18 @@ pub(crate) struct Archive {
     journal: Journal,
     index: Arc<Index>,
     keys: lookup::KeyIndex,
+    /// The highest sequence number that a lookup has needed in the key index.
+    awaited: watch::Sender<u64>,
 }
 
 impl Archive {
     pub(crate) fn new(journal: Journal) -> Self {
-        Self { journal, index: Arc::default(), keys: lookup::KeyIndex::default() }
+        Self {
+            journal,
+            index: Arc::default(),
+            keys: lookup::KeyIndex::default(),
+            awaited: watch::Sender::default(),
+        }
     }
 
     /// Returns the underlying journal.

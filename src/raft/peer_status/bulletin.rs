@@ -1,5 +1,6 @@
 //! Facts that only this node knows, and that its peers query on demand. They are neither stored nor replicated.
 use super::problems::Sighting;
+use super::refusals::{Refusals, Work};
 use super::{
     others,
     poll::{poll_peer, query_timeout},
@@ -17,7 +18,7 @@ use futures_util::future::join_all;
 use ringfence_core::level;
 use ringfence_protocol::gateway::{Announcement, Condition};
 use ringfence_protocol::id::ClusterId;
-use ringfence_protocol::{Name, Tenant, api::WebhookHealth, gateway::GatewayReplica};
+use ringfence_protocol::{ErrorCode, Name, Tenant, api::WebhookHealth, gateway::GatewayReplica};
 use std::{
     collections::BTreeMap,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -40,6 +41,7 @@ pub(super) struct Facts {
     /// The cluster that this node belonged to before a new one was founded.
     pub(super) replaced: Option<ClusterId>,
     last_backup_ms: u64,
+    pub(super) refusals: Refusals,
 }
 
 impl Facts {
@@ -73,6 +75,10 @@ impl Bulletin {
 
     pub(crate) fn set_last_backup(&self, unix_ms: u64) {
         self.facts().last_backup_ms = unix_ms;
+    }
+
+    pub(crate) fn note_work(&self, work: Work, outcome: Result<(), ErrorCode>) {
+        self.facts().refusals.note(work, outcome);
     }
 
     /// Returns the time of the last backup, and whether the cluster has replaced another.

@@ -46,6 +46,7 @@ pub(super) struct HealthReport {
     pub(super) last_backup_ms: Option<u64>,
     /// The round trip to each peer whose link is slow.
     pub(super) slow_links: BTreeMap<u64, Duration>,
+    pub(super) refused: Vec<super::refusals::RefusedWork>,
 }
 
 fn local_report(shared: &Shared) -> HealthReport {
@@ -55,6 +56,7 @@ fn local_report(shared: &Shared) -> HealthReport {
     settings.extend(tls.authorities.map(|hash| ("tls.ca_file".to_owned(), hash)));
     let (webhooks, replaced, last_backup_ms) =
         (facts.webhooks.values().cloned().collect(), facts.replaced, Some(facts.last_backup_ms()));
+    let refused = facts.refusals.lasting();
     drop(facts);
     HealthReport {
         settings,
@@ -63,6 +65,7 @@ fn local_report(shared: &Shared) -> HealthReport {
         gateways,
         replaced,
         last_backup_ms,
+        refused,
         slow_links: shared.local_identity.links.slow(),
         wall: Some(clock::wall()),
         clock_offset_ms: Some(0),

@@ -13,6 +13,7 @@ pub(crate) mod health;
 mod leader;
 mod poll;
 pub(crate) mod problems;
+pub(crate) mod refusals;
 mod verdict;
 
 pub(crate) use digest::follow as follow_digests;

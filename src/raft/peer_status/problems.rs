@@ -1,5 +1,5 @@
 //! The problems that show only when the reports of members and gateways are compared.
-use super::health::HealthReport;
+use super::{health::HealthReport, refusals::RefusedWork};
 use ringfence_core::State;
 use ringfence_protocol::gateway::Condition;
 use ringfence_protocol::{Name, Tenant, Timestamp, api::NodeHealth, gateway::GatewayReplica};
@@ -206,6 +206,11 @@ impl<'a> Survey<'a> {
                 "node {node} belonged to cluster {earlier}, and this cluster was founded empty in its place"
             );
             problems.push(failure("identity", message, "stop the nodes and restore a backup; to keep this cluster, delete the file that each node's log names"));
+        }
+        for RefusedWork { work, code, duration_s } in &report.refused {
+            let message = format!("node {node} has refused new {work} with `{code}` for {duration_s} s");
+            let next = "for `index_rebuilding`, wait if the node has just started, and otherwise read its log; for a limit, see the detail of a client's error";
+            problems.push(failure("requests", message, next));
         }
         for (listener, error) in &report.tls.errors {
             let message = format!("node {node} cannot use the certificate files of its {listener} listener");

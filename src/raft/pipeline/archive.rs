@@ -1,13 +1,13 @@
 //! Proposals that carry data from this node's archive: client requests with their lookups, jobs, and expiry.
 use crate::{
     audit::FindError,
-    raft::{Unavailable, consensus::Consensus},
+    raft::{Unavailable, consensus::Consensus, peer_status::refusals::Work},
 };
 use ringfence_core::{
     Actor, ArchiveLookup, AssignmentRequest, ClientRequest, ExpiredEntries, JobRenewal, LookupKey,
     OperationRefusal, Refusal, Request, RequestKind, Success,
 };
-use ringfence_protocol::{RunId, refusal::AssignmentRefusal};
+use ringfence_protocol::{ErrorCode, RunId, refusal::AssignmentRefusal};
 use std::{ops::Range, time::Duration};
 
 /// The result of a request, and its log index.
@@ -16,6 +16,7 @@ type Proposed = (Result<Success, Refusal>, u64);
 /// A lookup is outdated only if this node's state or index lags, which one retry normally resolves.
 const MAX_LOOKUP_RETRIES: usize = 2;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
+const LOOKUP_TEST_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of operations that one log entry expires.
 const EXPIRY_BATCH: u64 = 1000;
 /// Another node, or the leader's renewal, can move a job while this node loads it.
@@ -31,6 +32,16 @@ impl Consensus {
         if let Some(proposed) = self.propose_renewal(&client).await {
             return proposed;
         }
+        let work = Work::of(&client.operation);
+        let proposed = self.propose_with_job(client).await?;
+        if let Some(work) = work {
+            self.bulletin().note_work(work, proposed.0.as_ref().map(drop).map_err(Refusal::code));
+        }
+        Ok(proposed)
+    }
+
+    /// Proposes a request, and first loads the job that it needs if that is archived.
+    async fn propose_with_job(&self, client: ClientRequest) -> Result<Proposed, Unavailable> {
         let (actor, mut request) = (client.actor, Request::Client(client));
         for _ in 0..MAX_JOB_LOADS {
             let proposed = self.propose_with_lookup(&mut request).await?;
@@ -146,6 +157,16 @@ impl Consensus {
         let Some(expired) = ExpiredEntries::of(&entries) else { return Ok(false) };
         Ok(self.proposals().propose(Request::ExpireArchived(expired)).await.is_ok()
             && entries.len() as u64 == EXPIRY_BATCH)
+    }
+}
+
+/// Tests lookups, so that the cluster's health shows a failing index before a client needs it.
+pub(crate) async fn test_lookups(consensus: Consensus) {
+    loop {
+        tokio::time::sleep(LOOKUP_TEST_INTERVAL).await;
+        let numbers = consensus.read(|state, _| state.uncached_numbers());
+        let lookup = consensus.archive().lookup(Vec::new(), numbers).await;
+        consensus.bulletin().note_work(Work::Lookups, lookup.map(drop).or(Err(ErrorCode::IndexRebuilding)));
     }
 }
 

@@ -54,6 +54,12 @@ impl LogClock {
         }
     }
 
+    /// Lets time pass without the entries that would advance it.
+    #[cfg(test)]
+    pub(crate) fn skip(&self, ms: u64) {
+        self.running.lock().unwrap().as_mut().expect("this node is the leader").last_ms += ms;
+    }
+
     /// Stops the clock after losing leadership.
     pub(crate) fn stop(&self) {
         *self.running.lock().unwrap_or_else(PoisonError::into_inner) = None;

@@ -14,10 +14,11 @@ mod net;
 mod node;
 mod pipelining;
 mod progress;
+mod single;
 mod slow_links;
 
 pub(crate) use net::Net;
-pub(crate) use node::single_node;
+pub(crate) use single::SingleNode;
 
 use crate::{
     raft::Consensus,

@@ -11,7 +11,6 @@ use crate::{
     tasks::{ExitPolicy, Tasks},
     tls::Stream,
 };
-use ringfence_core::level;
 use std::{
     future::ready,
     path::Path,
@@ -87,18 +86,6 @@ impl Node {
         let raft = self.consensus.shared().raft.clone();
         tokio::time::timeout(Duration::from_secs(1), raft.shutdown()).await.ok();
     }
-}
-
-/// Starts a cluster of one node without faults, and waits until it has reached the newest feature level.
-pub(crate) async fn single_node(directory: &Path, tasks: &Tasks) -> Consensus {
-    let network = SimulatedNetwork::new(tasks.clone());
-    let node = Node::start(1, &directory.join("node"), &directory.join("image"), &network, 100_000).await;
-    node.set_sync_ms(0);
-    node.consensus.bootstrap(&[(1, address(1))].into()).await.unwrap();
-    while node.consensus.read(|state, _| state.identity().is_none() || state.level() < level::supported()) {
-        sleep(Duration::from_millis(50)).await;
-    }
-    node.consensus
 }
 
 /// Processes pending disk writes after random delays.

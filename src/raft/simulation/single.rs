@@ -1,0 +1,72 @@
+//! A cluster of one node, whose only fault is a restart on request.
+use super::{
+    net::SimulatedNetwork,
+    node::{Node, address},
+};
+use crate::{raft::Consensus, simulated, tasks::Tasks};
+use ringfence_core::level;
+use std::{path::Path, sync::Arc, time::Duration};
+use tokio::time::sleep;
+
+const DAY_MS: u32 = 86_400_000;
+/// Long enough for each of the node's periodic tasks to run.
+const TIME_PER_DAY: Duration = Duration::from_millis(5100);
+const DAYS_PER_SNAPSHOT: u32 = 10;
+
+#[derive(Clone)]
+pub(crate) struct SingleNode {
+    node: Node,
+    network: Arc<SimulatedNetwork>,
+}
+
+impl SingleNode {
+    /// Starts the cluster, and waits until it has reached the newest feature level.
+    pub(crate) async fn start(directory: &Path, tasks: &Tasks) -> Self {
+        let single = Self::open(&directory.join("node"), SimulatedNetwork::new(tasks.clone())).await;
+        single.consensus().bootstrap(&[(1, address(1))].into()).await.unwrap();
+        single.wait_until_ready().await;
+        single
+    }
+
+    /// Cuts the power, and starts the node from the data that has survived.
+    pub(crate) async fn restart(self) -> Self {
+        self.node.log.fail();
+        let image = self.node.log.image().to_owned();
+        self.node.end().await;
+
+        let single = Self::open(&image, self.network).await;
+        single.wait_until_ready().await;
+        single
+    }
+
+    /// Advances log time and the wall clock. A real node would write two entries in each second of these days.
+    pub(crate) async fn age(&self, days: u32) {
+        for day in 1..=days {
+            self.consensus().shared().clock.skip(DAY_MS.into());
+            simulated::shift_wall(DAY_MS.into());
+            sleep(TIME_PER_DAY).await;
+            if day % DAYS_PER_SNAPSHOT == 0 {
+                self.consensus().shared().raft.trigger().snapshot().await.unwrap();
+            }
+        }
+    }
+
+    pub(crate) const fn consensus(&self) -> &Consensus {
+        &self.node.consensus
+    }
+
+    async fn open(data: &Path, network: Arc<SimulatedNetwork>) -> Self {
+        let node = Node::start(1, data, &data.with_added_extension("image"), &network, 100_000).await;
+        node.set_sync_ms(0);
+        Self { node, network }
+    }
+
+    async fn wait_until_ready(&self) {
+        let consensus = self.consensus();
+        while consensus.shared().ready_term().is_none()
+            || consensus.read(|state, _| state.identity().is_none() || state.level() < level::supported())
+        {
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+}
