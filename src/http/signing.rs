@@ -10,13 +10,13 @@ use super::{
     response::ApiError,
 };
 use crate::{ids, stages::Stage};
-use ringfence_core::{Now, State, outcome::GrantedLease};
+use ringfence_core::{Now, State, grant_rules, leased_grant_rules, outcome::GrantedLease};
 use ringfence_protocol::{
     Action, Fingerprint, LeaseId, MAX_PORTABLE_GRANT_BYTES, ResourceId, Timestamp,
-    api::{Approval, ApprovalState, Lease, Run, Step, StepKeys, StepStatement},
+    api::{Approval, ApprovalState, Lease, Policies, Run, Step, StepKeys, StepStatement, WriteSetEntry},
     claims::{
-        APPROVAL_TYPE, ApprovalClaims, GRANT_TYPE, GrantClaims, GrantPayload, GrantScope, RUN_TYPE,
-        RunClaims, StatementPayload,
+        APPROVAL_TYPE, ApprovalClaims, GRANT_TYPE, GrantClaims, GrantPayload, GrantRule, GrantScope,
+        RUN_TYPE, RunClaims, StatementPayload,
     },
     name::Version,
 };
@@ -47,6 +47,9 @@ impl GrantInput {
 
 const GRANT_WARNING: &str = "the grant exceeds the 8 KiB header limit of common proxies; send `Prefer: compact-grant`, \
     lease fewer scopes, or raise the limit (nginx: large_client_header_buffers)";
+
+const DENIALS_WARNING: &str = "the grant omits the policy's denials outside its scopes, because it would exceed 8 KiB; \
+    merge those rules, or lease fewer scopes";
 
 /// The request context for signing grants.
 pub(crate) struct Issuer {
@@ -94,10 +97,20 @@ pub(crate) fn sign_grant(
         jti: ids::hex_id(""),
     };
     let mut claims = GrantPayload::from(claims);
-    if !wanted.is_empty() {
-        claims.rules = app.consensus.read(|state, _| state.grant_rules(tenant, &lease.write_set));
-    }
+    let rules = |select: fn(&Policies, &[WriteSetEntry]) -> Vec<GrantRule>| {
+        app.consensus.read(|state, _| state.policies(tenant).map(|it| select(it, &lease.write_set)))
+    };
+    claims.rules = rules(grant_rules).unwrap_or_default();
     let mut token = sign(app, GRANT_TYPE, &claims)?;
+    // A long policy must not make every grant of its tenant too large for a proxy.
+    if token.len() > MAX_PORTABLE_GRANT_BYTES && !claims.rules.is_empty() {
+        let leased = rules(leased_grant_rules).unwrap_or_default();
+        if leased != claims.rules {
+            entry.grant_warning.get_or_init(|| http::HeaderValue::from_static(DENIALS_WARNING));
+            claims.rules = leased;
+            token = sign(app, GRANT_TYPE, &claims)?;
+        }
+    }
     if token.len() > MAX_PORTABLE_GRANT_BYTES && *compact {
         claims.compact();
         token = std::cmp::min_by_key(token, sign(app, GRANT_TYPE, &claims)?, String::len);

@@ -92,7 +92,7 @@ pub use permission::{Caller, Permission};
 pub use plan::{BlockerQuery, Draft, LiveBlockers};
 pub use policy::PolicyEvaluator;
 pub use policy::Requirements;
-pub use policy::grant_rules::grant_rules;
+pub use policy::grant_rules::{grant_rules, leased_grant_rules};
 pub use policy::retention_classes::RetentionClass;
 pub use policy::retention_classes::RetentionClasses;
 pub use quota::SharedCapacity;

@@ -98,8 +98,8 @@ pub enum Reason {
     OutOfScope,
     /// The covering entry does not allow the action, or is read-only.
     #[error(
-        "the grant does not allow `{action}` on this resource; check the lease's mode and actions, and \
-         the run's authority"
+        "the grant does not allow `{action}` on this resource; check the lease's mode and actions, \
+         the run's authority, and whether a rule denies it"
     )]
     ActionNotPermitted {
         /// The requested action.

@@ -3,7 +3,7 @@
 //! The follower would otherwise learn of the grant only after the next append request. A report is an optimization:
 //! if it is lost, the follower wakes its waiter when it applies the entry.
 use crate::{clock, raft::transport::server::FollowUp};
-use ringfence_core::{Event, GrantedLease, Now, State};
+use ringfence_core::{Event, GrantedLease, Now, State, grant_rules};
 use ringfence_protocol::{LeaseId, api::LeaseState};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -62,8 +62,13 @@ fn report(state: &State, index: u64, lease: LeaseId, follower: &FollowUp) {
     let held = state
         .granted(lease, Now { log_ms, wall: clock::wall() })
         .filter(|granted| granted.lease.state == LeaseState::Held);
-    // A grant with approval rules is signed from the follower's own state, so the follower must apply the entry first.
-    if let Some(granted) = held.filter(|granted| state.required_approvals(granted).is_empty()) {
+    // A grant with rules is signed from the follower's own state, so the follower must apply the entry first.
+    let has_no_rules = |granted: &GrantedLease| {
+        let policies = state.policies(&granted.tenant);
+        state.required_approvals(granted).is_empty()
+            && policies.is_none_or(|policies| grant_rules(policies, &granted.lease.write_set).is_empty())
+    };
+    if let Some(granted) = held.filter(has_no_rules) {
         follower.report_grant(GrantReport { granted, index, log_ms });
     }
 }

@@ -1,9 +1,10 @@
-//! Agreement between the cluster and its targets on which writes need approval.
+//! Agreement between the cluster and its targets on which writes need approval, and which are denied.
+use super::matching::{DELETE, common, guarded_actions};
 use crate::{command::validation::invalid, outcome::Refusal, state::State, stored::text};
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{
-    Action, ResourceId, Scope, Tenant,
-    api::{Policies, PolicyRule, WriteSetEntry},
+    Action, Mode, ResourceId, Scope, Tenant,
+    api::{Actions, Policies, PolicyRule, WriteSetEntry},
     claims::GrantRule,
     refusal::Violation,
 };
@@ -13,7 +14,7 @@ const MAX_FORMS: usize = 8;
 
 /// Returns the forms of a rule for the parts of `scopes` that it reaches.
 fn grant_forms<'a>(rule: &PolicyRule, scopes: impl Iterator<Item = &'a Scope>) -> Vec<GrantRule> {
-    let Some(actions) = super::matching::guarded_actions(rule) else { return Vec::new() };
+    let Some(actions) = guarded_actions(rule) else { return Vec::new() };
     // A guard of 0.1.2 does not know `*`, so each is replaced by the lease's own segment if there is one.
     let regions = scopes
         .filter_map(|scope| rule.scope.intersection(scope))
@@ -26,23 +27,70 @@ fn grant_forms<'a>(rule: &PolicyRule, scopes: impl Iterator<Item = &'a Scope>) -
             .filter_map(|region| rule.scope.intersection(&region.covering_subtrees().next()?.parse().ok()?))
             .collect();
     }
-    regions
-        .into_iter()
-        .map(|region| GrantRule::of_pattern(region, actions.clone(), rule.holds_writes()))
-        .collect()
+    let form = |region| {
+        let mut form = GrantRule::of_pattern(region, actions.clone(), rule.holds_writes());
+        form.deny = rule.deny;
+        form
+    };
+    regions.into_iter().map(form).collect()
 }
 
-/// Returns the rules that a grant has to carry, or none if its per-scope `apr` lists are exact.
+/// Whether a rule denies an action with which the holder of a write set could insert rows.
+fn denies_inserts(rule: &PolicyRule, write_set: &[WriteSetEntry]) -> bool {
+    let only_deletes = |actions: &Actions| {
+        actions.list().is_some_and(|list| list.iter().all(|it| it.as_str().eq_ignore_ascii_case(DELETE)))
+    };
+    let can_insert = |entry: &WriteSetEntry| {
+        entry.mode != Mode::Shared
+            && common(&rule.actions, &entry.actions).is_some_and(|it| !only_deletes(&it))
+    };
+    rule.deny && rule.when.is_none() && write_set.iter().any(can_insert)
+}
+
+/// Returns the form of a rule for its whole scope.
+fn whole_form(rule: &PolicyRule) -> Option<GrantRule> {
+    // With the `s` of an exemption, a guard that does not know `p` finds no match, and asks for no needless approval.
+    let mut form = GrantRule::of_pattern(rule.scope.clone(), guarded_actions(rule)?, false);
+    (form.apr, form.deny) = (rule.holds_writes(), rule.deny);
+    Some(form)
+}
+
+/// Returns the rules that a grant has to carry, or none if its per-scope `apr` lists are exact and nothing is denied.
+///
+/// A write can create resources outside its write set, so the result includes the denials for those.
 #[must_use]
 pub fn grant_rules(policies: &Policies, write_set: &[WriteSetEntry]) -> Vec<GrantRule> {
-    let mut rules: Vec<_> = policies
-        .rules
-        .iter()
-        .flat_map(|rule| grant_forms(rule, write_set.iter().map(|entry| &entry.scope)))
-        .collect();
+    let denials: Vec<_> =
+        policies.rules.iter().enumerate().filter(|(_, rule)| denies_inserts(rule, write_set)).collect();
+    // An earlier rule makes an exception to a denial.
+    let is_needed_whole = |index, rule: &PolicyRule| {
+        denials.iter().any(|(at, denial)| index <= *at && rule.scope.intersection(&denial.scope).is_some())
+    };
+    select_rules(policies, write_set, is_needed_whole)
+}
+
+/// Like [`grant_rules`], for only the resources in the write set.
+#[must_use]
+pub fn leased_grant_rules(policies: &Policies, write_set: &[WriteSetEntry]) -> Vec<GrantRule> {
+    select_rules(policies, write_set, |_, _| false)
+}
+
+fn select_rules(
+    policies: &Policies,
+    write_set: &[WriteSetEntry],
+    is_needed_whole: impl Fn(usize, &PolicyRule) -> bool,
+) -> Vec<GrantRule> {
+    let mut rules = Vec::new();
+    for (index, rule) in policies.rules.iter().enumerate() {
+        let forms = grant_forms(rule, write_set.iter().map(|entry| &entry.scope));
+        let whole = is_needed_whole(index, rule).then(|| whole_form(rule)).flatten();
+        let whole = whole.filter(|whole| !forms.contains(whole));
+        rules.extend(forms.into_iter().chain(whole));
+    }
     rules.truncate(rules.iter().rposition(|rule| rule.apr).map_or(0, |last| last + 1));
     let is_exact = |rule: &GrantRule| {
         rule.apr
+            && !rule.deny
             && rule.p.is_none()
             && write_set.iter().all(|entry| rule.s.contains(&entry.scope) || !rule.s.overlaps(&entry.scope))
     };
@@ -75,12 +123,6 @@ pub(crate) fn check_spelling(policies: &Policies, scope: &Scope, action: &Action
 }
 
 impl State {
-    /// [`grant_rules`] under the tenant's current policies.
-    #[must_use]
-    pub fn grant_rules(&self, tenant: &Tenant, write_set: &[WriteSetEntry]) -> Vec<GrantRule> {
-        self.policies(tenant).map(|policies| grant_rules(policies, write_set)).unwrap_or_default()
-    }
-
     /// Whether the tenant's current policies require approval of a write.
     #[must_use]
     pub fn requires_approval(&self, tenant: &Tenant, resource: &ResourceId, action: &Action) -> bool {

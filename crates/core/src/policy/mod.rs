@@ -252,7 +252,9 @@ impl PolicyEvaluator<'_> {
 }
 
 impl State {
-    pub(crate) fn policies(&self, tenant: &Tenant) -> Option<&Policies> {
+    /// Returns the policies of a tenant, if it has any.
+    #[must_use]
+    pub fn policies(&self, tenant: &Tenant) -> Option<&Policies> {
         self.tables.policies.get(tenant).map(|record| record.policies.as_ref())
     }
 

@@ -21,6 +21,7 @@ use ringfence_guard::protocol::{
 on_every_store!(
     a_statement_is_bound_to_its_run_and_can_be_withdrawn,
     grant_rules_narrow_approval_also_in_a_compact_grant,
+    no_statement_permits_a_denied_write,
     action_requiring_approval_is_rejected_without_one,
     approval_authorizes_only_the_approved_operation,
     approval_is_consumed_only_once,
@@ -264,5 +265,25 @@ fn grant_rules_narrow_approval_also_in_a_compact_grant<S: Bench>() {
         ("a/site/dev/b", Ok(Outcome::Created)),
     ] {
         assert_eq!(stage.outcome(&delete(&grant, "one", resource, 1)), expected, "{resource}");
+    }
+}
+
+fn no_statement_permits_a_denied_write<S: Bench>() {
+    let mut stage = Stage::<S>::new();
+    let mut claims = GrantPayload::from(stage.supervised(5, "a/site/**").claims().clone());
+    claims.rules = ["a/site/prod/**", "a/site/**"]
+        .map(|it| GrantRule::new(it.parse().unwrap(), Actions::ANY, true))
+        .into();
+    claims.rules[0].deny = true;
+    let grant =
+        stage.guard.authenticate_cached(&stage.cluster.signer.sign(GRANT_TYPE, &claims).unwrap()).unwrap();
+    for (resource, expected) in
+        [("a/site/prod/b", Err(ErrorCode::ActionNotPermitted)), ("a/site/dev/b", Ok(Outcome::Created))]
+    {
+        let attempt = delete(&grant, "one", resource, 1);
+        // A client learns of the denial from the cluster, when it requests the approval.
+        assert_eq!(stage.outcome(&attempt), Err(ErrorCode::ApprovalRequired));
+        let statement = StatementPayload::from(stage.yes(&attempt, "one"));
+        assert_eq!(stage.outcome(&stage.approved(attempt, &statement)), expected, "{resource}");
     }
 }

@@ -61,7 +61,7 @@ pub struct GrantPayload {
     /// The claims of 0.1.0.
     #[serde(flatten)]
     pub base: GrantClaims,
-    /// The policy rules, in order, that narrow `apr` to parts of a scope. Empty if `apr` is exact.
+    /// The policy rules, in order, that narrow `apr` to parts of a scope or deny a write. Empty if `apr` says it all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<GrantRule>,
     /// Further scopes of a compact grant.
@@ -77,7 +77,7 @@ struct ScopeGroup {
     n: Vec<String>,
 }
 
-/// The part of a policy rule that decides whether a write needs approval.
+/// The part of a policy rule that decides whether a write needs approval or is denied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GrantRule {
@@ -95,31 +95,43 @@ pub struct GrantRule {
         deserialize_with = "crate::pattern::deserialize_optional"
     )]
     pub p: Option<Scope>,
+    /// Whether no approval can permit the write. Such a rule also has `apr`, for guards that do not know this claim.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub deny: bool,
 }
 
 impl GrantRule {
     /// Creates a rule.
     #[must_use]
     pub const fn new(s: Scope, a: Actions, apr: bool) -> Self {
-        Self { s, a, apr, p: None }
+        Self { s, a, apr, p: None, deny: false }
     }
 
     /// Creates a rule whose scope can have `*`, except as its first segment.
     #[must_use]
     pub fn of_pattern(pattern: Scope, a: Actions, apr: bool) -> Self {
         let s = if apr { pattern.hull() } else { pattern.without_wildcards() };
-        Self { s, a, apr, p: pattern.has_wildcard().then_some(pattern) }
+        Self { s, a, apr, p: pattern.has_wildcard().then_some(pattern), deny: false }
     }
 
     /// Returns whether the first matching rule requires approval. Rules that require it match actions
     /// case-insensitively.
     pub fn require_approval(rules: &[Self], resource: &ResourceId, action: &Action) -> bool {
+        Self::first_match(rules, resource, action).is_some_and(|rule| rule.apr)
+    }
+
+    /// Returns whether the first matching rule denies the write.
+    pub fn deny(rules: &[Self], resource: &ResourceId, action: &Action) -> bool {
+        Self::first_match(rules, resource, action).is_some_and(|rule| rule.deny)
+    }
+
+    fn first_match<'r>(rules: &'r [Self], resource: &ResourceId, action: &Action) -> Option<&'r Self> {
         let matches = |rule: &&Self| {
             rule.p.as_ref().unwrap_or(&rule.s).includes(&resource.scope())
                 && (rule.a.allows(action)
                     || (rule.apr && rule.a.list().is_some_and(|list| includes(list, action))))
         };
-        rules.iter().find(matches).is_some_and(|rule| rule.apr)
+        rules.iter().find(matches)
     }
 }
 

@@ -1,4 +1,4 @@
-//! A target requires approval for exactly the writes for which the cluster creates one.
+//! A target requires approval for exactly the writes for which the cluster creates one, and denies the same writes.
 use proptest::{
     collection::vec,
     prelude::*,
@@ -6,6 +6,7 @@ use proptest::{
 };
 use ringfence_core::{PolicyEvaluator, Terms, grant_rules};
 use ringfence_protocol::{
+    ErrorCode,
     api::{ApprovalRule, Policies, WriteSetEntry},
     body::CreateOperation,
     claims::{GrantRule, GrantScope},
@@ -25,6 +26,34 @@ fn rule() -> impl Strategy<Value = Value> {
         .prop_map(
             |(scope, actions, approval)| json!({"scope": scope, "actions": actions, "approval": approval}),
         )
+}
+
+fn denial() -> impl Strategy<Value = Value> {
+    (prop_oneof![select(SCOPES), Just("f/*/x")], actions())
+        .prop_map(|(scope, actions)| json!({"scope": scope, "actions": actions, "deny": true}))
+}
+
+/// A write that is no deletion can also insert rows outside the write set.
+fn check_denials(policies: &Policies, entry: &WriteSetEntry) {
+    let rules = grant_rules(policies, std::slice::from_ref(entry));
+    for (resource, action) in RESOURCES.iter().flat_map(|it| ACTIONS.iter().map(move |action| (it, action))) {
+        let write: CreateOperation =
+            from_value(json!({"resource": resource, "action": action, "command": {}})).unwrap();
+        let is_denied = match PolicyEvaluator(policies).operation(&write.clone().into()) {
+            Ok(_) => false,
+            // The action differs from a rule's only in case.
+            Err(refusal) if refusal.code() == ErrorCode::InvalidField => continue,
+            Err(_) => true,
+        };
+        if entry.actions.allows(&write.action) && (*action != "delete" || entry.scope.covers(&write.resource))
+        {
+            assert_eq!(
+                GrantRule::deny(&rules, &write.resource, &write.action),
+                is_denied,
+                "{action} {resource}"
+            );
+        }
+    }
 }
 
 fn check(policies: &Policies, write_set: &[WriteSetEntry]) {
@@ -52,9 +81,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn cluster_and_target_agree(rules in vec(rule(), 0..6), entries in vec((select(SCOPES), actions()), 1..3)) {
+    fn cluster_and_target_agree(rules in vec(prop_oneof![3 => rule(), 1 => denial()], 0..6), entries in vec((select(SCOPES), actions()), 1..3)) {
         let entry = |(scope, actions)| from_value(json!({"scope": scope, "mode": "exclusive", "actions": actions})).unwrap();
         let write_set: Vec<_> = entries.into_iter().map(entry).collect();
-        check(&from_value(json!({"rules": rules})).unwrap(), &write_set);
+        let policies = from_value(json!({"rules": rules})).unwrap();
+        check(&policies, &write_set);
+        check_denials(&policies, &write_set[0]);
     }
 }
