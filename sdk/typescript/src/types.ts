@@ -80,7 +80,7 @@ export interface AssignedJob extends Extensible {
   may_be_incomplete: boolean;
   /** The steps and writes of a job, oldest first. */
   history: HistoryEntry[];
-  /** The later assignment of the same job, which has its attempts and its history. */
+  /** The latest assignment of the same job, if `id` is an earlier one. */
   continued_by: string | null;
   /** Whether a worker has paused the job. Its `state` is then `expired`. */
   is_paused?: boolean;

@@ -75,9 +75,13 @@ impl State {
     /// [`Refusal::NotFound`] if it is not in the caller's tenant, or [`Refusal::Forbidden`].
     pub fn read_job(&self, subject: &Subject, id: RunId) -> Result<AssignedJob, Refusal> {
         let (tenant, _) = self.record_of(subject, Permission::ReadTenant)?;
-        // An earlier ID outlasts the record of its own assignment.
-        let id = if self.runs.contains_key(&id) { id } else { self.latest_id(tenant, id) };
+        // Each of a job's IDs shows its present state.
+        let (requested, id) = (id, self.latest_id(tenant, id));
         let mut job = self.job_view(tenant, id).ok_or(Refusal::NotFound(ObjectKind::Run))?;
+        // Programs find the latest ID in `continued_by`, for as long as the earlier assignment has its own record.
+        if requested != id && self.runs.contains_key(&requested) {
+            (job.id, job.continued_by) = (requested, Some(id));
+        }
 
         // A run can be confined to other resources than those of this job.
         let is_other_run = subject.run.is_some_and(|run| self.assignments.of_run(run) != Some(id));

@@ -76,7 +76,7 @@ pub struct AssignedJob {
     pub may_be_incomplete: bool,
     /// The steps and writes of a strict job, oldest first. Empty in a list.
     pub history: Vec<HistoryEntry>,
-    /// The later assignment of the same job, which has its attempts and its history.
+    /// The latest assignment of the same job, if `id` is an earlier one.
     pub continued_by: Option<RunId>,
     /// Whether a worker has paused the job. Its `state` is then `expired`, and assigning it again continues it.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]

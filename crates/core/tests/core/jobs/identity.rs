@@ -61,6 +61,19 @@ fn the_first_id_cancels_a_job_that_has_continued() {
 }
 
 #[test]
+fn the_first_id_shows_the_present_state_of_the_job() {
+    let mut job = Job::paused_at(level::JOB_IDENTITY);
+    let first = job.id;
+    job.assert_continues();
+    job.finish().unwrap();
+
+    let latest = std::mem::replace(&mut job.id, first);
+    let shown = job.view();
+    assert_eq!((shown.state, shown.is_paused, shown.history.len()), (JobState::Finished, false, 1));
+    assert_eq!((shown.id, shown.continued_by), (first, Some(latest)));
+}
+
+#[test]
 fn an_id_from_before_a_redo_does_not_cancel_the_new_work() {
     let mut job = Job::paused_at(level::JOB_IDENTITY);
     let first = job.id;
