@@ -148,6 +148,9 @@ impl State {
             self.job_index.renew_all();
             self.link_earlier_assignments();
         }
+        if (self.level + 1..=level).contains(&crate::level::EXPIRED_APPROVALS) {
+            self.index_unapproved();
+        }
         self.level = self.level.max(level);
         empty_reply()
     }

@@ -6,7 +6,7 @@
 use ringfence_protocol::planted;
 
 /// The highest level that this build implements.
-const MAX_SUPPORTED: u32 = JOB_IDENTITY;
+const MAX_SUPPORTED: u32 = EXPIRED_APPROVALS;
 
 /// Returns the highest level that this build advertises. Tests can raise it with [`planted::levels_ahead`].
 #[must_use]
@@ -56,5 +56,8 @@ pub const HISTORY: u32 = 11;
 pub const JOBS: u32 = 12;
 
 /// One budget and one identity for all assignments of a job, paused and stuck jobs that outlast the retention, private
-/// scopes, approvals of a job's guarded writes, and optimistic leases on a collection.
+/// scopes, approvals of a job's guarded writes, and optimistic leases on a collection. The level of release 0.1.6.
 pub const JOB_IDENTITY: u32 = 13;
+
+/// Jobs that continue an operation whose approval expired, after that operation has left the archive.
+pub const EXPIRED_APPROVALS: u32 = 14;

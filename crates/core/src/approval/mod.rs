@@ -313,6 +313,7 @@ impl State {
         if let Some(operation) =
             about.filter(|operation| operation.approval == Some(id) && operation.has_not_begun())
         {
+            self.note_unapproved(&operation);
             self.mark_canceled(operation.as_ref().clone(), CancelReason::ApprovalExpired, None, apply);
         }
     }

@@ -115,4 +115,5 @@ tagged_tables! {
     30 => job_index,
     31 => earlier_job_ids,
     32 => private_scopes,
+    33 => unapproved,
 }

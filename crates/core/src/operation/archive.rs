@@ -44,7 +44,7 @@ impl State {
     }
 
     /// Finds an archived operation by idempotency key or business key. Fails if it has expired.
-    fn archived_id(&self, key: KeyId) -> Result<Option<OperationId>, Refusal> {
+    pub(super) fn archived_id(&self, key: KeyId) -> Result<Option<OperationId>, Refusal> {
         match self.archive_entry(key).filter(|entry| entry.own_keys().any(|own| own == key)) {
             Some(entry) if self.expiry_ms(entry) > self.log_ms => Ok(Some(entry.id)),
             Some(_) => Err(OperationRefusal::KeyRetired.into()),

@@ -177,7 +177,7 @@ impl State {
         Ok(())
     }
 
-    fn check_operation_capacity(&self, operation: &Operation) -> Result<(), Refusal> {
+    pub(super) fn check_operation_capacity(&self, operation: &Operation) -> Result<(), Refusal> {
         let (intents, tenant) = (&self.tables, &operation.tenant);
         let archived = SharedCapacity {
             bound: limits::MAX_ARCHIVED_OPERATIONS as u64,
@@ -209,7 +209,7 @@ impl State {
         self.check_memory_quota(tenant, 0)
     }
 
-    fn new_operation(
+    pub(super) fn new_operation(
         &self,
         context: &RequestContext,
         key: String,

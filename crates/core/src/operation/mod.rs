@@ -19,6 +19,7 @@ pub(crate) mod read;
 mod recovery;
 mod restore;
 mod retention;
+mod unapproved;
 
 use crate::{
     approval::allowances,
@@ -49,6 +50,9 @@ impl State {
                 let of_job = self.check_job_claim(context, key, &spec)?;
 
                 let claim = claim::Claim { id, approval, fingerprint, spec: *spec };
+                if of_job.is_some() {
+                    self.recreate_unapproved(context, key, &claim, apply)?;
+                }
                 let claimed = self.claim(context, &claim, apply)?;
                 self.record_job_claim(of_job, &claim.spec, &claimed.reply)?;
                 Ok(claimed)

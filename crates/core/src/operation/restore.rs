@@ -8,6 +8,8 @@ impl State {
     pub fn discard_archive(&mut self) {
         self.tables.archive.restart_at(self.archived_numbers().end);
         self.archive_cache.uncached = 0..0;
+        // A key that is used again must not lead to its former operation.
+        self.unapproved = crate::collections::OrdMap::default();
     }
 
     /// Prepares operations, approvals and policies for a new incarnation.

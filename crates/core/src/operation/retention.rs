@@ -102,6 +102,9 @@ impl State {
         }
         self.trim_cache();
         self.tables.evict_archived(longest, self.log_ms);
+        while let Some(key) = self.tables.archive.pop_retired(self.log_ms) {
+            self.unapproved.remove(&key);
+        }
     }
 
     pub(crate) fn archive_or_evict(&mut self, id: OperationId, ended_ms: u64) -> Option<ArchiveRecord> {

@@ -177,15 +177,24 @@ impl Archive {
         }
     }
 
-    /// Evicts the oldest retired keys when they expire or exceed the limit.
-    fn evict_retired(&mut self, now_ms: u64) {
-        let old = now_ms.saturating_sub(limits::RETIRED_KEY_RETENTION_MS);
-        while (self.retired.len() > limits::MAX_RETIRED_KEYS
-            || self.retired.first().is_some_and(|(since, _)| *since < old))
-            && let Some((_, key)) = self.retired.pop_first()
-        {
+    /// Makes a retired key available to its operation again. Its next retirement has the full duration.
+    pub(crate) fn unretire(&mut self, key: KeyId) {
+        let found = self.retired.iter().copied().find(|(_, retired)| *retired == key);
+        if let Some(entry) = found {
+            self.retired.remove(&entry);
             self.keys.remove(&key);
         }
+    }
+
+    /// Evicts the oldest retired key if it has expired or exceeds the limit.
+    pub(crate) fn pop_retired(&mut self, now_ms: u64) -> Option<KeyId> {
+        let old = now_ms.saturating_sub(limits::RETIRED_KEY_RETENTION_MS);
+        if self.retired.len() <= limits::MAX_RETIRED_KEYS && self.retired.first()?.0 >= old {
+            return None;
+        }
+        let (_, key) = self.retired.pop_first()?;
+        self.keys.remove(&key);
+        Some(key)
     }
 
     /// Renumbers for a new incarnation, whose on-disk archive starts with the operation now numbered `first`.
@@ -232,7 +241,6 @@ impl OperationTables {
                 self.evict_approval(approval);
             }
         }
-        self.archive.evict_retired(now_ms);
     }
 }
 

@@ -25,6 +25,11 @@ impl ArchiveCache {
         self.queues.iter().find_map(|queue| queue.get(number)).map(|(_, entry)| &**entry)
     }
 
+    /// Returns the entries of the operations that have an approval.
+    pub(crate) fn with_approvals(&self) -> impl Iterator<Item = &ArchiveEntry> {
+        self.queues[1].values().map(|(_, entry)| &**entry)
+    }
+
     pub(crate) fn insert(&mut self, entry: Arc<ArchiveEntry>, until_ms: u64) {
         let number = entry.summary.number;
         for key in entry.lookup_keys() {

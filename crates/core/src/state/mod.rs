@@ -169,6 +169,9 @@ pub struct State {
     /// The private scopes of each tenant's optimistic jobs.
     #[serde(skip)]
     pub(crate) private_scopes: OrdMap<Tenant, private_scopes::PrivateScopes>,
+    /// The operations that were canceled because their approval expired, for as long as their keys are known.
+    #[serde(skip)]
+    pub(crate) unapproved: OrdMap<KeyId, OperationId>,
     /// The agents that have pushed the latest commits of each tenant.
     #[serde(skip)]
     pub(crate) commit_owners: OrdMap<Tenant, commit_owners::CommitOwners>,

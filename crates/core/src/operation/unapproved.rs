@@ -1,0 +1,68 @@
+//! Operations that were canceled because their approval expired, from feature level 14.
+//!
+//! A job's run-once function then continues under a key that it derives from the canceled operation's ID. A paused job
+//! can outlast that operation, so the ID is retained for as long as the retired key. Freeing the key instead could repeat
+//! the effect, because another job may have executed the function under the derived key.
+use super::claim::Claim;
+use crate::{
+    auth::{RequestContext, owner_of},
+    level, limits,
+    outcome::Refusal,
+    state::{ApplyContext, State, digest::KeyId, operation_tables::key_of},
+};
+use ringfence_protocol::{
+    OperationState,
+    api::{ApprovalState, CancelReason, Operation},
+};
+
+impl State {
+    pub(crate) fn note_unapproved(&mut self, operation: &Operation) {
+        if self.level >= level::EXPIRED_APPROVALS
+            && !self.is_gateway_call(operation.id)
+            && self.unapproved.len() < limits::MAX_RETIRED_KEYS
+        {
+            self.unapproved.insert(key_of(operation), operation.id);
+        }
+    }
+
+    /// Notes the operations from below this level that are still in memory or in the archive's cache.
+    pub(crate) fn index_unapproved(&mut self) {
+        for operation in self.tables.operations.values() {
+            if operation.cancel_reason == Some(CancelReason::ApprovalExpired) {
+                self.unapproved.insert(key_of(operation), operation.id);
+            }
+        }
+        for entry in self.archive_cache.with_approvals() {
+            let has_expired = entry.approval.iter().any(|(_, record)| record.state == ApprovalState::Expired);
+            if has_expired && entry.summary.state == OperationState::Canceled {
+                self.unapproved.insert(entry.summary.key, entry.id);
+            }
+        }
+    }
+
+    /// Recreates the canceled operation of a claim's key if it has been evicted, so that the claim replays it.
+    pub(super) fn recreate_unapproved(
+        &mut self,
+        context: &RequestContext,
+        key: &str,
+        claim: &Claim,
+        apply: &mut ApplyContext,
+    ) -> Result<(), Refusal> {
+        let key_id = KeyId::new(&owner_of(&context.subject), key);
+        let Some(id) = self.unapproved.get(&key_id).copied() else { return Ok(()) };
+        let is_retired = !self.tables.keys.contains_key(&key_id) && self.archived_id(key_id).is_err();
+        if !is_retired {
+            return Ok(());
+        }
+
+        self.check_allowed(&context.subject, &claim.spec.resource, &claim.spec.steps)?;
+        let claim = Claim { id, spec: claim.spec.clone(), ..*claim };
+        let operation = self.new_operation(context, key.into(), &claim, apply)?;
+        self.check_operation_capacity(&operation)?;
+
+        self.tables.archive.unretire(key_id);
+        self.tables.keys.insert(key_id, id);
+        self.mark_canceled(operation, CancelReason::ApprovalExpired, None, apply);
+        Ok(())
+    }
+}
