@@ -4,6 +4,7 @@ import hashlib
 import json
 import os
 import re
+import tomllib
 
 import pytest
 
@@ -101,3 +102,22 @@ def test_stored_programs_keep_their_whole_environment(start_up, binaries, shop, 
     findings = binaries.cli("doctor", env=env, check=False).stdout
     for name in ("aws", "kubernetes"):
         assert re.search(f"`{name}`.*whole environment", findings), findings
+
+
+@only("0.1.5")
+def test_replacing_a_whole_environment_needs_the_variables_that_matter(binaries, shop, tmp_path, release):
+    added = json.loads((release.unpack("gateway-programs.tar.xz", tmp_path) / "added.json").read_text())
+    relocate(added["root"], tmp_path, re.escape(added["url"]), shop.url)
+    project, stores = tmp_path / "project", tmp_path / "state/ringfence/gateways"
+    before = (project / "gateway.toml").read_text()
+    url = tomllib.loads(before)["upstreams"]["aws"]["url"]
+    env = {"OWN_ACCOUNT": "agents", "KUBECONFIG": "unrelated", "XDG_STATE_HOME": str(tmp_path / "state")}
+    replace = ["gateway", "add", "s3", url, "--credential-process", "/bin/true", "--replace", "--offline"]
+
+    refused = binaries.cli(*replace, env=env, cwd=project, check=False)
+    assert refused.returncode == 2 and re.search("OWN_ACCOUNT.*--keep-env", refused.stderr), refused.stderr
+    assert (project / "gateway.toml").read_text() == before
+
+    binaries.cli(*replace, "--keep-env", "OWN_ACCOUNT", env=env, cwd=project)
+    [secret] = (file.read_text() for file in stores.glob("*/aws-*.secret"))
+    assert "OWN_ACCOUNT=agents" in secret and "KUBECONFIG" not in secret

@@ -124,3 +124,18 @@ def test_doctor_warns_of_a_program_that_an_earlier_release_has_stored(newcomer, 
     assert f"`cloud` {EARLIER_RELEASE}" in newcomer.run("ringfence doctor")
     newcomer.add(f"{arguments} --global --replace")
     assert EARLIER_RELEASE not in newcomer.run("ringfence doctor")
+
+
+def test_a_replaced_program_keeps_the_variable_that_selects_its_identity(newcomer, plugin, arguments):
+    def role():
+        newcomer.run("VAULT_ROLE=owner ringfence gateway check")
+        return dict(line.split("=", 1) for line in plugin.lines("environment"))["VAULT_ROLE"]
+
+    newcomer.with_env(VAULT_ROLE="agent").add(f"{arguments} --keep-env VAULT_ROLE")
+    assert "--keep-env" in newcomer.fail_to_add(f"{arguments} --replace", code=2)
+    assert role() == "agent"
+
+    newcomer.with_env(VAULT_ROLE="reader").add(f"{arguments} --replace")
+    assert role() == "reader"
+    newcomer.add(f"{arguments} --replace --keep-env PATH")
+    assert role() == "owner"

@@ -45,7 +45,7 @@ fn outdated_program(secret: &Path) -> Option<Finding> {
     let (name, _) = secret.file_stem()?.to_str()?.rsplit_once('-')?;
     let risk = pinned::earlier_release_risk(&read_config(secret).ok()?)?;
     let message = format!("`{name}` was added by an earlier release, so its credential's program {risk}");
-    let next = "repeat its `ringfence gateway add` with --replace, in a shell that has the right identity";
+    let next = "repeat its `ringfence gateway add` with --replace, in a shell that has the right identity, and with --keep-env NAME for each variable that selects it, such as VAULT_ROLE";
     Some(Finding::warn("upstreams", message, next))
 }
 

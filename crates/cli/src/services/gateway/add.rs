@@ -62,8 +62,8 @@ pub(super) struct AddArgs {
     /// terminal, and otherwise do not.
     #[arg(long)]
     record_earlier_states: bool,
-    /// Replace the credential of the upstream that has this preset and URL, and keep its other settings. Repeat any
-    /// --keep-env.
+    /// Replace the credential of the upstream that has this preset and URL, and keep its other settings. Without
+    /// --keep-env, a program keeps the names of its stored variables.
     #[arg(long, conflicts_with_all = ["record_earlier_states", "upstream_ca_file"])]
     replace: bool,
     /// Do not test the secret against the upstream.
@@ -271,7 +271,7 @@ async fn add(
 ) -> Result<(), Failure> {
     reject_connection_options()?;
     let unusable = |error| Failure::Usage(format!("{}: {error}", file.display()));
-    let source = args.renewable.source(args.preset, &mut args.url)?;
+    let mut source = args.renewable.source(args.preset, &mut args.url)?;
     let address = Address::choose(args.preset, args.url.as_deref())?;
     file.parent().filter(|_| is_global).map_or(Ok(()), fs::create_dir_all).map_err(unusable)?;
     let (store, old) = (Store::of(file).map_err(unusable)?, store::read(file).map_err(unusable)?);
@@ -281,8 +281,10 @@ async fn add(
 
     let name = args.name();
     let mut entry = store.new_entry(name)?;
-    if args.replace {
-        entry.succeed(name)?;
+    if args.replace
+        && let Some((old_secret, source)) = entry.succeed(name)?.zip(source.as_mut())
+    {
+        args.renewable.succeed(source, &old_secret)?;
     }
     let mut text =
         args.edited(&old, &address, &entry, if is_global { UNCHOSEN_LISTENER } else { LISTENER })?;

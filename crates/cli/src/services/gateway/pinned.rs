@@ -25,16 +25,16 @@ fn is_shell_name(name: &str) -> bool {
         && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
 }
 
+/// Whether a variable is stored without `--keep-env`.
+fn is_usual(name: &str) -> bool {
+    let is_in = |list: &str| list.split(' ').any(|prefix| name.starts_with(prefix));
+    name == "PATH"
+        || (is_shell_name(name) && is_in(FAMILIES) && !is_in(MODEL_KEYS) && !name.ends_with("_API_KEY"))
+}
+
 /// Returns the variables of this shell that are stored, including those that the user has `named`.
 pub(super) fn variables(named: &[String]) -> Result<Variables, String> {
-    let is_in = |list: &str, name: &str| list.split(' ').any(|prefix| name.starts_with(prefix));
-    let usual = env::vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(|name| {
-        name == "PATH"
-            || (is_shell_name(name)
-                && is_in(FAMILIES, name)
-                && !is_in(MODEL_KEYS, name)
-                && !name.ends_with("_API_KEY"))
-    });
+    let usual = env::vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(|name| is_usual(name));
     if !named.iter().all(|name| is_shell_name(name)) {
         return Err("--keep-env takes only the name of a variable; export its value first".to_owned());
     }
@@ -92,6 +92,29 @@ impl Program {
         arguments.chain(self.variables.values().map(Path::new)).any(names_local_path)
     }
 
+    /// Stores the variables of the program that this one replaces, because any of them can select the identity.
+    pub(super) fn keep_variables_of(&mut self, old_secret: &str) -> Result<(), String> {
+        let dropped: Vec<_> = stored_names(old_secret)
+            .filter(|name| !is_usual(name) && !self.variables.contains_key(*name))
+            .collect();
+        if dropped.is_empty() {
+            return Ok(());
+        }
+
+        let values: Option<Vec<_>> =
+            dropped.iter().map(|name| Some(((*name).to_owned(), env::var(name).ok()?))).collect();
+        let names = dropped.join(", ");
+        // A whole environment can include unrelated secrets, and only the user knows which variables matter.
+        let Some(values) = values.filter(|_| !holds_whole_environment(old_secret)) else {
+            return Err(format!(
+                "the stored program has the variables {names}, and could get another identity without them; pass --keep-env NAME for each one that selects the identity, or --keep-env PATH if none does"
+            ));
+        };
+        self.variables.extend(values);
+        output::note(&format!("note: also stored, as before: {names}"));
+        Ok(())
+    }
+
     /// Returns shell code that runs the program. Its variables must already be set.
     pub(super) fn code(&self, directory: &Path) -> Result<String, String> {
         let names = self.variables.keys().map(String::as_str).filter(|name| is_shell_name(name));
@@ -125,10 +148,21 @@ impl Program {
     }
 }
 
+fn holds_whole_environment(secret: &str) -> bool {
+    secret.contains("|''|[0-9]*|")
+}
+
+/// Returns the names of the variables that a stored program keeps, from the pattern that spares them in [`CLEAR`].
+fn stored_names(secret: &str) -> impl Iterator<Item = &str> {
+    let pattern = secret.rsplit_once("case ${_word%%=*} in ").and_then(|(_, rest)| rest.split_once(')'));
+    let names = pattern.into_iter().flat_map(|(pattern, _)| pattern.split('|'));
+    names.filter(|name| is_shell_name(name) && *name != "_word")
+}
+
 /// Describes the risk of a stored secret that is a program of an earlier release.
 #[must_use]
 pub fn earlier_release_risk(secret: &str) -> Option<&'static str> {
-    if secret.contains("|''|[0-9]*|") {
+    if holds_whole_environment(secret) {
         return Some("holds the whole environment of the shell that added it, including any secrets");
     }
     (secret.contains(" && exec ") && secret.contains("unset A") && !secret.contains("$(export -p)"))

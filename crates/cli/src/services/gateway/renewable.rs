@@ -90,6 +90,16 @@ fn script(command: &str, kept: &[String]) -> Result<Source, String> {
 }
 
 impl RenewableArgs {
+    /// Gives a source the variables of the stored secret that it replaces, unless the user has named those to keep.
+    pub(super) fn succeed(&self, source: &mut Source, old_secret: &str) -> Result<(), Failure> {
+        match source {
+            Source::Script(program) | Source::Context(_, Some(program)) if self.keep_env.is_empty() => {
+                program.keep_variables_of(old_secret).map_err(Failure::Usage)
+            }
+            Source::Script(_) | Source::Context(..) => Ok(()),
+        }
+    }
+
     /// Returns the source that the options name, if any. A context also sets the URL.
     pub(super) fn source(&self, preset: Preset, url: &mut Option<String>) -> Result<Option<Source>, Failure> {
         let source = match (&self.context, &self.credential_process) {

@@ -225,13 +225,14 @@ impl NewEntry<'_> {
             .map_err(|error| Failure::local(&format!("failed to write {}", file.display()), error))
     }
 
-    /// Takes over the starter policy of the upstream's present entry, without installing it again.
-    pub(super) fn succeed(&mut self, upstream: &str) -> Result<(), Failure> {
+    /// Takes over the starter policy of the upstream's present entry, without installing it again. Returns its secret.
+    pub(super) fn succeed(&mut self, upstream: &str) -> Result<Option<String>, Failure> {
         let is_own =
             |secret: &PathBuf| first_entry(secret).rsplit_once('-').is_some_and(|(name, _)| name == upstream);
-        let Some(old) = secrets_of(&self.store.config).into_iter().find(is_own) else { return Ok(()) };
+        let Some(old) = secrets_of(&self.store.config).into_iter().find(is_own) else { return Ok(None) };
         self.name = format!("{}+{:08x}", first_entry(&old), rand::random::<u32>());
-        read_config(old.with_extension(POLICY)).map_or(Ok(()), |policy| self.write(POLICY, &policy))
+        read_config(old.with_extension(POLICY)).map_or(Ok(()), |policy| self.write(POLICY, &policy))?;
+        Ok(read_config(old).ok())
     }
 }
 
