@@ -21,6 +21,16 @@ fn is_guessable(secret: &str, auth: Option<&Auth>) -> bool {
         || matches!(auth, Some(Auth::Basic(Basic { username: name, .. }) | Auth::Oauth2(Oauth2 { client_id: name, .. })) if name == secret)
 }
 
+/// HTTP's grammar allows punctuation in a method, but no registered method has any except `-`.
+fn misspelled_method(route: &Route) -> Option<String> {
+    let Route { method, path, .. } = route;
+    let is_word =
+        method.split('-').all(|part| !part.is_empty() && part.bytes().all(|it| it.is_ascii_alphabetic()));
+    (!is_word && route.exec.is_none() && route.tool.is_none()).then(|| {
+        format!("`{method}` is not a known HTTP method, so the route for {path} matches no ordinary request; correct its `method`")
+    })
+}
+
 /// Finds the settings from 0.1.2 under which a lost update passes.
 fn unprotected(upstream: &Upstream) -> Option<&'static str> {
     if upstream.is_faithful() && upstream.unseen_changes.is_none() {
@@ -69,6 +79,13 @@ impl Config {
                 ));
             }
             warnings.extend(unprotected(upstream).map(|gap| format!("upstreams.{name}: {gap}")));
+            warnings.extend(
+                upstream
+                    .routes
+                    .iter()
+                    .filter_map(misspelled_method)
+                    .map(|it| format!("upstreams.{name}: {it}")),
+            );
             // The doubts are about routes that were written without knowledge of the protocol.
             if upstream.preset.is_some() {
                 continue;

@@ -215,6 +215,8 @@ pub fn draft(document: &Value, options: &DraftOptions<'_>) -> Result<String, Str
             || tags.iter().any(|tag| endpoint.has_tag(tag))
     }) {
         if is_guarded && let Some(settings) = guarded::settings(endpoint, &all) {
+            // Django REST framework repeats each path with `.{format}`, which needs two parameters in one segment.
+            let settings = endpoint.shape().map_or(Err("a route cannot express its path"), |_| settings);
             let (method, (path, types)) = (endpoint.method.to_uppercase(), parameters.of(endpoint));
             text += &match settings {
                 Ok(settings) => {

@@ -131,3 +131,27 @@ fn paths_and_tags_select_routes() {
     assert_eq!(count(&["/a/*/b", "/chat.*"], &["issues"]), Ok(3));
     assert!(count(&["/z"], &[]).is_err() && count(&[], &["pulls"]).is_err());
 }
+
+#[test]
+fn a_guarded_path_that_no_route_can_express_is_left_out() {
+    let write = |path| json!({"method": "PUT", "path": path, "resource": "device/{pk}", "action": "edit", "read": path});
+    let read = |path| json!({"path": path, "resource": "device/{pk}"});
+    let paths = ["/devices/{pk}/", "/devices/{pk}.{format}"];
+    let create = json!({"method": "POST", "path": "/devices.{format}", "resource": "devices/new", "action": "create", "creates": true});
+    let discovery = json!({"routes": [write(paths[0]), write(paths[1]), create], "reads": paths.map(read)});
+
+    let (text, config) = load(guarded::from_discovery(&discovery, None).unwrap());
+    assert_eq!(plan(&config, "PUT /devices/7/"), "write edit device/7");
+    assert_eq!(text.matches(LEFT_OUT).count(), 3, "{text}");
+}
+
+#[test]
+fn a_method_with_punctuation_gets_a_warning() {
+    let text = drafted(json!({"paths": {"/notes": {"post": {}}}}), &[], &[]).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("api.token"), "Zk3-9qLw27xVb0Rt").unwrap();
+    for (method, is_misspelled) in [("POST.", true), ("post", false), ("VERSION-CONTROL", false)] {
+        let config = Config::from_toml(&text.replace("\"POST\"", &quoted(method)), directory.path()).unwrap();
+        assert_eq!(config.warnings().concat().contains("not a known HTTP method"), is_misspelled, "{method}");
+    }
+}

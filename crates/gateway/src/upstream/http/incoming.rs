@@ -1,18 +1,34 @@
 //! Buffering and masking of an HTTP upstream's response.
 use crate::{
-    config::{MEMORY_RESPONSE_BYTES, VersionSource},
+    config::{EtagUse, MEMORY_RESPONSE_BYTES, Route, VersionSource},
     mask::{Inspector, Mask},
     request::Call,
-    response::{Buffered, MASKED_HEADER, content_coding, has_transfer_coding, is_encoded, sanitize},
+    response::{
+        Buffered, MASKED_HEADER, content_coding, has_transfer_coding, is_encoded, sanitize, set_etag,
+    },
     spool::Payload,
     syntax::headers::set,
     upstream::Context,
 };
-use http::Response;
+use http::{HeaderMap, Response};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
+
+/// Makes a guard's version the `ETag`, which is what the gateway and its clients send back. The guard would reject the
+/// application's own tag. A strong one stays unless the gateway pins writes of this resource, because the application
+/// may compare it itself.
+pub(super) fn adopt_guard_version(call: &Call<'_>, headers: &mut HeaderMap) {
+    let version = headers.get("ringfence-version").and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+    let Some(version) = version.filter(|_| call.upstream.guarded) else { return };
+
+    let is_pinned = |route: &Route| route.etag == Some(EtagUse::Pin) && route.resource == call.route.resource;
+    let is_strong = headers.get("etag").is_some_and(|tag| !tag.as_bytes().starts_with(b"W/"));
+    if !is_strong || call.upstream.routes.iter().any(is_pinned) {
+        set_etag(headers, &version.to_string());
+    }
+}
 
 /// Reads a response to its end, even if the body is discarded: until then, the upstream may still be working.
 pub(super) async fn receive(
@@ -20,7 +36,8 @@ pub(super) async fn receive(
     response: Response<Incoming>,
     deadline: Instant,
 ) -> Buffered {
-    let ((head, mut incoming), is_faithful) = (response.into_parts(), context.call.route.is_faithful);
+    let ((mut head, mut incoming), is_faithful) = (response.into_parts(), context.call.route.is_faithful);
+    adopt_guard_version(context.call, &mut head.headers);
     let is_usable =
         if is_faithful { !has_transfer_coding(&head.headers) } else { !is_encoded(&head.headers) };
     let memory_bytes = if is_faithful { MEMORY_RESPONSE_BYTES } else { usize::MAX };

@@ -164,8 +164,11 @@ impl Http {
             Ok(response)
         };
         let exchange = reach(context, Duration::from_millis(call.timeout_ms()), send);
-        let result = span.scope(exchange).await;
+        let mut result = span.scope(exchange).await;
         span.set_status(result.as_ref().ok().map(Response::status));
+        if let Ok(response) = &mut result {
+            incoming::adopt_guard_version(call, response.headers_mut());
+        }
 
         if method == Method::HEAD && result.as_ref().is_ok_and(|it| matches!(it.status().as_u16(), 400 | 403))
         {
