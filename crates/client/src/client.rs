@@ -37,7 +37,7 @@ pub enum BuildError {
     #[error("the token contains characters that are invalid in an HTTP header; check for line breaks")]
     Token,
     /// A certificate or private key is invalid. The error omits the key.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     #[error("failed to load {what}: {reason}")]
     Certificate {
         /// The item that failed to load.
@@ -46,7 +46,7 @@ pub enum BuildError {
         reason: String,
     },
     /// An `https://` node was configured without a CA certificate.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     #[error(
         "{node} uses TLS but no CA is configured; provide the certificate of the CA that signs the \
          node certificates"
@@ -70,14 +70,14 @@ pub struct ClientBuilder {
     urls: Vec<String>,
     token: Option<Token>,
     token_is_bad: bool,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     token_file: Option<std::path::PathBuf>,
     deadline: Option<Duration>,
     clock: Option<Arc<dyn Clock>>,
     transport: Option<Arc<dyn Transport>>,
     sharing: Sharing,
     compact_grants: bool,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     tls: crate::tls::TlsSettings,
 }
 
@@ -117,7 +117,7 @@ impl ClientBuilder {
 
     /// Sets the PEM certificate of the CA that signs the node certificates. Required for `https://` nodes. No
     /// other CA is trusted.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub fn ca_certificate(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.tls.ca = Some(pem.into());
         self
@@ -125,7 +125,7 @@ impl ClientBuilder {
 
     /// Sets the PEM certificate and key for mutual TLS (`tls.client_ca_file`). The token still determines
     /// permissions.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub fn client_certificate(mut self, pem: impl Into<Vec<u8>>, key_pem: impl Into<Vec<u8>>) -> Self {
         self.tls.identity = Some((pem.into(), key_pem.into()));
         self
@@ -133,14 +133,14 @@ impl ClientBuilder {
 
     /// Like [`Self::ca_certificate`], from a file that is read again for each new connection, so that the CA can be
     /// replaced without a restart. Unusable content leaves the previous one in use.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub fn ca_file(mut self, file: impl Into<std::path::PathBuf>) -> Self {
         self.tls.ca_file = Some(file.into());
         self
     }
 
     /// Like [`Self::client_certificate`], from files that are read again for each new connection.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub fn client_certificate_files(
         mut self,
         chain: impl Into<std::path::PathBuf>,
@@ -151,7 +151,7 @@ impl ClientBuilder {
     }
 
     /// Like [`Self::token`], from a file whose changes take effect without a restart.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub fn token_file(mut self, file: impl Into<std::path::PathBuf>) -> Self {
         self.token_file = Some(file.into());
         self
@@ -193,7 +193,7 @@ impl ClientBuilder {
         if given < MIN_DEADLINE {
             return Err(BuildError::Deadline { given });
         }
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if let Some(file) = &self.token_file {
             self.token = Some(Token::file(file).map_err(crate::tls::in_file("the token", file))?);
         }
@@ -230,7 +230,7 @@ impl ClientBuilder {
 }
 
 impl ClientBuilder {
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     fn tcp(&self, urls: &[NodeUrl]) -> Result<Arc<dyn Transport>, BuildError> {
         match urls.iter().find(|url| url.is_https()) {
             Some(node) if self.tls.ca.is_none() && self.tls.ca_file.is_none() => {
@@ -240,7 +240,7 @@ impl ClientBuilder {
         }
     }
 
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(feature = "tls-no-provider"))]
     #[expect(clippy::unnecessary_wraps, reason = "the TLS version of this function can fail")]
     fn tcp(&self, _: &[NodeUrl]) -> Result<Arc<dyn Transport>, BuildError> {
         Ok(Arc::new(Tcp::new(self.sharing)))

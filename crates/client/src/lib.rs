@@ -88,7 +88,7 @@ mod liveness;
 mod nodes;
 mod query;
 mod response;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 mod tls;
 mod token;
 mod transport;

@@ -46,7 +46,7 @@ fn check(text: &str) -> Result<NodeUrl, &'static str> {
     let uri: Uri = text.parse().map_err(|_| "expected `http://host:port`")?;
     match uri.scheme_str() {
         Some("http") => {}
-        Some("https") if cfg!(feature = "tls") => {}
+        Some("https") if cfg!(feature = "tls-no-provider") => {}
         Some("https") => return Err("this client was built without TLS; use `http://`"),
         _ => return Err("expected `http://host:port`"),
     }
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn https_requires_the_tls_feature() {
         let url = "https://a:1".parse::<NodeUrl>();
-        assert_eq!(url.is_ok(), cfg!(feature = "tls"), "{url:?}");
+        assert_eq!(url.is_ok(), cfg!(feature = "tls-no-provider"), "{url:?}");
         assert!(url.is_err() || url.is_ok_and(|url| url.is_https() && url.to_string() == "https://a:1"));
     }
 

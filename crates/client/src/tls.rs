@@ -3,11 +3,10 @@ use crate::client::BuildError;
 use ringfence_connect::{SystemCas, follow_ca, follow_identity};
 use rustls::{
     ClientConfig, RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
+use std::fmt;
 use std::path::{Path, PathBuf};
-use std::{fmt, sync::Arc};
 
 /// Raw PEM data, parsed when the client is built.
 #[derive(Default)]
@@ -61,7 +60,7 @@ impl TlsSettings {
                 roots.add(certificate).map_err(|error| unusable(what, error))?;
             }
         }
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(ringfence_connect::crypto_provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| unusable("the TLS crypto provider", error))?
             .with_root_certificates(roots);

@@ -1,6 +1,6 @@
 //! The credential of a client, as the value of its `Authorization` header.
 use http::HeaderValue;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 use {
     ringfence_connect::Watched,
     std::{io, path::Path, sync::Arc},
@@ -9,7 +9,7 @@ use {
 #[derive(Debug, Clone)]
 pub(crate) enum Token {
     Fixed(HeaderValue),
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     File(Arc<Watched<HeaderValue>>),
 }
 
@@ -25,7 +25,7 @@ impl Token {
         bearer(token).map(Self::Fixed)
     }
 
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(crate) fn file(file: &Path) -> io::Result<Self> {
         // A file is empty for a moment while it is overwritten.
         let parse = |text: &str| {
@@ -39,7 +39,7 @@ impl Token {
     pub(crate) fn header(&self) -> HeaderValue {
         match self {
             Self::Fixed(value) => value.clone(),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             Self::File(watched) => HeaderValue::clone(&watched.get()),
         }
     }

@@ -1,6 +1,5 @@
 //! The usual mistakes in a certificate chain and its key, which the TLS library reports without their cause.
 use rustls::{
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::CertifiedKey,
 };
@@ -41,7 +40,7 @@ pub fn check_identity(chain_pem: &[u8], key_pem: &[u8]) -> Result<(), IdentityEr
     }
     let Ok(key) = PrivateKeyDer::from_pem_slice(key_pem) else { return Ok(()) };
     let is_p521 = contains(key.secret_der(), &P521);
-    let key = ring::default_provider().key_provider.load_private_key(key).map_err(|_| {
+    let key = crate::crypto_provider().key_provider.load_private_key(key).map_err(|_| {
         IdentityError::Key(if is_p521 {
             "the key uses the curve P-521, which is not supported; use P-256, P-384, Ed25519 or RSA"
         } else {

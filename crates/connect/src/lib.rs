@@ -23,7 +23,6 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use rustls::{
     ClientConfig, RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, pem::PemObject},
 };
 use std::{
@@ -137,7 +136,7 @@ pub fn system_tls_with(ca_pem: &[u8]) -> io::Result<ClientConfig> {
 
 /// `listed` are the certificates that the operator named.
 fn tls(roots: Arc<RootCertStore>, listed: Vec<CertificateDer<'static>>) -> io::Result<ClientConfig> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let builder = ClientConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?;
     let builder = if roots.is_empty() {
@@ -154,4 +153,16 @@ fn with_tls(config: ClientConfig, proxy: Option<&Proxy>) -> Connector {
         .https_or_http()
         .enable_http1()
         .wrap_connector(Transport::new(proxy))
+}
+
+/// Returns ring's provider, or without the feature `ring` the default provider of the process.
+///
+/// # Panics
+/// Without that feature, if the application has neither installed a provider nor enabled exactly one in rustls.
+#[must_use]
+pub fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
+    #[cfg(feature = "ring")]
+    return Arc::new(rustls::crypto::ring::default_provider());
+    #[cfg(not(feature = "ring"))]
+    return Arc::clone(ClientConfig::builder().crypto_provider());
 }

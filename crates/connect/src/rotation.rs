@@ -3,7 +3,6 @@ use crate::{CertificateFacts, Connector, Proxy, SYSTEM_ROOTS, Watched, verifier:
 use rustls::{
     ClientConfig, RootCertStore, SignatureScheme,
     client::ResolvesClientCert,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::CertifiedKey,
 };
@@ -60,7 +59,7 @@ pub(crate) fn identity(content: &[Vec<u8>], is_reload: bool) -> io::Result<Certi
     let chain =
         CertificateDer::pem_slice_iter(&content[0]).collect::<Result<_, _>>().map_err(io::Error::other)?;
     let key = PrivateKeyDer::from_pem_slice(&content[1]).map_err(io::Error::other)?;
-    CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(io::Error::other)
+    CertifiedKey::from_der(chain, key, &crate::crypto_provider()).map_err(io::Error::other)
 }
 
 impl ResolvesClientCert for Watched<CertifiedKey> {

@@ -6,7 +6,6 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
-    crypto::ring,
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
 };
@@ -21,7 +20,7 @@ pub(crate) struct Verifier {
 
 impl Verifier {
     pub(crate) fn new(roots: Arc<RootCertStore>, listed: Vec<CertificateDer<'static>>) -> io::Result<Self> {
-        let builder = WebPkiServerVerifier::builder_with_provider(roots, Arc::new(ring::default_provider()));
+        let builder = WebPkiServerVerifier::builder_with_provider(roots, crate::crypto_provider());
         Ok(Self { standard: builder.build().map_err(io::Error::other)?, listed })
     }
 }

@@ -36,9 +36,9 @@ pub struct Guard {
     keeping: RetentionConfig,
     receipts: Option<Arc<Signer25519>>,
     /// The tasks of [`Guard::connect`], which stop when the last clone is dropped.
-    #[cfg(feature = "cluster")]
+    #[cfg(feature = "cluster-no-provider")]
     _tasks: Option<Arc<tokio::task::JoinSet<()>>>,
-    #[cfg(feature = "cluster")]
+    #[cfg(feature = "cluster-no-provider")]
     pub(crate) lookups: Option<Arc<crate::cluster::lookup::Lookups>>,
 }
 
@@ -86,9 +86,9 @@ impl Guard {
             expiry: Expiry::default(),
             keeping: RetentionConfig::default(),
             receipts: None,
-            #[cfg(feature = "cluster")]
+            #[cfg(feature = "cluster-no-provider")]
             _tasks: None,
-            #[cfg(feature = "cluster")]
+            #[cfg(feature = "cluster-no-provider")]
             lookups: None,
         }
     }
@@ -116,7 +116,7 @@ impl Guard {
         self
     }
 
-    #[cfg(feature = "cluster")]
+    #[cfg(feature = "cluster-no-provider")]
     pub(crate) fn with_tasks(self, tasks: tokio::task::JoinSet<()>) -> Self {
         Self { _tasks: Some(Arc::new(tasks)), ..self }
     }

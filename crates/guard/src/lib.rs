@@ -1,5 +1,55 @@
 //! A library that a service embeds to reject stale, duplicate and unauthorized writes.
 //!
+//! # An axum service on PostgreSQL
+//!
+//! With the features `axum`, `cluster` and `sqlx`, `http::ProtectLayer` tells agents from people, and each handler
+//! runs its statements through an `http::Writer`. A person's write only commits. An agent's must also have a lease on
+//! every row that it changes, and the version that the agent has read.
+//!
+//! ```no_run
+//! # #[cfg(all(feature = "axum", feature = "cluster-no-provider", feature = "sqlx"))]
+//! # mod example {
+//! use axum::{Json, Router, extract::{Path, State}, http::{Method, StatusCode, request::Parts}};
+//! use axum::{response::Response, routing::get};
+//! use ringfence_guard::{Guard, cluster::Client, http::{ProtectLayer, Route, Writer}, postgres};
+//! use sqlx::{PgPool, query, raw_sql};
+//!
+//! async fn router(pool: PgPool, client: Client) -> Result<Router, Box<dyn std::error::Error>> {
+//!     postgres::sqlx::migrate(pool.begin().await?).await?;
+//!     raw_sql("SELECT ringfence.protect('products', 'product/{id}')").execute(&pool).await?;
+//!
+//!     let guard = Guard::start(move || Ok(client.clone()), "default".parse()?, pool.clone());
+//!     let routes = [
+//!         Route::read("/products/{id}", "product/{id}"),
+//!         Route::write(Method::PUT, "/products/{id}", "product/{id}", "edit"),
+//!     ];
+//!     let router = Router::new().route("/products/{id}", get(read).put(edit));
+//!     Ok(router.layer(ProtectLayer::new(guard, routes, agent)).with_state(pool))
+//! }
+//!
+//! async fn edit(
+//!     State(pool): State<PgPool>,
+//!     Path(id): Path<i32>,
+//!     writer: Writer,
+//!     Json(cents): Json<i32>,
+//! ) -> Result<Response, StatusCode> {
+//!     let failed = |_| StatusCode::INTERNAL_SERVER_ERROR;
+//!     let update = query("UPDATE products SET cents = $2 WHERE id = $1").bind(id).bind(cents);
+//!     let transaction = pool.begin().await.map_err(failed)?;
+//!     writer.write(transaction, cents, async |db| update.execute(db).await.map(drop).map_err(failed)).await
+//! }
+//!
+//! /// Returns the account of an agent according to your login, and `None` for a person.
+//! async fn agent(request: Parts) -> Result<Option<String>, StatusCode> {
+//!     // …
+//! #   Ok(None)
+//! }
+//! # async fn read() {}
+//! # }
+//! ```
+//!
+//! # How a write is checked
+//!
 //! Runs hold leases in a ringfence cluster. Each lease has a monotonically increasing fencing token, the
 //! **fence**, and a signed grant that clients send in `Ringfence-Grant`. A lease alone is not enough, because
 //! its holder can pause and resume after another run has taken over. The service that receives the write must
@@ -108,13 +158,14 @@
 //! in-memory store for tests. No feature adds an HTTP server.
 //!
 //! - `sqlite`, `postgres`, `sqlx`, `sled`: store high-water marks and operation records in the service's database.
-//! - `cluster`: `Guard::connect`, which adds an HTTP client.
+//! - `cluster`: `Guard::connect`, which adds an HTTP client, and enables ring in rustls. If your application's rustls
+//!   has another crypto provider, such as aws-lc, use `cluster-no-provider`.
 //! - `tracing`: emit an event for each decision.
 //! - `axum`: a tower layer, extractors and responses.
 mod admission;
 pub mod amount;
 pub mod clock;
-#[cfg(feature = "cluster")]
+#[cfg(feature = "cluster-no-provider")]
 pub mod cluster;
 mod deprecated;
 pub mod effects;
@@ -167,7 +218,7 @@ pub use write::Write;
 #[cfg(all(
     doctest,
     feature = "axum",
-    feature = "cluster",
+    feature = "cluster-no-provider",
     feature = "sled",
     feature = "postgres",
     feature = "sqlite",

@@ -66,9 +66,9 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 type Connector = hyper_rustls::HttpsConnector<HttpConnector>;
-#[cfg(not(feature = "tls"))]
+#[cfg(not(feature = "tls-no-provider"))]
 type Connector = HttpConnector;
 
 /// Pooled HTTP over TCP, with TLS for `https://` nodes.
@@ -90,12 +90,12 @@ pub(crate) enum Sharing {
 }
 
 impl Tcp {
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(feature = "tls-no-provider"))]
     pub(crate) fn new(sharing: Sharing) -> Self {
         Self::over(tcp(), sharing)
     }
 
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(crate) fn with_tls(config: &rustls::ClientConfig, sharing: Sharing) -> Self {
         let mut tcp = tcp();
         tcp.enforce_http(false);

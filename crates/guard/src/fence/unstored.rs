@@ -25,7 +25,7 @@ impl Unstored {
     }
 
     /// Adds the revocations among `events`, or removes them once they are stored.
-    #[cfg(feature = "cluster")]
+    #[cfg(feature = "cluster-no-provider")]
     pub(crate) fn update(&self, events: &[ringfence_protocol::body::TargetEvent], are_stored: bool) {
         use ringfence_protocol::body::TargetEvent;
         /// Limits the memory that a long outage of the store can take. The oldest IDs are evicted first.

@@ -16,7 +16,7 @@ use axum_core::{
     response::{IntoResponse, Response},
 };
 use http::HeaderValue;
-#[cfg(feature = "cluster")]
+#[cfg(feature = "cluster-no-provider")]
 use ringfence_protocol::api::Lookup;
 use ringfence_protocol::{
     IF_VERSION_HEADER, KEY_WARNING_HEADER, PREVIEW_HEADER, ResourceId, WANT_RESOURCE_HEADER,
@@ -108,7 +108,7 @@ where
         let fresh = self.inner.clone();
         let mut ready = mem::replace(&mut self.inner, fresh);
         Box::pin(async move {
-            #[cfg(feature = "cluster")]
+            #[cfg(feature = "cluster-no-provider")]
             if request.method() == http::Method::GET && request.headers().contains_key(Lookup::HEADER) {
                 let (head, _) = request.into_parts();
                 let answer = super::lookup::answer(&layer.guard, &layer.routes, layer.previews, &head).await;
@@ -134,7 +134,7 @@ where
             if let Some(retry) = retry {
                 response.headers_mut().insert(RETRY_HEADER, retry);
             }
-            #[cfg(feature = "cluster")]
+            #[cfg(feature = "cluster-no-provider")]
             let response = layer.with_guard_id(response);
             Ok(response)
         })
@@ -143,7 +143,7 @@ where
 
 impl GuardLayer {
     /// Marks a response that comes from the store, if a lookup can find its record later.
-    #[cfg(feature = "cluster")]
+    #[cfg(feature = "cluster-no-provider")]
     fn with_guard_id(&self, mut response: Response) -> Response {
         if response.headers().contains_key(super::OUTCOME_HEADER)
             && let Some(id) = self.guard.lookups.as_ref().and_then(|lookups| lookups.id.parse().ok())

@@ -15,25 +15,25 @@
 mod extract;
 mod headers;
 mod layer;
-#[cfg(feature = "cluster")]
+#[cfg(feature = "cluster-no-provider")]
 mod lookup;
-#[cfg(all(feature = "cluster", any(feature = "postgres", feature = "sqlx")))]
+#[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 mod protected;
 pub(crate) mod query;
 mod response;
 mod route;
 mod task;
-#[cfg(all(feature = "cluster", any(feature = "postgres", feature = "sqlx")))]
+#[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 mod writer;
 
 pub use extract::{GuardedAction, GuardedRead, GuardedWrite, StrictJson};
 pub use layer::{GuardLayer, GuardService};
-#[cfg(all(feature = "cluster", any(feature = "postgres", feature = "sqlx")))]
+#[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 pub use protected::{ProtectLayer, ProtectService};
 pub use response::{NotModified, OUTCOME_HEADER, RETRY_HEADER, Rejection, Versioned};
 pub use route::{Conflicts, Route, RouteError, Routes};
 #[expect(deprecated, reason = "keeps the 0.1.0 name available")]
 pub use task::see_through;
 pub use task::{run_detached, run_to_end};
-#[cfg(all(feature = "cluster", any(feature = "postgres", feature = "sqlx")))]
+#[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 pub use writer::Writer;

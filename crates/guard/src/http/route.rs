@@ -270,7 +270,7 @@ impl Routes {
         }
     }
 
-    #[cfg(feature = "cluster")]
+    #[cfg(feature = "cluster-no-provider")]
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

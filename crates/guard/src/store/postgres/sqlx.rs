@@ -181,13 +181,13 @@ impl Encode<'_, Postgres> for Expected {
 
 impl Type<Postgres> for Version {
     fn type_info() -> PgTypeInfo {
-        i64::type_info()
+        <i64 as Type<Postgres>>::type_info()
     }
 }
 
 impl Encode<'_, Postgres> for Version {
     fn encode_by_ref(&self, buffer: &mut PgArgumentBuffer) -> Result<IsNull, BoxDynError> {
-        self.get().cast_signed().encode_by_ref(buffer)
+        <i64 as Encode<Postgres>>::encode_by_ref(&self.get().cast_signed(), buffer)
     }
 }
 
