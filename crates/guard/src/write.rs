@@ -1,5 +1,6 @@
 //! An admitted write and its commit or rollback.
 use crate::{
+    admission::Effect,
     effects::{
         external::stable_key,
         outbox::{OutboxMessage, Sender},
@@ -19,7 +20,9 @@ use crate::{
     refusal::Reason,
     store::Transaction,
 };
-use ringfence_protocol::{OperationState, RESOURCE_HEADER, body::MAX_CHANGED_FIELDS};
+use ringfence_protocol::{
+    ErrorCode, OperationState, Problem, RESOURCE_HEADER, body::MAX_CHANGED_FIELDS, problem::Applied,
+};
 use std::ops::{Deref, DerefMut};
 
 /// An admitted write, bound to the transaction in which it was checked. Dereferences to the store's
@@ -40,6 +43,8 @@ pub struct Write<S> {
     /// The version before the write, for preview responses.
     seen: Option<Version>,
     final_version: Option<FinalVersion>,
+    /// Whether the handler is known to have sent no write in this transaction.
+    pub(crate) wrote_nothing: bool,
 }
 
 impl<S: Transaction> Deref for Write<S> {
@@ -76,6 +81,7 @@ impl<S: Transaction> Write<S> {
             changed_fields,
             seen,
             final_version: None,
+            wrote_nothing: false,
         }
     }
 
@@ -83,6 +89,15 @@ impl<S: Transaction> Write<S> {
     #[cfg(feature = "postgres")]
     pub(crate) const fn transaction(&self) -> &S {
         &self.transaction
+    }
+
+    #[cfg(all(
+        feature = "axum",
+        feature = "cluster-no-provider",
+        any(feature = "postgres", feature = "sqlx")
+    ))]
+    pub(crate) const fn transaction_mut(&mut self) -> &mut S {
+        &mut self.transaction
     }
 
     /// Returns the permit that authorizes the write.
@@ -136,6 +151,11 @@ impl<S: Transaction> Write<S> {
         let outcome = match outcome {
             Ok(response) if self.attempt.is_protected && response.status < 400 => {
                 let checked = self.transaction.check_created_rows(&self.record.id).await;
+                let code = checked.as_ref().err().map(GuardError::code);
+                let has_changed = matches!(code, Some(ErrorCode::StaleVersion | ErrorCode::Busy));
+                if has_changed && self.wrote_nothing && !self.attempt.preview {
+                    return self.leave_unknown().await;
+                }
                 checked.map(|(version, created)| {
                     let resource = created.unwrap_or_else(|| self.record.request.resource.to_string());
                     self.final_version
@@ -218,6 +238,30 @@ impl<S: Transaction> Write<S> {
         #[cfg(feature = "tracing")]
         receipt.emit_event();
         Ok(done)
+    }
+
+    /// Blocks the key of a write whose resource has changed outside its transaction. If the handler made that change, a
+    /// rejection would let the caller make it again.
+    async fn leave_unknown(mut self) -> Result<Done, GuardError<S::Error>> {
+        let resource = &self.record.request.resource;
+        let detail = format!(
+            "{resource} changed while its handler wrote nothing in the guard's transaction, so the handler may have used a \
+             second connection; check the resource, record the outcome with `Guard::resolve`, and make the handler write \
+             through its `Writer`"
+        );
+        #[cfg(feature = "tracing")]
+        tracing::warn!("{detail}");
+
+        self.transaction.undo().await?;
+        self.transaction.record_unknown(&self.guard.admission(&self.attempt, Effect::Inside)?).await?;
+        let receipt = Receipt::of(&self.attempt, Stage::Accepted, self.guard.now_unix_ms());
+        let receipt =
+            receipt.refused(ErrorCode::OutcomeUnknown).with_transition(None, OperationState::Unknown);
+        self.guard.commit(self.transaction, &receipt).await?;
+
+        let mut problem = Problem::new(ErrorCode::OutcomeUnknown, detail);
+        (problem.state, problem.applied) = (Some(OperationState::Unknown), Some(Applied::Unknown));
+        Err(GuardError::from(problem).about(resource))
     }
 
     async fn decline(mut self, response: WriteResponse) -> Result<Done, GuardError<S::Error>> {

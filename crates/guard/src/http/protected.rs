@@ -11,7 +11,7 @@ use axum_core::{
     extract::Request,
     response::{IntoResponse, Response},
 };
-use http::{HeaderValue, Method, header::ETAG, request::Parts};
+use http::{HeaderMap, HeaderValue, Method, header::ETAG, request::Parts};
 use ringfence_protocol::{Action, ErrorCode, PREVIEW_HEADER, Problem, ResourceId, api::Lookup};
 use std::{
     convert::Infallible,
@@ -28,10 +28,41 @@ const DISCOVERY_PATH: &str = "/.well-known/ringfence-guard";
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 type AgentFunction = dyn Fn(Parts) -> BoxFuture<Result<Option<String>, Response>> + Send + Sync;
 
+const LAYER_ORDER: &str = "if a middleware logs callers in, the service must add it with `Router::layer` after `ProtectLayer`, so that it runs first";
+
+/// A caller of a declared route whom the function `agent` has not recognized.
+#[derive(Clone)]
+pub(super) struct UnknownCaller {
+    agent: Arc<AgentFunction>,
+    /// The request's headers and number of extensions at that time.
+    seen: (HeaderMap, usize),
+}
+
+impl UnknownCaller {
+    /// Asks again if a later middleware has added to the request, because that can be the login.
+    pub(super) async fn require_person(&self, head: &Parts) -> Result<(), Rejection> {
+        // The layer has since added the `Caller`.
+        let is_unchanged = head.headers == self.seen.0 && head.extensions.len() == self.seen.1 + 1;
+        if is_unchanged || !matches!((self.agent)(head.clone()).await, Ok(Some(_))) {
+            return Ok(());
+        }
+        let detail =
+            format!("the guard ran before the login of this agent, and nothing was written; {LAYER_ORDER}");
+        Err(Problem::new(ErrorCode::Forbidden, detail).into())
+    }
+}
+
+impl fmt::Debug for UnknownCaller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("UnknownCaller")
+    }
+}
+
 /// Guards the writes of agents to protected tables, and leaves those of people as they are.
 ///
 /// Add it to the outermost router with `Router::layer`, after all routes, because it refuses an agent's write to any
-/// route that is not declared. Each declared write must go through its [`Writer`](super::Writer).
+/// route that is not declared. Each declared write must go through its [`Writer`](super::Writer). A middleware that logs
+/// callers in must run before this layer, so add it afterwards, and not with `route_layer`.
 #[derive(Clone)]
 pub struct ProtectLayer {
     guard: StartingGuard,
@@ -177,7 +208,10 @@ impl ProtectLayer {
         }
 
         match ((self.agent)(head.clone()).await?, route) {
-            (None, _) if !has_guard_header(head) => Ok(Caller::Unchecked),
+            (None, _) if !has_guard_header(head) => {
+                let seen = (head.headers.clone(), head.extensions.len());
+                Ok(Caller::Unknown(Box::new(UnknownCaller { agent: Arc::clone(&self.agent), seen })))
+            }
             (Some(account), Some(route)) => {
                 let (guard, path) = (self.connected_guard().await?, head.uri.path().to_owned());
                 Ok(Caller::Agent(Box::new(Agent { guard, route: route.clone(), account, path })))
@@ -185,7 +219,9 @@ impl ProtectLayer {
             // Two such callers would share their idempotency keys.
             (None, Some(_)) => Err(reject(
                 ErrorCode::Forbidden,
-                "the caller is not an agent of this service; send an agent's credential",
+                &format!(
+                    "the caller is not an agent of this service; send an agent's credential, and {LAYER_ORDER}"
+                ),
             )),
             (_, None) => {
                 let detail = format!(

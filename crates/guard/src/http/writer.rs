@@ -1,6 +1,9 @@
 //! The extractor through which a handler writes, whether a person or an agent calls it.
-use super::{GuardedAction, Rejection, Route, response::internal};
-use crate::{Admitted, Attempt, Command, Guard, Write, WriteResponse, store::postgres::session::Session};
+use super::{GuardedAction, Rejection, Route, protected::UnknownCaller, response::internal};
+use crate::{
+    Admitted, Attempt, Command, Guard, GuardError, Write, WriteResponse,
+    store::postgres::{session::Session, statement::Statement},
+};
 use axum_core::{
     extract::FromRequestParts,
     response::{IntoResponse, Response},
@@ -14,11 +17,21 @@ use std::error::Error;
 /// The response waits in memory until the transaction has ended.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
+/// The handler's statements are not visible here, so the triggers of protected tables act on this setting. Before each
+/// write they change it, and retain the session's advisory locks until the commit, which can follow the handler's unlock.
+const WATCH: Statement = Statement::command("SET LOCAL ringfence.statements = 'none'");
+const WROTE_NOTHING: &str = "SELECT to_jsonb(current_setting('ringfence.statements') = 'none'
+    AND concat(current_setting('ringfence.subject_state', true), current_setting('ringfence.has_unchecked', true)) = '')";
+/// Fails if an earlier statement has failed. `COMMIT` would then roll back, and report no error.
+const CHECK_TRANSACTION: Statement = Statement::command("SELECT");
+
 /// A request extension with the decision of [`ProtectLayer`](super::ProtectLayer).
 #[derive(Debug, Clone)]
 pub(super) enum Caller {
-    /// A person, or any caller of an unguarded route.
+    /// Any caller of an unguarded route.
     Unchecked,
+    /// A person, or a caller whose login has not run yet.
+    Unknown(Box<UnknownCaller>),
     Agent(Box<Agent>),
 }
 
@@ -50,6 +63,7 @@ impl<S: Sync> FromRequestParts<S> for Writer {
         match parts.extensions.get::<Caller>().cloned() {
             None => Err(internal("a handler has a `Writer`, but is not a write under `ProtectLayer`")),
             Some(Caller::Unchecked) => Ok(Self(None)),
+            Some(Caller::Unknown(caller)) => caller.require_person(parts).await.map(|()| Self(None)),
             Some(Caller::Agent(agent)) => {
                 let request = GuardedAction::from_request_parts(parts, state).await?;
                 Ok(Self(Some(Box::new(AgentWrite { agent: *agent, request }))))
@@ -63,7 +77,8 @@ impl Writer {
     ///
     /// `command` is the validated input, which identifies a retry and which approvers see. The guard adds the parameters
     /// of the path and the query. For an agent, the response can be a rejection, or the replay of an earlier response.
-    /// A statement on another connection is not checked, and a rollback undoes only rows.
+    /// A statement on another connection is not checked, and a rollback undoes only rows. If a statement fails outside a
+    /// savepoint, nothing is saved, and a success of `statements` becomes a 500.
     ///
     /// # Errors
     /// Returns the error of a person's `statements`. An agent's error is returned as its response.
@@ -108,11 +123,8 @@ impl Writer {
         mut transaction: S,
         command: impl Serialize,
     ) -> Result<Open<S>, Response> {
-        let Some(write) = self.0 else {
-            // The transaction of `postgres::begin` starts with its first batch.
-            transaction.send(Vec::new()).await.map_err(reject)?;
-            return Ok(Open::Unchecked(transaction));
-        };
+        transaction.send(vec![WATCH]).await.map_err(reject)?;
+        let Some(write) = self.0 else { return Ok(Open::Unchecked(transaction)) };
         let attempt = write.attempt(command).map_err(reject)?;
         match write.agent.guard.admit(transaction, &attempt).await.map_err(reject)? {
             Admitted::Done(done) => Err(done.into_response()),
@@ -167,11 +179,16 @@ impl<S: Session<Error: Error + 'static>> Open<S> {
         match self {
             Self::Unchecked(transaction) => match result? {
                 response if response.status().as_u16() >= 400 => Ok(response),
-                response => Ok(transaction.end(Vec::new()).await.map_or_else(reject, |()| response)),
+                response => {
+                    Ok(transaction.end(vec![CHECK_TRANSACTION]).await.map_or_else(reject, |()| response))
+                }
             },
-            Self::Admitted(write) => {
+            Self::Admitted(mut write) => {
                 let (head, body) = result.into_response().into_parts();
-                let outcome = buffer(&head, body).await.map_err(Into::into);
+                let outcome = match buffer(&head, body).await {
+                    Ok(response) if response.status < 400 => note_writes(&mut write).await.map(|()| response),
+                    other => other.map_err(Into::into),
+                };
                 Ok(write
                     .finish(outcome)
                     .await
@@ -179,6 +196,12 @@ impl<S: Session<Error: Error + 'static>> Open<S> {
             }
         }
     }
+}
+
+async fn note_writes<S: Session>(write: &mut Write<S>) -> Result<(), GuardError<S::Error>> {
+    let results = write.transaction_mut().send(vec![Statement::new(WROTE_NOTHING, [])]).await?;
+    write.wrote_nothing = results == [Some(true.into())];
+    Ok(())
 }
 
 async fn buffer(head: &http::response::Parts, body: axum::body::Body) -> Result<WriteResponse, Problem> {

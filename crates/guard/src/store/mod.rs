@@ -88,6 +88,15 @@ pub trait Transaction: Sized + Send {
         async { Ok(None) }
     }
 
+    /// Stores that a write to protected tables has an unknown outcome. That blocks its key, but not its resource.
+    #[doc(hidden)]
+    fn record_unknown(
+        &mut self,
+        _admission: &Admission<'_>,
+    ) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send {
+        async { Err(Problem::new(ErrorCode::Internal, "this store has no protected tables").into()) }
+    }
+
     /// Rolls back everything written since the admission check.
     fn undo(&mut self) -> impl Future<Output = Result<(), GuardError<Self::Error>>> + Send;
 

@@ -5,6 +5,7 @@ use axum::{
     body::Body,
     extract::{Path, State},
     http::{Method, Request, StatusCode, request::Parts},
+    middleware::map_request,
     response::Response,
     routing::{get, post},
 };
@@ -27,7 +28,7 @@ const NOTES: &str = "
     SELECT ringfence.protect('notes', 'note/{id}')";
 const AGENT: (&str, &str) = ("x-agent", "bot");
 
-/// The body `all` changes every note, and `fail` rejects the request after its statement.
+/// The body `all` changes every note, `fail` rejects the request after its statement, and `ignore` ignores an error.
 async fn edit(
     State(db): State<Db>,
     Path(id): Path<i32>,
@@ -35,15 +36,23 @@ async fn edit(
     body: String,
 ) -> Result<Response, StatusCode> {
     let (mut db, is_for_all, fails) = (db.lock().await, body == "all", body == "fail");
+    let ignores = body == "ignore";
     writer
         .write_with_client(&mut db, body, async |db| {
             db.execute("UPDATE notes SET value = value + 1 WHERE id = $1 OR $2", &[&id, &is_for_all])
                 .await
                 .unwrap();
+            if ignores {
+                db.execute("INSERT INTO notes VALUES (1, 0)", &[]).await.unwrap_err();
+            }
             if fails { Err(StatusCode::CONFLICT) } else { Ok(StatusCode::NO_CONTENT) }
         })
         .await
 }
+
+/// Whether the caller is an agent, according to a login that runs after the guard's layer.
+#[derive(Clone, PartialEq)]
+struct Login(bool);
 
 struct Notes {
     app: Router,
@@ -61,11 +70,18 @@ impl Notes {
             Route::write(Method::PUT, "/api/notes/{id}", "note/{id}", "edit"),
         ];
         let agent = |head: Parts| async move {
-            Ok::<_, StatusCode>(head.headers.contains_key(AGENT.0).then(|| AGENT.1.to_owned()))
+            let is_agent = head.headers.contains_key(AGENT.0) || head.extensions.get() == Some(&Login(true));
+            Ok::<_, StatusCode>(is_agent.then(|| AGENT.1.to_owned()))
         };
         let layer =
             ProtectLayer::new(guard(Arc::clone(&db)), routes, agent).unguarded(Method::POST, "/api/login");
         let api = Router::new().route("/notes/{id}", get(()).put(edit).delete(())).route("/login", post(()));
+        let api = api.route_layer(map_request(async |mut request: Request<Body>| {
+            if let Some(is_agent) = request.headers().get("x-login").map(|name| name == AGENT.1) {
+                request.extensions_mut().insert(Login(is_agent));
+            }
+            request
+        }));
         Self { app: Router::new().nest("/api", api).layer(layer).with_state(own), db }
     }
 
@@ -131,5 +147,30 @@ async fn without_the_cluster_people_are_served_and_agents_have_no_side_door() {
     ] {
         assert_eq!(notes.send(line, headers, "").await.status(), status, "{line} {headers:?}");
     }
+    assert_eq!(notes.writes().await, 1);
+}
+
+#[tokio::test]
+async fn a_failed_statement_that_the_handler_ignores_is_never_a_success() {
+    let grants = TestGrants::default();
+    let notes = Notes::start(|db| grants.guard().with_lookups(db).into()).await;
+    assert_eq!(notes.send("PUT /notes/1", &[], "ignore").await.status(), 500);
+    assert_eq!(notes.edit(&grants.grant(&["note/1"]), &notes.etag().await, "ignore").await, 500);
+    assert_eq!(notes.send("PUT /notes/1", &[], "").await.status(), 204);
+    assert_eq!(notes.writes().await, 1);
+}
+
+#[tokio::test]
+async fn an_agent_whose_login_runs_after_the_layer_is_rejected_with_the_remedy() {
+    let grants = TestGrants::default();
+    let notes = Notes::start(|db| grants.guard().with_lookups(db).into()).await;
+    let (login, grant) = (("x-login", AGENT.1), grants.grant(&["note/1"]));
+    for headers in [&[login][..], &[login, ("ringfence-grant", &grant)]] {
+        let response = notes.send("PUT /notes/1", headers, "").await;
+        assert_eq!(response.status(), 403);
+        let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        assert!(String::from_utf8_lossy(&body).contains("after `ProtectLayer`"), "{body:?}");
+    }
+    assert_eq!(notes.send("PUT /notes/1", &[("x-login", "ann")], "").await.status(), 204);
     assert_eq!(notes.writes().await, 1);
 }

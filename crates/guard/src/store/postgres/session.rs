@@ -141,6 +141,13 @@ impl<S: Session> Transaction for S {
         Ok(account.and_then(|account| account.as_str().map(str::to_owned)))
     }
 
+    async fn record_unknown(&mut self, admission: &Admission<'_>) -> Result<(), GuardError<S::Error>> {
+        let attempt = Value::Json(Some(message::attempt(admission)));
+        send_one(self, Statement::new("SELECT to_jsonb(ringfence.record_unknown($1))", [attempt]))
+            .await
+            .map(drop)
+    }
+
     async fn undo(&mut self) -> Result<(), GuardError<S::Error>> {
         send_one(self, UNDO).await.map(drop)
     }
