@@ -447,6 +447,36 @@ fn migration_is_safe_to_run_concurrently_and_preserves_a_newer_schema() {
     });
 }
 
+#[test]
+fn other_writers_continue_while_a_migration_waits_for_a_long_transaction() {
+    const IS_WAITING: &str =
+        "SELECT EXISTS (SELECT FROM pg_locks WHERE relation = 'ringfence.changes'::regclass AND NOT granted)";
+    wait(async {
+        let config = fresh_database().await;
+        let (report, person) = (connect(&config).await.unwrap(), connect(&config).await.unwrap());
+        report.batch_execute(&postgres::STEPS[..17].concat()).await.unwrap();
+        report.batch_execute("BEGIN; TABLE ringfence.changes").await.unwrap();
+
+        let mut migrator = connect(&config).await.unwrap();
+        migrator.batch_execute("SET lock_timeout = '100ms'").await.unwrap();
+        let error = migrate(&mut migrator).await.unwrap_err();
+        assert!(error.to_string().contains("pg_stat_activity"), "{error}");
+
+        migrator.batch_execute("RESET lock_timeout").await.unwrap();
+        let migration = tokio::spawn(async move { migrate(&mut migrator).await.unwrap() });
+        while !person.query_one(IS_WAITING, &[]).await.unwrap().get::<_, bool>(0) {
+            assert!(!migration.is_finished(), "the migration did not wait");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        person.batch_execute("SET lock_timeout = '10s'; DELETE FROM ringfence.changes").await.unwrap();
+
+        report.batch_execute("COMMIT").await.unwrap();
+        migration.await.unwrap();
+        let last = person.query_one("SELECT max(step) FROM ringfence.migrations", &[]).await.unwrap();
+        assert_eq!(usize::try_from(last.get::<_, i32>(0)), Ok(postgres::STEPS.len()));
+    });
+}
+
 /// Covers the interface used by services in other languages.
 #[test]
 fn sql_errors_have_a_stable_sqlstate_and_machine_readable_detail() {

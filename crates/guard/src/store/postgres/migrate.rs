@@ -1,5 +1,8 @@
 //! Migrations for the `ringfence` schema. The files in `sql/` can also be applied manually, in order.
-use super::{session::Session, statement::Statement};
+use super::{
+    session::Session,
+    statement::{Statement, Value},
+};
 use crate::error::GuardError;
 use serde_json::Value as Json;
 
@@ -42,6 +45,11 @@ const ENSURE_SCHEMA: &str =
 const REPLICA_IDENTITY: &str = include_str!("../../../sql/0001_tables_with_replication.sql");
 /// A dump of only the schema has the tables and functions, but not the rows that record the migrations.
 const AFTER_SCHEMA_DUMP: &str = include_str!("../../../sql/0000_after_schema_dump.sql");
+/// The part of step 19 that creates `run_yielding`, through which all pending steps run.
+const CREATE_RUN_YIELDING: &str = include_str!("../../../sql/0019_before_migrations.sql");
+const RUN_YIELDING_STEP: u64 = 19;
+const RUN_YIELDING: &str =
+    "SELECT to_jsonb(ringfence.run_yielding('migrate the schema ringfence', $1) IS NULL)";
 const HAS_MIGRATIONS: &str = "SELECT to_jsonb(to_regclass('ringfence.migrations') IS NOT NULL)";
 const LAST_STEP: &str = "SELECT to_jsonb(max(step)) FROM ringfence.migrations";
 const SELECT_VERSION: &str = "SELECT to_jsonb(version) FROM ringfence.schema_version";
@@ -62,8 +70,18 @@ pub enum MigrateError<E> {
         known: u64,
     },
     /// The database failed.
-    #[error("failed to migrate the `ringfence` schema")]
+    #[error("failed to migrate the `ringfence` schema{}", advice(.0))]
     Database(#[source] GuardError<E>),
+}
+
+/// Returns the next step, which a [`GuardError::Busy`] does not carry over from the database.
+const fn advice<E>(error: &GuardError<E>) -> &'static str {
+    if matches!(error, GuardError::Busy) {
+        ": other transactions have kept a table in use; end the long ones in pg_stat_activity, and try again, \
+         or set a longer lock_timeout"
+    } else {
+        ""
+    }
 }
 
 /// Applies pending migrations in one transaction and commits.
@@ -81,11 +99,20 @@ pub(crate) async fn apply_migrations<S: Session>(mut session: S) -> Result<(), M
         (1..).zip(STEPS).filter(|(number, _)| *number > found).map(|(_, step)| step).collect();
     if found == 0 {
         let (_, tables) = STEPS[0].split_once(CREATE_SCHEMA).expect("the first step creates the schema");
-        steps.splice(..1, [ENSURE_SCHEMA, tables, REPLICA_IDENTITY]);
+        steps.splice(..1, [tables, REPLICA_IDENTITY]);
     } else if found < MAX_SCHEMA_VERSION {
         steps.insert(0, REPLICA_IDENTITY);
     }
-    session.end(steps.into_iter().map(Statement::command).collect()).await.map_err(MigrateError::Database)
+
+    let mut statements = Vec::new();
+    if found < RUN_YIELDING_STEP {
+        statements.extend([ENSURE_SCHEMA, CREATE_RUN_YIELDING].map(Statement::command));
+    }
+    if !steps.is_empty() {
+        let scripts = steps.into_iter().map(str::to_owned).collect();
+        statements.push(Statement::new(RUN_YIELDING, [Value::Texts(Some(scripts))]));
+    }
+    session.end(statements).await.map_err(MigrateError::Database)
 }
 
 /// Reads a number from a table that may not exist yet.

@@ -52,6 +52,9 @@ use sqlx::{
 /// Migrates the `ringfence` schema and commits, leaving other schemas untouched. Idempotent and safe to call
 /// concurrently.
 ///
+/// If a table is in use, it yields to other writers and retries, for two minutes or the connection's
+/// `lock_timeout`.
+///
 /// # Errors
 /// Returns [`MigrateError`] and leaves the database unchanged if migration fails.
 pub async fn migrate(transaction: Transaction<'_, Postgres>) -> Result<(), MigrateError<Error>> {

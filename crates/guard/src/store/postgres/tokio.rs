@@ -92,6 +92,9 @@ async fn execute_statement(
 /// Migrates the `ringfence` schema, leaving other schemas untouched. Idempotent and safe to call
 /// concurrently.
 ///
+/// If a table is in use, it yields to other writers and retries, for two minutes or the connection's
+/// `lock_timeout`.
+///
 /// # Errors
 /// Returns [`MigrateError`] and leaves the database unchanged if migration fails.
 pub async fn migrate(client: &mut Client) -> Result<(), MigrateError<Error>> {
