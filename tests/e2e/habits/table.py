@@ -69,6 +69,12 @@ BYPASSED = Difference(
     Result(Rows(fees=1), 409, "outcome_unknown"),
     "The guard cannot tell the helper's write from a person's. After a 412, a job would take the fee again.",
 )
+ABORTED = Difference(
+    "rust/*",
+    ("person", "agent"),
+    Result(Rows(), 500, None),
+    "`Writer` takes an explicit transaction, which a failed statement aborts. It must not report a success.",
+)
 
 HABITS = (
     Habit("edit", "Sets the text to `new`.", EDITED),
@@ -91,11 +97,13 @@ HABITS = (
         "ignored_failure",
         "Sets the text to `new`. Then inserts the tag `taken`, and ignores the duplicate key.",
         EDITED,
+        differences=(ABORTED,),
     ),
     Habit(
         "caught_duplicate",
         "Inserts the tag `taken`, catches the duplicate key, and inserts the tag `other` instead.",
         Result(Rows(tags=("other", "taken"))),
+        differences=(ABORTED,),
     ),
     Habit(
         "nested",
@@ -118,6 +126,12 @@ HABITS = (
                 ("agent",),
                 Result(Rows(), 422),
                 "An error frees the key for a retry, so it must undo the whole write.",
+            ),
+            Difference(
+                "rust/*",
+                ("person",),
+                Result(Rows(), 422),
+                "`Writer` commits its explicit transaction only after a success.",
             ),
         ),
     ),
@@ -155,7 +169,7 @@ HABITS = (
         if_match='W/"old"',
         differences=(
             Difference(
-                "typescript/*",
+                "typescript/* rust/*",
                 ("agent",),
                 Result(Rows(), 412),
                 "The handler sees an agent's `If-Match`, because it may require that header.",
