@@ -2,7 +2,6 @@
 
 import pytest
 
-from harness import reserve_port
 from harness.gateway import Gateway
 
 from .gateway_load import GatewayLoad
@@ -22,9 +21,7 @@ def cluster(old_cluster):
 @pytest.fixture
 def replicas(cluster, shop, cleanup, tmp_path):
     def start(name):
-        # A replica keeps its address when it restarts.
-        config = f'listen = "127.0.0.1:{reserve_port()}"\n{shop.config}'
-        gateway = Gateway(tmp_path / name, cluster, config, SECRETS)
+        gateway = Gateway(tmp_path / name, cluster, shop.config, SECRETS)
         cleanup.callback(gateway.kill)
         return gateway.start()
 

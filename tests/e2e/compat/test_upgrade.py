@@ -2,7 +2,7 @@
 
 import pytest
 
-from harness import Api, holds_for, wait_until
+from harness import Api, holds_for, reserve_node_ports, wait_until
 
 from .levels import HOLD, NEWEST_LEVEL, levels, wait_level_raised
 from .load import FencingLoad
@@ -179,11 +179,11 @@ def test_the_old_release_restores_a_backup_taken_under_the_hold(make_cluster, ol
 
 
 def test_up_rolls_back_under_the_hold(old, binaries, spawn, tmp_path, release):
-    directory = tmp_path / "up"
+    directory, port = tmp_path / "up", reserve_node_ports(3)
     for runs, (build, *args) in enumerate(
         [(old,), (binaries, "--max-feature-level", release.level), (old,)], 1
     ):
-        up = spawn(build.ringfence, "up", "--dir", directory, "--port", 0, *args)
+        up = spawn(build.ringfence, "up", "--dir", directory, "--port", port, *args)
         wait_until("up is ready or exits", lambda up=up: "ready" in up.stdout or not up.running)
         assert up.running, up.stderr
         old.cli("run", "create", "marker", "--cluster-dir", directory)

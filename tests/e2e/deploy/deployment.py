@@ -11,9 +11,8 @@ import httpx
 
 from harness import Api, Binaries, Process, wait_until
 from harness.cluster import SLOW_TIMERS
-from harness.ports import reserve_port_pair
+from harness.ports import PEER_PORT_DISTANCE, reserve_node_ports
 
-PEER_PORT_DISTANCE = 100
 SLOW_TIMERS_ENV = {f"RINGFENCE_{key.replace('.', '_').upper()}": str(ms) for key, ms in SLOW_TIMERS.items()}
 
 
@@ -25,7 +24,7 @@ class DeployedNode:
     def __init__(self, deployment: "Deployment", node_id: int) -> None:
         self.deployment = deployment
         self.id = node_id
-        self.port = reserve_port_pair(PEER_PORT_DISTANCE)
+        self.port = reserve_node_ports()
         self.url = f"https://127.0.0.1:{self.port}"
         self.peer_address = f"127.0.0.1:{self.port + PEER_PORT_DISTANCE}"
         self.argument = f"{node_id}=127.0.0.1:{self.port}"

@@ -6,6 +6,7 @@ import shlex
 import ssl
 import tomllib
 from contextlib import ExitStack, closing
+from functools import cache
 from pathlib import Path
 from subprocess import CompletedProcess
 from typing import Any, Self
@@ -13,10 +14,16 @@ from typing import Any, Self
 from confine.account import Account
 from gateway.presets.git_servers import ENV, OWNER, Gitea, HttpBackend
 from gateway.real.support import on_free_port, program, wait_ready
-from harness import Binaries, Process
+from harness import Binaries, Process, reserve_node_ports
 from harness.gateway import MockUpstream, Reply
 
 SECRET = "canary-Fu7QxZp9kLm4Vw2RtFirstUse"
+
+
+@cache
+def _cluster_port(_project: Path) -> int:
+    """Return the same reserved ports for each start of a project's cluster."""
+    return reserve_node_ports(3)
 
 
 class Project(Account):
@@ -67,7 +74,8 @@ class Project(Account):
     def up(self, options: str = "--nodes 1", directory: str = ".") -> Process:
         if self.config.exists():
             self.config.write_text(on_free_port(self.config.read_text()))
-        process = self.start(f"cd {directory}; exec ringfence up --port 0 {options}")
+        port = _cluster_port(self.directory)
+        process = self.start(f"cd {directory}; exec ringfence up --port {port} {options}")
         self.cleanup.callback(process.stop)
         wait_ready(process, lambda: "ready" in process.stdout)
         return process

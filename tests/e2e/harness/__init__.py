@@ -5,7 +5,7 @@ from .binaries import REPOSITORY, Binaries
 from .cluster import Cluster
 from .console import ConsoleClient
 from .node import Node
-from .ports import reserve_port
+from .ports import reserve_node_ports, reserve_port
 from .postgres import Postgres
 from .process import Process
 from .proxy import Proxy
@@ -24,6 +24,7 @@ __all__ = [
     "Proxy",
     "Service",
     "holds_for",
+    "reserve_node_ports",
     "reserve_port",
     "wait_until",
 ]

@@ -19,14 +19,18 @@ import httpx
 
 from .api import HTTP, Api
 from .cluster import Cluster
+from .ports import reserve_port
 from .process import NO_SYSTEM_CAS, Process
 from .wait import wait_until
+
+ANY_PORT = 'listen = "127.0.0.1:0"'
 
 
 class Gateway:
     """One replica with its own token. `files` are written beside the configuration.
 
-    The main `listen` defaults to a free loopback port. Changes to `env` apply at the next start.
+    The main `listen` defaults to a port that stays reserved, which also replaces port 0.
+    Changes to `env` apply at the next start.
     """
 
     process: Process
@@ -46,6 +50,7 @@ class Gateway:
         self.api = cluster.role("gateway", tenant=tenant)
         self.env = cluster.cli_env(self.api.token)
         self.client = HTTP
+        self._listen = f'listen = "127.0.0.1:{reserve_port(self)}"'
         directory.mkdir(parents=True, exist_ok=True)
         for name, text in (files or {}).items():
             self.write_file(name, text)
@@ -60,8 +65,11 @@ class Gateway:
 
     def configure(self, config: str) -> None:
         top = re.split(r"(?m)^\s*\[", config)[0]
-        listen = "" if re.search(r"(?m)^\s*listen\s*=", top) else 'listen = "127.0.0.1:0"\n'
-        self.write_file(self.config_file.name, listen + config)
+        if not re.search(r"(?m)^\s*listen\s*=", top):
+            config = f"{self._listen}\n{config}"
+        elif ANY_PORT in top:
+            config = config.replace(ANY_PORT, self._listen, 1)
+        self.write_file(self.config_file.name, config)
 
     def start(self) -> "Gateway":
         """Start the process and wait until it listens."""
@@ -175,7 +183,7 @@ class MockUpstream:
         self._gates: list[threading.Event] = []
         self._connections: dict[socket.socket, int] = {}
         self._lock = threading.Lock()
-        self._server = _Server(("127.0.0.1", 0), _Handler)
+        self._server = _Server(("127.0.0.1", reserve_port(self)), _Handler)
         self._server.mock = self
         if tls:
             self._server.socket = tls.wrap_socket(self._server.socket, server_side=True)

@@ -1,31 +1,47 @@
-"""Loopback ports that stay reserved while their server restarts."""
+"""Loopback ports that stay reserved before their server starts, and while it is down."""
 
 import atexit
 import socket
+import weakref
+from contextlib import ExitStack, suppress
+
+# `ringfence up` and `cluster init` put a node's peer port this far above its API port.
+PEER_PORT_DISTANCE = 100
 
 
-def reserve_port() -> int:
-    """Return a port that the system assigns to no other socket until the tests end.
+def reserve_port(owner: object | None = None) -> int:
+    """Return a port that the system assigns to no other socket while `owner` exists, or until the tests end.
 
-    The reserving socket never listens, so a server that sets SO_REUSEADDR can still bind the port.
+    A server that sets SO_REUSEADDR can bind the port. While none listens, connections are refused.
     """
-    reservation = socket.socket()
-    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    reservation.bind(("127.0.0.1", 0))
-    atexit.register(reservation.close)
+    reservation = _bind(0)
+    if owner is None:
+        atexit.register(reservation.close)
+    else:
+        weakref.finalize(owner, reservation.close)
     return int(reservation.getsockname()[1])
 
 
-def reserve_port_pair(distance: int) -> int:
-    """Reserve a port and the one `distance` above it, and return the lower."""
+def reserve_node_ports(nodes: int = 1) -> int:
+    """Reserve the API and peer ports of consecutive nodes until the tests end, and return the first.
+
+    A test that restarts `ringfence up` needs this, because another `up --port 0` can choose the same ports.
+    """
     while True:
-        lower, upper = reserve_port(), socket.socket()
-        try:
-            # Without SO_REUSEADDR, this fails if another test has reserved the port.
-            upper.bind(("127.0.0.1", lower + distance))
-        except (OSError, OverflowError):
-            upper.close()
-            continue
-        upper.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        atexit.register(upper.close)
-        return lower
+        with suppress(OSError, OverflowError), ExitStack() as stack:
+            first = int(stack.enter_context(_bind(0)).getsockname()[1])
+            apis = range(first, first + nodes)
+            for port in (*apis[1:], *(api + PEER_PORT_DISTANCE for api in apis)):
+                stack.enter_context(_bind(port))
+            atexit.register(stack.pop_all().close)
+            return first
+
+
+def _bind(port: int) -> socket.socket:
+    with ExitStack() as stack:
+        reservation = stack.enter_context(socket.socket())
+        # SO_REUSEADDR comes second, so that this fails if another test has reserved the port.
+        reservation.bind(("127.0.0.1", port))
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        stack.pop_all()
+    return reservation

@@ -78,9 +78,7 @@ def test_a_gateways_wrong_clock_fails(make_agent, doctor):
 
 @pytest.mark.long
 def test_only_a_replica_that_vanished_is_missed(make_agent, tenant, doctor):
-    stopped, restarted, killed = (
-        make_agent(top=f'listen = "127.0.0.1:{reserve_port()}"').gateway for _ in range(3)
-    )
+    stopped, restarted, killed = (make_agent().gateway for _ in range(3))
     wait_for_reports(tenant, 3)
     stopped.process.stop()
     restarted.kill()

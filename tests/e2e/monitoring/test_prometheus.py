@@ -2,10 +2,9 @@
 
 import json
 import re
-import socket
 import ssl
 import uuid
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from types import SimpleNamespace
 
 import httpx
@@ -15,27 +14,13 @@ import yaml
 from docs.pages import blocks
 from gateway.http_support import TICKETS, tracker_config
 from gateway.real.support import program
-from harness import Process, reserve_port, wait_until
+from harness import Process, reserve_node_ports, reserve_port, wait_until
 from harness.api import HTTP
 from harness.gateway import MockUpstream
 from harness.node import toml_value
 from webhooks.receiver import Receiver
 
 from .shipped import DIRECTORY, dashboard, queries
-
-
-def reserve_node_ports(stack):
-    """Return an API port whose peer port, 100 higher, is reserved too."""
-    while True:
-        port = reserve_port()
-        peer = stack.enter_context(socket.socket())
-        peer.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        with suppress(OSError, OverflowError):
-            # With SO_REUSEADDR, only a bind without it detects another test's reservation.
-            with socket.socket() as probe:
-                probe.bind(("127.0.0.1", port + 100))
-            peer.bind(("127.0.0.1", port + 100))
-            return port
 
 
 @pytest.fixture(scope="module")
@@ -62,7 +47,7 @@ def start(stack, directory):
 @pytest.fixture(scope="module")
 def nodes(stack, directory, binaries, start):
     """The processes by API address. They have a webhook, and the directory has the profile `tenant`."""
-    addresses = {number: f"127.0.0.1:{reserve_node_ports(stack)}" for number in (1, 2, 3)}
+    addresses = {number: f"127.0.0.1:{reserve_node_ports()}" for number in (1, 2, 3)}
     binaries.cli(
         "cluster", "init", "--dir", directory / "prod", *(f"--node={n}={a}" for n, a in addresses.items())
     )

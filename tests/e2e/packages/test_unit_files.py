@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from docs.pages import blocks
-from harness import REPOSITORY, reserve_port
+from harness import REPOSITORY, reserve_node_ports
 
 
 def values(unit, key):
@@ -17,11 +17,10 @@ def values(unit, key):
 @pytest.fixture
 def configurations(tmp_path, binaries):
     """Write the files of a gateway, and of a node that has formed no cluster."""
-    port = reserve_port()
+    port = reserve_node_ports()
     binaries.cli("cluster", "init", "--dir", tmp_path / "prod", f"--node=1=127.0.0.1:{port}")
     node = (tmp_path / "prod/node-1").rename(tmp_path / "node") / "node.toml"
-    config = node.read_text().replace("0.0.0.0", "127.0.0.1")
-    node.write_text(config.replace(f":{port + 100}", f":{reserve_port()}"))
+    node.write_text(node.read_text().replace("0.0.0.0", "127.0.0.1"))
     gateway = (tmp_path / "prod/client").rename(tmp_path / "gateway")
     (gateway / "operator.token").rename(gateway / "gateway.token")
     (gateway / "gateway.toml").write_text('listen = "127.0.0.1:0"\n[upstreams]\n')

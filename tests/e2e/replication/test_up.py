@@ -6,16 +6,17 @@ import signal
 
 import pytest
 
-from harness import Api, holds_for, reserve_port, wait_until
+from harness import Api, holds_for, reserve_node_ports, reserve_port, wait_until
 from harness.api import HTTP
 
 
 class LocalCluster:
     def __init__(self, directory, binaries, spawn):
         self.directory, self.binaries, self.spawn = directory, binaries, spawn
+        self.port = reserve_node_ports(3)
 
     def start(self):
-        self.up = self.spawn(self.binaries.ringfence, "up", "--port", 0, "--dir", self.directory)
+        self.up = self.spawn(self.binaries.ringfence, "up", "--port", self.port, "--dir", self.directory)
 
     def wait_ready(self):
         """Return the IDs in cluster.json."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from gateway.presets.git_servers import HttpBackend
 from gateway.tools.support import Mock
 from gateway.undo.stores import Branches, Documents, Store
-from harness import Binaries, Cluster, reserve_port
+from harness import Binaries, Cluster
 from harness.gateway import Gateway
 
 from ..levels import levels
@@ -75,7 +75,7 @@ class Upstreams:
         return config.replace("tools.write = {", f'tools.write = {{ digest = "{digest}",')
 
     def gateway(self, name: str, config: str, tenant: str = "default") -> Gateway:
-        """Return a replica that is not yet started. It keeps its address when it restarts."""
+        """Return a replica that is not yet started."""
         assert self.notes.http
         files = dict.fromkeys(["docs.secret", *SECRET_FILES], SECRETS["shop.token"])
         gateway = Gateway(self._directory / name, self._cluster, "", files, tenant)
@@ -84,7 +84,7 @@ class Upstreams:
             gateway.write_file("forge.secret", HttpBackend.password)
             ports |= {f"{host}.test:80": store.relay.port for host, store in self.stores.items()}
         proxy = route_hosts(gateway, ports | {"notes.test:80": self.notes.http.server_port}, self._stack)
-        gateway.configure(f'listen = "127.0.0.1:{reserve_port()}"\n{config}\n{proxy}')
+        gateway.configure(f"{config}\n{proxy}")
         gateway.env |= self._cluster.nodes[0].env
         self._stack.callback(gateway.kill)
         return gateway

@@ -19,7 +19,7 @@ from approvals.tenant import Run
 from harness import Api, Process, wait_until
 from harness.api import HTTP
 from harness.gateway import Reply
-from harness.ports import reserve_port
+from harness.ports import reserve_node_ports, reserve_port
 from harness.selection import in_ci
 from harness.wait import holds_for
 
@@ -270,7 +270,7 @@ def test_the_option_overrides_the_gateway_variable(launch, gateway):
 
 
 def test_a_gateway_that_stops_is_reported_and_can_return(make_gateway, session, upstream):
-    gateway = make_gateway(f'listen = "127.0.0.1:{reserve_port()}"\n{api_config(upstream.url)}', FILES)
+    gateway = make_gateway(api_config(upstream.url), FILES)
     command = session(gateway)
     assert command.put().status == 200
     gateway.kill()
@@ -318,8 +318,8 @@ def local(binaries, tmp_path, spawn):
     return start
 
 
-def up(local, *options) -> Process:
-    process = local("up", "--nodes", 1, "--port", 0, *options)
+def up(local, *options, port: int = 0) -> Process:
+    process = local("up", "--nodes", 1, "--port", port, *options)
     wait_until("the cluster is ready", lambda: "ready " in process.stdout or not process.running)
     assert process.running, process.stderr
     return process
@@ -357,11 +357,12 @@ def test_a_default_directory_that_others_can_write_is_not_used(local, config_fil
 
 
 def test_a_restart_replaces_or_removes_the_gateway_s_address(local, config_file):
+    port = reserve_node_ports()
     for _ in range(2):
-        cluster = up(local, "--gateway", config_file)
+        cluster = up(local, "--gateway", config_file, port=port)
         output(local("exec", "--", *put()))
         cluster.stop()
-    up(local)
+    up(local, port=port)
     fails(local("exec", "--", "echo", "ran"), 2, "--gateway")
 
 

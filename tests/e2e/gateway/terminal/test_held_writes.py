@@ -7,7 +7,6 @@ import pytest
 
 from approvals.tenant import Run
 from harness import holds_for, wait_until
-from harness.ports import reserve_port
 
 from ..presets.exec_support import (
     GATED_FILES,
@@ -31,7 +30,7 @@ KEYED = [*put(), "--header", "Idempotency-Key: order-42"]
 @pytest.fixture
 def gateway(make_gateway, upstream, tenant):
     tenant.set_rules(GATED_FILES)
-    return make_gateway(f'listen = "127.0.0.1:{reserve_port()}"\n{api_config(upstream.url)}', FILES)
+    return make_gateway(api_config(upstream.url), FILES)
 
 
 @pytest.fixture

@@ -139,8 +139,6 @@ class Site:
     def restart(self) -> None:
         """Kill the first replica, and start it again at the same address."""
         self.gateway.kill()
-        config, address = self.gateway.config_file.read_text(), self.gateway.url.removeprefix("http://")
-        self.gateway.configure(config.replace("127.0.0.1:0", address, 1))
         self.gateway.start()
 
     def url(self, replica: int = 0, upstream: str = "notes") -> str:
