@@ -8,12 +8,12 @@ import pytest
 from harness import Api, wait_until
 
 from .clock import SOON_AFTER_S, backdated
-from .levels import wait_level_raised
+from .levels import HOLD, wait_level_raised
 from .releases import matrix_since
+from .transparent.continued_jobs import ContinuedJobs
 from .transparent.upstreams import Upstreams
 from .transparent.waiting_jobs import PAUSED, WaitingJobs
 
-pytestmark = matrix_since("0.1.5")
 each_location = pytest.mark.parametrize("location", ["archived", "recent"])
 
 
@@ -27,6 +27,18 @@ def cluster(unpack_node):
 @pytest.fixture
 def records(cluster):
     return json.loads((cluster.directory / "jobs.json").read_text())
+
+
+@pytest.fixture
+def resume(release, cleanup):
+    def run(cluster, histories):
+        upstreams = Upstreams(cluster, cleanup)
+        config = release.read_json("transparent-writes.json.xz")["config"]
+        gateway = upstreams.gateway("gateway", config).start()
+        for kind, record in histories:
+            kind(cluster, gateway, upstreams, record).resume()
+
+    return run
 
 
 def assert_canceled(orchestrator, job):
@@ -45,22 +57,34 @@ def assert_canceled(orchestrator, job):
     orchestrator.call("POST", f"/v1/runs/{redone}/end", {"reason": "canceled"})
 
 
-def test_jobs_in_the_archive_and_in_memory_are_listed_and_continue(cluster, records, release, cleanup):
+@matrix_since("0.1.5")
+def test_jobs_in_the_archive_and_in_memory_are_listed_and_continue(cluster, records, release, resume):
+    histories = [(WaitingJobs, record) for record in records.values()]
+    if release.level >= 13:
+        continued = json.loads((cluster.directory / "continued-jobs.json").read_text())
+        histories += [(ContinuedJobs, record) for record in continued.values()]
     wait_level_raised(cluster.start())
-    upstreams = Upstreams(cluster, cleanup)
-    gateway = upstreams.gateway("gateway", release.read_json("transparent-writes.json.xz")["config"]).start()
-    for record in records.values():
-        WaitingJobs(cluster, gateway, upstreams, record).resume()
+    resume(cluster, histories)
 
 
 @pytest.mark.matrix
+@matrix_since("0.1.6")
+def test_jobs_that_the_log_renews_are_listed_and_continue(unpack_node, release, resume):
+    cluster = unpack_node("renewed-jobs.tar.xz")
+    cluster.nodes[0].env |= backdated(SOON_AFTER_S)
+    cluster.nodes[0].config[HOLD] = release.level
+    resume(cluster.start(), [(WaitingJobs, json.loads((cluster.directory / "jobs.json").read_text()))])
+
+
+@pytest.mark.matrix
+@matrix_since("0.1.5")
 @each_location
-def test_a_continued_job_is_canceled_by_its_oldest_recorded_id(cluster, records, location):
+def test_a_continued_job_is_canceled_by_its_oldest_recorded_id(cluster, records, location, release):
     wait_level_raised(cluster.start())
     record = records[location]
     orchestrator = Api(cluster.urls, record["tokens"]["orchestrator"])
     first = orchestrator.send("POST", f"/v1/runs/{record['continued_ids'][0]}/end", {"reason": "canceled"})
-    if location == "archived":
+    if location == "archived" and release.version == "0.1.5":
         # The archive of 0.1.5 has only a job's latest ID.
         assert first.is_client_error
         orchestrator.call("POST", f"/v1/runs/{record['continued_ids'][-1]}/end", {"reason": "canceled"})
@@ -68,6 +92,7 @@ def test_a_continued_job_is_canceled_by_its_oldest_recorded_id(cluster, records,
 
 
 @pytest.mark.matrix
+@matrix_since("0.1.5")
 @each_location
 def test_a_restore_cancels_paused_jobs(cluster, records, location):
     node, backup = cluster.nodes[0], cluster.directory / "cluster.backup"

@@ -36,6 +36,9 @@ def test_versions_keys_and_checks_are_kept(db, written):
     assert {resource: version(db, resource) for resource in versions} == versions
     assert judge(db, written["attempt"]) == "done"
     assert judge(db, written["attempt"] | {"account": "second"}) == "fingerprint_conflict"
+    # 0.1.5 did not record a write that may have bypassed its transaction.
+    if escaped := written.get("escaped"):
+        assert judge(db, escaped) == "outcome_unknown"
 
     assert write(db, request(versions["note/1"]), edit(2))["sqlstate"] == "RF403"
     assert write(db, request(versions["note/1"]))["outcome"] == OK

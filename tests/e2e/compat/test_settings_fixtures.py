@@ -14,10 +14,10 @@ from harness import reserve_port
 from helm.chart import CHART
 
 from .clock import SOON_AFTER_S, backdated
-from .releases import since
+from .releases import matrix_since
 from .state import assert_preserved
 
-pytestmark = since("0.1.1")
+pytestmark = matrix_since("0.1.1")
 
 
 @pytest.fixture

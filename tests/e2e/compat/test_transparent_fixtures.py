@@ -9,6 +9,7 @@ from gateway.tools.hosts import RawHost, code
 from .clock import SOON_AFTER_S, backdated
 from .releases import matrix_since
 from .stored import at_both_levels
+from .transparent.continued_jobs import ContinuedJobs
 from .transparent.history import History
 from .transparent.jobs import StrictJobs
 from .transparent.owners import Owners
@@ -57,6 +58,13 @@ def test_strict_jobs_keep_their_histories_and_continue(resume, release):
 @at_both_levels
 def test_paused_and_stuck_jobs_continue(resume, release):
     resume(WaitingJobs, release.read_json("waiting-jobs.json.xz"))
+
+
+@pytest.mark.matrix
+@matrix_since("0.1.6")
+@at_both_levels
+def test_jobs_keep_their_ids_budgets_approvals_and_private_scopes(resume, release):
+    resume(ContinuedJobs, release.read_json("continued-jobs.json.xz"))
 
 
 @matrix_since("0.1.4")

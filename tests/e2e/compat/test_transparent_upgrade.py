@@ -14,6 +14,7 @@ from .rolling import assert_nodes_agree, upgrade_node, upgrade_replica
 from .sdks import AGENTS
 from .shop import assert_replays
 from .transparent.actors import new_record
+from .transparent.continued_jobs import ContinuedJobs
 from .transparent.history import History
 from .transparent.jobs import StrictJobs
 from .transparent.load import TransparentLoad
@@ -24,7 +25,15 @@ from .transparent.upstreams import Upstreams
 from .transparent.waiting_jobs import WaitingJobs
 
 # The feature level that each kind of history needs.
-KINDS = {History: 9, Protections: 10, StrictJobs: 11, Undos: 11, Owners: 11, WaitingJobs: 12}
+KINDS = {
+    History: 9,
+    Protections: 10,
+    StrictJobs: 11,
+    Undos: 11,
+    Owners: 11,
+    WaitingJobs: 12,
+    ContinuedJobs: 13,
+}
 
 
 class LongExec:

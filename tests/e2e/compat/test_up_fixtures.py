@@ -50,6 +50,7 @@ def relocate(old_root, root, url_pattern, url):
         file.write_text(re.sub(url_pattern, url, text))
 
 
+@matrix_since("0.1.0")
 def test_up_resumes_its_cluster(start_up, binaries, tmp_path, release):
     directory = release.unpack("up.tar.xz", tmp_path / "up")
     replace_ports(directory)
@@ -82,9 +83,8 @@ def test_up_serves_added_upstreams_and_installs_each_policy_once(start_up, shop,
     assert {rule["scope"].split("/")[0] for rule in rules} == {"stripe"}
 
 
-# Later releases store only some variables.
-@only("0.1.5")
-def test_stored_programs_keep_their_whole_environment(start_up, binaries, shop, tmp_path, release):
+@matrix_since("0.1.5")
+def test_stored_programs_keep_their_variables_and_files(start_up, binaries, shop, tmp_path, release):
     added = json.loads((release.unpack("gateway-programs.tar.xz", tmp_path) / "added.json").read_text())
     relocate(added["root"], tmp_path, re.escape(added["url"]), shop.url)
     directory = tmp_path / "project/ringfence-data"
@@ -101,7 +101,8 @@ def test_stored_programs_keep_their_whole_environment(start_up, binaries, shop, 
 
     findings = binaries.cli("doctor", env=env, check=False).stdout
     for name in ("aws", "kubernetes"):
-        assert re.search(f"`{name}`.*whole environment", findings), findings
+        is_reported = bool(re.search(f"`{name}`.*whole environment", findings))
+        assert is_reported == (release.version == "0.1.5"), findings
 
 
 @only("0.1.5")

@@ -12,7 +12,7 @@ from .build import Build
 from .files import pack, write_json
 
 API_VERSION = "client.authentication.k8s.io/v1"
-# The credential shows a cloud's variable, another stored one, one that was unset, and a file of the project.
+# The credential shows a cloud's variable, a kept one, one of the gateway, and a file of the project.
 TOKEN = "canary-$AWS_PROFILE-$OWN_ACCOUNT-${OWN_ROLE:-unset}-$(cat .env)"
 OUTPUTS = {
     "aws": {"Version": 1, "AccessKeyId": "ASIA1", "SecretAccessKey": "canary-Vw2Rt8", "SessionToken": TOKEN},
@@ -42,7 +42,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
     }
 
     def add(*args: str | Path) -> None:
-        command = [build.binaries.ringfence, "gateway", "add", *args]
+        command = [build.binaries.ringfence, "gateway", "add", *args, "--keep-env", "OWN_ACCOUNT"]
         subprocess.run(command, stdin=subprocess.DEVNULL, cwd=project, env=env, check=True)
 
     with closing(MockUpstream()) as upstream:
@@ -53,6 +53,6 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         add("s3", f"{upstream.url}/aws", "--name", "aws", "--credential-process", programs / "aws")
 
     assert len(list(root.glob("state/**/.env"))) == len(OUTPUTS)
-    added = {"root": str(root), "url": upstream.url, "token": "canary-limited-agents-unset-copied"}
+    added = {"root": str(root), "url": upstream.url, "token": "canary-limited-agents-owner-copied"}
     write_json(root / "added.json", added)
     pack(output / "gateway-programs.tar.xz", [project, programs, root / "state", root / "added.json"])

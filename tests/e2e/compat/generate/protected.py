@@ -5,6 +5,7 @@ from pathlib import Path
 
 import psycopg
 
+from guard.support import value
 from harness import Postgres
 from protect import support
 from protect.support import edit, request, version
@@ -23,6 +24,11 @@ OTHER_TABLES = """
     SELECT ringfence.protect('events', 'event/{id}');
     INSERT INTO events VALUES (1);
 
+    CREATE TABLE tags (name text, body text DEFAULT '', is_deleted boolean DEFAULT false);
+    CREATE UNIQUE INDEX ON tags (name) WHERE NOT is_deleted;
+    SELECT ringfence.protect('tags', 'tag/{name}');
+    INSERT INTO tags VALUES ('sale');
+
     CREATE TABLE drafts (id integer PRIMARY KEY);
     SELECT ringfence.protect('drafts', 'draft/{id}');
     INSERT INTO drafts VALUES (1);"""
@@ -39,13 +45,23 @@ def write(build: Build, _scratch: Path, output: Path) -> None:
             assert support.write(db, attempt)["outcome"] == support.OK
             for statement in (edit(2), edit(3), edit(11, "comments"), edit(1, "events")):
                 db.execute(statement)
+            escaped = request(version(db, "note/2"), "note/2")
+            assert value(db, "SELECT ringfence.record_unknown(%s)", escaped)
 
             retired = {resource: version(db, resource) for resource in ("note/3", "draft/1")}
             db.execute("DELETE FROM notes WHERE id = 3")
             db.execute("SELECT ringfence.unprotect('drafts')")
-            resources = ("note/1", "note/2", "event/1", "file/site/gr~c3~b6~c3~9fer")
+            resources = (
+                "note/1",
+                "note/2",
+                "event/1",
+                "file/site/gr~c3~b6~c3~9fer",
+                "file/site/blog/a.txt",
+                "tag/sale",
+            )
             versions = {resource: version(db, resource) for resource in resources}
             assert all(versions.values()) and all(retired.values()), (versions, retired)
 
         write_bytes(output / "protected.sql.xz", dump(postgres, dsn))
-    write_json(output / "protected.json", {"attempt": attempt, "versions": versions, "retired": retired})
+    written = {"attempt": attempt, "escaped": escaped, "versions": versions, "retired": retired}
+    write_json(output / "protected.json", written)

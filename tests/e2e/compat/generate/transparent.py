@@ -6,6 +6,7 @@ from pathlib import Path
 from harness import Cluster
 
 from ..transparent.actors import Actors, new_record
+from ..transparent.continued_jobs import ContinuedJobs
 from ..transparent.history import History
 from ..transparent.jobs import StrictJobs
 from ..transparent.owners import Owners
@@ -24,6 +25,7 @@ KINDS: dict[str, type[Actors]] = {
     "undos": Undos,
     "owners": Owners,
     "waiting-jobs": WaitingJobs,
+    "continued-jobs": ContinuedJobs,
 }
 
 

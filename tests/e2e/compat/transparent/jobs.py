@@ -124,6 +124,13 @@ class StrictJobs(Actors):
     def _take(self, job: str, attempt: int) -> None:
         self._record["tokens"][job] = self._try_take(job, attempt).raise_for_status().json()["token"]
 
+    def _start(self, job: str, **fields: Any) -> None:
+        self._assign(job, **fields)
+        self._take(job, 1)
+
+    def _end(self, job: str, verb: str) -> None:
+        self._actor(job).call("POST", f"{self._path(job)}/{verb}", {})
+
     def _run_step(self, job: str, step: str, undoes: str | None = None) -> None:
         self._execute(job, self._ticket(job, self._begin(job, step, undoes)))
         self._report(job, end={"step": step, "result": RESULT})

@@ -165,13 +165,6 @@ class WaitingJobs(StrictJobs):
     def _resource(self, job: str) -> str:
         return f"docs/pages/{self._prefix}-{job}" if job == "drafted" else super()._resource(job)
 
-    def _start(self, job: str, **fields: Any) -> None:
-        self._assign(job, **fields)
-        self._take(job, 1)
-
-    def _end(self, job: str, verb: str) -> None:
-        self._actor(job).call("POST", f"{self._path(job)}/{verb}", {})
-
     def _resolve(self, job: str, step: str, **decision: str) -> None:
         body = {"step": step, "evidence": "ticket 4711", **decision}
         self._actor("approver").call("POST", f"{self._path(job)}/resolve", body)
