@@ -11,7 +11,6 @@ import { declare } from "./strict/route.js";
 import { Worker } from "./strict/worker.js";
 import { checkDuration, now, sleep } from "./time.js";
 import type { Reply } from "./transport/call.js";
-import type { CallOptions } from "./transport/session.js";
 import type { RunInfo } from "./types.js";
 
 const MAX_QUEUE_WAIT_MS = 300_000;
@@ -138,7 +137,8 @@ export async function take<T>(
 ): Promise<T> {
   const { fetch, routing, ...terms } = options;
   const declared = declare(routing);
-  const { body, sentAt } = await takeWhenFree(client, checkId(assignment), terms);
+  client.failedTakes.add(checkId(assignment));
+  const { body, sentAt } = await takeWhenFree(client, assignment, terms);
   const info = body.leases?.[0];
   // The response to a resend can come after the next takeover.
   if (!info || !body.token) throw new LeaseLost(info?.id ?? `of ${assignment}`, "run_ended", STOP_ATTEMPT);
@@ -154,27 +154,10 @@ export async function take<T>(
 
     const result = await (run.worker ? run.worker.run(job) : job());
     if (!run.worker) await finish(run, lease, assignment);
+    client.failedTakes.delete(assignment);
     takeover.isFinished = run.worker?.isFinished ?? true;
     return result;
   });
-}
-
-export async function cancel(client: Client, assignment: string, options?: CallOptions): Promise<void> {
-  const [path, call] = [`/v1/runs/${checkId(assignment)}`, { ...options, body: { reason: "canceled" } }];
-  try {
-    await client.request("POST", `${path}/end`, call).catch(async (error) => {
-      // Only a revocation cancels a job through an assignment that has expired.
-      if (!hasCode(error, "invalid_transition")) throw error;
-      const { state } = await client.request<RunInfo>("GET", path, options).catch((cause) => {
-        // The job can outlast the run of an earlier assignment.
-        if (hasCode(cause, "not_found")) return { state: "expired" };
-        throw cause;
-      });
-      if (state === "expired") await client.request("POST", `${path}/revoke`, call);
-    });
-  } catch (error) {
-    if (!hasCode(error, "invalid_transition", "run_ended", "not_found")) throw error;
-  }
 }
 
 async function takeWhenFree(
@@ -228,7 +211,7 @@ async function finish(run: Run, lease: TakenLease, assignment: string): Promise<
   }
 }
 
-function checkId(assignment: string): string {
+export function checkId(assignment: string): string {
   if (typeof assignment === "string" && /^run_[0-9A-Z]{26}$/i.test(assignment)) return assignment;
   throw new ForeignAssignment(
     "foreign_assignment",

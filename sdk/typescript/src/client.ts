@@ -4,10 +4,11 @@ import {
   assignJob,
   type AssignJobOptions,
   type AssignOptions,
-  cancel,
+  checkId,
   take,
   type TakeOptions,
 } from "./assignments.js";
+import { cancel, type CancelOptions, FailedTakes } from "./cancel.js";
 import { ConfigurationError } from "./errors.js";
 import { type JobOptions, type JobResults, type PlannedJob, runJobs } from "./jobs.js";
 import { WriteKeys } from "./keys/writes.js";
@@ -16,7 +17,7 @@ import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once
 import { rejectUnknown, type Scopes } from "./options.js";
 import { Run, type Work } from "./run.js";
 import { closedError, Nodes } from "./transport/nodes.js";
-import { type CallOptions, Session } from "./transport/session.js";
+import { Session } from "./transport/session.js";
 import { type ClientOptions, resolveSettings } from "./transport/settings.js";
 import { parseJson } from "./transport/wire.js";
 
@@ -54,6 +55,8 @@ export class Client extends Api {
   readonly urls: readonly string[];
   /** Whether the client has a credential. Only `jwks` works without one. */
   readonly hasToken: boolean;
+  /** @internal */
+  readonly failedTakes = new FailedTakes();
   readonly #runs = new Set<Run>();
   #closed?: Promise<void>;
 
@@ -123,9 +126,9 @@ export class Client extends Api {
     return take(this, assignment, options, work);
   }
 
-  /** Frees a job's write set and fences out its worker. Does nothing if the job has finished. */
-  cancelAssignment(assignment: string, options?: CallOptions): Promise<void> {
-    return cancel(this, assignment, options);
+  /** Frees a job's write set and fences out its worker, given any of its IDs. Does nothing if the job has finished. */
+  async cancelAssignment(assignment: string, options?: CancelOptions): Promise<void> {
+    return cancel(this, checkId(assignment), options ?? {});
   }
 
   /**

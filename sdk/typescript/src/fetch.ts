@@ -36,10 +36,12 @@ export interface FetchOptions {
    * denied one throws `ApprovalDenied`. Default: 0.
    */
   waitMs?: number;
+  /** Whether a step requests that approval. If not, the write gets the guard's `409 approval_required`. Default: true. */
+  requestApproval?: boolean;
 }
 
 /** The options of `gatewayFetch`. */
-export interface GatewayOptions extends FetchOptions {
+export interface GatewayOptions extends Omit<FetchOptions, "requestApproval"> {
   /** The gateway, and the base of relative URLs. Default: `RINGFENCE_GATEWAY_URL`. */
   url?: string;
   /** Time for which to resend a request that awaits approval, another write, a lease or a leader. Default: 0. */
@@ -71,16 +73,17 @@ export interface GatewayOptions extends FetchOptions {
  */
 export function guardFetch(
   source: Lease | Attempt,
-  { fetch = globalThis.fetch, name, waitMs = 0, ...rest }: FetchOptions = {},
+  { fetch = globalThis.fetch, name, waitMs = 0, requestApproval = true, ...rest }: FetchOptions = {},
 ): Fetch {
   rejectUnknown(rest);
+  checkDuration("waitMs", waitMs);
   const lease = source instanceof Attempt ? source.lease : source;
   // A plain object can stand in for a lease or a run.
   const keys = lease.run?.keys ?? new WriteKeys();
   const worker = source instanceof Lease ? source.worker : undefined;
   const adapter: Adapter = {
     isGateway: false,
-    approvalWaitMs: checkDuration("waitMs", waitMs),
+    approvalWaitMs: requestApproval ? waitMs : undefined,
     fetch,
     name,
     lease,

@@ -8,6 +8,7 @@
  */
 export type { Api, WriteOptions } from "./api.js";
 export type { AssignJobOptions, AssignOptions, TakeOptions } from "./assignments.js";
+export type { CancelOptions } from "./cancel.js";
 export { Client, type ClientOptions, type RunOptions } from "./client.js";
 export {
   AlreadyWritten,

@@ -48,7 +48,7 @@ class Workers(ExitStack):
         os.kill(self._pid, signal.SIGKILL)
         return DROP
 
-    def attempt(self, order: Order, **options: bool) -> str:
+    def attempt(self, order: Order, **options: bool | str) -> str:
         """Return `finished`, `paused`, `killed` or an error. `workers.common.Task` lists the options."""
         assert self._parent.stdin and self._parent.stdout
         task = {

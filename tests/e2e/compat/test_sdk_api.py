@@ -58,6 +58,10 @@ ACCEPTED_0_1_5: dict[str, str] = {
     "FinishOptions: *dismiss*": "A FailedCall is a ToolCall with further optional members.",
     "Unfinished: *readonly calls:*": "A FailedCall is a ToolCall with further optional members.",
 }
+ACCEPTED_0_1_6 = {
+    "Client: removed or changed: cancelAssignment(*": "The options have a further optional member.",
+    "GatewayOptions: *: interface GatewayOptions *": "It omits only a new option of `guardFetch`.",
+}
 ACCEPTED = {
     "0.1.1": ACCEPTED_0_1_1 | ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
     "0.1.2": ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
@@ -68,7 +72,7 @@ ACCEPTED = {
 
 
 def assert_accepted(release, changes):
-    accepted = ACCEPTED.get(release.version, {})
+    accepted = ACCEPTED.get(release.version, {}) | ACCEPTED_0_1_6
     unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in accepted)]
     assert not unexpected, "\n".join(unexpected)
 

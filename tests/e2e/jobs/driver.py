@@ -113,9 +113,9 @@ class Lease:
         options = {"undoes": undoes, "rerunnable": rerunnable}
         return self._call("step", function=lambda: function(*args), name=name, arguments=arguments, **options)
 
-    def once(self, resource: str, slot: str, function: Callable[[], Any], *args: Any) -> Any:
+    def once(self, resource: str, slot: str, function: Callable[[], Any], *args: Any, **options: Any) -> Any:
         return self._call(
-            "once", function=function, resource=resource, action="write", slot=slot, arguments=args
+            "once", function=function, resource=resource, action="write", slot=slot, arguments=args, **options
         )
 
     def send(
@@ -127,6 +127,7 @@ class Lease:
         headers: dict[str, str] | None = None,
         name: str | None = None,
         wait_ms: int | None = None,
+        request_approval: bool | None = None,
     ) -> Any:
         text, headers = None, headers or {}
         if body is not None:
@@ -141,6 +142,7 @@ class Lease:
                 headers=headers,
                 name=name,
                 wait_ms=wait_ms,
+                request_approval=request_approval,
             )
         )
 

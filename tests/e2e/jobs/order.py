@@ -18,17 +18,22 @@ class BaseOrder:
     send: Callable[..., Any]
 
     def __init__(
-        self, shop: Shop, client: ringfence.Client, strict: bool = True, scope: Callable[[str], Any] = str
+        self,
+        shop: Shop,
+        client: ringfence.Client,
+        strict: bool = True,
+        scope: Callable[[str], Any] = str,
+        **options: Any,
     ) -> None:
         """`scope` makes the write set from the order's resource."""
         self.shop, self.client, self.name = shop, client, uuid4().hex
         self.resource, self.url = f"order/{self.name}", f"{shop.front.url}/orders/{self.name}"
         self._write_set = scope(self.resource)
-        self.assign(strict=strict)
+        self.assign(strict=strict, **options)
 
-    def assign(self, strict: bool = True, redo: bool = False) -> None:
+    def assign(self, strict: bool = True, redo: bool = False, **options: Any) -> None:
         assign = self.client.assign_job if strict else self.client.assign
-        self.assignment = assign(self.name, self._write_set, redo=redo)
+        self.assignment = assign(self.name, self._write_set, redo=redo, **options)
 
     def write(self, lease: Any, action: str, text: str = "", method: str = "POST", **options: Any) -> int:
         """Make a write as the guide says, and return the ID of its row."""
@@ -78,6 +83,11 @@ class Order(BaseOrder):
         defaults = {"url": self.client.urls[0], "ttl_ms": 60_000, "wait_ms": 0}
         token = self._tenant.orchestrator.token
         return Lease(driver or self._driver, assignment=self.assignment, token=token, **defaults | options)
+
+    def cancel(self, assignment: str, **options: Any) -> None:
+        """Cancel an ID through the worker's client."""
+        token = self._tenant.orchestrator.token
+        self._driver.call("cancel", url=self.client.urls[0], token=token, assignment=assignment, **options)
 
     def send(self, lease: Lease, action: str, text: str = "", method: str = "POST", **options: Any) -> Any:
         return lease.send(self.shop.via, method, f"{self.url}/{action}", {"text": text}, **options)

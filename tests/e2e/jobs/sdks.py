@@ -52,6 +52,9 @@ SDKS = {
             "resumed keys",
             "resumed responses",
             "env",
+            "only_this_id",
+            "late messages",
+            "request_approval",
             # `JobError::Unconfirmed` stands for `WriteRejected`, `OutcomeUnknown` and `Forbidden`. It has
             # no response, advice is only logged, and a mistake that the SDK itself finds has no code.
             "error details",

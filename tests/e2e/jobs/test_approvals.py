@@ -10,6 +10,7 @@ from harness.gateway import DROP, Reply
 from harness.selection import in_ci
 
 from .marks import guard_only
+from .sdks import needs
 
 pytestmark = guard_only
 
@@ -192,6 +193,26 @@ def test_cancel_ends_the_wait_and_withdraws_the_request(client, order, inbox, po
     with pytest.raises(LeaseLost), order.take() as lease:
         ship(order, lease, wait_ms=60_000)
     assert order.effects == inbox.requests(state="pending") == []
+
+
+@needs("request_approval")
+@pytest.mark.parametrize("has_asked", [False, True])
+def test_step_can_file_a_ticket_instead_of_requesting_approval(order, inbox, upstream, has_asked):
+    def attempt(**options):
+        def ship_or_file_ticket():
+            if order.send(lease, "ship", **options).json().get("error") == "approval_required":
+                lease.send("guard", "POST", f"{upstream.url}/tickets")
+
+        with order.take() as lease:
+            lease.step("ship", ship_or_file_ticket)
+
+    upstream.script(Reply(201))
+    if has_asked:
+        with pytest.raises(ApprovalPending, match=r"request_?[aA]pproval"):
+            attempt()
+    attempt(request_approval=False)
+    assert len(upstream.writes) == 1 and order.effects == inbox.requests(state="pending") == []
+    assert len(inbox.requests()) == has_asked
 
 
 def test_rejection_that_names_no_command_reaches_no_approver(shop, order, inbox):

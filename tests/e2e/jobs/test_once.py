@@ -4,9 +4,10 @@ from contextlib import suppress
 
 import httpx
 import pytest
-from ringfence import OutcomeUnknown, WriteRejected
+from ringfence import Error, OutcomeUnknown, WriteRejected
 
 from harness.gateway import DROP, Reply
+from harness.selection import in_ci
 
 from .marks import guard_only
 from .sdks import needs
@@ -15,8 +16,80 @@ from .shop import INVALID
 pytestmark = [guard_only, needs("once")]
 
 
-def in_once(order, lease, function, *args):
-    return lease.step("save", lambda *_: lease.once(order.resource, order.name, function, *args), *args)
+def in_once(order, lease, function, *args, **options):
+    return lease.step(
+        "save", lambda *_: lease.once(order.resource, order.name, function, *args, **options), *args
+    )
+
+
+class Signup:
+    """A function that sends a mail past the SDK, and then creates a note unless that exists."""
+
+    def __init__(self, order):
+        self.order, self.mails = order, 0
+        order.shop.insert_note(order.name, "first")
+
+    def attempt(self, condition=None, **options):
+        def sign_up():
+            self.mails += 1
+            url, headers = f"{order.shop.front.url}/notes/{order.name}", condition or {"If-None-Match": "*"}
+            status = lease.send("guard", "PUT", url, {"text": "job"}, headers).status_code
+            return "exists" if status == 412 else "saved"
+
+        order = self.order
+        with order.take() as lease:
+            return in_once(order, lease, sign_up, condition, **options)
+
+
+@pytest.fixture(params=in_ci(["cluster", "store"], "cluster"))
+def records(request, tmp_path):
+    return {"store": str(tmp_path)} if request.param == "store" else {}
+
+
+@pytest.mark.parametrize("condition", in_ci([None, {"If-Match": '"7"'}], None), ids=str)
+def test_function_that_accepts_its_rejection_finishes(order, condition):
+    signup = Signup(order)
+    assert signup.attempt(condition, accept=[412]) == "exists"
+    assert signup.mails == 1 and order.job["state"] == "finished"
+
+
+def test_function_that_has_found_its_object_waits_for_the_declaration_and_runs_once(order, records):
+    signup = Signup(order)
+    for accept in (None, None, [404]):
+        with pytest.raises(WriteRejected, match=r"accept(=|: )\[412\]") as raised:
+            signup.attempt(accept=accept, **records)
+        assert raised.value.response.status_code == 412 and signup.mails == 1
+
+    assert signup.attempt(accept=[412], **records) == "exists"
+    assert signup.mails == 1 and order.job["state"] == "finished"
+
+
+def test_creation_that_has_lost_a_race_is_drafted_again(shop, order, records):
+    def attempt():
+        def draft():
+            return {"If-Match": shop.note_of(order.name)[1]["ETag"]} if order.rows else {"If-None-Match": "*"}
+
+        def save():
+            return lease.send(
+                "guard", "PUT", f"{shop.front.url}/notes/{order.name}", {"text": "job"}, condition
+            ).text
+
+        with order.take() as lease:
+            condition = lease.step("draft", draft, rerunnable=True)
+            if not order.rows:
+                shop.insert_note(order.name, "first")
+            in_once(order, lease, save, condition, **records)
+
+    with pytest.raises(WriteRejected):
+        attempt()
+    attempt()
+    assert order.effects == ["note first", "note job"]
+
+
+@pytest.mark.matrix
+def test_accept_must_list_rejections(order, lease):
+    with pytest.raises(Error, match="must list statuses"):
+        in_once(order, lease, pytest.fail, accept=[503])
 
 
 @pytest.mark.parametrize("error", [WriteRejected, httpx.HTTPStatusError], ids=["returns", "raises"])

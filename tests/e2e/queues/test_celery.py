@@ -74,6 +74,16 @@ def test_paused_job_is_neither_retried_nor_canceled(app, orchestrator, assignmen
     assert app.send_task("retrying", [continued, "pause", "finish"]).get(90) == 2
 
 
+def test_late_message_does_not_cancel_the_continuation(app, worker, orchestrator, assignment, job):
+    with orchestrator.take(assignment) as lease:
+        lease.pause()
+    continued = orchestrator.assign(job, f"jobs/{job}", workers=["worker"], strict=True)
+
+    # The worker's main process revokes expired messages in their order, before it starts the next task.
+    app.send_task("plain", [assignment], expires=-1)
+    assert app.send_task("plain", [continued]).get(90) == 1
+
+
 @pytest.mark.parametrize("script", ["wrap", "wrap finish"])
 def test_wrapped_job_fails_without_its_own_finish(app, assignment, script):
     with pytest.raises(ringfence.StepError, match="wrapper"):

@@ -220,6 +220,17 @@ async def test_retry_of_a_redo_reopens_a_finished_job_but_no_canceled_one(tempor
             await redo()
 
 
+async def test_late_cancellation_spares_the_continuation(temporal_address, client, name):
+    async with client.take(first := await client.assign_job(name, name)) as job:
+        await job.pause()
+    second = await client.assign_job(name, name)
+
+    async with assigner(await Client.connect(temporal_address), client, task_queue=name) as worker:
+        for assignment, state in [(first, "reserved"), (second, "canceled")]:
+            await ActivityEnvironment().run(worker.config()["activities"][1], assignment)
+            assert (await client.get_job(second))["state"] == state
+
+
 async def test_older_assigner_leaves_strict_jobs_to_a_newer_one(temporal_address, client, name):
     @activity.defn(name="ringfence.assign")
     async def older(job: str, write_set: list[dict]) -> str:

@@ -85,12 +85,20 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         name: After `resume()`, a name for the adapter's writes, which later attempts see in the history.
         wait: In a step, time to wait for an approver if a rule requires one. The write then raises
             `ApprovalPending`, and a denied one raises `ApprovalDenied`.
+        request_approval: Whether a step requests that approval. If not, the write gets the guard's
+            `409 approval_required`.
     """
 
     def __init__(
-        self, source: LeaseView | Attempt | None = None, *, name: str | None = None, wait: Duration = 0
+        self,
+        source: LeaseView | Attempt | None = None,
+        *,
+        name: str | None = None,
+        wait: Duration = 0,
+        request_approval: bool = True,
     ) -> None:
-        self._source, self._name, self._wait_s = source, name, seconds("wait", wait)
+        self._source, self._name, wait_s = source, name, seconds("wait", wait)
+        self._approval_wait_s = wait_s if request_approval else None
         self._writes = CURRENT_WRITES.get()
 
     def _current_source(self) -> LeaseView | Attempt:
@@ -122,7 +130,12 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         step = step_of(lease.run) if is_write(request) else None
         if lease.run.job and is_write(request) and not isinstance(source, Attempt):
             exchange: Exchange = exchange_for(
-                lease.run.job, step, request, is_gateway=False, name=self._name, wait_s=self._wait_s
+                lease.run.job,
+                step,
+                request,
+                is_gateway=False,
+                name=self._name,
+                approval_wait_s=self._approval_wait_s,
             )
         else:
             exchange = Exchange(lease.run.keys, request, lease.hold.id)

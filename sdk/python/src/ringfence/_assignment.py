@@ -2,13 +2,13 @@
 
 import math
 import os
-import re
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Literal
 
 from . import _exit
+from ._assignment_ids import path_of
+from ._cancel import FailedTakes
 from ._directory import read_gateway_url
 from ._keeper import loss_reason
 from ._lease import MAX_WAIT_S, POLL_S, RETRY_S, LeaseState
@@ -21,15 +21,7 @@ from ._strict.lookup import Lookups
 from ._strict.route import RoutingNames
 from ._time import now
 from ._types import Json, present
-from .errors import (
-    AssignmentCanceled,
-    AssignmentPaused,
-    Error,
-    ForeignAssignment,
-    InvalidRequest,
-    NotFound,
-    StepError,
-)
+from .errors import AssignmentCanceled, AssignmentPaused, Error, InvalidRequest, StepError
 
 MIN_PAUSE_S = 0.1
 MAX_PAUSE_S = 1.0
@@ -76,39 +68,6 @@ async def raise_if_canceled(session: Session, job: str, error: Error) -> None:
         raise AssignmentCanceled(f"job {job!r} was canceled while it waited for its write set") from error
 
 
-async def cancel(session: Session, assignment: str) -> None:
-    """Cancel a job, also if this assignment of it has expired."""
-    if await end(session, assignment):
-        return
-    # The job can outlast the run of an earlier assignment.
-    with suppress(NotFound):
-        if (await session.get(f"/v1/runs/{assignment}"))["state"] != "expired":
-            return
-    await end(session, assignment, "revoke")
-
-
-async def end(session: Session, assignment: str, verb: Literal["end", "revoke"] = "end") -> bool:
-    """Return whether the job was canceled. `end` spares an expired one, which may be assigned again."""
-    try:
-        await session.post(f"/v1/runs/{_checked(assignment)}/{verb}", {"reason": "canceled"}, new_key())
-    except Error as error:
-        # The cluster has evicted the ended run, or it ended in another way.
-        if not (isinstance(error, NotFound) or error.code == "invalid_transition"):
-            raise
-        return False
-    return True
-
-
-def path_of(assignment: str) -> str:
-    return f"/v1/assignments/{_checked(assignment)}"
-
-
-def _checked(assignment: object) -> str:
-    if not (isinstance(assignment, str) and re.fullmatch(r"run_\w{26}", assignment, re.ASCII)):
-        raise ForeignAssignment("the value is not an assignment; pass the ID that assign_job() returned")
-    return assignment
-
-
 def current_takeover() -> "Takeover | None":
     """Return the takeover of the running step, or else the one that this thread or task has made."""
     return step.job.lease if (step := current_step()) else _TAKEN.get()
@@ -127,9 +86,11 @@ class Takeover(LeaseState):
         queue_attempt: int | None,
         http: Any,
         routing: RoutingNames,
+        failed_takes: FailedTakes,
     ) -> None:
         super().__init__(RunState(worker, {}), request, worker.blocking)
         self._path, self._queue_attempt = path_of(assignment), queue_attempt
+        self._assignment, self._failed_takes = assignment, failed_takes
         self._lookups = Lookups(self, http, routing)
         self._name = ""
         self._outer: Takeover | None = None
@@ -153,6 +114,7 @@ class Takeover(LeaseState):
     async def acquire(self, wait_s: float, wait_for_own_run: bool = False) -> None:
         if self.run.id:
             raise InvalidRequest(f"job {self.job!r} was already taken; call client.take() to take it again")
+        self._failed_takes.add(self._assignment)
         run, sent = await self._take_when_free(wait_s)
         self._adopt(run)
         try:
@@ -241,6 +203,7 @@ class Takeover(LeaseState):
             if conclude:
                 self.grant()
                 await conclude()
+                self._failed_takes.discard(self._assignment)
         except Error as error:
             self.ending_error = error
             self.raise_if_lost(error)

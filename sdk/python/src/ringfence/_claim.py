@@ -1,13 +1,15 @@
 """Finds the operation that stands for a slot.
 
-A slot is a chain of operations. If one is canceled, a call with another command continues under a key derived
-from it. Every process therefore reaches the same operation, and only the last can have an effect.
+A slot is a chain of operations. If one is canceled, or has only found that its object exists, a call with
+another command continues under a key derived from it. Every process therefore reaches the same operation, and
+only the last can have an effect.
 """
 
 from dataclasses import dataclass
 
 from ._callers import has_caller
 from ._intent import Intent, derive_key
+from ._rejections import has_found_existing_object
 from ._session import Session
 from ._strict.context import current_step
 from ._types import Json
@@ -49,8 +51,8 @@ async def _post_claim(session: Session, intent: Intent, key: str) -> Json:
 
 
 async def _make_way(session: Session, intent: Intent, problem: Json, own_lease: str | None) -> bool:
-    """Cancel the slot's operation if it is queued and no call waits for it. Return whether it is canceled."""
-    if problem.get("state") not in ("queued", "canceled"):
+    """Cancel the slot's operation if it is queued without a caller. Return whether it has made way."""
+    if problem.get("state") not in ("queued", "canceled", "failed"):
         return False
     path = f"/v1/operations/{problem['operation']}"
     operation = await session.get(path)
@@ -63,7 +65,7 @@ async def _make_way(session: Session, intent: Intent, problem: Json, own_lease: 
         except Error as error:
             if error.status not in (403, 409):
                 raise
-    return bool(operation["state"] == "canceled")
+    return operation["state"] == "canceled" or has_found_existing_object(operation)
 
 
 async def cancel_as_replaced(session: Session, path: str) -> Json:

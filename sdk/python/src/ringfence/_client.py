@@ -9,6 +9,8 @@ from typing_extensions import Self
 
 from . import _assignment
 from ._api import Api, AsyncApi, BlockingApi
+from ._assignment_ids import path_of
+from ._cancel import FailedTakes, cancel
 from ._config import File, locate, token_directory, variable
 from ._credential import Credential
 from ._dual import Blocking, dual
@@ -69,6 +71,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         if profile := directory or variable("DIR"):
             self._nodes.directory = Path(profile).absolute()
         self._root = Session(self._nodes, Credential(token, source, role), isinstance(self, Blocking))
+        self._failed_takes = FailedTakes()
         # Only the main thread can do this, and it may never acquire a lease itself.
         handle_sigterm()
 
@@ -264,18 +267,27 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             WriteLost: On exit, if a restore of a service's database has lost a write.
         """
         request = millis(ttl=seconds("ttl", ttl), max_hold=max_hold, stall=stall)
-        takeover = _assignment.Takeover(self._root, assignment, request, attempt, http, RoutingNames(routing))
+        takeover = _assignment.Takeover(
+            self._root, assignment, request, attempt, http, RoutingNames(routing), self._failed_takes
+        )
         return self._taken_class(takeover, seconds("wait", wait))
 
     @dual
     async def get_job(self, assignment: str) -> Json:
         """Return a job with its `state`, its `attempts` and its `history`."""
-        return dict(await self._root.get(_assignment.path_of(assignment)))
+        return dict(await self._root.get(path_of(assignment)))
 
     @dual
-    async def cancel_assignment(self, assignment: str) -> None:
-        """Free a job's write set and fence out its worker. It does nothing if the job has finished."""
-        await _assignment.cancel(self._root, assignment)
+    async def cancel_assignment(self, assignment: str, *, only_this_id: bool | None = None) -> None:
+        """Free a job's write set and fence out its worker. It does nothing if the job has finished.
+
+        Args:
+            assignment: Any ID of the job.
+            only_this_id: Whether to do nothing if this ID has expired, or if the job has continued under
+                another. Pass `True` in a queue's handler, whose message may be late. Default: `True` if this
+                client's latest `take` of the ID has neither finished nor paused the job.
+        """
+        await cancel(self._root, assignment, only_this_id, self._failed_takes)
 
     @dual
     async def close(self) -> None:

@@ -14,9 +14,11 @@ from ._lease import RETRY_S, LeaseState
 from ._log import log
 from ._nesting import check_not_nested
 from ._records import History, Records
+from ._rejections import EXISTS, has_found_existing_object, rejection_error, replayed_rejection
 from ._results import Unreadable, failure_of, value_of
 from ._run import RunState
 from ._session import Session, new_key
+from ._strict.context import current_step
 from ._time import now
 from ._types import Json, Scope, entries
 from .errors import Busy, Conflict, Error, Failed, Gone, OutcomeUnknown, Stale
@@ -275,9 +277,18 @@ class Execution:
                 await lease.acquire(max(self._deadline - now(), 0), wait_for_own_run=True)
             yield lease
 
+    def _check_accepted(self) -> None:
+        if EXISTS not in self._options.accept:
+            response = replayed_rejection()
+            if step := current_step():
+                step.note_run_once_rejection(response)
+            raise rejection_error(self._intent, response, may_run_again=False)
+
     def _unwrap(self, operation: Json, ending: Json) -> Any:
         result = ending.get("result") or {}
-        if ending["state"] == "failed":
+        if has_found_existing_object(ending):
+            self._check_accepted()
+        elif ending["state"] == "failed":
             raise error_about(operation, Failed, f"failed: {failure_of(result)}")
         try:
             return value_of(result, self._intent.result_hint)

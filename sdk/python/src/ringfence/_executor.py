@@ -16,6 +16,7 @@ from ._lease import RETRY_S, LeaseState
 from ._log import log
 from ._nesting import enclosing
 from ._records import History, Records
+from ._rejections import EXISTS, rejection_error, shows_existing_object
 from ._responses import evidence_in
 from ._results import NOT_STORED, result_of
 from ._run import run_of
@@ -25,7 +26,7 @@ from ._time import now
 from ._types import Json, Operation
 from ._uninterrupted import uninterrupted
 from ._view import LeaseView
-from .errors import Error, Failed, InvalidRequest, NoEffect, WriteRejected
+from .errors import Error, Failed, InvalidRequest, NoEffect
 
 
 class Executor:
@@ -50,6 +51,8 @@ class Executor:
         self._key = new_key()
         self._is_resumed = self._is_retry = operation["state"] == "unknown"
         self._has_started = self._may_have_effect = self._is_key_spent = False
+        self._existing_object: Any = None
+        """The rejection of the function's write, if that was a creation whose object exists."""
 
     async def execute(self) -> Json | None:
         """Run the function and report its ending. Return `None` if another executor was first."""
@@ -66,6 +69,8 @@ class Executor:
             raise
         if os.getpid() == pid:
             await self._finish(ending)
+        if self._existing_object is not None:
+            raise rejection_error(self._intent, self._existing_object, may_run_again=False)
         return ending
 
     async def _start(self, session: Session) -> bool:
@@ -142,7 +147,7 @@ class Executor:
             CURRENT.reset(token)
 
         if self._accept_rejection(attempt, evidence, None):
-            raise self._rejection_error(attempt._rejections[-1])
+            return self._ending_after_rejection(attempt._rejections[-1], value)
         result, self.value = result_of(value, self._intent.result_hint)
         self.has_returned = True
         if result.get("reference") == NOT_STORED:
@@ -152,7 +157,7 @@ class Executor:
     def _accept_rejection(self, attempt: Attempt, evidence: Evidence, error: Exception | None) -> bool:
         """Return whether guards have rejected all writes of a job's function, which can then run again."""
         job = self._lease.run.job
-        if not (job and attempt._rejections):
+        if not (job and attempt._rejections) or attempt._rejections[-1].status_code in self._options.accept:
             return False
         if self._is_retry or evidence.suggests_effect(error):
             job.debug("a write of %s was rejected, but it may have had another effect", self._operation["id"])
@@ -165,14 +170,20 @@ class Executor:
             step.note_run_once_rejection(response)
         return True
 
-    def _rejection_error(self, response: Any) -> WriteRejected:
-        error = WriteRejected(
-            f"the write of the run-once call {self._intent.name!r} was rejected with the status "
-            f"{response.status_code}; call it again, or catch WriteRejected if the job can do without it",
-            problem={"status": response.status_code},
-        )
-        error.response = response
-        return error
+    def _ending_after_rejection(self, response: Any, value: Any) -> Json:
+        """Return the ending of a function that must not run again, or raise."""
+        if self._options.idempotent or not shows_existing_object(response):
+            raise rejection_error(self._intent, response, may_run_again=True)
+
+        # The store would bind the slot to these arguments.
+        if self._records:
+            self._records.retract(self._key)
+            self._records = None
+        self._existing_object = response
+        return {
+            "state": "failed",
+            "result": result_of(value, self._intent.result_hint)[0] | {"status": EXISTS},
+        }
 
     async def _begin(self, _: Session) -> History:
         assert self._records

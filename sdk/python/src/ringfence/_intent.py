@@ -25,6 +25,7 @@ class Options:
     approval_wait: Duration | None
     on_approval: Callable[[Approval], object] | None
     idempotent: bool
+    accept: frozenset[int]
     no_effect: tuple[type[BaseException], ...]
     infers_no_effect: bool
     """Whether a framework's request for another call can leave the slot open without being in `no_effect`."""

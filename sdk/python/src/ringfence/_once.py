@@ -4,7 +4,7 @@ import functools
 import inspect
 import string
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from enum import Enum
@@ -46,6 +46,7 @@ class RunsOnce(ABC):
         business_key: Template | None = None,
         idempotent: bool = False,
         no_effect: type[BaseException] | tuple[type[BaseException], ...] | None = None,
+        accept: Collection[int] = (),
         ttl: Duration = 10,
         max_hold: Duration | None = None,
         stall: Duration | None = None,
@@ -107,6 +108,8 @@ class RunsOnce(ABC):
                 pydantic-ai's `ModelRetry` and `ApprovalRequired`, with a warning, unless a timeout caused
                 them or the function made a write that an adapter did not see rejected with a 4xx status. To
                 turn that off, pass `()`, or list `NoEffect` or one of those three.
+            accept: In a job, the statuses of a rejected write after which the function may return as usual,
+                such as 412 for an object that exists. After any other, the call raises `WriteRejected`.
             ttl: The lease's time to live. Also the time after which a queued operation that holds
                 `business_key` counts as abandoned.
             max_hold: The longest time for which the lease is renewed. Default: no limit.
@@ -135,6 +138,7 @@ class RunsOnce(ABC):
             approval_wait=None if approval_wait is None else seconds("approval_wait", approval_wait),
             on_approval=on_approval,
             idempotent=idempotent,
+            accept=_statuses(accept),
             no_effect=(NoEffect, *listed),
             infers_no_effect=store is None and (no_effect is None or not _is_complete(listed)),
         )
@@ -211,6 +215,14 @@ def _exception_classes(given: Any) -> tuple[type[BaseException], ...]:
     if not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
         raise InvalidRequest(f"no_effect must be an exception class or a tuple of them, not {given!r}")
     return classes
+
+
+def _statuses(given: Any) -> frozenset[int]:
+    if not (
+        isinstance(given, Collection) and all(isinstance(each, int) and 400 <= each < 500 for each in given)
+    ):
+        raise InvalidRequest(f"accept must list statuses from 400 to 499, such as [412], not {given!r}")
+    return frozenset(given)
 
 
 def _local_classes() -> Json:

@@ -6,6 +6,7 @@ import type { Operation } from "../types.js";
 import { hasCaller } from "./callers.js";
 import type { Intent } from "./intent.js";
 import { successorKey } from "./keys.js";
+import { hasFoundExistingObject } from "./rejections.js";
 
 export interface Claim {
   operation: Operation;
@@ -16,8 +17,8 @@ export interface Claim {
 /**
  * Finds the operation of one call.
  *
- * A slot's operations form a chain. Each key is derived from a canceled predecessor, so every process reaches the
- * same operation, and at most one has an effect.
+ * A slot's operations form a chain. Each key is derived from a predecessor that was canceled or has only found that its
+ * object exists, so every process reaches the same operation, and at most one has an effect.
  */
 export class Claims {
   /** Whether the slot's own operation is canceled, so that this call can only follow another. */
@@ -100,7 +101,8 @@ export class Claims {
     const { signal } = this.intent;
     const operation = await this.api.getOperation(id, { signal });
     if (this.#hasSameCommand(operation)) return false;
-    if (operation.state !== "queued") return operation.state === "canceled";
+    if (operation.state !== "queued")
+      return operation.state === "canceled" || hasFoundExistingObject(operation);
     if (await hasCaller(this.api, operation, signal)) return false;
     try {
       return (await cancelAsReplaced(this.api, id, signal)).state === "canceled";

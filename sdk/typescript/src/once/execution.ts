@@ -14,6 +14,7 @@ import { slotKey } from "./keys.js";
 import { blockingCaller, deadlock, NESTING_GRACE_MS } from "./nesting.js";
 import { recorded, replay, unknown } from "./outcome.js";
 import { Records } from "./records.js";
+import { EXISTS, hasFoundExistingObject, rejectionError } from "./rejections.js";
 import { report } from "./report.js";
 import { withinTakeover } from "./takeover.js";
 
@@ -95,6 +96,7 @@ export class Execution {
         await report(this.api, this.context.client, id, earlier.outcome, { stored: true });
       return { result: replay(operation, earlier.outcome, parse) };
     }
+    if (hasFoundExistingObject(operation)) return { result: this.#replayIfAccepted(operation) };
     if (state === "succeeded" || state === "failed") {
       const outcome = recorded(operation);
       // A person may have resolved the operation. With its outcome, the slot can be pruned.
@@ -129,6 +131,16 @@ export class Execution {
       ));
       return lease.during(() => executor.execute(operation));
     }, id);
+  }
+
+  #replayIfAccepted(operation: Operation): unknown {
+    const { accept, parse, slot } = this.intent;
+    if (accept.includes(EXISTS))
+      return replay(operation, { ...recorded(operation), state: "succeeded" }, parse);
+
+    const response = new Response(null, { status: EXISTS });
+    this.hooks?.onRejection({ response });
+    throw rejectionError(slot, response, false);
   }
 
   async #awaitDecision(operation: Operation): Promise<void> {

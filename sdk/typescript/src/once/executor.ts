@@ -1,14 +1,5 @@
 import { randomUUID } from "node:crypto";
-import {
-  Failed,
-  hasCode,
-  messageOf,
-  NoEffect,
-  OutcomeUnknown,
-  Unavailable,
-  warn,
-  WriteRejected,
-} from "../errors.js";
+import { Failed, hasCode, messageOf, NoEffect, OutcomeUnknown, Unavailable, warn } from "../errors.js";
 import type { Lease } from "../lease/lease.js";
 import type { Rejection } from "../request/send.js";
 import type { Run } from "../run.js";
@@ -21,6 +12,7 @@ import { hasLostResponse, isInterrupt } from "./interrupts.js";
 import { type Invocation, invocations } from "./invocation.js";
 import { type Outcome, replay, succeeded, unknown } from "./outcome.js";
 import type { Records } from "./records.js";
+import { EXISTS, rejectionError, showsExistingObject } from "./rejections.js";
 import { report } from "./report.js";
 
 /** When each "no effect" error last left a run-once function, to recognize one that comes from a nested call. */
@@ -139,8 +131,8 @@ export class Executor {
       Object.assign(invocation, { isRunning: false, caller: undefined });
     }
 
-    const rejection = await this.#acceptRejection(operation);
-    if (rejection) throw this.#rejectionError(rejection);
+    const rejection = this.#rejection();
+    if (rejection) throw await this.#onRejectedReturn(operation, rejection, value);
     const [outcome, result] = succeeded(operation, value, this.intent);
     await this.#record(operation, outcome);
     return result;
@@ -154,7 +146,11 @@ export class Executor {
       await this.#record(operation, outcome);
       return replay(operation, outcome, undefined);
     }
-    if (!hasLostResponse(error) && (await this.#acceptRejection(operation))) throw error;
+    const rejection = this.#rejection();
+    if (rejection && !hasLostResponse(error)) {
+      await this.#allowRerun(operation, rejection);
+      throw error;
+    }
     if (this.#hadNoEffect(error, isNested)) {
       await this.#undo(operation);
       if (typeof error === "object" && error !== null) raisedAt.set(error, ++raised);
@@ -167,25 +163,34 @@ export class Executor {
     throw unknown(operation, why, error);
   }
 
-  /** If guards have rejected all writes of a job's function, lets it run again, and returns the last rejection. */
-  async #acceptRejection(operation: Operation): Promise<Rejection | undefined> {
+  /** Returns the last rejection if guards have rejected all writes of a job's function, which does not accept that. */
+  #rejection(): Rejection | undefined {
     const { attempt, writes } = this.#invocation!;
     const rejection = attempt.rejections?.at(-1);
     if (!rejection || writes > 0 || this.#isRetry) return undefined;
+    return this.intent.accept.includes(rejection.response.status) ? undefined : rejection;
+  }
 
+  async #allowRerun(operation: Operation, rejection: Rejection): Promise<void> {
     this.hooks?.onRejection(rejection);
     await this.#undo(operation);
     // If this fails, the next call gets the same rejection and tries again.
     if (rejection.isKeySpent) await cancelAsReplaced(this.run, operation.id).catch(() => {});
-    return rejection;
   }
 
-  #rejectionError({ response }: Rejection): WriteRejected {
-    const error = new WriteRejected(this.intent.slot, response);
-    error.message =
-      `the write of the run-once call "${this.intent.slot}" was rejected with the status ${response.status}; ` +
-      "call it again, or catch WriteRejected if the job can do without it";
-    return error;
+  /** Ends the attempt of a function that has returned after a rejection, and returns the error for its caller. */
+  async #onRejectedReturn(operation: Operation, rejection: Rejection, value: unknown): Promise<Error> {
+    const mayRunAgain = this.intent.idempotent || !showsExistingObject(rejection);
+    if (mayRunAgain) {
+      await this.#allowRerun(operation, rejection);
+    } else {
+      this.hooks?.onRejection(rejection);
+      // The store would bind the slot to this input.
+      await this.records?.retract(operation);
+      const [outcome] = succeeded(operation, value, this.intent);
+      await this.#record(operation, { ...outcome, state: "failed", status: EXISTS });
+    }
+    return rejectionError(this.intent.slot, rejection.response, mayRunAgain);
   }
 
   #hadNoEffect(error: unknown, isNested: boolean): boolean {

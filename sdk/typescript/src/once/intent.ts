@@ -20,6 +20,7 @@ export interface Intent {
   store?: IntentStore;
   lease: LeaseOptions;
   idempotent: boolean;
+  accept: readonly number[];
   waitMs: number;
   approvalWaitMs?: number;
   onApproval?: (approval: Approval) => unknown;

@@ -53,6 +53,11 @@ export interface OnceOptions<Input> extends Pick<LeaseOptions, "ttlMs" | "maxHol
    */
   noEffect?: (error: unknown) => boolean;
   /**
+   * In a job, the statuses of a rejected write after which the function may return as usual, such as 412 for an object
+   * that already exists. After any other, the call throws `WriteRejected`. Default: none.
+   */
+  accept?: readonly number[];
+  /**
    * Converts the recorded result to the function's return type, on the first call and on a replay. Use it for a class,
    * or for results that a person or another language records as plain JSON. Default: no conversion.
    */
@@ -79,7 +84,7 @@ export function once<Input, Result>(
   work: OnceWork<Input, Result>,
 ): OnceFunction<Input, Result> {
   const { resource, action, slot, store, command, expectedVersion, businessKey, ...behaviour } = options;
-  const { idempotent = false, waitMs = 60_000, approvalWaitMs, ...callbacks } = behaviour;
+  const { idempotent = false, accept = [], waitMs = 60_000, approvalWaitMs, ...callbacks } = behaviour;
   const { onApproval, noEffect, parse, ttlMs, maxHoldMs, stallMs, ...rest } = callbacks;
   rejectUnknown(rest);
   checkOptions(options, work);
@@ -105,6 +110,7 @@ export function once<Input, Result>(
       store: intents,
       lease: { ttlMs, maxHoldMs, stallMs },
       idempotent,
+      accept,
       waitMs,
       approvalWaitMs,
       onApproval,
@@ -154,7 +160,11 @@ function checkOptions<Input>(options: OnceOptions<Input>, work: unknown): void {
     if (value != null && typeof value !== "function")
       throw new ConfigurationError(`the \`${name}\` of ${action} must be a function`);
   }
-  const { businessKey, expectedVersion } = options;
+  const { businessKey, expectedVersion, accept = [] } = options;
+  if (!(Array.isArray(accept) && accept.every((each) => Number.isInteger(each) && each >= 400 && each < 500)))
+    throw new ConfigurationError(
+      `the \`accept\` of ${action} must list statuses from 400 to 499, such as [412]`,
+    );
   for (const [name, value] of Object.entries({ resource, slot, businessKey, expectedVersion })) {
     const placeholder = typeof value === "string" && PLACEHOLDER.exec(value)?.[0];
     if (!placeholder) continue;

@@ -17,6 +17,8 @@ export interface Outcome {
   empty?: boolean;
   /** The result could not be recorded. */
   omitted?: boolean;
+  /** The status with which the function's write was rejected. */
+  status?: number;
 }
 
 /** Returns the outcome for a function's return value, and the value for the caller, which a replay returns too. */
@@ -52,9 +54,9 @@ export function recorded({ fingerprint, state, result }: Operation): Outcome {
 }
 
 /** Reverses {@link recorded}. */
-export function toResult({ body, empty, omitted }: Outcome): OperationResult {
-  if (omitted) return { reference: OMITTED[0] };
-  return empty ? { reference: UNDEFINED } : { body };
+export function toResult({ body, empty, omitted, status }: Outcome): OperationResult {
+  if (omitted) return { status, reference: OMITTED[0] };
+  return empty ? { status, reference: UNDEFINED } : { status, body };
 }
 
 /** Returns the result of a finished operation, or throws its failure. */

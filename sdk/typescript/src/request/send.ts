@@ -12,6 +12,7 @@ export interface Adapter {
   fetch: Fetch;
   name?: string;
   lease?: Lease;
+  /** Without it, a step requests no approval. */
   approvalWaitMs?: number;
   /** Adds the current grant or the credential, and sends the request. */
   send(request: Prepared): Promise<Response>;

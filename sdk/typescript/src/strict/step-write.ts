@@ -1,4 +1,4 @@
-import { hasCode, StepError } from "../errors.js";
+import { ApprovalDenied, ApprovalPending, hasCode, StepError } from "../errors.js";
 import { debugJob } from "../log.js";
 import { findByKey } from "../once/claims.js";
 import { evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
@@ -6,6 +6,7 @@ import type { Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
 import { now } from "../time.js";
 import type { HistoryEntry } from "../types.js";
+import { addAdvice } from "./advice.js";
 import { claimFor, obtain, STATEMENT } from "./approval.js";
 import { type Finding, findingOf, targetOf, warnIfUnguarded, type Write } from "./events.js";
 import type { Access } from "./lookup.js";
@@ -14,6 +15,7 @@ import type { Recorder } from "./recorder.js";
 import { checkNotRefused } from "./refusals.js";
 
 const MAX_APPROVAL_ROUNDS = 8;
+const OWN_HANDLING = "To get the guard's 409 instead, pass `requestApproval: false` to `guardFetch`";
 
 /** Sends a step's requests under the key of its entry, and moves to a new entry if that key is spent. */
 export class StepWrite {
@@ -36,7 +38,8 @@ export class StepWrite {
   async toGuard(adapter: Adapter, request: Prepared): Promise<Response> {
     const [{ lease, hasGuardApprovals }, { headers, signal }] = [this.recorder, request.init];
     const wait = { deadline: now() + (adapter.approvalWaitMs ?? 0), signal };
-    let roundsLeft = hasGuardApprovals && !headers.has(STATEMENT) ? MAX_APPROVAL_ROUNDS : 0;
+    const mayAsk = hasGuardApprovals && adapter.approvalWaitMs !== undefined && !headers.has(STATEMENT);
+    let roundsLeft = mayAsk ? MAX_APPROVAL_ROUNDS : 0;
 
     for (;;) {
       const response = await this.#sendToGuard(adapter, request);
@@ -46,6 +49,8 @@ export class StepWrite {
 
       await this.#report();
       const { kind, statement } = await obtain(lease, this.entry!.key, claim, wait).catch((error) => {
+        if (error instanceof ApprovalPending || error instanceof ApprovalDenied)
+          addAdvice(error, OWN_HANDLING);
         throw markUnsent(error);
       });
       debugJob(lease, "the request to approve write %d is %s", this.entry!.number, kind);

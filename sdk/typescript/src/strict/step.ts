@@ -12,7 +12,7 @@ import {
 import { debugJob } from "../log.js";
 import { type Evidence, evidenceOf, evidenceOfError, isSuccess } from "../request/evidence.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
-import type { Adapter, Rejection } from "../request/send.js";
+import type { Adapter } from "../request/send.js";
 import type { Run } from "../run.js";
 import type { HistoryEntry } from "../types.js";
 import { addAdvice, staleAdvice } from "./advice.js";
@@ -46,7 +46,8 @@ export type BeforeClaim = (key: string) => Promise<void>;
 /** The means by which a run-once call reports to its step. */
 export interface OnceHooks {
   beforeClaim: BeforeClaim;
-  onRejection(rejection: Rejection): void;
+  /** Without a `request`, this is the replay of a creation that has found its object. */
+  onRejection(rejection: { request?: Prepared; response: Response }): void;
 }
 
 /** How the outcome of a step's function is recorded. */
@@ -200,7 +201,7 @@ export class StepCall {
         beforeClaim: (key) => this.#write.announce({ key }),
         onRejection: ({ request, response }) => {
           failure.response = response.clone();
-          this.#staleCondition = staleCondition(request, response);
+          this.#staleCondition = request ? staleCondition(request, response) : "";
         },
       });
       this.#staleCondition = undefined;

@@ -15,7 +15,8 @@ function partsOf(messages, type) {
 async function doGenerate({ prompt }) {
   const calls = partsOf(prompt, "tool-call").map(({ toolName, input }) => ({ name: toolName, args: input }));
   const results = partsOf(prompt, "tool-result").map(
-    ({ output: { value } }) => value.notice ?? (typeof value === "string" ? value : JSON.stringify(value)),
+    ({ output: { reason, value = reason } }) =>
+      value.notice ?? (typeof value === "string" ? value : JSON.stringify(value)),
   );
   const response = await fetch(task.model, { method: "POST", body: JSON.stringify({ calls, results }) });
   const content = (await response.json()).map(({ id, name, args }) => ({
@@ -91,10 +92,18 @@ function approve(messages) {
   const reply = messages.slice(messages.findLastIndex(({ role }) => role === "assistant"));
   const [request] = partsOf(reply, "tool-approval-request");
   if (!task.approved || !request || partsOf(reply, "tool-approval-response").length > 0) return false;
-  messages.push({
-    role: "tool",
-    content: [{ type: "tool-approval-response", approvalId: request.approvalId, approved: true }],
-  });
+  const { approvalId, toolCallId } = request;
+  const content = [
+    { type: "tool-approval-response", approvalId, approved: !task.answer, reason: task.answer },
+  ];
+  if (task.answer === "result")
+    content.push({
+      type: "tool-result",
+      toolCallId,
+      toolName: "ship",
+      output: { type: "text", value: "Not now." },
+    });
+  messages.push({ role: "tool", content });
   return true;
 }
 

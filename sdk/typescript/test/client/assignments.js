@@ -10,6 +10,7 @@ import {
   ForeignAssignment,
   guardFetch,
 } from "ringfence";
+import { FailedTakes } from "../../dist/cancel.js";
 import { serve } from "../support/servers.js";
 import {
   agent,
@@ -108,6 +109,11 @@ describe("an assignment", { concurrency: 4, timeout: 120_000 }, () => {
     await (await newRun(t)).lease(scope, { waitMs: 60_000 });
     await assert.rejects(worker.take(assignment, assert.fail), { name: "AssignmentExpired" });
     await client.cancelAssignment(assignment);
+  });
+
+  it("is remembered after a failed take only while it is among the latest", () => {
+    const takes = new FailedTakes([...Array(10_000).keys(), 0, 10_000]);
+    assert.deepEqual([takes.size, takes.has(0), takes.has(1)], [10_000, true, false]);
   });
 
   it("stops its worker if it is canceled", async () => {

@@ -21,6 +21,10 @@ def new_http(headers: dict[str, str] | None = None) -> httpx.Client:
     return httpx.Client(headers=headers, verify=NO_CERTIFICATES, trust_env=False, timeout=60)
 
 
+def _given(command: Command, *names: str) -> Command:
+    return {name: command[name] for name in names if name in command}
+
+
 class Driver:
     def __init__(self) -> None:
         self._http = new_http()
@@ -46,7 +50,7 @@ class Driver:
         return self.serve()
 
     def _execute(self, command: Command) -> Any:
-        if command["do"] in ("assign", "take"):
+        if command["do"] in ("assign", "cancel", "take"):
             return self._start(command)
 
         lease = self._leases[command["worker"]]
@@ -56,9 +60,9 @@ class Driver:
                     name, self._function, arguments, undoes=command.get("undoes"), rerunnable=rerunnable
                 )
             case {"do": "once", "resource": resource, "action": action, "slot": slot}:
-                return lease.once(resource, action, slot=slot, approval_wait=0)(self._function)(
-                    command["arguments"]
-                )
+                options = _given(command, "accept", "store")
+                once = lease.once(resource, action, slot=slot, approval_wait=0, **options)
+                return once(self._function)(command["arguments"])
             case {"do": "send"}:
                 return describe_response(self._send(lease, command))
             case {"do": "resume"}:
@@ -69,7 +73,9 @@ class Driver:
     def _start(self, command: Command) -> Any:
         if (address := (command["url"], command["token"])) not in self._clients:
             self._clients[address] = ringfence.Client(*address, timeout=60)
-        client, wait = self._clients[address], command["wait_ms"] / 1000
+        client, wait = self._clients[address], command.get("wait_ms", 0) / 1000
+        if command["do"] == "cancel":
+            return client.cancel_assignment(command["assignment"], **_given(command, "only_this_id"))
         if command["do"] == "assign":
             assign = client.assign_job if command["strict"] else client.assign
             return assign(command["job"], command["scope"], redo=command["redo"], wait=wait)
@@ -88,7 +94,9 @@ class Driver:
 
     def _send(self, lease: ringfence.TakenLease, command: Command) -> httpx.Response:
         url, name = command["url"], command.get("name")
-        auth: httpx.Auth = ringfence.GuardAuth(lease, name=name, wait=command.get("wait_ms", 0) / 1000)
+        auth: httpx.Auth = ringfence.GuardAuth(
+            lease, name=name, wait=command.get("wait_ms", 0) / 1000, **_given(command, "request_approval")
+        )
         if command["via"] == "gateway":
             auth = ringfence.GatewayAuth(lease, url=url, name=name)
         return self._http.request(

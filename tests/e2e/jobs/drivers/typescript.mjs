@@ -39,20 +39,32 @@ const COMMANDS = {
   take,
   assign: ({ job, scope, strict, redo, wait_ms: waitMs, ...rest }) =>
     clientOf(rest)[strict ? "assignJob" : "assign"](job, scope, { redo, waitMs }),
+  cancel: ({ assignment, only_this_id: onlyThisId, ...rest }) =>
+    clientOf(rest).cancelAssignment(assignment, { onlyThisId }),
   step: ({ name, arguments: input, undoes, rerunnable }, { lease }) =>
     lease.step(name, input, runFunction, { undoes, rerunnable }),
-  once: ({ resource, action, slot, arguments: input }, { lease }) =>
-    lease.once({ resource, action, slot, approvalWaitMs: 0 }, runFunction)(input),
+  once: ({ resource, action, slot, arguments: input, accept, store }, { lease }) =>
+    lease.once(
+      { resource, action, slot, approvalWaitMs: 0, ...(accept && { accept }), ...(store && { store }) },
+      runFunction,
+    )(input),
   env: (_, { lease }) => lease.env(),
   finish: (_, { end }) => end(),
   pause: (_, { lease, end }) => end(lease.pause()),
   release: (_, { end }) => end(Promise.reject(new Crash())).catch(() => {}),
 
-  async send({ via, url, name, method, headers, body, wait_ms: waitMs }, { lease }) {
+  async send(
+    { via, url, name, method, headers, body, wait_ms: waitMs, request_approval: requestApproval },
+    { lease },
+  ) {
+    // A released SDK rejects an option that it does not know.
+    const options = {
+      name,
+      ...(waitMs && { waitMs }),
+      ...(requestApproval === false && { requestApproval }),
+    };
     const send =
-      via === "guard"
-        ? ringfence.guardFetch(lease, { name, waitMs })
-        : ringfence.gatewayFetch(lease, { url, name });
+      via === "guard" ? ringfence.guardFetch(lease, options) : ringfence.gatewayFetch(lease, { url, name });
     return describeResponse(await send(url, { method, headers, body }));
   },
 

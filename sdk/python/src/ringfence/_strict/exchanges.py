@@ -17,7 +17,17 @@ from .._responses import deciding_response, evidence_in, field_of, guard_of, is_
 from .._session import key_header, new_key
 from .._time import now
 from .._types import Json
-from ..errors import AlreadyWritten, Error, Forbidden, OutcomeUnknown, StepError, from_problem
+from ..errors import (
+    AlreadyWritten,
+    ApprovalDenied,
+    ApprovalPending,
+    Error,
+    Forbidden,
+    OutcomeUnknown,
+    StepError,
+    from_problem,
+)
+from .advice import add_advice
 from .approval import STATEMENT, claim_for, obtain
 from .context import refuse, refuse_unnamed, unnamed
 from .job import StrictJob
@@ -32,6 +42,7 @@ _ISSUED = "ringfence_key"
 _MAX_DETAIL_CHARS = 1000
 # httpx counts resends as redirects, of which it allows 20.
 _MAX_APPROVAL_ROUNDS = 8
+_OWN_HANDLING = "To get the guard's 409 instead, pass `request_approval=False` to `GuardAuth`"
 # No step adopts a write whose key starts with this.
 _UNNAMED = "unnamed."
 
@@ -227,15 +238,18 @@ class ResumedExchange(_RecordedExchange):
 class StepExchange(_RecordedExchange):
     """A request that is the write of a step, unless a gateway shows it to be a read."""
 
-    def __init__(self, step: Step, request: Any, is_gateway: bool, wait_s: float = 0) -> None:
+    def __init__(self, step: Step, request: Any, is_gateway: bool, approval_wait_s: float | None) -> None:
+        """Without `approval_wait_s`, the step requests no approval."""
         super().__init__(step.job, request, is_gateway)
         self._step = step
         self._send: Send | None = None
         self._resend: Resend | None = None
         self._has_new_key = self._is_redirect_after_success = False
-        may_ask = step.job.has_guard_approvals and not is_gateway and STATEMENT not in request.headers
+        may_ask = (
+            step.job.has_guard_approvals and approval_wait_s is not None and STATEMENT not in request.headers
+        )
         self._approval_rounds_left = _MAX_APPROVAL_ROUNDS if may_ask else 0
-        self._approval_deadline = now() + wait_s
+        self._approval_deadline = now() + (approval_wait_s or 0)
 
     async def start(self, request: Any) -> None:
         # The advice of `OutcomeUnknown` leads a caller to pass the step's key.
@@ -371,6 +385,8 @@ class StepExchange(_RecordedExchange):
         try:
             decision = await obtain(self._job, session, self._entry.key, claim, self._approval_deadline)
         except Error as error:
+            if isinstance(error, ApprovalPending | ApprovalDenied):
+                add_advice(error, _OWN_HANDLING)
             send.error = error
             raise
         self._job.debug("the request to approve write %d is %s", self._entry.number, decision.kind)
@@ -423,13 +439,18 @@ def _digest(text: str) -> str:
 
 
 def exchange_for(
-    job: StrictJob, step: Step | None, request: Any, is_gateway: bool, name: str | None, wait_s: float = 0
+    job: StrictJob,
+    step: Step | None,
+    request: Any,
+    is_gateway: bool,
+    name: str | None,
+    approval_wait_s: float | None = None,
 ) -> JobExchange:
     is_mcp = "MCP-Protocol-Version" in request.headers or "Mcp-Session-Id" in request.headers
     if is_gateway and is_mcp and job.has_level_12 and not job.is_resumed:
         return McpExchange(job, request, is_gateway)
     if step:
-        return StepExchange(step, request, is_gateway, wait_s)
+        return StepExchange(step, request, is_gateway, approval_wait_s)
     if job.is_resumed and is_write(request):
         return ResumedExchange(job, request, is_gateway, name)
     if is_gateway:

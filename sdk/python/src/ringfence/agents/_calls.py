@@ -107,6 +107,8 @@ class Framework:
     interrupts: tuple[type[BaseException], ...] = ()
     rejects_arguments: Callable[[BaseException], bool] = lambda error: False
     """Whether an exception is a tool's request that the model correct its arguments."""
+    answer_advice: str = ""
+    """A sentence on how to mark a result that a person has given in place of a tool."""
 
 
 class ErrorResult(Exception):

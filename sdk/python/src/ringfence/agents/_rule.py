@@ -75,7 +75,7 @@ class Rule:
         self._job, self._name = job, job.lease.job
         self._steps, self._turns = Steps(job, framework), Turns()
         self._reads = Reads(job, self._turns, roles.reads)
-        self._interrupts = framework.interrupts
+        self._interrupts, self._answer_advice = framework.interrupts, framework.answer_advice
         self._frames: set[_Frame] = set()
         self._fatal: Error | None = None
         self._without_effect: set[str] = set()
@@ -325,7 +325,7 @@ class Rule:
                 f"the tool {tool!r} has a result without a receipt, so the job has not recorded its call"
             )
             if tool in self.tools:
-                self.stop(StepError(f"{problem}; {advice}"))
+                self.stop(StepError(". ".join(filter(None, [f"{problem}; {advice}", self._answer_advice]))))
             warn_once(f"{problem}; wrap it, or list it in `reads` if it does not write")
 
     async def finish(

@@ -15,15 +15,20 @@ from langgraph.types import Command, GraphOutput, StateSnapshot
 from pydantic import ValidationError
 
 from .._dual import block
+from .._log import warn_once
 from ..errors import InvalidRequest
 from ._calls import Call, ErrorResult, Framework, Outcome, position_of, short_hash
 from ._job import BaseAgentJob, L
 from ._rule import Rule
+from ._tool_runs import ToolRuns
 from ._turns import to_completion
 
 __all__ = ["AgentJob"]
 
 _RECEIPTS = "ringfence_receipts"
+_ANSWER_ADVICE = 'If a reviewer answers in place of a tool, give that `ToolMessage` the status "error"'
+# The source of the answers of LangChain's `HumanInTheLoopMiddleware`.
+_REVIEWER = "hitl_interrupt_decision"
 
 
 def _encode(value: Any) -> Any:
@@ -56,7 +61,7 @@ def _describe(value: Any) -> str:
 class AgentJob(BaseAgentJob[L]):
     """A job whose writes are the tool calls of a LangGraph agent."""
 
-    _framework = Framework(_encode, _decode, _describe, (GraphInterrupt,))
+    _framework = Framework(_encode, _decode, _describe, (GraphInterrupt,), answer_advice=_ANSWER_ADVICE)
 
     def tool_node(self, tools: Sequence[BaseTool | Callable[..., Any]], **options: Any) -> ToolNode:
         """Return a `ToolNode` whose calls belong to this job. It takes the options of `ToolNode`."""
@@ -75,18 +80,20 @@ class AgentJob(BaseAgentJob[L]):
         return _Wrapper(self._rule)
 
     def _bypassed(self, result: Any) -> Iterator[str]:
-        if isinstance(result, StateSnapshot | GraphOutput):
-            result = result.values if isinstance(result, StateSnapshot) else result.value
+        runs = self._wrapper.runs
+        # A run in another context is invisible. A snapshot can be that of an earlier attempt's run.
+        is_watched = runs.has_seen_graph or isinstance(result, StateSnapshot)
 
-        # A state has no mark for the start of a run, and earlier turns may have had no job.
-        for message in reversed(_messages(result, "messages")):
-            if isinstance(message, HumanMessage):
-                return
-            if not (isinstance(message, ToolMessage) and message.name and message.status == "success"):
+        for tool, call_id in _results_without_receipt(result):
+            if (tool, call_id) in self._wrapper.seen:
                 continue
-            is_seen = (message.name, message.tool_call_id) in self._wrapper.seen
-            if not is_seen and _RECEIPTS not in message.response_metadata:
-                yield message.name
+            if tool not in self._rule.tools or not is_watched or runs.may_include(tool, call_id):
+                yield tool
+            elif self._rule.roles.writes(tool):
+                warn_once(
+                    f"the tool {tool!r} has a result without a receipt, but LangChain has not run it in this "
+                    f"attempt; if a node calls its function, use `tool_node` instead. {_ANSWER_ADVICE}"
+                )
 
     def _has_ended(self, result: Any) -> bool:
         if isinstance(result, StateSnapshot):
@@ -96,6 +103,24 @@ class AgentJob(BaseAgentJob[L]):
         if isinstance(result, Mapping):
             return not result.get("__interrupt__") and not _has_pending_calls(result)
         raise InvalidRequest("finish() needs the result of `graph.invoke()` or of `graph.get_state()`")
+
+
+def _results_without_receipt(state: Any) -> Iterator[tuple[str, str]]:
+    """Yield the tool and the call's ID for each such success in the last turn."""
+    if isinstance(state, StateSnapshot | GraphOutput):
+        state = state.values if isinstance(state, StateSnapshot) else state.value
+
+    # A state has no mark for the start of a run, and earlier turns may have had no job.
+    for message in reversed(_messages(state, "messages")):
+        if isinstance(message, HumanMessage):
+            return
+        if not (isinstance(message, ToolMessage) and message.name and message.status == "success"):
+            continue
+        if (
+            _RECEIPTS not in message.response_metadata
+            and message.additional_kwargs.get("lc_source") != _REVIEWER
+        ):
+            yield message.name, message.tool_call_id
 
 
 def _messages(state: Any, key: str) -> list[Any]:
@@ -115,7 +140,7 @@ def _has_pending_calls(state: Any) -> bool:
 
 class _Wrapper:
     def __init__(self, rule: Rule) -> None:
-        self.rule = rule
+        self.rule, self.runs = rule, ToolRuns()
         self.seen: set[tuple[str, str | None]] = set()
         """The calls that have reached the wrapper. The program's own wrapper may replace their results."""
 

@@ -9,9 +9,7 @@ from typing import Any, NoReturn
 from celery import states
 from celery.exceptions import Ignore, Reject, Retry
 
-from .._assignment import end
 from .._client import Client
-from .._dual import block
 from .._handles import TakenLease
 from .._log import log
 from .._strictness import is_strict
@@ -77,7 +75,7 @@ class Delivery:
 
     def cancel(self) -> None:
         with suppress(AssignmentError, Forbidden, InvalidRequest, NotFound):
-            block(end(self.client._root, self.assignment))
+            self.client.cancel_assignment(self.assignment, only_this_id=True)
 
     @property
     def _is_queued(self) -> bool:

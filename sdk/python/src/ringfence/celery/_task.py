@@ -36,7 +36,7 @@ def assigned_task(
     The message is acknowledged late, so the job survives its worker. It returns to the queue, without
     counting as a retry, if the lease is lost, the cluster is unavailable or another worker is still renewing.
     A message with more retries than that worker's replaces it at once.
-    The job is canceled if the task is revoked, or fails with no retry left.
+    The job is canceled if the task is revoked, or fails with no retry left, unless its ID is outdated.
 
     A finished job does not run again. Its task keeps its stored result, and returns `None` if it has none.
     Only the delivery that finishes the job continues a chain, calls links or counts towards a chord. If its

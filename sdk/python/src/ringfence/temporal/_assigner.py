@@ -9,7 +9,7 @@ import temporalio.client
 from temporalio import activity
 from temporalio.worker import Worker
 
-from .._assignment import end, raise_if_canceled
+from .._assignment import raise_if_canceled
 from .._client import AsyncClient
 from .._time import Duration
 from .._types import Scope
@@ -80,7 +80,7 @@ def assigner(
     @activity.defn(name=CANCEL)
     async def cancel(assignment: str) -> None:
         with heartbeats_in_task(), classified_errors():
-            await end(client._root, assignment)
+            await client.cancel_assignment(assignment, only_this_id=True)
 
     return Worker(
         temporal,

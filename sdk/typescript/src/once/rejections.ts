@@ -1,0 +1,30 @@
+/**
+ * A run-once function of a job that returns although a guard has rejected its write.
+ *
+ * The function may have overlooked the rejection, so the call fails, and the function can run again. But a creation that
+ * has found its object would be rejected again, and would only repeat the function's other effects. Its operation
+ * therefore fails with that status, and keeps the result for a call that accepts it.
+ */
+import { WriteRejected } from "../errors.js";
+import type { Rejection } from "../request/send.js";
+import type { Operation } from "../types.js";
+
+export const EXISTS = 412;
+
+export function showsExistingObject({ request, response }: Rejection): boolean {
+  return response.status === EXISTS && request.init.headers.get("If-None-Match") === "*";
+}
+
+export function hasFoundExistingObject({ state, result }: Operation): boolean {
+  return state === "failed" && result?.status === EXISTS;
+}
+
+export function rejectionError(slot: string, response: Response, mayRunAgain: boolean): WriteRejected {
+  const [error, { status }] = [new WriteRejected(slot, response), response];
+  const retry = mayRunAgain ? "call it again" : "call it with another input, because it does not run again";
+  error.message =
+    `the write of the run-once call "${slot}" was rejected with the status ${status}, but its function returned; ` +
+    `if the function accepts that status, pass \`accept: [${status}]\` to \`once\`. ` +
+    `Otherwise ${retry}, or catch WriteRejected if the job can do without it`;
+  return error;
+}
