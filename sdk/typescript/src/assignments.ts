@@ -60,7 +60,8 @@ export interface TakeOptions extends Pick<LeaseOptions, "ttlMs" | "maxHoldMs" | 
   fetch?: typeof globalThis.fetch;
   /**
    * The names of the headers and query parameters that select a service's database, besides the usual ones such as
-   * `X-Tenant` and `region`. List a credential too if it selects one. Default: none.
+   * `X-Tenant` and `region`. List a credential too if it selects one. With any list, even an empty one, the worker
+   * sends no probes. Default: it probes for such names.
    */
   routing?: readonly string[];
 }
@@ -136,7 +137,7 @@ export async function take<T>(
   work: Work<TakenLease, T>,
 ): Promise<T> {
   const { fetch, routing, ...terms } = options;
-  const declared = declare(routing);
+  const declared = routing === undefined ? undefined : declare(routing);
   client.failedTakes.add(checkId(assignment));
   const { body, sentAt } = await takeWhenFree(client, assignment, terms);
   const info = body.leases?.[0];

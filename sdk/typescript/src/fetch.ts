@@ -64,7 +64,8 @@ export interface GatewayOptions extends Omit<FetchOptions, "requestApproval"> {
  *
  * A request with another tenant header, such as `X-Tenant`, is a new write. One with another credential, region or host
  * header still counts as equal, so set the keys yourself if that selects the tenant. If a job lists that header in
- * `routing`, such a request throws `InvalidRequest` instead.
+ * `routing`, such a request throws `InvalidRequest` instead. Outside a job, a request with another `X-Shard` or
+ * `X-Partition` keeps the key too, so each database executes it once.
  *
  * In a job, a write throws `StepError` unless it is inside `lease.step` or follows `lease.resume`.
  *

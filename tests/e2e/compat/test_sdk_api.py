@@ -61,6 +61,9 @@ ACCEPTED_0_1_5: dict[str, str] = {
 ACCEPTED_0_1_6 = {
     "Client: removed or changed: cancelAssignment(*": "The options have a further optional member.",
     "GatewayOptions: *: interface GatewayOptions *": "It omits only a new option of `guardFetch`.",
+} | {
+    f"*.{name}: Parameter default was changed": "`routing` is `None`, so that `()` can turn probes off."
+    for name in ("take", "assigned_task", "assigned")
 }
 ACCEPTED = {
     "0.1.1": ACCEPTED_0_1_1 | ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
@@ -68,6 +71,7 @@ ACCEPTED = {
     "0.1.3": ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
     "0.1.4": ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
     "0.1.5": ACCEPTED_0_1_5,
+    "0.1.6": ACCEPTED_0_1_6,
 }
 
 

@@ -71,7 +71,8 @@ def test_lookup_is_retried(shop, order):
 
 @guard_only
 @pytest.mark.matrix
-def test_lookups_are_batched(shop, order, lease):
+def test_lookups_are_batched(shop, order):
+    lease = order.take(routing=[])
     for number in range(51):
         order.step(lease, f"item?number={number}")
     with shop.pool.connection() as db:

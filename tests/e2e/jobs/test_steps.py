@@ -39,7 +39,7 @@ def test_retry_adds_a_write_before_an_earlier_one(order):
 @pytest.mark.parametrize("retry", ["refund?reason=late", "refund?reason=delayed", "credit"])
 @pytest.mark.parametrize("has_arrived", [True, False])
 def test_reworded_retry_has_one_effect_and_learns_its_id(shop, order, retry, has_arrived):
-    shop.front.script(shop.lose_response if has_arrived else DROP)
+    shop.script_writes(shop.lose_response if has_arrived else DROP)
     with pytest.raises(OutcomeUnknown), order.take() as lease:
         lease.step("refund", lambda: order.write(lease, "refund?reason=late"))
     with order.take() as lease:

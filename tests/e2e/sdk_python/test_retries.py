@@ -2,7 +2,7 @@
 
 import pickle
 import threading
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 
 import pytest
 import requests
@@ -139,6 +139,23 @@ def test_retry_in_another_region_keeps_its_key_with_a_warning(lease, upstream, c
             requests.post(upstream.url, headers={"X-Region": region}, auth=ringfence.GuardAuth(lease))
         assert ("another region" in caplog.text) == (region == "us")
     assert keys(upstream) == "aaa"
+
+
+@pytest.mark.parametrize("is_replayed", [True, False], ids=["one database", "two databases"])
+def test_equal_write_for_another_shard_keeps_the_key_and_only_a_replay_settles_the_first(
+    lease, upstream, is_replayed
+):
+    def write(shard):
+        requests.post(upstream.url, headers={"X-Shard": shard}, auth=ringfence.GuardAuth(lease))
+
+    upstream.script(DROP, Reply(201, headers={"Idempotency-Replayed": "true"} if is_replayed else {}))
+    with suppress(*LOST):
+        write("1")
+    for shard in "223":
+        write(shard)
+    assert keys(upstream) == "aabc"
+    with nullcontext() if is_replayed else pytest.raises(ringfence.InvalidRequest, match="Idempotency-Key"):
+        write("1")
 
 
 def test_retry_that_fails_before_its_headers_leaves_the_key_to_the_next(lease, upstream):

@@ -69,7 +69,8 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 
     A request with another tenant header, such as `X-Tenant`, is a new write. One with another credential,
     region or host header still counts as equal, so set the keys yourself if that selects the tenant. If a job
-    lists that header in `routing`, such a request raises `InvalidRequest` instead.
+    lists that header in `routing`, such a request raises `InvalidRequest` instead. Outside a job, a request
+    with another `X-Shard` or `X-Partition` keeps the key too, so each database executes it once.
 
     In a job, each write is recorded in the history, and one in a step has that step's key. A write
     outside a step and before `resume()` raises `StepError`. In a superseded, non-strict assignment, a key

@@ -235,7 +235,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
         wait: Duration = 60,
         attempt: int | None = None,
         http: Any = None,
-        routing: Sequence[str] = (),
+        routing: Sequence[str] | None = None,
     ) -> T:
         """Describe an attempt at a job. A `with` block takes it, and fences out any earlier worker.
 
@@ -256,7 +256,8 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
                 it if a service needs its own credentials or CA. Default: a plain client, with the credential
                 headers of this attempt's last write to that origin.
             routing: The names of the headers and query parameters that select a service's database, besides
-                the usual ones such as `X-Tenant` and `region`. List a credential too if it selects one.
+                the usual ones such as `X-Tenant` and `region`. List a credential too if it selects one. With
+                any list, even an empty one, the worker sends no probes. Default: it probes for such names.
 
         Raises:
             AssignmentError: On entry, if the job is finished, expired, canceled or foreign.

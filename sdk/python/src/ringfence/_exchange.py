@@ -61,7 +61,8 @@ class Exchange:
     ) -> None:
         self._keys, self._context, self._adds_key, self._is_gateway = keys, lease, adds_key, is_gateway
         self._method = request.method
-        self._routing_names = RoutingNames()
+        # A job numbers its writes or records them, so it needs a key for each shard.
+        self._routing_names = RoutingNames() if keys.job else None
         self._write: Write | None = None
         self._outcome: Outcome | None = None
         self._overtakes = False
@@ -144,6 +145,8 @@ class Exchange:
 
         if self._write:
             self._report(_outcome(response, self._write.is_retry))
+            if response.headers.get("Idempotency-Replayed") == "true":
+                self._keys.note_replay(self._write)
         if self._outcome is Outcome.RECORDED and hasattr(response, "iter_raw") and not response.is_closed:
             _on_truncation(response, lambda: self._report(Outcome.UNKNOWN))
 
@@ -258,19 +261,25 @@ def settle_prepared(response: Any, stream: bool = False, **_: Any) -> None:
         exchange.settle(response)
 
 
-def identity_of(request: Any, names: RoutingNames) -> Identity:
+def identity_of(request: Any, names: RoutingNames | None) -> Identity:
+    """`names` is missing outside a job."""
     url, attempt = urlsplit(str(request.url)), CURRENT.get(None)
     content = repr([url.netloc, *map(request.headers.get, CONDITIONS), body_digest(request)])
     target = (url.path or "/") + (f"?{url.query}" if url.query else "")
-    parts = tuple(filter(names.counts, headers_of(request, url.netloc.rpartition("@")[2])))
+    parts = tuple(
+        filter((names or RoutingNames()).counts, headers_of(request, url.netloc.rpartition("@")[2]))
+    )
+    shard = () if names else tuple(part for part in parts if part.is_shard)
+    tenant = tuple(part for part in parts if part.is_tenant and part not in shard)
     return Identity(
         request.method,
         target,
         content,
         attempt.key if attempt else "",
-        tenant=tuple(part for part in parts if part.is_tenant),
-        route=tuple(part for part in parts if part.is_tenant or names.is_declared(part)),
+        tenant=tenant,
+        route=tuple(part for part in parts if part in tenant or (names and names.is_declared(part))),
         location=parts,
+        shard=shard,
     )
 
 

@@ -3,6 +3,9 @@
 An `auth=` cannot see whether its caller is retrying. A write therefore keeps its key until a response settles
 it, and an equal request continues that write unless it is still in flight. After another write or under
 another lease, an equal request can just as well be a new action, so the caller must choose its key.
+
+An equal request for another shard keeps the key, which suits both of its meanings. In the same database it is
+replayed as a retry, and in another one it is executed as a write of its own.
 """
 
 import hashlib
@@ -57,6 +60,7 @@ class Identity:
     """The tenant's headers, and those that a job has declared."""
     location: Parts = field(compare=False)
     """All routing headers."""
+    shard: Parts = field(compare=False)
 
     @property
     def series(self) -> str:
@@ -80,6 +84,14 @@ class Write:
     later_writes: int = 0
     """The number of writes that were sent after its loss, and may have taken effect."""
     is_pending: bool = False
+    has_passed_key_on: bool = False
+    """Whether a request for another shard has taken its key, and may not have settled it."""
+    key_source: object = None
+    """The ID of the write for another shard from which this request has taken the key."""
+
+    def may_be_meant_by(self, identity: Identity) -> bool:
+        is_elsewhere = self.has_passed_key_on and self.identity.shard != identity.shard
+        return self.identity.target == identity.target and self.is_lost() and not is_elsewhere
 
     def retry(self, identity: Identity) -> "Write":
         if self.position and identity != self.identity:
@@ -122,7 +134,7 @@ class WriteKeys:
         """Return the write of a request, and whether that is the immediate retry of a lost one."""
         with self._lock:
             writes = self._unsettled.values()
-            on_any_route = [it for it in writes if it.identity.target == identity.target and it.is_lost()]
+            on_any_route = [it for it in writes if it.may_be_meant_by(identity)]
             lost = [each for each in on_any_route if each.identity.route == identity.route]
             if earlier := self._retried(identity, lost):
                 # A run-once function names its write, although each of its attempts has a new lease.
@@ -131,11 +143,13 @@ class WriteKeys:
                     raise _ambiguous(earlier, identity)
                 if earlier.identity.location != identity.location:
                     warn_once(
-                        "a write with another region or host header was taken for the retry of an equal one; "
-                        "if they are separate writes, give each its own Idempotency-Key"
+                        "a write with another region, host or shard header was taken for the retry of an "
+                        "equal one; if they are separate writes, give each its own Idempotency-Key"
                     )
                 retry = earlier.retry(identity)
                 retry.context = context
+                if earlier.identity.shard != identity.shard and not earlier.is_pending:
+                    retry.key_source = self._leave_behind(earlier, identity).id
                 return self._add(retry), not has_moved_on
 
             # For the same tenant, another route can lead to the same database or to another one.
@@ -146,7 +160,8 @@ class WriteKeys:
             write = self._new(identity)
             write.context = context
             if identity.method != "POST":
-                write.overwrites = tuple(each.id for each in lost if each.identity.method != "POST")
+                updates = [each for each in lost if each.identity.method != "POST"]
+                write.overwrites = tuple(each.id for each in updates if each.identity.shard == identity.shard)
             return self._add(write), False
 
     def overtake(self, own: Write | None = None) -> list[Write]:
@@ -198,6 +213,18 @@ class WriteKeys:
                     self._unsettled.pop(overwritten, None)
             elif write.position:
                 write.position.release()
+
+    def note_replay(self, write: Write) -> None:
+        """A replay shows that the write for another shard went to the same database."""
+        with self._lock:
+            self._unsettled.pop(write.key_source, None)
+
+    def _leave_behind(self, earlier: Write, identity: Identity) -> Write:
+        """Keep a write in doubt on its own shard, where a retry with a new key could repeat it."""
+        for each in list(self._unsettled.values()):
+            if each.key == earlier.key and each.identity.shard == identity.shard:
+                del self._unsettled[each.id]
+        return self._add(replace(earlier, id=object(), later_writes=1, has_passed_key_on=True))
 
     def _retried(self, identity: Identity, lost: list[Write]) -> Write | None:
         matches = [each for each in lost if each.identity == identity]

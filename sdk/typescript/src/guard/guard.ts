@@ -71,6 +71,7 @@ export class Guard {
   static async connect(options: GuardOptions): Promise<Guard> {
     const { defaultIsolation } = await checkDatabase(options.pool);
     const guard = new Guard(options, defaultIsolation);
+    await guard.lookups.readId(options.pool);
     await (options.agent ? guard.link.connectInBackground() : guard.link.connect());
     return guard;
   }

@@ -1,6 +1,6 @@
 /** Lookups, with which the worker of a strict job learns which of its writes the database has. */
 import { randomUUID } from "node:crypto";
-import type { ClientBase } from "pg";
+import type { ClientBase, Pool } from "pg";
 import type { Accounts } from "./accounts.js";
 import { asRejection, evaluate, inTransaction, isOutage } from "./database.js";
 import type { Engine } from "./engine.js";
@@ -23,6 +23,15 @@ const EXPIRED = "ringfence.now_of($1) >= ($2::jsonb->>'exp')::numeric * 1000 + $
 /** The row lock makes the commit flush the log, even if an unflushed transaction has already raised the marks. */
 const FLUSH = `SELECT set_config('synchronous_commit', 'on', true) FROM ringfence.installation
   WHERE current_setting('synchronous_commit') = 'off' FOR KEY SHARE`;
+/**
+ * The first half outlasts a restart or a failover, but not a copy by a dump or a template. The second tells a physical
+ * copy from its original, because no two servers start in the same microsecond.
+ */
+const GUARD_ID = `(
+  SELECT concat('db.', left(encode(sha256(origin), 'hex'), 16), '.',
+    left(encode(sha256(origin || timestamptz_send(pg_postmaster_start_time())), 'hex'), 16))
+  FROM (SELECT oidsend(oid) || coalesce((SELECT timestamptz_send(server_start) FROM ringfence.installation), '')
+    FROM pg_database WHERE datname = current_database()) AS own (origin))`;
 const RECORDS = `ARRAY(
   SELECT jsonb_build_object('key', key, 'state', ringfence.state_at(operations, now), 'status', status,
     'replay', CASE WHEN $6::text[] && (ringfence.covering(resource) || resource) AND (account <> $8) IS NOT TRUE
@@ -54,14 +63,19 @@ export function lookupMethods(method: string | undefined, headers: RequestHeader
 }
 
 export class Lookups {
-  /** A random value, by which a worker knows that one lookup can cover several writes. */
-  readonly id = randomUUID();
+  /** Names the database, so that a worker knows which writes and lookups have reached the same one. */
+  id: string = randomUUID();
 
   constructor(
     private readonly engine: Engine,
     private readonly link: Link,
     private readonly accounts: Accounts,
   ) {}
+
+  async readId(pool: Pool): Promise<void> {
+    // Writes work with a random ID too, as for a role that cannot answer lookups.
+    this.id = await evaluate<string>(pool, GUARD_ID).catch(() => this.id);
+  }
 
   /** `isCertain` is false if another handler may have taken the write, so that a missing record proves nothing. */
   async answer(headers: RequestHeaders, isCertain: boolean, request: unknown): Promise<GuardResponse> {
@@ -84,6 +98,8 @@ export class Lookups {
         (db) => this.#read(db, grant, lookup, account),
         DEADLINE_MS,
       );
+      // Another server or a copy may have taken the database's place since the start.
+      this.id = found.id;
       return await encodeResult({
         body: { fenced: found.isExclusive && isCertain, records: found.records },
         headers: { "cache-control": "no-store", "ringfence-outcome": "lookup", [GUARD_HEADER]: this.id },
@@ -120,6 +136,7 @@ export class Lookups {
       account,
     ]);
     return {
+      id: await evaluate<string>(db, GUARD_ID),
       // Optimistic holders do not exclude each other.
       isExclusive: scopes.some(({ m }) => m === "x"),
       records: Object.fromEntries(rows.map((row) => [row.key, describe(row)])),

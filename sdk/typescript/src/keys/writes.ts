@@ -4,7 +4,7 @@ import { invocations } from "../once/invocation.js";
 import { type Evidence, evidenceOf, evidenceOfError } from "../request/evidence.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
-import { counted, type Declared, isTenant, partsOf } from "../strict/route.js";
+import { counted, type Declared, isShard, isTenant, partsOf } from "../strict/route.js";
 import { type IssuedKey, JobKeys } from "./job.js";
 import { type Usage, usageOf } from "./usage.js";
 
@@ -23,6 +23,7 @@ interface Identity {
   route: string;
   /** All routing headers. */
   location: string;
+  shard: string;
   name?: string;
   /** The ID of the adapter's lease, if it was given one. */
   lease?: string;
@@ -35,6 +36,8 @@ interface OpenWrite extends Identity {
   /** The number of writes that began after this one had failed, and that may have taken effect. */
   laterWrites: number;
   hasLaterLease: boolean;
+  /** Whether a request for another shard has taken its key, and may not have settled it. */
+  hasPassedKeyOn?: boolean;
 }
 
 /**
@@ -42,6 +45,9 @@ interface OpenWrite extends Identity {
  *
  * A library retries by calling `fetch` again, so a write that equals an open one takes over its key. That holds only
  * for an immediate retry. "Stop, start, stop" needs a new key and "pay, log, pay" the old one, but the two look alike.
+ *
+ * An equal write for another shard keeps the key, which suits both of its meanings. In the same database it is replayed
+ * as a retry, and in another one it is executed as a write of its own.
  */
 export class WriteKeys {
   readonly #jobKeys?: JobKeys;
@@ -52,25 +58,27 @@ export class WriteKeys {
     if (job) this.#jobKeys = new JobKeys(job);
   }
 
-  /** Sets the write's key unless it has one, and calls `send`. `chooseKey` can replace a random key. */
+  /** Sets the write's key unless it has one, and calls `send`. `chooseKey` can replace a random key. `declared` is missing outside a job. */
   async send(
     adapter: Adapter,
     request: Prepared,
     send: () => Promise<Response>,
     chooseKey?: () => string | undefined,
-    declared: Declared = [],
+    declared: Declared | undefined = this.job ? [] : undefined,
   ): Promise<Response> {
     const [given, identity] = [keyOf(request), identityOf(adapter, request, declared)];
     const earlier =
       given === undefined
         ? this.#takeRetried(identity, request)
-        : this.#take(({ issued }) => issued.key === given);
+        : (this.#take((open) => open.issued.key === given && open.shard === identity.shard) ??
+          this.#take(({ issued }) => issued.key === given));
     if (earlier && earlier.digest !== identity.digest) earlier.issued.isRebuilt = true;
     const issued =
       earlier?.issued ?? (given === undefined ? this.#issue(identity, chooseKey?.()) : undefined);
     const overwritten = earlier ? [] : this.#overwrittenBy(identity);
     // Concurrent writes that fail together must not keep each other from retrying.
     const retract = earlier?.mayHaveEffect ? undefined : this.noteWrite(identity.lease);
+    const keySource = earlier && given === undefined && this.#leaveBehind(earlier, identity);
 
     for (let isRetry = earlier !== undefined; ; isRetry = false) {
       if (issued) request.init.headers.set("Idempotency-Key", issued.key);
@@ -80,6 +88,9 @@ export class WriteKeys {
         const response = await send();
         usage = await usageOf(response, isRetry).catch(() => "open" as const);
         if (response.ok) for (const open of overwritten) this.#open.delete(open);
+        // A replay shows that the write for another shard went to the same database.
+        if (keySource && response.headers.get("Idempotency-Replayed") === "true")
+          this.#open.delete(keySource);
         if (issued?.renumber?.(usage)) continue;
         evidence = await evidenceOf(response);
         return response;
@@ -115,13 +126,16 @@ export class WriteKeys {
   #takeRetried(identity: Identity, request: Prepared): OpenWrite | undefined {
     const { method, series, digest, route, tenant } = identity;
     const isEqual = (open: OpenWrite) =>
-      open.series === series && open.digest === digest && open.tenant === tenant;
+      open.series === series &&
+      open.digest === digest &&
+      open.tenant === tenant &&
+      !(open.hasPassedKeyOn && open.shard !== identity.shard);
     const retried = this.#take(
       (open) => isEqual(open) && open.route === route && !isAmbiguous(open, identity),
     );
     if (retried && retried.location !== identity.location)
       warnOnce(
-        "a write with another region or host header was taken for the retry of an equal one",
+        "a write with another region, host or shard header was taken for the retry of an equal one",
         "if they are separate writes, give each its own Idempotency-Key",
       );
     if (retried) return retried;
@@ -136,6 +150,15 @@ export class WriteKeys {
       : undefined;
   }
 
+  /** Keeps a write in doubt on its own shard, where a retry with a new key could repeat it. */
+  #leaveBehind(earlier: OpenWrite, { shard }: Identity): OpenWrite | undefined {
+    if (earlier.shard === shard || !earlier.mayHaveEffect) return undefined;
+    this.#take((open) => open.issued === earlier.issued && open.shard === shard);
+    const left = { ...earlier, laterWrites: 1, hasPassedKeyOn: true };
+    this.#keep(left);
+    return left;
+  }
+
   #take(matches: (open: OpenWrite) => boolean): OpenWrite | undefined {
     const open = [...this.#open].find(matches);
     if (open) this.#open.delete(open);
@@ -147,23 +170,31 @@ export class WriteKeys {
   }
 
   /** After "close" is lost and "reopen" succeeds, another "close" must be executed and not replayed. */
-  #overwrittenBy({ url, method, route }: Identity): OpenWrite[] {
+  #overwrittenBy({ url, method, route, shard }: Identity): OpenWrite[] {
     if (!UPDATES.includes(method)) return [];
     return [...this.#open].filter(
-      (open) => open.url === url && open.route === route && UPDATES.includes(open.method),
+      (open) =>
+        open.url === url && open.route === route && open.shard === shard && UPDATES.includes(open.method),
     );
   }
 }
 
-function identityOf({ name, lease }: Adapter, { url, digest, init }: Prepared, declared: Declared): Identity {
+function identityOf(
+  { name, lease }: Adapter,
+  { url, digest, init }: Prepared,
+  declared?: Declared,
+): Identity {
   const { method, headers } = init;
   const { pathname, search } = new URL(url);
   // A repeated job skips the run-once functions that have finished, so each of them counts its own writes.
   const series = `${invocations.getStore()?.attempt.key ?? ""} ${method} ${pathname}${search}`.trimStart();
-  const parts = counted(partsOf(url, headers, declared), declared);
-  const [tenant, location] = [JSON.stringify(parts.filter(isTenant)), JSON.stringify(parts)];
-  const route = JSON.stringify(parts.filter((part) => isTenant(part) || declared.includes(part[0])));
-  return { url, method, series, digest, tenant, route, location, name, lease: lease?.id };
+  const parts = counted(partsOf(url, headers, declared), declared ?? []);
+  // A job numbers its writes or records them, so it needs a key for each shard.
+  const shards = declared ? [] : parts.filter(isShard);
+  const tenants = parts.filter((part) => isTenant(part) && !shards.includes(part));
+  const [tenant, location, shard] = [JSON.stringify(tenants), JSON.stringify(parts), JSON.stringify(shards)];
+  const route = JSON.stringify(parts.filter((part) => tenants.includes(part) || declared?.includes(part[0])));
+  return { url, method, series, digest, tenant, route, location, shard, name, lease: lease?.id };
 }
 
 /** Returns whether a write that equals an open one could be either its retry or a new action. */

@@ -40,10 +40,10 @@ export async function lookUp(
   lease: TakenLease,
   target: string,
   access: Access,
-  { keys, responses = false }: { keys: string[]; responses?: boolean },
+  { keys, responses = false, isPatient = true }: { keys: string[]; responses?: boolean; isPatient?: boolean },
 ): Promise<LookupResult | undefined> {
   const [method, url] = target.split(" ") as [string, string];
-  const deadline = now() + RETRY_FOR_MS;
+  const deadline = now() + (isPatient ? RETRY_FOR_MS : 0);
 
   for (let failures = 0; ; failures++) {
     const timeout = new AbortController();
@@ -68,6 +68,10 @@ export async function lookUp(
     }
     await sleep(backoffMs(failures), lease.signal);
   }
+}
+
+export function originOf(target: string): string {
+  return new URL(target.slice(target.indexOf(" ") + 1)).origin;
 }
 
 async function send(

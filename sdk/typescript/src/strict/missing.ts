@@ -1,6 +1,7 @@
 import { debugJob } from "../log.js";
 import type { HistoryEntry } from "../types.js";
 import type { Recorder } from "./recorder.js";
+import { hasMark, SELECTS } from "./route.js";
 
 /** The named, resumed writes that no lookup has found. An undeclared route can hide one, so its repeat keeps its key. */
 export class MissingWrites {
@@ -20,8 +21,10 @@ export class MissingWrites {
 
     // The key keeps its position in the history, which must show the effects in their order.
     const { history } = await this.recorder.job();
-    for (const entry of matches)
-      if (!history.slice(entry.number - 1).every(isUnwritten)) this.#entries.delete(entry);
+    for (const entry of matches) {
+      const [own, ...later] = history.slice(entry.number - 1);
+      if (!(isUnwritten(own!) || isMissing(own!)) || !later.every(isUnwritten)) this.#entries.delete(entry);
+    }
     return matches;
   }
 
@@ -40,5 +43,6 @@ function isUnwritten({ outcome }: HistoryEntry): boolean {
 /** A status can mean a spent key. */
 function isMissing(entry: HistoryEntry): boolean {
   const isResumed = !!entry.name && !(entry.called_in || entry.operation || entry.resolution);
-  return isResumed && isUnwritten(entry) && !entry.status;
+  const isOutOfReach = entry.outcome === "unknown" && hasMark(entry.route, SELECTS);
+  return isResumed && (isUnwritten(entry) || isOutOfReach) && !entry.status;
 }

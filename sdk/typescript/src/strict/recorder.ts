@@ -1,4 +1,11 @@
-import { AlreadyWritten, LeaseLost, OutcomeUnknown, STOP_ATTEMPT, Unavailable } from "../errors.js";
+import {
+  AlreadyWritten,
+  LeaseLost,
+  OutcomeUnknown,
+  RingfenceError,
+  STOP_ATTEMPT,
+  Unavailable,
+} from "../errors.js";
 import { isRunOver } from "../lease/keeper.js";
 import type { TakenLease } from "../lease/lease.js";
 import { debugJob } from "../log.js";
@@ -16,6 +23,9 @@ import { type LookupOptions, Routing } from "./routing.js";
 /** Time that a gateway gets to report a write that is in flight. */
 const REPORT_WAIT_MS = 15_000;
 const POLL_MS = 100;
+const DECLARE_ROUTING =
+  "The two requests seem to reach different databases. If they do not, pass `take` the names that select one " +
+  "as `routing`, or an empty list";
 
 /** Keeps the cluster's history of a job up to date during one attempt. */
 export class Recorder {
@@ -117,14 +127,35 @@ export class Recorder {
 
   /** Returns the route of a write to a guard, or throws if an earlier copy may be in another database. */
   async checkedRoute(target: string, access: Access, earlier?: HistoryEntry): Promise<Route | undefined> {
-    const route = this.routing.routeOf(target, access);
+    const route = await this.routing.routeOf(target, access);
     if (earlier?.target !== target || !mayBeWritten(earlier)) return route;
-    if (await this.routing.mayResend(earlier, access)) return route;
+    const resend = await this.routing.checkResend(earlier, access, route);
+    if (resend.isAllowed) return resend.route;
 
     const entry = await this.settleEntry(earlier);
     debugJob(this.lease, "write %d is %s on another route", entry.number, entry.outcome);
     if (!mayBeWritten(entry)) return route;
-    throw entry.outcome === "done" ? await this.alreadyWritten(entry) : this.unknown(entry);
+    if (entry.outcome === "done") throw await this.alreadyWritten(entry);
+    throw this.routing.hasProbes ? addAdvice(this.unknown(entry), DECLARE_ROUTING) : this.unknown(entry);
+  }
+
+  /**
+   * Records a write again if a probe has found out more about its route, and returns its entry. The cluster accepts
+   * another route only until it has the finding.
+   */
+  async correctRoute(entry: HistoryEntry, finding?: Finding): Promise<HistoryEntry> {
+    if (finding && !(finding.kind === "done" && finding.guard)) return entry;
+    try {
+      const route = await this.routing.correctedRoute(entry, finding?.guard ?? undefined);
+      if (!route) return entry;
+      const name = entry.name ?? undefined;
+      const write = entry.called_in ? { step: name } : { key: entry.key, name };
+      return (await this.recordSettled({ send: { ...write, target: entry.target!, route } })).entry!;
+    } catch (error) {
+      // A failure here must not look like a failed write.
+      if (error instanceof RingfenceError) return entry;
+      throw error;
+    }
   }
 
   async alreadyWritten(entry: HistoryEntry): Promise<Error> {

@@ -29,6 +29,7 @@ export async function sendResumed(
   const { entry } = await announce({ target, route });
   const report = async (evidence: Evidence, response?: Response) => {
     const finding = findingOf(entry!, evidence, response);
+    if (finding) await recorder.correctRoute(entry!, finding);
     // A failed report must not look like a failed write. A lookup finds the outcome again.
     if (finding) await recorder.record({ report: [finding] }).catch(() => {});
   };

@@ -4,9 +4,21 @@ import { unescape } from "node:querystring";
 import { InvalidRequest } from "../errors.js";
 import type { HistoryEntry } from "../types.js";
 
+/** Leaves room for the marks within the cluster's limit. */
 const MAX_ROUTE_BYTES = 2000;
 /** Stands for all parts of a route that is too long to store. */
 const OVERFLOW = "*";
+const MAX_SHORT_CHARS = 7;
+
+// A probe leaves these marks among a route's withheld parts. Earlier workers ignore the last two.
+/** The ID of the write's guard. Release 0.1.5 also recorded it for the replicas of one database. */
+export const GUARD = "ringfence-guard";
+/** Every part of the route selects the database, whatever its name. */
+export const SELECTS = "ringfence-selects";
+/** The write's database, which has answered more than once to the same credential. */
+export const DATABASE = "ringfence-database";
+/** Stands for the values that a write's own `fetch` or dispatcher adds. */
+export const OWN_FETCH: Part = ["(fetch)", "(hidden)"];
 
 /** These describe the write itself, so a lookup does not repeat them. */
 const IGNORED_HEADER = RegExp(
@@ -24,6 +36,7 @@ const TENANT_NAME = RegExp(
   "^(x-)?(forwarded-)?(account|customer|database|db|env|environment|namespace|org|organization|partition" +
     "|project|realm|schema|shard|tenant|workspace)([-_]?(id|name))?$",
 );
+const SHARD_NAME = /^(x-)?(forwarded-)?(partition|shard)([-_]?(id|name))?$/;
 /** Unlike its tenant, a retry can change these when it fails over. */
 const LOCATION_NAME = /^(x-)?(forwarded-)?(cell|cluster|host|region|site|zone)([-_]?(id|name))?$/;
 const PLAIN = /^[\w.:-]{0,64}$/;
@@ -55,6 +68,10 @@ export function isTenant(part: Part): boolean {
   return TENANT_NAME.test(labelOf(part));
 }
 
+export function isShard(part: Part): boolean {
+  return SHARD_NAME.test(labelOf(part));
+}
+
 /** Returns the headers of a request by name, and then its query parameters in their order. */
 export function partsOf(url: string, headers: Headers, declared: Declared = []): Part[] {
   const { host, search } = new URL(url);
@@ -63,10 +80,12 @@ export function partsOf(url: string, headers: Headers, declared: Declared = []):
   return [...[...headers].filter(isPart), ...search.slice(1).split("&").filter(Boolean).map(queryPart)];
 }
 
-export function routeOf(job: string, all: Part[], declared: Declared = []): Route {
-  const parts = counted(all, declared);
-  const stored = parts.filter(mayBeStored);
-  const withheld = parts.filter((part) => !mayBeStored(part)).map((part) => digested(job, part));
+/** Returns the route with the parts that count, and with those that a probe has found. */
+export function routeOf(job: string, all: Part[], declared: Declared = [], probed: Part[] = []): Route {
+  const named = counted(all, declared);
+  const parts = all.filter((part) => named.includes(part) || probed.includes(part));
+  const stored = parts.filter((part) => (probed.includes(part) ? isShort(part) : mayBeStored(part)));
+  const withheld = parts.filter((part) => !stored.includes(part)).map((part) => digested(job, part));
   if ([...stored, ...withheld].flat().join("").length <= MAX_ROUTE_BYTES)
     return { ...split(stored), withheld };
   return { headers: [], query: [], withheld: [digested(job, [OVERFLOW, parts.flat().join("\n")])] };
@@ -90,6 +109,16 @@ export function identityOf(job: string, route: HistoryEntry["route"], declared: 
   return new Set([...stored, ...counted(route?.withheld ?? [], declared)].map(String));
 }
 
+export function hasMark(route: HistoryEntry["route"], mark: string): boolean {
+  return !!route?.withheld?.some(([name]) => name === mark);
+}
+
+/** Returns the digests of all parts of a route. */
+export function digestsOf(job: string, route: HistoryEntry["route"]): string[] {
+  const secrets = (route?.withheld ?? []).filter(([name]) => ![GUARD, SELECTS, DATABASE].includes(name));
+  return [...storedParts(route).map((part) => digested(job, part)), ...secrets].map(String);
+}
+
 export function digested(job: string, [name, value]: Part): Part {
   return [name, createHash("sha256").update(`${job}\n${name}\n${value}`).digest("hex").slice(0, 8)];
 }
@@ -99,7 +128,12 @@ function labelOf([name, value]: Part): string {
   return unescape(name.replace(/^\?/, "") || value).toLowerCase();
 }
 
-function mayBeStored(part: Part): boolean {
+/** Returns whether a value is too short for a key, so that it may be stored although its name is unknown. */
+export function isShort(part: Part): boolean {
+  return mayBeStored(part) && part[1].length <= MAX_SHORT_CHARS;
+}
+
+export function mayBeStored(part: Part): boolean {
   const isFlag = part[0] === "?";
   return isFlag || (PLAIN.test(part[1]) && !CREDENTIAL_NAME.test(labelOf(part)));
 }

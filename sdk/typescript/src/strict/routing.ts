@@ -4,28 +4,41 @@ import { warnOnce } from "../errors.js";
 import type { TakenLease } from "../lease/lease.js";
 import type { Fetch, Prepared } from "../request/prepare.js";
 import type { HistoryEntry } from "../types.js";
-import { type Access, lookUp, type LookupResult } from "./lookup.js";
+import { type Access, lookUp, type LookupResult, originOf } from "./lookup.js";
+import { databaseOf, ignoreOutage, Probes } from "./probes.js";
 import {
   counted,
+  DATABASE,
   type Declared,
   digested,
+  digestsOf,
+  GUARD,
+  hasMark,
   identityOf,
   type Part,
   partsOf,
   type Route,
   routeOf,
+  SELECTS,
   storedParts,
 } from "./route.js";
 
 const MAX_KEYS = 50;
 const CREDENTIAL_HEADER = /^(?!\?).*(auth|cookie|key|secret|session|token)/;
-/** Release 0.1.5 recorded the ID of a write's guard among the withheld parts. */
-const GUARD = "ringfence-guard";
 
 /** The options of `take` that concern lookups. */
 export interface LookupOptions {
   fetch?: Fetch;
-  declared: Declared;
+  /** Missing unless the worker has declared the names, so that no probe looks for others. */
+  declared?: Declared;
+}
+
+type Recorded = HistoryEntry["route"];
+
+interface ResendCheck {
+  isAllowed: boolean;
+  /** The route to record if it is allowed. */
+  route: Route | undefined;
 }
 
 interface Found extends LookupResult {
@@ -36,13 +49,20 @@ interface Found extends LookupResult {
 export class Routing {
   readonly #sentByKey = new Map<string, Access>();
   readonly #latestByOrigin = new Map<string, Access>();
+  readonly #probes: Probes;
+  readonly declared: Declared;
+  readonly hasProbes: boolean;
 
   constructor(
     private readonly lease: TakenLease,
     private readonly storesRoutes: boolean,
-    readonly declared: Declared,
+    declared: Declared | undefined,
     private readonly fetch: Fetch = globalThis.fetch,
-  ) {}
+  ) {
+    this.declared = declared ?? [];
+    this.hasProbes = storesRoutes && !declared;
+    this.#probes = new Probes(lease, fetch);
+  }
 
   accessOfWrite(fetch: Fetch, { url, init }: Prepared): Access {
     return { fetch, dispatcher: init.dispatcher, parts: partsOf(url, init.headers, this.declared) };
@@ -53,23 +73,62 @@ export class Routing {
   }
 
   /** Returns the route to record for a write. */
-  routeOf(target: string, access: Access): Route | undefined {
+  async routeOf(target: string, access: Access): Promise<Route | undefined> {
     this.#latestByOrigin.set(originOf(target), access);
+    const probed = this.hasProbes && (await this.#probes.beforeWrite(target, access));
+    if (probed) return probed;
     const hasRoute = this.storesRoutes && counted(access.parts, this.declared).length > 0;
     return hasRoute ? routeOf(this.lease.job, access.parts, this.declared) : undefined;
   }
 
-  /** Returns whether a request reaches the database in which the entry's key protects it. */
-  async mayResend(entry: HistoryEntry, access: Access): Promise<boolean> {
-    if (this.#hasRouteOf(entry, access) || !(this.storesRoutes || this.#sentByKey.has(entry.key)))
-      return true;
+  /** Returns a better route for a write that has been sent. `guard` is from its successful response. */
+  async correctedRoute(entry: HistoryEntry, guard?: string): Promise<Route | undefined> {
+    const [{ target, outcome }, access] = [entry, this.#sentByKey.get(entry.key)];
+    if (!this.hasProbes || !access || !target || outcome !== "unknown") return undefined;
+    const route = await (guard
+      ? this.#probes.afterSuccess(target, access, guard)
+      : this.#probes.afterFailure(target, access));
+    return isDeepStrictEqual(route, entry.route) ? undefined : route;
+  }
+
+  /** Checks that a request reaches the database in which the entry's key protects it. */
+  async checkResend(entry: HistoryEntry, access: Access, route: Route | undefined): Promise<ResendCheck> {
+    const sent = this.#sentByKey.get(entry.key);
+    let isAllowed = sent ? isSame(sent, access) : !this.storesRoutes;
+    if (!isAllowed) {
+      entry = { ...entry, route: (await this.correctedRoute(entry)) ?? entry.route };
+      isAllowed = await this.#mayResend(entry, access, route);
+    }
+
+    // The worker may stop before it can probe for this request, so it keeps what is known of the database.
+    const wasProbed = [SELECTS, DATABASE].some((mark) => this.#probed(entry.route, mark).length > 0);
+    const earlier = { headers: [], query: [], withheld: [], ...entry.route };
+    return { isAllowed, route: wasProbed && !hasMark(route, SELECTS) ? earlier : route };
+  }
+
+  async #mayResend(entry: HistoryEntry, access: Access, route: Route | undefined): Promise<boolean> {
+    const [parts, selectors] = [this.#probes.allParts(access), this.#probed(entry.route, SELECTS)];
+    const hasRoute =
+      this.#hasIdentityOf(entry, access) &&
+      this.#hasProbed(entry, SELECTS, parts) &&
+      this.#probed(route, SELECTS).every((digest) => selectors.includes(digest));
+    // Two functions look alike, whichever credentials they add.
+    if (hasRoute && this.#hasProbed(entry, DATABASE, access.parts)) return true;
 
     // A guard from before lookups can show nothing, and its service has always been sent such a retry.
     const result = await lookUp(this.lease, entry.target!, access, { keys: [entry.key] });
     if (!result || result.records.has(entry.key) || this.#isGuardOf(entry, result)) return true;
+    // Only the credential is new, which is usual unless it has led to another database.
+    if (hasRoute) return !this.#isOtherDatabase(entry, result);
+
+    const earlier = this.#accessOf(entry);
+    const compared =
+      earlier && (await this.#probes.compare(entry.target!, [earlier, access], true).catch(ignoreOutage));
+    if (compared?.verdict === "same") return true;
 
     // Release 0.1.4 recorded no route, not even for a service that rejects a request without one.
-    return this.#recordedIdentity(entry).size === 0 && !(await this.find([entry], false));
+    const isRecorded = this.#recordedIdentity(entry).size > 0 || selectors.length > 0;
+    return !isRecorded && !(await this.find([entry], false));
   }
 
   /** Groups the writes that one lookup can cover. Those with the same guard are in one database. */
@@ -95,8 +154,9 @@ export class Routing {
     const exact = this.#accessOf(last);
     for (const access of this.#candidates(last, exact, responses)) {
       const result = await lookUp(this.lease, last.target!, access, { keys, responses });
-      if (result)
-        return { ...result, isSameDatabase: this.#hasRouteOf(last, access) || this.#isGuardOf(last, result) };
+      if (!result) continue;
+      const isSameDatabase = this.#hasRouteOf(last, access, result) || this.#isGuardOf(last, result);
+      return { ...result, isSameDatabase };
     }
 
     warnOnce(
@@ -135,11 +195,36 @@ export class Routing {
       : undefined;
   }
 
-  #withheldParts(route: HistoryEntry["route"]): Part[] {
-    return counted(route?.withheld ?? [], this.declared);
+  #withheldParts(route: Recorded): Part[] {
+    const [withheld, selectors] = [route?.withheld ?? [], this.#probed(route, SELECTS)];
+    const named = counted(withheld, this.declared);
+    return withheld.filter((part) => named.includes(part) || selectors.includes(String(part)));
   }
 
-  #hasRouteOf(entry: HistoryEntry, access: Access): boolean {
+  #hasRouteOf(entry: HistoryEntry, access: Access, result: LookupResult): boolean {
+    if (access === this.#sentByKey.get(entry.key)) return true;
+    const hasCredential = this.#hasProbed(entry, DATABASE, access.parts);
+    if (entry.outcome === "unknown" && !hasCredential && this.#isOtherDatabase(entry, result)) return false;
+    return this.#hasIdentityOf(entry, access) && this.#hasProbed(entry, SELECTS, access.parts);
+  }
+
+  /** Returns whether a lookup has reached a database that a restart or a failover cannot explain. */
+  #isOtherDatabase({ route }: HistoryEntry, { guard }: LookupResult): boolean {
+    const database = databaseOf(guard);
+    return !!database && !this.#isWithheld([DATABASE, database], route?.withheld);
+  }
+
+  /** Returns the digests of a route that has this mark. A worker's declaration overrules any probe. */
+  #probed(route: Recorded, mark: string): string[] {
+    return this.hasProbes && hasMark(route, mark) ? digestsOf(this.lease.job, route) : [];
+  }
+
+  #hasProbed({ route }: HistoryEntry, mark: string, parts: Part[]): boolean {
+    const digests = parts.map((part) => String(digested(this.lease.job, part)));
+    return this.#probed(route, mark).every((digest) => digests.includes(digest));
+  }
+
+  #hasIdentityOf(entry: HistoryEntry, access: Access): boolean {
     return isDeepStrictEqual(this.#recordedIdentity(entry), this.#identity(access));
   }
 
@@ -152,7 +237,7 @@ export class Routing {
     return identityOf(this.lease.job, routeOf(this.lease.job, parts, this.declared), this.declared);
   }
 
-  #storedAccess(route: HistoryEntry["route"]): Access {
+  #storedAccess(route: Recorded): Access {
     return { fetch: this.fetch, parts: storedParts(route) };
   }
 
@@ -167,8 +252,4 @@ export class Routing {
 
 function isSame(a: Access, b: Access): boolean {
   return a.fetch === b.fetch && a.dispatcher === b.dispatcher && isDeepStrictEqual(a.parts, b.parts);
-}
-
-function originOf(target: string): string {
-  return new URL(target.slice(target.indexOf(" ") + 1)).origin;
 }

@@ -26,6 +26,8 @@ export class StepWrite {
   resend?: Resend;
   /** Whether a request may have spent the key since the cluster returned the entry. */
   #isKeyUsed = false;
+  /** Whether the last request to a guard may have taken effect, although no response has shown it. */
+  #isUnanswered = false;
 
   constructor(
     private readonly recorder: Recorder,
@@ -81,11 +83,14 @@ export class StepWrite {
     this.recorder.routing.noteWrite(this.entry!.key, access);
     const response = await this.#send(adapter, request).catch((error) => {
       this.finding = findingOf(this.entry!, evidenceOfError(error));
+      this.#isUnanswered = !this.finding;
       throw error;
     });
     const evidence = await evidenceOf(response);
     this.finding = findingOf(this.entry!, evidence, response);
+    this.#isUnanswered = !this.finding;
     warnIfUnguarded(request, response);
+    if (this.finding) this.entry = await this.recorder.correctRoute(this.entry!, this.finding);
 
     if (isSuccess(response)) return response;
     if (evidence === "done" || this.entry!.outcome === "done")
@@ -127,6 +132,13 @@ export class StepWrite {
     this.entry = (await this.recorder.recordSettled(event, () => this.#checkRunning())).entry!;
     this.#isKeyUsed = true;
     debugJob(this.recorder.lease, "write %d is about to be sent", this.entry.number);
+  }
+
+  /** Records where a write of unknown outcome has gone, while this attempt still has its credential. */
+  async noteFailure(): Promise<void> {
+    if (!this.#isUnanswered) return;
+    this.#isUnanswered = false;
+    this.entry = await this.recorder.correctRoute(this.entry!);
   }
 
   /** Returns the entry after asking its target about it. */

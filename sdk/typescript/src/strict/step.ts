@@ -121,6 +121,7 @@ export class StepCall {
       for (let awaited; awaited !== this.#queue;) await (awaited = this.#queue);
       this.#write.hasEnded = true;
 
+      await this.#write.noteFailure();
       await this.#checkConfirmed();
       const text = encode(value, this.#isUnconfirmed);
       const entry = await this.#end({ result: text });
@@ -135,6 +136,8 @@ export class StepCall {
   async #fail(error: unknown, hadNoEffect?: boolean): Promise<void> {
     const { lease, begins, hasLevel12 } = this.recorder;
     debugJob(lease, "the step %j has thrown %s", this.name, isError(error) ? error.name : typeof error);
+    this.#write.hasEnded = true;
+    await this.#write.noteFailure();
 
     const end = hasLevel12 ? { stale: this.#staleCondition, no_effect: hadNoEffect || undefined } : {};
     if (!this.ending)

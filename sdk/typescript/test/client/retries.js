@@ -110,6 +110,16 @@ describe("a write without a key", { concurrency: 4, timeout: 120_000 }, () => {
     assert.deepEqual(keys(), [1, 1, 1]);
   });
 
+  for (const isReplayed of [true, false])
+    it(`keeps its key for another shard, and ${isReplayed ? "a replay settles" : "leaves open"} the first`, async (t) => {
+      const { send, keys } = await target(t, "lose", [201, { "Idempotency-Replayed": String(isReplayed) }]);
+      const write = (shard) => send(json("POST", 5, { "X-Shard": shard }));
+      await assert.rejects(write("1"), lost);
+      for (const shard of "223") await write(shard);
+      assert.deepEqual(keys(), [1, 1, 2, 3]);
+      await (isReplayed ? write("1") : assert.rejects(write("1"), needsKey));
+    });
+
   it("is not sent under a later lease, but its own lease can still retry it", async (t) => {
     const { run, url, send, keys } = await target(t, "lose");
     await assert.rejects(send(json("POST", 5)), lost);

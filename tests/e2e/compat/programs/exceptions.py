@@ -35,6 +35,8 @@ FALSE_ABSENCE = (
     "and ships once, but its undo would be skipped."
 )
 OTHER_DATABASE = "The program itself retries in another database, which looks like a new token. Both ship."
+PROBE_GETS_FAULT = "The mock fails the next request, which is now a probe instead of the write."
+PROBES_COUNTED = "The test counts the lookups, which now include a few probes."
 SERVICES = [
     ("django", "python", "django_async django_rest django_views"),
     ("fastapi_sql", "python", "fastapi_sqlalchemy fastapi_sqlmodel"),
@@ -46,7 +48,8 @@ SERVICES = [
     ("typescript", "typescript", "drizzle hono http"),
     ("other", "rust", "axum"),
 ]
-SDKS = ("python", "typescript", "rust")
+# The Python driver of 0.1.6 passes an empty `routing`, which turns probes off.
+PROBING = [("0.1.5", "python"), ("0.1.5", "typescript"), ("0.1.6", "typescript")]
 CREDENTIALS = ("credential", "query credential")
 
 # No correct program is affected: the test depends on an internal detail, or on how a mistake was reported.
@@ -333,27 +336,81 @@ JUSTIFIED = [
             ("records the routes of the shared vectors", "x-pool", ROUTE_VECTORS),
         ]
     ),
+    ExpectedFailure(
+        "0.1.5",
+        "jobs-test_routes",
+        "jobs.test_routes.test_routes_are_compared_once_and_a_failure_does_not_stop_the_write[rust-guard]",
+        "503",
+        "The mock fails the first request, which is now the write. Rust probes with a token only afterwards.",
+    ),
+    *(
+        ExpectedFailure("0.1.4", "python-strict-other", f"sdk_python.strict.test_{test}", *rest)
+        for test, *rest in [
+            *(
+                (
+                    f"lookups.test_lookup_passes_the_services_authentication[{http}-guard]",
+                    "DID NOT RAISE",
+                    PROBE_GETS_FAULT,
+                )
+                for http in ("httpx2", "requests", "function")
+            ),
+            *(
+                (f"resuming.test_history_settles_each_write[guard-{http}]", "201 >= 400", PROBE_GETS_FAULT)
+                for http in ("httpx", "httpx-async", "httpx2", "httpx2-async", "requests")
+            ),
+            (
+                "lookups.test_credentials_of_a_write_reach_only_its_origin[guard]",
+                "== [True, False]",
+                PROBES_COUNTED,
+            ),
+        ]
+    ),
     *(
         ExpectedFailure(
-            "0.1.5",
-            "jobs-test_routes",
-            f"jobs.test_routes.test_routes_are_compared_once_and_a_failure_does_not_stop_the_write[{sdk}-guard]",
-            "503",
-            "The mock fails the first request, which was a probe and is now the write.",
+            release,
+            suite,
+            f"{module}.test_steps.test_reworded_retry_has_one_effect_and_learns_its_id"
+            f"[{case}-{has_arrived}-refund?reason={reason}]",
+            "DID NOT RAISE",
+            PROBE_GETS_FAULT,
         )
-        for sdk in SDKS
+        for release, suite, module, case in [
+            ("0.1.4", "python-strict-test_steps", "sdk_python.strict", "guard"),
+            *((release, "jobs-test_steps", "jobs", f"guard-{sdk}") for release, sdk in PROBING),
+        ]
+        for has_arrived in (True, False)
+        for reason in ("late", "delayed")
+    ),
+    *(
+        ExpectedFailure(
+            release,
+            "jobs-other",
+            f"jobs.test_lookups.test_lookups_are_batched[{sdk}-guard]",
+            "8 == 2",
+            PROBES_COUNTED,
+        )
+        for release, sdk in PROBING
+    ),
+    *(
+        ExpectedFailure(
+            release,
+            "typescript-guard",
+            f"guard > lookupRoutes > {framework} lets the route's own guard answer",
+            "strictly unequal",
+            "The test tells two guards of one database apart by their IDs, which now name that database.",
+        )
+        for release in ("0.1.4", "0.1.5", "0.1.6")
+        for framework in ("Express 4", "Express 5", "Fastify", "Hono")
     ),
 ]
 
-# A correct program needs the change that the changelog names. The probes that made it unnecessary in 0.1.5
-# stopped programs of 0.1.4 whose token changes between attempts. Without them, each case looks exactly like
-# one with a single database, whose guard has a new ID after every restart.
+# A correct program needs the change that the changelog names, because the Rust client does not probe.
 ANNOUNCED = [
     *(
         ExpectedFailure(
             "0.1.5",
             "jobs-test_routes",
-            f"jobs.test_routes.test_{test}[{sdk}-{case}-guard]",
+            f"jobs.test_routes.test_{test}[rust-{case}-guard]",
             error,
             reason,
         )
@@ -383,14 +440,6 @@ ANNOUNCED = [
             ("retry_is_not_sent_to_another_database", ["credential"], "DID NOT RAISE", OTHER_DATABASE),
         ]
         for case in cases
-        for sdk in SDKS
-    ),
-    ExpectedFailure(
-        "0.1.5",
-        "typescript-client",
-        "a step > stays unknown if its own `fetch` has sent it to another database",
-        "Missing expected rejection",
-        OTHER_DATABASE,
     ),
 ]
 

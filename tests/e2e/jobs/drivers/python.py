@@ -87,7 +87,7 @@ class Driver:
             wait=wait,
             attempt=command.get("attempt"),
             http=http,
-            routing=command.get("routing", ()),
+            routing=command.get("routing"),
         )
         self._leases[command["worker"]] = lease.acquire()
         return lease.attempt

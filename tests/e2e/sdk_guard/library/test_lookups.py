@@ -45,6 +45,21 @@ async def test_each_route_is_answered_by_its_own_guard(guard, db, dsn, name):
         assert (await client.get("/items/plain", headers=lookup_for(name))).status_code == 405
 
 
+async def test_id_is_shared_by_the_guards_of_a_database_but_not_by_its_copy(postgres, name):
+    async def id_at(dsn):
+        with Guard(dsn, jwks=JWKS) as guard, psycopg.connect(dsn) as db:
+            client = client_of(add_route(installed(), guard, db))
+            written = await client.post(f"/items/{name}", headers=headers_for(name, {}))
+            return written.headers["ringfence-guard"]
+
+    original = postgres.create_database()
+    first, second = await id_at(original), await id_at(original)
+    server, _, template = original.rpartition(" dbname=")
+    postgres.sql(f"{server} dbname=postgres", f"CREATE DATABASE copy_of_{template} TEMPLATE {template}")
+    copy = await id_at(f"{server} dbname=copy_of_{template}")
+    assert first == second and first.split(".")[1] != copy.split(".")[1]
+
+
 async def test_write_has_the_guards_id_only_if_its_lookup_works(guard, db, name):
     app, hidden = installed(), add_route(FastAPI(), guard, db)
     app.include_router(add_route(APIRouter(), guard, db), prefix="/included")

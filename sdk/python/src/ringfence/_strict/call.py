@@ -184,7 +184,13 @@ class _StepCall:
         self._may_be_open = self._step is not None
 
     async def _execute(self, step: Step, function: Callable[[], Any]) -> None:
-        session, value = self._session, await self._call_function(step, function)
+        session = self._session
+        try:
+            value = await self._call_function(step, function)
+        except Exception:
+            await step.note_failure(session)
+            raise
+        await step.note_failure(session)
 
         # The function may have ignored an error, or seen the effect of a write whose response was lost.
         result = None

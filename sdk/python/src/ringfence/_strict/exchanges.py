@@ -45,6 +45,10 @@ _MAX_APPROVAL_ROUNDS = 8
 _OWN_HANDLING = "To get the guard's 409 instead, pass `request_approval=False` to `GuardAuth`"
 # No step adopts a write whose key starts with this.
 _UNNAMED = "unnamed."
+_DECLARE_ROUTING = (
+    "The two requests seem to reach different databases. If they do not, pass `take` the names that select "
+    "one as `routing`, or an empty list"
+)
 
 
 class JobExchange(Exchange):
@@ -140,22 +144,31 @@ class _RecordedExchange(JobExchange):
         routing = self._job.routing
         parts = parts_of(self._request, routing.names)
         routing.note_credentials(self._target, parts)
-        route = routing.route_of(parts)
+        route = await routing.route_of(self._session, self._target, parts)
         if not (entry and entry.target == self._target and entry.outcome in ("done", "unknown")):
             return route
-        if await routing.may_resend(self._session, entry, parts):
-            return route
+        resend = await routing.check_resend(self._session, entry, parts, route)
+        if resend.is_allowed:
+            return resend.route
 
         [entry] = (await self._job.settle(self._session, only=entry.number)).history
         self._job.debug("write %d is %s on another route", entry.number, entry.outcome)
         if entry.outcome in ("done", "unknown"):
-            await self._raise_earlier_write(entry)
+            await self._raise_earlier_write(entry, _DECLARE_ROUTING if routing.has_probes else "")
         return route
 
-    async def _raise_earlier_write(self, entry: Entry) -> NoReturn:
-        if entry.outcome != "done":
-            raise self._job.unknown(entry, f"an earlier, different request for {entry.name or entry.key!r}")
-        raise await self._already_written(entry)
+    async def _correct_route(self, finding: Finding) -> None:
+        """The cluster accepts another route only until it has the finding."""
+        if finding.kind == "done" and finding.guard:
+            self._entry = await self._job.correct_route(self._session, self._entry, finding.guard)
+
+    async def _raise_earlier_write(self, entry: Entry, advice: str = "") -> NoReturn:
+        if entry.outcome == "done":
+            raise await self._already_written(entry)
+        error = self._job.unknown(entry, f"an earlier, different request for {entry.name or entry.key!r}")
+        if advice:
+            add_advice(error, advice)
+        raise error
 
     def _finding_in(self, response: Any, kind: FindingKind) -> Finding:
         has_succeeded = is_success(response)
@@ -226,9 +239,11 @@ class ResumedExchange(_RecordedExchange):
         if not is_success(response):
             await self._read(response)
         if kind := evidence_in(response):
+            finding = self._finding_in(response, kind)
+            await self._correct_route(finding)
             # A failed report must not look like a failed write. A lookup finds the outcome again.
             with suppress(Error):
-                await self._job.report(self._session, [self._finding_in(response, kind)])
+                await self._job.report(self._session, [finding])
         if kind == "done" and not is_success(response):
             self.settle(response)
             raise await self._already_written(self._entry)
@@ -346,10 +361,12 @@ class StepExchange(_RecordedExchange):
         self._job.debug(
             "write %d got the status %d (%s)", self._entry.number, response.status_code, kind or "unknown"
         )
-        if kind and not self._is_gateway:
-            step.finding = self._finding_in(response, kind)
         if is_success(response):
             step.has_written, self._is_redirect_after_success = True, response.is_redirect
+        if kind and not self._is_gateway:
+            step.finding = self._finding_in(response, kind)
+            await self._correct_route(step.finding)
+        if is_success(response):
             return False
 
         if await self._is_key_spent(response, kind) and not self._has_new_key:

@@ -1,6 +1,7 @@
 """One attempt at a strict job: its requests to the cluster, and the settling of its history."""
 
 import itertools
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -143,6 +144,15 @@ class StrictJob:
         self.debug("write %d is about to be sent", update.entry.number)
         return update.entry
 
+    async def correct_route(self, session: Session, entry: Entry, guard: str | None = None) -> Entry:
+        """Record a write again if a probe has found out more about its route, and return its entry."""
+        # A failure here must not look like a failed write.
+        with suppress(Error):
+            if route := await self.routing.corrected_route(session, entry, guard):
+                write = Write(key=entry.key, name=entry.name) if self.is_resumed else Write(entry.name)
+                return await self.announce(session, replace(write, target=entry.target, route=route))
+        return entry
+
     async def settle(self, session: Session, only: int | None = None) -> JobRecord:
         """Bring the history up to date with the targets, and return the job. `only` selects one entry."""
 
@@ -222,7 +232,8 @@ class StrictJob:
         history = (await self.read(session)).history if matches else []
         for entry in matches:
             # The key keeps its position in the history, which must show the effects in their order.
-            is_last = all(each.is_unwritten for each in history[entry.number - 1 :])
+            own, *later = history[entry.number - 1 :]
+            is_last = (own.is_unwritten or own.is_missing) and all(each.is_unwritten for each in later)
             if self._missing.pop(entry.key, None) and is_last:
                 self.debug("write %d is repeated under its key", entry.number)
                 return entry.key

@@ -59,12 +59,19 @@ class Lookups:
             )
 
     async def send(
-        self, session: Session, target: str, parts: Parts, keys: list[str], responses: bool = False
+        self,
+        session: Session,
+        target: str,
+        parts: Parts,
+        keys: list[str],
+        responses: bool = False,
+        is_patient: bool = True,
     ) -> LookupResult | None:
         """Return `None` if the service does not answer lookups. Raise `Unavailable` if it is unreachable."""
         method, _, url = target.partition(" ")
         lookup = json.dumps({"method": method, "keys": keys, "responses": responses})
-        response = await self._send_until(now() + PATIENCE_S, session, url, parts, lookup)
+        deadline = now() + (PATIENCE_S if is_patient else 0)
+        response = await self._send_until(deadline, session, url, parts, lookup)
         if response is None or not _is_lookup(response):
             return None
 

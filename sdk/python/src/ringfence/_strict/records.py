@@ -4,7 +4,7 @@ from dataclasses import dataclass, fields, is_dataclass
 from typing import Any, Literal, TypeVar
 
 from .._types import Json
-from .route import Route
+from .route import SELECTS, Route
 
 T = TypeVar("T")
 Outcome = Literal["done", "not_done", "unknown", "failed", "lost"]
@@ -115,7 +115,8 @@ class Entry:
     def is_missing(self) -> bool:
         """Whether this is a named, resumed write that no lookup has found. A status can mean a spent key."""
         is_resumed = bool(self.name) and not (self.called_in or self.operation or self.resolution)
-        return is_resumed and self.is_unwritten and self.status is None
+        is_out_of_reach = self.outcome == "unknown" and bool(self.route and self.route.has(SELECTS))
+        return is_resumed and (self.is_unwritten or is_out_of_reach) and self.status is None
 
     def finding(self, kind: FindingKind, status: int | None = None, guard: str | None = None) -> Finding:
         return Finding(self.number, self.sends, kind, status, guard)

@@ -3,7 +3,7 @@
 import hashlib
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
@@ -12,9 +12,19 @@ import httpx
 from .._types import Json
 from ..errors import InvalidRequest
 
+# Leaves room for the marks within the cluster's limit.
 MAX_ROUTE_BYTES = 2000
 # Stands for all parts of a route that is too long to store.
 _OVERFLOW = "*"
+_MAX_SHORT_CHARS = 7
+
+# A probe leaves these marks among a route's withheld parts. Earlier workers ignore the last two.
+GUARD = "ringfence-guard"
+"""The ID of the write's guard. Release 0.1.5 also recorded it for the replicas of one database."""
+SELECTS = "ringfence-selects"
+"""Every part of the route selects the database, whatever its name."""
+DATABASE = "ringfence-database"
+"""The write's database, which has answered more than once to the same credential."""
 
 # These describe the write itself, so a lookup does not repeat them.
 _IGNORED_HEADER = re.compile(
@@ -31,6 +41,7 @@ _TENANT_NAME = re.compile(
     r"(x-)?(forwarded-)?(account|customer|database|db|env|environment|namespace|org|organization|partition"
     r"|project|realm|schema|shard|tenant|workspace)([-_]?(id|name))?"
 )
+_SHARD_NAME = re.compile(r"(x-)?(forwarded-)?(partition|shard)([-_]?(id|name))?")
 # Unlike its tenant, a retry can change these when it fails over.
 _LOCATION_NAME = re.compile(r"(x-)?(forwarded-)?(cell|cluster|host|region|site|zone)([-_]?(id|name))?")
 _PLAIN = re.compile(r"[\w.:-]{0,64}", re.ASCII)
@@ -57,6 +68,10 @@ class Part(NamedTuple):
         return bool(_TENANT_NAME.fullmatch(self.label))
 
     @property
+    def is_shard(self) -> bool:
+        return bool(_SHARD_NAME.fullmatch(self.label))
+
+    @property
     def pair(self) -> str:
         return self.value if self.name == "?" else f"{self.name[1:]}={self.value}"
 
@@ -64,6 +79,11 @@ class Part(NamedTuple):
     def may_be_stored(self) -> bool:
         is_flag = self.name == "?"
         return is_flag or bool(_PLAIN.fullmatch(self.value) and not _CREDENTIAL_NAME.search(self.label))
+
+    @property
+    def is_short(self) -> bool:
+        """Whether the value is too short for a key, so that it may be stored although its name is unknown."""
+        return self.may_be_stored and len(self.value) <= _MAX_SHORT_CHARS
 
     def digested(self, job: str) -> "Part":
         return Part(self.name, hashlib.sha256(f"{job}\n{self.name}\n{self.value}".encode()).hexdigest()[:8])
@@ -88,12 +108,27 @@ class Route:
     def stored(self) -> Parts:
         return (*self.headers, *map(_query_part, self.query))
 
+    @property
+    def secrets(self) -> Parts:
+        return tuple(part for part in self.withheld if part.name not in (GUARD, SELECTS, DATABASE))
+
+    def has(self, mark: str) -> bool:
+        return any(part.name == mark for part in self.withheld)
+
+    def with_withheld(self, *marks: Part) -> "Route":
+        return replace(self, withheld=(*self.withheld, *marks))
+
+    def digests(self, job: str) -> set[Part]:
+        return {*(part.digested(job) for part in self.stored), *self.secrets}
+
 
 class RoutingNames:
     """The headers and query parameters that select a database: the usual ones and the declared ones."""
 
-    def __init__(self, declared: Iterable[str] = ()) -> None:
-        names = list(declared)
+    def __init__(self, declared: Iterable[str] | None = None) -> None:
+        self.is_complete = declared is not None
+        """Whether the worker has declared the names, so that no probe looks for others."""
+        names = list(declared or ())
         if isinstance(declared, str) or not all(isinstance(it, str) and _NAME.fullmatch(it) for it in names):
             raise InvalidRequest('routing must list names of headers or query parameters, as in ["X-Pool"]')
         self._declared = {unquote(name).lower() for name in names}
@@ -105,12 +140,14 @@ class RoutingNames:
     def is_declared(self, part: Part) -> bool:
         return part.label in self._declared
 
-    def route_of(self, job: str, parts: Parts) -> Route:
-        parts = tuple(filter(self.counts, parts))
+    def route_of(self, job: str, parts: Parts, probed: Parts = ()) -> Route:
+        """Return the route with the parts that count, and with those that a probe has found."""
+        parts = tuple(part for part in parts if self.counts(part) or part in probed)
+        stored = [part for part in parts if (part.is_short if part in probed else part.may_be_stored)]
         route = Route(
-            tuple(part for part in parts if part.may_be_stored and not part.is_query),
-            tuple(part.pair for part in parts if part.may_be_stored and part.is_query),
-            tuple(part.digested(job) for part in parts if not part.may_be_stored),
+            tuple(part for part in stored if not part.is_query),
+            tuple(part.pair for part in stored if part.is_query),
+            tuple(part.digested(job) for part in parts if part not in stored),
         )
         if sum(len(name + value) for name, value in route.stored + route.withheld) <= MAX_ROUTE_BYTES:
             return route

@@ -3,6 +3,8 @@
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import replace
 from typing import NamedTuple
 
 from .._log import warn_once
@@ -10,12 +12,11 @@ from .._session import Session
 from ..errors import Unavailable
 from .advice import resolve_command
 from .lookup import GuardRecord, LookupResult, Lookups, origin_of, url_of
+from .probes import Probes, Verdict, database_of
 from .records import Entry
-from .route import Part, Parts, Route
+from .route import DATABASE, GUARD, SELECTS, Part, Parts, Route
 
 MAX_KEYS = 50
-# Release 0.1.5 recorded the ID of a write's guard among the withheld parts.
-_GUARD = "ringfence-guard"
 _CREDENTIAL_HEADER = re.compile(r"(?!\?).*(auth|cookie|key|secret|session|token)")
 
 
@@ -28,12 +29,20 @@ class Found(NamedTuple):
     is_same_database: bool
 
 
+class ResendCheck(NamedTuple):
+    is_allowed: bool
+    route: Route | None
+    """The route to record if it is allowed."""
+
+
 class Routing:
     """The credentials of this attempt's writes are kept only here, in memory."""
 
     def __init__(self, job: str, lookups: Lookups, stores_routes: bool) -> None:
         self._job, self._lookups, self._stores_routes = job, lookups, stores_routes
         self.names = lookups.names
+        self.has_probes = stores_routes and not self.names.is_complete
+        self._probes = Probes(job, lookups)
         self._sent: dict[str, Parts] = {}
         self._revealed: dict[tuple[str, Part], Part] = {}
         self._credentials: dict[str, Parts] = {}
@@ -47,24 +56,69 @@ class Routing:
         self._revealed.update({(origin, part.digested(self._job)): part for part in parts})
         self._credentials[origin] = tuple(part for part in parts if _CREDENTIAL_HEADER.match(part.name))
 
-    def route_of(self, parts: Parts) -> Route | None:
+    async def route_of(self, session: Session, target: str, parts: Parts) -> Route | None:
         """Return the route to record for a write."""
-        route = self.names.route_of(self._job, parts)
+        probed = await self._probes.before_write(session, target, parts) if self.has_probes else None
+        route = probed or self.names.route_of(self._job, parts)
         return route if self._stores_routes and route != Route() else None
 
-    async def may_resend(self, session: Session, entry: Entry, parts: Parts) -> bool:
-        """Return whether a request reaches the database in which the entry's key protects it."""
-        recorded = self._recorded_identity(entry)
-        if recorded == self._identity(parts) or not (self._stores_routes or entry.key in self._sent):
+    async def corrected_route(self, session: Session, entry: Entry, guard: str | None = None) -> Route | None:
+        """Return a better route for a write that has been sent. `guard` is from its successful response."""
+        parts = self._sent.get(entry.key)
+        if not (self.has_probes and parts and entry.target and entry.outcome == "unknown"):
+            return None
+        if guard:
+            route = await self._probes.after_success(session, entry.target, parts, guard)
+        else:
+            route = await self._probes.after_failure(session, entry.target, parts)
+        return None if route == entry.route else route
+
+    async def check_resend(
+        self, session: Session, entry: Entry, parts: Parts, route: Route | None
+    ) -> ResendCheck:
+        """Check that a request reaches the database in which the entry's key protects it."""
+        is_allowed = parts == self._sent.get(entry.key) or not (
+            self._stores_routes or entry.key in self._sent
+        )
+        if not is_allowed:
+            entry = replace(entry, route=await self.corrected_route(session, entry) or entry.route)
+            is_allowed = await self._may_resend(session, entry, parts, route)
+
+        # The worker may stop before it can probe for this request, so it keeps what is known of the database.
+        was_probed = self._probed(entry.route, SELECTS) or self._probed(entry.route, DATABASE)
+        return ResendCheck(
+            is_allowed, entry.route if was_probed and not self._probed(route, SELECTS) else route
+        )
+
+    async def _may_resend(self, session: Session, entry: Entry, parts: Parts, route: Route | None) -> bool:
+        recorded, selectors = self._recorded_identity(entry), self._probed(entry.route, SELECTS)
+        has_route = recorded == self._identity(parts) and (
+            self._probed(route, SELECTS) <= selectors <= self._digests(parts)
+        )
+        if has_route and self._probed(entry.route, DATABASE) <= self._digests(parts):
             return True
 
         # A guard from before lookups can show nothing, and its service has always been sent such a retry.
         result = await self._lookups.send(session, str(entry.target), parts, [entry.key])
         if not result or entry.key in result.records or self._is_guard_of(entry, result):
             return True
+        # Only the credential is new, which is usual unless it has led to another database.
+        if has_route:
+            return not self._is_other_database(entry, result)
+        if await self._leads_to_same_database(session, entry, parts):
+            return True
 
         # Release 0.1.4 recorded no route, not even for a service that rejects a request without one.
-        return not (recorded or await self._find_batch(session, [entry], responses=False))
+        return not (recorded or selectors or await self._find_batch(session, [entry], responses=False))
+
+    async def _leads_to_same_database(self, session: Session, entry: Entry, parts: Parts) -> bool:
+        if (earlier := self._parts_of(entry)) is not None:
+            with suppress(Unavailable):
+                compared = await self._probes.compare(
+                    session, str(entry.target), earlier, parts, is_patient=True
+                )
+                return compared.verdict is Verdict.SAME
+        return False
 
     async def find(self, session: Session, entries: Iterable[Entry], responses: bool) -> list[Found]:
         """Return the records of those writes whose service answers lookups."""
@@ -125,7 +179,8 @@ class Routing:
         if entry.key in self._sent:
             return self._sent[entry.key]
         route = _route_of(entry)
-        withheld = filter(self.names.counts, route.withheld)
+        selectors = self._probed(route, SELECTS)
+        withheld = [part for part in route.withheld if self.names.counts(part) or part in selectors]
         revealed = [self._revealed.get((_origin_of(entry), part)) for part in withheld]
         return (*route.stored, *filter(None, revealed)) if all(revealed) else None
 
@@ -133,11 +188,31 @@ class Routing:
         if not result.guard:
             return False
         withheld = entry.route.withheld if entry.route else ()
-        return result.guard == entry.guard or Part(_GUARD, result.guard).digested(self._job) in withheld
+        return result.guard == entry.guard or Part(GUARD, result.guard).digested(self._job) in withheld
 
     def _has_route_of(self, entry: Entry, parts: Parts, result: LookupResult) -> bool:
         """The caller's client can supply a withheld value, or replace one that the lookup was given."""
-        return self._identity(parts) <= self._recorded_identity(entry) <= self._identity(result.parts)
+        digests = self._digests(result.parts)
+        has_credential = self._probed(entry.route, DATABASE) <= digests
+        if entry.outcome == "unknown" and not has_credential and self._is_other_database(entry, result):
+            return False
+        has_selectors = self._probed(entry.route, SELECTS) <= digests
+        identity = self._recorded_identity(entry)
+        return has_selectors and self._identity(parts) <= identity <= self._identity(result.parts)
+
+    def _is_other_database(self, entry: Entry, result: LookupResult) -> bool:
+        """Whether a lookup has reached a database that a restart or a failover cannot explain."""
+        database = database_of(result.guard)
+        return bool(
+            database and Part(DATABASE, database).digested(self._job) not in _route_of(entry).withheld
+        )
+
+    def _probed(self, route: Route | None, mark: str) -> set[Part]:
+        """Return the digests of a route that has this mark. A worker's declaration overrules any probe."""
+        return route.digests(self._job) if self.has_probes and route and route.has(mark) else set()
+
+    def _digests(self, parts: Parts) -> set[Part]:
+        return {part.digested(self._job) for part in parts}
 
     def _recorded_identity(self, entry: Entry) -> set[Part]:
         if entry.key in self._sent:

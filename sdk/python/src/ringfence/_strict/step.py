@@ -100,6 +100,12 @@ class Step:
             await self.job.report(session, [self.finding])
             self.finding = None
 
+    async def note_failure(self, session: Session) -> None:
+        """Record where a write of unknown outcome has gone, while this attempt still has its credential."""
+        send = self.latest
+        if send and not (self.has_written or self.finding or send.is_rejected or send.is_in_flight()):
+            self.entry = await self.job.correct_route(session, self.entry)
+
     async def settle(self, session: Session) -> Entry:
         """Return the step's entry after a comparison with its target."""
         if self.entry is UNRECORDED:

@@ -44,7 +44,7 @@ class Delivery:
     assignment: str
     ttl_s: float
     http: Any
-    routing: Sequence[str]
+    routing: Sequence[str] | None
     # An exception of the job's own code, which says nothing about this assignment whatever its type.
     _job_error: Exception | None = None
 

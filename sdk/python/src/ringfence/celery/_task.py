@@ -28,7 +28,7 @@ def assigned_task(
     *,
     ttl: Duration = 10,
     http: Any = None,
-    routing: Sequence[str] = (),
+    routing: Sequence[str] | None = None,
     **options: Any,
 ) -> "Callable[[Callable[Concatenate[TakenLease, P], T]], Task[Concatenate[str, P], T | None]]":
     """Define a task like `app.task`. Callers pass a job's ID first, and the function gets the job.
@@ -97,7 +97,7 @@ class AssignedTask:
     ringfence_client: Client
     ringfence_ttl_s: float
     ringfence_http: Any
-    ringfence_routing: Sequence[str]
+    ringfence_routing: Sequence[str] | None
 
     @classmethod
     def on_bound(cls, app: Celery) -> None:

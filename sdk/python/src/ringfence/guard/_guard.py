@@ -29,7 +29,7 @@ from ._effects import EffectExecution
 from ._execution import OBSERVE, Execution, Services
 from ._keys import APPROVAL, GRANT, Keys, log
 from ._link import LinkPool
-from ._lookup import GUARD_HEADER, Lookup
+from ._lookup import GUARD_HEADER, GUARD_ID, Lookup
 from ._messages import Request, Response, problem_response
 from ._overrides import overridden
 from ._receipts import Receipts
@@ -155,6 +155,7 @@ class Guard:
                 self._client = Client(role="target", timeout=_CLUSTER_TIMEOUT_S)
             self._prepare_schema()
             self._database_check.identify()
+            self._read_id()
             self._keys.refresh()
             realm = (str(self._keys.cluster), self._keys.tenant)
             transact(self._database, lambda db: _recovery.warn_of_other_clusters(db, realm))
@@ -168,6 +169,13 @@ class Guard:
                 self._services.receipts = None
             background.maintain(self._key_refresh_s, self._retention_ms)
             self._background = background
+
+    def _read_id(self) -> None:
+        try:
+            self._id = transact(self._database, lambda db: db.value(GUARD_ID))
+        except Exception as error:
+            # Writes work with a random ID too, as for a role that cannot answer lookups.
+            log.debug("failed to read the database's ID: %s", error)
 
     def close(self) -> None:
         """Stop the threads. Undelivered receipts stay in the database for the next start."""
@@ -415,7 +423,8 @@ class Guard:
                 raise
             log.warning("failed to look up the writes of a job: %s", error)
             raise Rejection("busy", "the database is busy or unavailable; retry the lookup") from error
-        response.headers[GUARD_HEADER] = self._id
+        # Another server or a copy may have taken the database's place since the start.
+        self._id = response.headers[GUARD_HEADER]
         return response
 
     async def _check(self, db: Database) -> None:

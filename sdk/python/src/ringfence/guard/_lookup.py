@@ -14,6 +14,15 @@ GUARD_HEADER = "ringfence-guard"
 OUTCOME_HEADER = "ringfence-outcome"
 _MAX_KEYS = 50
 
+# The first half outlasts a restart or a failover, but not a copy by a dump or a template. The second tells a
+# physical copy from its original, because no two servers start in the same microsecond.
+GUARD_ID = """
+    SELECT concat('db.', left(encode(sha256(origin), 'hex'), 16), '.',
+        left(encode(sha256(origin || timestamptz_send(pg_postmaster_start_time())), 'hex'), 16))
+    FROM (
+        SELECT oidsend(oid)
+            || coalesce((SELECT timestamptz_send(server_start) FROM ringfence.installation), '')
+        FROM pg_database WHERE datname = current_database()) AS own (origin)"""
 # A crash must not undo the fence. The row lock forces a flush even if an earlier commit has raised the marks.
 _FLUSH = """
     SELECT (SELECT set_config('synchronous_commit', 'on', true) FROM ringfence.installation
@@ -77,4 +86,5 @@ class Lookup:
                 record["headers"] = [pair for pair in record["headers"] if pair[0] not in PRIVATE_HEADERS]
         response = Response.json(found)
         response.headers |= {"cache-control": "no-store", OUTCOME_HEADER: "lookup"}
+        response.headers[GUARD_HEADER] = await db.value(GUARD_ID)
         return response

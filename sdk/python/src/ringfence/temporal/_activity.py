@@ -23,7 +23,7 @@ Function = Callable[..., Any]
 
 @overload
 def assigned(
-    client: AsyncClient, *, ttl: Duration = 10, http: Any = None, routing: Sequence[str] = ()
+    client: AsyncClient, *, ttl: Duration = 10, http: Any = None, routing: Sequence[str] | None = None
 ) -> Callable[
     [Callable[Concatenate[AsyncTakenLease, P], Awaitable[T]]],
     Callable[Concatenate[str, P], Awaitable[T | None]],
@@ -32,12 +32,16 @@ def assigned(
 
 @overload
 def assigned(
-    client: Client, *, ttl: Duration = 10, http: Any = None, routing: Sequence[str] = ()
+    client: Client, *, ttl: Duration = 10, http: Any = None, routing: Sequence[str] | None = None
 ) -> Callable[[Callable[Concatenate[TakenLease, P], T]], Callable[Concatenate[str, P], T | None]]: ...
 
 
 def assigned(
-    client: Client | AsyncClient, *, ttl: Duration = 10, http: Any = None, routing: Sequence[str] = ()
+    client: Client | AsyncClient,
+    *,
+    ttl: Duration = 10,
+    http: Any = None,
+    routing: Sequence[str] | None = None,
 ) -> Callable[[Function], Function]:
     """Make an activity take the job whose ID is its first argument, and pass the job in its place.
 

@@ -31,10 +31,10 @@ async function assertUnguarded({ lookUp, send }, path, method = "PUT") {
   assert.equal((await send(method, path, {}, "{}")).text, "plain", path);
 }
 
-async function secondGuard(t) {
+async function secondGuard(t, pool = postgres.pool) {
   const issuer = new Issuer();
-  await postgres.pool.query("DELETE FROM ringfence.lives");
-  const guard = await Guard.connect({ pool: postgres.pool, jwks: issuer.jwks });
+  await pool.query("DELETE FROM ringfence.lives");
+  const guard = await Guard.connect({ pool, jwks: issuer.jwks });
   t.after(() => guard.close());
   return { guard, issuer };
 }
@@ -112,7 +112,7 @@ function everyAdapter({ framework, plain, protect, mount }) {
   });
 
   test(`${name} lets the route's own guard answer`, async (t) => {
-    const { guard, issuer } = await secondGuard(t);
+    const { guard, issuer } = await secondGuard(t, await postgres.createDatabase("SELECT"));
     const app = framework.create();
     mount(app, "/items", (inner) =>
       add(framework.guardRoutes(inner, guard), "/special", { resource: "item/special" }),
