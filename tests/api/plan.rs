@@ -116,7 +116,7 @@ async fn expired_lease_does_not_block_jobs() {
     let plan = json!({"jobs": [job("deploy", "release/prod-eu", "exclusive")]});
     let first = ask(&world, &plan).await.done(200);
     assert_eq!(first["waves"], json!([[], ["deploy"]]), "all are blocked: nothing can start now");
-    world.delete(&crate::world::path_of(&held)).by(&run.token).send().await.done(200);
+    world.delete(&path_of(&held)).by(&run.token).send().await.done(200);
 
     let request = json!({"write_set": [{"scope": "release/prod-eu", "mode": "exclusive"}], "ttl_ms": 1000});
     world.post("/v1/leases", &request).by(&run.token).send().await.done(201);

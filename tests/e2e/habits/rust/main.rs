@@ -187,7 +187,9 @@ async fn agent(request: Parts) -> Result<Option<String>, StatusCode> {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let pool = PgPool::connect(&env::var("DATABASE_URL")?).await?;
+    // sqlx accepts a URL without a host only if the user is in the query too.
+    let pool =
+        PgPool::connect(&format!("postgres://?{}", env::var("DATABASE_DSN")?.replace(' ', "&"))).await?;
     let router = Router::new().route("/orders/{id}", get(())).route("/orders/{id}/seen", get(seen));
     let router = if env::var_os("UNGUARDED").is_some() {
         router.route(HABIT_PATH, patch(unguarded))
