@@ -10,7 +10,10 @@ use tokio::time::sleep;
 
 const DAY_MS: u32 = 86_400_000;
 /// Long enough for each of the node's periodic tasks to run.
-const TIME_PER_DAY: Duration = Duration::from_millis(5100);
+const TIME_PER_STEP: Duration = Duration::from_millis(5100);
+/// The first days pass one at a time, and the others in larger steps, which keeps a year cheap.
+const SINGLE_DAYS: u32 = 10;
+const DAYS_PER_STEP: u32 = 5;
 const DAYS_PER_SNAPSHOT: u32 = 10;
 
 #[derive(Clone)]
@@ -44,7 +47,9 @@ impl SingleNode {
         for day in 1..=days {
             self.consensus().shared().clock.skip(DAY_MS.into());
             simulated::shift_wall(DAY_MS.into());
-            sleep(TIME_PER_DAY).await;
+            if day <= SINGLE_DAYS || day % DAYS_PER_STEP == 0 || day == days {
+                sleep(TIME_PER_STEP).await;
+            }
             if day % DAYS_PER_SNAPSHOT == 0 {
                 self.consensus().shared().raft.trigger().snapshot().await.unwrap();
             }
