@@ -5,7 +5,7 @@ use crate::{
     call::{Call, PreparedRequest},
     clock::{Clock, SystemClock},
     error::Error,
-    hold::Revocations,
+    hold::{FailedTakes, Revocations},
     nodes::{NodeUrl, NodeUrlError, Ring},
     response::{ApiResponse, Reply, decode},
     transport::{Sharing, Tcp, Transport},
@@ -224,6 +224,7 @@ impl ClientBuilder {
             stale_reads: false,
             compact_grants: self.compact_grants,
             revocations: Arc::default(),
+            failed_takes: Arc::default(),
             tasks: TaskTracker::new(),
         })
     }
@@ -263,6 +264,7 @@ pub struct Client {
     pub(crate) stale_reads: bool,
     compact_grants: bool,
     pub(crate) revocations: Arc<Revocations>,
+    pub(crate) failed_takes: Arc<FailedTakes>,
     pub(crate) tasks: TaskTracker,
 }
 

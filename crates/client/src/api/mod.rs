@@ -163,7 +163,11 @@ impl Api<'_> {
     }
 
     /// Ends a run and its leases.
+    ///
+    /// Fails with `409 invalid_transition` if this client's take of that assignment has failed and its job has continued
+    /// under another ID, as with a queue's late message. [`Self::revoke_run`] cancels a job through any of its IDs.
     pub async fn end_run(&self, run: RunId, reason: Reason, key: Option<IdempotencyKey>) -> Result<Run> {
+        self.0.check_not_late(run).await?;
         let call = Call::post(format!("/v1/runs/{run}/end"), &EndRun { reason });
         self.0.ask(keyed(call, key)).await
     }

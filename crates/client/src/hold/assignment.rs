@@ -108,6 +108,7 @@ impl Client {
         (limits.ttl_ms, limits.max_hold_ms, limits.stall_ms) =
             (terms.ttl_ms, terms.max_hold_ms, terms.stall_ms);
         let timing = Timing::new(&limits.into(), keep).map_err(|error| Error::Invalid(error.to_string()))?;
+        self.failed_takes.insert(id);
         let reply = self.exchange(Call::post(format!("/v1/assignments/{id}/take"), terms)).await?;
         let run: Run = decode(reply.response)?.body;
         let view = run.leases.clone().and_then(|mut leases| {
@@ -186,6 +187,9 @@ impl TakenAssignment {
         self.lease.end(Lost::Released);
         let call = Call::renewal(format!("/v1/assignments/{}/{action}", self.id), &serde_json::json!({}));
         let finished = self.client.send(call).await;
+        if finished.is_ok() {
+            self.client.failed_takes.remove(self.id);
+        }
         drop(self.lease.release().await);
         finished.map(drop)
     }

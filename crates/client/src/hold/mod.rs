@@ -2,6 +2,7 @@
 mod assignment;
 mod cancel;
 mod deadline;
+mod failed_takes;
 mod held;
 mod keeper;
 mod renewal;
@@ -14,6 +15,7 @@ mod work;
 pub use assignment::TakenAssignment;
 pub(crate) use cancel::CancelOnDrop;
 pub use deadline::local_deadline;
+pub(crate) use failed_takes::FailedTakes;
 pub use held::{Ending, HeldLease};
 pub use keeper::{Keeper, Renewals};
 pub(crate) use revocations::Revocations;

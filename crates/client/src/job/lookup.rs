@@ -137,7 +137,7 @@ impl StrictJob {
         }
     }
 
-    async fn try_lookup(
+    pub(super) async fn try_lookup(
         &self,
         target: &str,
         parts: &[Part],

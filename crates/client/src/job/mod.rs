@@ -19,6 +19,7 @@ mod advice;
 mod approval;
 mod history;
 mod lookup;
+mod probes;
 mod route;
 mod routing;
 mod write;
@@ -78,7 +79,9 @@ pub enum JobError {
     )]
     Unconfirmed(String),
     /// The write awaits a decision, and has had no effect. Pause the job, or call the step again.
-    #[error("the write awaits the approval {0}; pause the job, or call the step again after the decision")]
+    #[error(
+        "the write awaits the approval {0}; pause the job, or call the step again after the decision. To get the guard's 409 instead, call `request_approval(false)` on the write"
+    )]
     ApprovalPending(ApprovalId),
     /// A person or a rule has denied the write, for this reason. The same write is denied again.
     #[error("the write was denied: {0}")]
@@ -98,6 +101,9 @@ pub struct StrictJob {
     http: Box<dyn Fn(Request<Bytes>) -> Exchange + Send + Sync>,
     sequence: AtomicU64,
     routing: route::RoutingNames,
+    /// Whether the worker has listed the routing names, so that no probe looks for others.
+    is_routing_declared: bool,
+    probes: Mutex<probes::Probes>,
     /// The headers and parameters of this attempt's writes, by key. They include credentials, so they stay in memory.
     sent_parts: Mutex<BTreeMap<String, Vec<route::Part>>>,
     /// The steps that this attempt is running, or that have returned.
@@ -123,12 +129,13 @@ impl Client {
     where
         F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
     {
-        self.take_job_with_routing(id, terms, wait, &[], http).await
+        self.take_strict(id, terms, wait, None, http).await
     }
 
-    /// Like [`Client::take_job`], for a service that selects its database by a credential or by an unusual name.
+    /// Like [`Client::take_job`], but sends no probes to find out what selects a service's database.
     ///
-    /// `routing` lists those headers and query parameters. Set them on each write's request, where the job sees them.
+    /// `routing` lists the credentials and the unusual names of headers or query parameters that do, and can be empty.
+    /// Set their values on each write's request, where the job sees them.
     ///
     /// # Errors
     /// See [`Client::take_job`].
@@ -143,7 +150,21 @@ impl Client {
     where
         F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
     {
-        let routing = route::RoutingNames::new(routing).ok_or_else(|| {
+        self.take_strict(id, terms, wait, Some(routing), http).await
+    }
+
+    async fn take_strict<F>(
+        &self,
+        id: RunId,
+        terms: &TakeAssignment,
+        wait: Duration,
+        declared: Option<&[&str]>,
+        http: impl Fn(Request<Bytes>) -> F + Send + Sync + 'static,
+    ) -> Result<StrictJob, JobError>
+    where
+        F: Future<Output = Result<Response<Bytes>, SendError>> + Send + 'static,
+    {
+        let routing = route::RoutingNames::new(declared.unwrap_or_default()).ok_or_else(|| {
             invalid("`routing` must list names of headers or query parameters, such as `X-Pool`")
         })?;
         let taken = self.take_when_free(id, terms, KeepAlive::default(), wait).await?;
@@ -158,6 +179,8 @@ impl Client {
             http: Box::new(move |request| Box::pin(http(request))),
             sequence: AtomicU64::new(1),
             routing,
+            is_routing_declared: declared.is_some(),
+            probes: Mutex::default(),
             sent_parts: Mutex::default(),
             called: Mutex::default(),
         };
@@ -347,6 +370,8 @@ impl StrictJob {
         mut write: JobWrite<'_>,
         mut result: Option<String>,
     ) -> Result<(), JobError> {
+        write.note_failure().await;
+
         // The function may have ignored an error, or have seen the effect of a write whose response was lost.
         if result.is_some() && write.is_unconfirmed {
             write.report().await?;

@@ -1,14 +1,22 @@
 //! The parts of a write by which a router can choose a database, and the form in which a history stores them.
 use http::Request;
 use percent_encoding::percent_decode_str;
-use ringfence_protocol::api::WriteRoute;
+use ringfence_protocol::api::{Lookup, WriteRoute};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 
+/// Leaves room for the marks within the cluster's limit.
 const MAX_ROUTE_BYTES: usize = 2000;
 const MAX_VALUE_BYTES: usize = 64;
 /// Stands for all parts of a route that is too long to store.
 const OVERFLOW: &str = "*";
+const MAX_SHORT_BYTES: usize = 7;
+
+// A probe leaves these marks among a route's withheld parts, beside the guard's ID. Earlier workers ignore them.
+/// Every part of the route selects the database, whatever its name.
+pub(super) const SELECTS: &str = "ringfence-selects";
+/// The write's database, which has answered more than once to the same credential.
+pub(super) const DATABASE: &str = "ringfence-database";
 
 const IGNORED_PREFIXES: &str = "accept- content- if- proxy- ringfence- sec- x-b3- x-datadog- x-stainless-";
 const IGNORED_HEADERS: &str = "accept b3 baggage cache-control connection date digest expect idempotency-key \
@@ -64,7 +72,12 @@ impl Part {
         Some(if name.is_empty() { self.value.clone() } else { format!("{name}={}", self.value) })
     }
 
-    fn may_be_stored(&self) -> bool {
+    /// Whether the value is too short for a key, so that it may be stored although its name is unknown.
+    pub(super) fn is_short(&self) -> bool {
+        self.may_be_stored() && self.value.len() <= MAX_SHORT_BYTES
+    }
+
+    pub(super) fn may_be_stored(&self) -> bool {
         let is_plain = self.value.len() <= MAX_VALUE_BYTES
             && self.value.chars().all(|it| it.is_ascii_alphanumeric() || "_.:-".contains(it));
         let label = self.label();
@@ -89,7 +102,7 @@ impl RoutingNames {
         declared.iter().all(is_name).then(|| Self(declared.iter().map(|name| normalized(name)).collect()))
     }
 
-    fn counts(&self, part: &Part) -> bool {
+    pub(super) fn counts(&self, part: &Part) -> bool {
         let label = part.label();
         part.name == OVERFLOW || self.0.contains(&label) || is_routing_name(&label)
     }
@@ -125,10 +138,16 @@ impl RoutingNames {
     }
 
     pub(super) fn route_of(&self, job: &str, parts: &[Part]) -> WriteRoute {
-        let parts: Vec<_> = parts.iter().filter(|part| self.counts(part)).collect();
+        self.route_with(job, parts, &[])
+    }
+
+    /// Returns the route with the parts that count, and with those that a probe has found.
+    pub(super) fn route_with(&self, job: &str, parts: &[Part], probed: &[Part]) -> WriteRoute {
+        let parts: Vec<_> = parts.iter().filter(|part| self.counts(part) || probed.contains(part)).collect();
         let mut route = WriteRoute::default();
         for part in &parts {
-            match (part.may_be_stored(), part.pair()) {
+            let is_stored = if probed.contains(part) { part.is_short() } else { part.may_be_stored() };
+            match (is_stored, part.pair()) {
                 (true, Some(pair)) => route.query.push(pair),
                 (true, None) => route.headers.push((part.name.clone(), part.value.clone())),
                 (false, _) => route.withheld.push(part.digested(job)),
@@ -147,6 +166,17 @@ impl RoutingNames {
 pub(super) fn stored_parts(route: &WriteRoute) -> Vec<Part> {
     let headers = route.headers.iter().map(|(name, value)| Part::new(name, value));
     headers.chain(route.query.iter().map(|pair| Part::of_query(pair))).collect()
+}
+
+pub(super) fn has_mark(route: &WriteRoute, mark: &str) -> bool {
+    route.withheld.iter().any(|(name, _)| name == mark)
+}
+
+/// Returns the digests of all parts of a route.
+pub(super) fn digests_of(job: &str, route: &WriteRoute) -> BTreeSet<(String, String)> {
+    let marks = [Lookup::GUARD_HEADER, SELECTS, DATABASE];
+    let secrets = route.withheld.iter().filter(|(name, _)| !marks.contains(&name.as_str()));
+    stored_parts(route).into_iter().map(|part| part.digested(job)).chain(secrets.cloned()).collect()
 }
 
 #[cfg(test)]

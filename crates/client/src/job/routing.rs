@@ -2,21 +2,36 @@
 use super::{
     JobError, StrictJob,
     lookup::Found,
-    route::{Part, stored_parts},
+    probes::{Verdict, database_of},
+    route::{DATABASE, Part, SELECTS, digests_of, has_mark, stored_parts},
 };
-use ringfence_protocol::api::{HistoryEntry, HistoryOutcome, Lookup, WriteRoute};
+use ringfence_protocol::{
+    Name,
+    api::{HistoryEntry, HistoryOutcome, Lookup, WriteRoute},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{MutexGuard, PoisonError},
 };
+
+type Digests = BTreeSet<(String, String)>;
+
+/// The result of comparing a request with an earlier one under the same key.
+pub(super) enum ResendCheck {
+    /// It reaches the same database, and is to be recorded with this route.
+    Allowed(Option<Box<WriteRoute>>),
+    Refused,
+}
 
 const fn is_unwritten(entry: &HistoryEntry) -> bool {
     matches!(entry.outcome, HistoryOutcome::NotDone | HistoryOutcome::Lost)
 }
 
 /// Whether an entry is a resumed write that no lookup has found. A status can mean a spent key.
-pub(super) const fn is_missing(entry: &HistoryEntry) -> bool {
-    is_unwritten(entry)
+pub(super) fn is_missing(entry: &HistoryEntry) -> bool {
+    let is_out_of_reach = entry.outcome == HistoryOutcome::Unknown
+        && entry.route.as_deref().is_some_and(|route| has_mark(route, SELECTS));
+    (is_unwritten(entry) || is_out_of_reach)
         && entry.status.is_none()
         && entry.called_in.is_none()
         && entry.operation.is_none()
@@ -35,10 +50,11 @@ impl StrictJob {
     ) -> Result<Option<String>, JobError> {
         // The key keeps its position in the history, which must show the effects in their order.
         let history = self.taken.client().job(self.id).await?.body.history;
-        let last_effect = history.iter().rfind(|it| !is_unwritten(it)).map_or(0, |it| it.number);
+        let last_effect = history.iter().rfind(|it| !is_unwritten(it));
+        let first_free = last_effect.map_or(0, |it| if is_missing(it) { it.number } else { it.number + 1 });
 
         let mut sent = self.sent_parts();
-        let Some(entry) = missing.iter().find(|it| it.number > last_effect && !sent.contains_key(&it.key))
+        let Some(entry) = missing.iter().find(|it| it.number >= first_free && !sent.contains_key(&it.key))
         else {
             return Ok(None);
         };
@@ -51,16 +67,52 @@ impl StrictJob {
     }
 
     /// Returns the route to record for a write.
-    pub(super) fn route_for(&self, parts: &[Part]) -> Option<Box<WriteRoute>> {
-        let route = self.routing.route_of(self.name(), parts);
+    pub(super) async fn route_for(&self, target: &str, parts: &[Part]) -> Option<Box<WriteRoute>> {
+        let probed =
+            if self.has_probes() { Box::pin(self.probe_before_write(target, parts)).await } else { None };
+        let route = probed.unwrap_or_else(|| self.routing.route_of(self.name(), parts));
         (self.has_level_12() && route != WriteRoute::default()).then(|| Box::new(route))
     }
 
-    fn identity(&self, parts: &[Part]) -> BTreeSet<(String, String)> {
+    /// Returns a better route for a write that has been sent. `guard` is from its successful response.
+    pub(super) async fn corrected_route(
+        &self,
+        entry: &HistoryEntry,
+        guard: Option<&Name>,
+    ) -> Option<Box<WriteRoute>> {
+        if !self.has_probes() || entry.outcome != HistoryOutcome::Unknown {
+            return None;
+        }
+        let target = entry.target.as_deref()?;
+        let parts = self.sent_parts().get(&entry.key).cloned()?;
+
+        let route = match guard {
+            Some(guard) => Box::pin(self.probe_after_success(target, &parts, guard)).await,
+            None => Box::pin(self.probe_after_failure(target, &parts)).await,
+        };
+        route.filter(|it| entry.route.as_deref() != Some(it)).map(Box::new)
+    }
+
+    pub(super) fn has_probes(&self) -> bool {
+        self.has_level_12() && !self.is_routing_declared
+    }
+
+    /// Returns the digests of a route that has this mark. A worker's declaration overrules any probe.
+    fn probed(&self, route: Option<&WriteRoute>, mark: &str) -> Digests {
+        let route = route.filter(|it| self.has_probes() && has_mark(it, mark));
+        route.map(|it| digests_of(self.name(), it)).unwrap_or_default()
+    }
+
+    fn has_probed(&self, entry: &HistoryEntry, mark: &str, parts: &[Part]) -> bool {
+        let digests: Digests = parts.iter().map(|part| part.digested(self.name())).collect();
+        self.probed(entry.route.as_deref(), mark).is_subset(&digests)
+    }
+
+    fn identity(&self, parts: &[Part]) -> Digests {
         self.routing.identity_of(self.name(), &self.routing.route_of(self.name(), parts))
     }
 
-    fn recorded_identity(&self, entry: &HistoryEntry) -> BTreeSet<(String, String)> {
+    fn recorded_identity(&self, entry: &HistoryEntry) -> Digests {
         match (self.sent_parts().get(&entry.key), &entry.route) {
             (Some(parts), _) => self.identity(parts),
             (None, Some(route)) => self.routing.identity_of(self.name(), route),
@@ -68,11 +120,42 @@ impl StrictJob {
         }
     }
 
-    /// Whether a request reaches the database in which the entry's key protects it.
-    pub(super) async fn may_resend(&self, entry: &HistoryEntry, parts: &[Part]) -> Result<bool, JobError> {
-        let recorded = self.recorded_identity(entry);
-        let is_recorded = self.has_level_12() || self.sent_parts().contains_key(&entry.key);
-        if recorded == self.identity(parts) || !is_recorded {
+    /// Checks that a request reaches the database in which the entry's key protects it.
+    pub(super) async fn check_resend(
+        &self,
+        entry: &HistoryEntry,
+        parts: &[Part],
+        route: Option<&WriteRoute>,
+    ) -> Result<ResendCheck, JobError> {
+        let mut entry = entry.clone();
+        let sent = self.sent_parts().get(&entry.key).cloned();
+        let may_differ = sent.map_or_else(|| self.has_level_12(), |sent| sent != parts);
+        if may_differ {
+            if let Some(corrected) = self.corrected_route(&entry, None).await {
+                entry.route = Some(corrected);
+            }
+            if !self.may_resend(&entry, parts, route).await? {
+                return Ok(ResendCheck::Refused);
+            }
+        }
+
+        // The worker may stop before it can probe for this request, so it keeps what is known of the database.
+        let was_probed =
+            [SELECTS, DATABASE].iter().any(|mark| !self.probed(entry.route.as_deref(), mark).is_empty());
+        let keeps_route = was_probed && self.probed(route, SELECTS).is_empty();
+        Ok(ResendCheck::Allowed(if keeps_route { entry.route } else { route.cloned().map(Box::new) }))
+    }
+
+    async fn may_resend(
+        &self,
+        entry: &HistoryEntry,
+        parts: &[Part],
+        route: Option<&WriteRoute>,
+    ) -> Result<bool, JobError> {
+        let (recorded, selectors) =
+            (self.recorded_identity(entry), self.probed(entry.route.as_deref(), SELECTS));
+        let has_route = self.has_route_of(entry, parts) && self.probed(route, SELECTS).is_subset(&selectors);
+        if has_route && self.has_probed(entry, DATABASE, parts) {
             return Ok(true);
         }
 
@@ -83,8 +166,37 @@ impl StrictJob {
             return Ok(true);
         }
 
+        // Only the credential is new, which is usual unless it has led to another database.
+        if has_route {
+            return Ok(!self.is_other_database(entry, &found));
+        }
+        if let Some(earlier) = self.parts_of_entry(entry) {
+            let verdict = self.compare(target, [earlier.as_slice(), parts], true).await;
+            if matches!(verdict, Ok(Verdict::Same(_))) {
+                return Ok(true);
+            }
+        }
+
         // Release 0.1.4 recorded no route, not even for a service that rejects a request without one.
-        Ok(recorded.is_empty() && self.look_up(&[entry], false).await?.is_none())
+        Ok(recorded.is_empty() && selectors.is_empty() && self.look_up(&[entry], false).await?.is_none())
+    }
+
+    /// Returns the parts of an entry's write, unless this attempt lacks a withheld value.
+    fn parts_of_entry(&self, entry: &HistoryEntry) -> Option<Vec<Part>> {
+        let sent = self.sent_parts().get(&entry.key).cloned();
+        let stored = || entry.route.as_deref().map(stored_parts).unwrap_or_default();
+        Some(sent.unwrap_or_else(stored)).filter(|parts| self.has_route_of(entry, parts))
+    }
+
+    fn has_route_of(&self, entry: &HistoryEntry, parts: &[Part]) -> bool {
+        self.identity(parts) == self.recorded_identity(entry) && self.has_probed(entry, SELECTS, parts)
+    }
+
+    /// Whether a lookup has reached a database that a restart or a failover cannot explain.
+    fn is_other_database(&self, entry: &HistoryEntry, found: &Found) -> bool {
+        let Some(database) = found.guard.as_ref().and_then(database_of) else { return false };
+        let digest = Part::new(DATABASE, database).digested(self.name());
+        entry.route.as_ref().is_some_and(|it| !it.withheld.contains(&digest))
     }
 
     /// Looks up writes that are in one database. Also returns whether the lookup has certainly reached that one.
@@ -104,8 +216,11 @@ impl StrictJob {
 
         for parts in candidates {
             if let Some(found) = self.send_lookup(target, &parts, entries, responses).await? {
+                let has_moved = last.outcome == HistoryOutcome::Unknown
+                    && !self.has_probed(last, DATABASE, &parts)
+                    && self.is_other_database(last, &found);
                 let is_same_database =
-                    self.identity(&parts) == self.recorded_identity(last) || self.is_guard_of(last, &found);
+                    (self.has_route_of(last, &parts) && !has_moved) || self.is_guard_of(last, &found);
                 return Ok(Some((found, is_same_database)));
             }
         }
@@ -114,7 +229,7 @@ impl StrictJob {
 
     fn is_guard_of(&self, entry: &HistoryEntry, found: &Found) -> bool {
         let Some(guard) = &found.guard else { return false };
-        // Release 0.1.5 recorded the ID of a write's guard among the withheld parts.
+        // A probe records the ID of a write's guard among the withheld parts.
         let digest = Part::new(Lookup::GUARD_HEADER, guard.as_str()).digested(self.name());
         entry.guard == found.guard || entry.route.as_ref().is_some_and(|it| it.withheld.contains(&digest))
     }

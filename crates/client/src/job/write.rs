@@ -5,13 +5,13 @@ use super::{
     approval::{self, Decision},
     invalid,
     route::Part,
-    routing::is_missing,
+    routing::{ResendCheck, is_missing},
 };
 use crate::{Error, OperationFilter, SendError, fresh_key};
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use ringfence_protocol::{
-    APPROVAL_HEADER, ErrorCode, GRANT_HEADER, OperationState, Problem, Reason,
+    APPROVAL_HEADER, ErrorCode, GRANT_HEADER, Name, OperationState, Problem, Reason,
     api::{FindingKind, HistoryEntry, HistoryEvent, HistoryOutcome, Lookup, SendWrite, WriteFinding},
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
 };
@@ -21,6 +21,8 @@ use tokio::time::Instant;
 
 /// Each round follows a request for approval that has ended without a decision.
 const MAX_APPROVAL_ROUNDS: usize = 8;
+const DECLARE_ROUTING: &str =
+    ". If both reach one database, pass `take_job_with_routing` the names that select one, or an empty list";
 
 /// The permission to make one write. After an error, the same write can be sent again.
 #[derive(Debug)]
@@ -33,11 +35,14 @@ pub struct JobWrite<'a> {
     /// Whether a request was made, and no response has shown its effect.
     pub(super) is_unconfirmed: bool,
     has_written: bool,
+    /// The last evidence about a request to a guard, or `None` if that request may have taken effect unseen.
+    last_evidence: Option<FindingKind>,
     /// The method and path of a gateway request without a known outcome. The cluster may not have seen it.
     unanswered: Option<String>,
     /// The version with which the last request was rejected as stale.
     pub(super) stale: Option<String>,
     approval_wait: Duration,
+    requests_approval: bool,
     /// The missing writes of earlier attempts that have the name of this resumed one, until its first request.
     missing: Vec<HistoryEntry>,
 }
@@ -123,9 +128,11 @@ impl<'a> JobWrite<'a> {
             finding: None,
             is_unconfirmed,
             has_written: false,
+            last_evidence: None,
             unanswered: None,
             stale: None,
             approval_wait: Duration::ZERO,
+            requests_approval: true,
             missing: Vec::new(),
         }
     }
@@ -133,6 +140,13 @@ impl<'a> JobWrite<'a> {
     /// Sets how long [`Self::to_guard`] waits for an approver's decision. Default: no wait.
     pub const fn wait_for_approval(&mut self, wait: Duration) -> &mut Self {
         self.approval_wait = wait;
+        self
+    }
+
+    /// Sets whether a step requests an approval that a rule requires. If not, [`Self::to_guard`] returns the guard's
+    /// `409 approval_required` as [`JobError::Status`]. Default: true.
+    pub const fn request_approval(&mut self, is_requested: bool) -> &mut Self {
+        self.requests_approval = is_requested;
         self
     }
 
@@ -196,7 +210,8 @@ impl<'a> JobWrite<'a> {
         if is_step && self.finding.as_ref().is_some_and(|it| it.kind == FindingKind::Spent) {
             result = self.exchange(request).await;
         }
-        if is_step && self.announcement.target.is_some() && self.job.has_label("guard_approvals") {
+        let may_ask = is_step && self.requests_approval && self.announcement.target.is_some();
+        if may_ask && self.job.has_label("guard_approvals") {
             result = Box::pin(self.resend_with_approval(request, result)).await;
         }
         self.has_written = matches!(result, Ok(_) | Err(JobError::AlreadyWritten(_)));
@@ -291,6 +306,13 @@ impl<'a> JobWrite<'a> {
             guard: response.and_then(|it| header(it, Lookup::GUARD_HEADER)?.parse().ok()),
         });
 
+        self.last_evidence = kind;
+        let guard =
+            self.finding.as_ref().filter(|it| it.kind == FindingKind::Done).and_then(|it| it.guard.clone());
+        if let Some(guard) = guard {
+            self.correct_route(Some(&guard)).await;
+        }
+
         let response = sent?;
         if is_success(&response) {
             if self.announcement.target.is_some() && header(&response, "ringfence-outcome").is_none() {
@@ -313,18 +335,45 @@ impl<'a> JobWrite<'a> {
         Err(earlier.unwrap_or_else(|| JobError::Status(Box::new(response))))
     }
 
+    /// Records where a write of unknown outcome has gone, while this attempt still has its credential.
+    pub(super) async fn note_failure(&mut self) {
+        if self.last_evidence.is_none() {
+            self.correct_route(None).await;
+        }
+    }
+
+    /// Records the write again if a probe has found out more about its route. The cluster accepts another route only
+    /// until it has the finding.
+    async fn correct_route(&mut self, guard: Option<&Name>) {
+        if self.announcement.target.is_none() || self.announcement.target != self.entry.target {
+            return;
+        }
+        let Some(route) = self.job.corrected_route(&self.entry, guard).await else { return };
+        self.announcement.route = Some(route);
+
+        // A failure here must not look like a failed write.
+        let update = self.job.record(HistoryEvent::Send(self.announcement.clone())).await;
+        if let Some(entry) = update.ok().and_then(|it| it.entry) {
+            self.entry = entry;
+        }
+    }
+
     /// Sets the route of the next request. Fails if an earlier one may have taken effect in another database.
     async fn choose_route(&mut self, parts: &[Part]) -> Result<(), JobError> {
         self.announcement.route = None;
-        if self.announcement.target.is_none() {
-            return Ok(());
-        }
-        self.announcement.route = self.job.route_for(parts);
+        let Some(target) = &self.announcement.target else { return Ok(()) };
+        self.announcement.route = self.job.route_for(target, parts).await;
 
         let may_have_effect =
             |entry: &HistoryEntry| matches!(entry.outcome, HistoryOutcome::Done | HistoryOutcome::Unknown);
         let is_resend = self.entry.target == self.announcement.target && may_have_effect(&self.entry);
-        if !is_resend || self.job.may_resend(&self.entry, parts).await? {
+        if !is_resend {
+            return Ok(());
+        }
+        let check =
+            Box::pin(self.job.check_resend(&self.entry, parts, self.announcement.route.as_deref())).await?;
+        if let ResendCheck::Allowed(route) = check {
+            self.announcement.route = route;
             return Ok(());
         }
 
@@ -334,7 +383,8 @@ impl<'a> JobWrite<'a> {
         }
         let detail = "an earlier request with other headers or parameters may have taken effect in another database; \
                       send that request again, or check the service and run `ringfence job resolve`";
-        Err(self.already_written().await?.unwrap_or_else(|| outcome_unknown(detail)))
+        let advice = if self.job.has_probes() { DECLARE_ROUTING } else { "" };
+        Err(self.already_written().await?.unwrap_or_else(|| outcome_unknown(&format!("{detail}{advice}"))))
     }
 
     /// Finds out from the cluster what has used the key, because a preset's error format leaves that out.

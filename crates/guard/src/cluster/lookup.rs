@@ -13,7 +13,7 @@ use ringfence_protocol::{
 use std::{
     fmt,
     pin::Pin,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -23,8 +23,10 @@ type Runner = dyn Fn(StoreTask) -> Pin<Box<dyn Future<Output = TaskResult> + Sen
 
 /// The store in which a guard answers lookups.
 pub(crate) struct Lookups {
-    /// A random value, by which a worker knows that one lookup can cover several writes.
-    pub(crate) id: String,
+    /// Names the database, so that a worker knows which writes and lookups have reached the same one. It is random
+    /// unless the store has an ID.
+    id: Mutex<String>,
+    first_read: tokio::sync::OnceCell<()>,
     run: Box<Runner>,
 }
 
@@ -51,8 +53,29 @@ impl Guard {
             let store = Arc::clone(&store);
             Box::pin(async move { store.run(task).await })
         });
-        self.lookups = Some(Arc::new(Lookups { id: ringfence_client::fresh_key().as_str().to_owned(), run }));
+        let id = Mutex::new(ringfence_client::fresh_key().as_str().to_owned());
+        self.lookups = Some(Arc::new(Lookups { id, first_read: tokio::sync::OnceCell::new(), run }));
         self
+    }
+
+    /// Returns the value of `Ringfence-Guard`, if the guard answers lookups.
+    #[doc(hidden)]
+    pub async fn database_id(&self) -> Option<String> {
+        let lookups = self.lookups.as_ref()?;
+        let read = || async {
+            let task = StoreTask { guard: self.clone(), work: Work::ReadId };
+            if let Ok(Err(error)) = tokio::time::timeout(TIMEOUT, (lookups.run)(task)).await {
+                tracing::debug!(%error, "failed to read the database's ID");
+            }
+        };
+        lookups.first_read.get_or_init(read).await;
+        Some(lookups.id.lock().unwrap_or_else(PoisonError::into_inner).clone())
+    }
+
+    pub(super) fn set_database_id(&self, id: Option<String>) {
+        if let Some((lookups, id)) = self.lookups.as_ref().zip(id) {
+            *lookups.id.lock().unwrap_or_else(PoisonError::into_inner) = id;
+        }
     }
 
     #[doc(hidden)]
@@ -137,6 +160,8 @@ impl PendingLookup {
             }
         }
 
+        // Another server or a copy may have taken the database's place since the last read.
+        guard.set_database_id(transaction.database_id().await?);
         transaction.commit().await?;
         self.result.get_or_init(|| result);
         Ok(())

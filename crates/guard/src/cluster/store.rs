@@ -36,6 +36,7 @@ pub(super) enum Work {
     ReadReceipts(Arc<OnceLock<String>>),
     Acknowledge(u64),
     LookUp(Arc<PendingLookup>),
+    ReadId,
     ReadVersion(ResourceId, Arc<OnceLock<Option<Version>>>),
 }
 
@@ -62,6 +63,11 @@ impl StoreTask {
                 }
             }
             Work::LookUp(lookup) => lookup.run(&self.guard, transaction).await?,
+            Work::ReadId => {
+                let id = transaction.database_id().await?;
+                transaction.commit().await?;
+                self.guard.set_database_id(id);
+            }
             Work::ReadVersion(resource, version) => {
                 version.set(transaction.version_of(resource).await?).ok();
                 transaction.commit().await?;

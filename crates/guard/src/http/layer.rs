@@ -112,7 +112,7 @@ where
             if request.method() == http::Method::GET && request.headers().contains_key(Lookup::HEADER) {
                 let (head, _) = request.into_parts();
                 let answer = super::lookup::answer(&layer.guard, &layer.routes, layer.previews, &head).await;
-                return Ok(layer.with_guard_id(answer.into_response()));
+                return Ok(layer.with_guard_id(answer.into_response()).await);
             }
 
             let route = layer.routes.find(request.method(), request.uri().path());
@@ -135,7 +135,7 @@ where
                 response.headers_mut().insert(RETRY_HEADER, retry);
             }
             #[cfg(feature = "cluster-no-provider")]
-            let response = layer.with_guard_id(response);
+            let response = layer.with_guard_id(response).await;
             Ok(response)
         })
     }
@@ -144,10 +144,9 @@ where
 impl GuardLayer {
     /// Marks a response that comes from the store, if a lookup can find its record later.
     #[cfg(feature = "cluster-no-provider")]
-    fn with_guard_id(&self, mut response: Response) -> Response {
-        if response.headers().contains_key(super::OUTCOME_HEADER)
-            && let Some(id) = self.guard.lookups.as_ref().and_then(|lookups| lookups.id.parse().ok())
-        {
+    async fn with_guard_id(&self, mut response: Response) -> Response {
+        let is_from_store = response.headers().contains_key(super::OUTCOME_HEADER);
+        if is_from_store && let Some(id) = self.guard.database_id().await.and_then(|id| id.parse().ok()) {
             response.headers_mut().insert(Lookup::GUARD_HEADER, id);
         }
         response

@@ -79,6 +79,14 @@ pub trait Transaction: Sized + Send {
         async { Ok(String::new()) }
     }
 
+    /// Returns an ID that every guard of this database computes alike, if the store has one.
+    #[doc(hidden)]
+    fn database_id(
+        &mut self,
+    ) -> impl Future<Output = Result<Option<String>, GuardError<Self::Error>>> + Send {
+        async { Ok(None) }
+    }
+
     /// Returns the application's account to which a record belongs.
     #[doc(hidden)]
     fn account_of(

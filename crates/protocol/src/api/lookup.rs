@@ -18,7 +18,7 @@ pub struct Lookup {
 impl Lookup {
     /// The request header.
     pub const HEADER: &str = "ringfence-lookup";
-    /// The response header with the random ID of a guard that answers lookups.
+    /// The response header with which a guard that answers lookups names its database.
     pub const GUARD_HEADER: &str = "ringfence-guard";
     /// The value of `Ringfence-Outcome` in the response.
     pub const OUTCOME: &str = "lookup";

@@ -7,7 +7,7 @@ use ringfence_client::{
     Client, Error, SendError,
     job::{JobError, JobWrite, StrictJob, describe},
 };
-use ringfence_protocol::{RunId, api::HistoryOutcome};
+use ringfence_protocol::{ErrorCode, Reason, RunId, api::HistoryOutcome};
 use serde_json::{Value, from_value, json};
 use std::{
     cell::RefCell,
@@ -109,6 +109,7 @@ async fn send(job: &StrictJob, write: Option<&mut JobWrite<'_>>, command: &Value
         Some(write) if is_gateway => write.to_gateway(request).await,
         Some(write) => {
             let wait = Duration::from_millis(command["wait_ms"].as_u64().unwrap_or(0));
+            write.request_approval(command["request_approval"] != false);
             write.wait_for_approval(wait).to_guard(request).await
         }
         None => {
@@ -128,6 +129,8 @@ async fn send(job: &StrictJob, write: Option<&mut JobWrite<'_>>, command: &Value
 #[derive(Default)]
 struct Driver {
     workers: RefCell<BTreeMap<String, Rc<(RunId, StrictJob)>>>,
+    /// The client of the latest `take`.
+    client: RefCell<Option<Client>>,
 }
 
 impl Driver {
@@ -138,6 +141,7 @@ impl Driver {
             let result = match text(&command["do"]) {
                 "return" => return Ok(command["value"].clone()),
                 "raise" => break,
+                "cancel" => Box::pin(self.cancel(&command)).await,
                 "take" => self.take(&command).await,
                 "finish" | "pause" | "release" => self.end(&command).await,
                 _ => Box::pin(self.execute(write.as_deref_mut(), &command)).await,
@@ -147,8 +151,20 @@ impl Driver {
         Err(Failure::new("Crash", "the function has failed"))
     }
 
+    async fn cancel(&self, command: &Value) -> Result<Value, Failure> {
+        let client = self.client.borrow().clone().expect("an earlier take");
+        let id = text(&command["assignment"]).parse().expect("an assignment");
+        match client.api().end_run(id, Reason::shortened("canceled"), None).await {
+            Err(error) if error.code() != Some(ErrorCode::InvalidTransition) => {
+                Err(JobError::from(error).into())
+            }
+            Ok(_) | Err(_) => Ok(Value::Null),
+        }
+    }
+
     async fn take(&self, command: &Value) -> Result<Value, Failure> {
         let client = Client::new([text(&command["url"])], text(&command["token"])).expect("a client");
+        *self.client.borrow_mut() = Some(client.clone());
         let id = text(&command["assignment"]).parse().expect("an assignment");
         let terms = from_value(json!({"ttl_ms": command["ttl_ms"], "queue_attempt": command["attempt"]}))
             .expect("terms");
@@ -157,7 +173,11 @@ impl Driver {
 
         let routing: Vec<_> = command["routing"].as_array().into_iter().flatten().map(text).collect();
         let http = move |request| exchange(with_headers(request, &headers));
-        let taken = client.take_job_with_routing(id, &terms, wait, &routing, http).await;
+        let taken = if command["routing"].is_null() {
+            Box::pin(client.take_job(id, &terms, wait, http)).await
+        } else {
+            Box::pin(client.take_job_with_routing(id, &terms, wait, &routing, http)).await
+        };
         if taken.is_err() {
             client.settled().await;
         }

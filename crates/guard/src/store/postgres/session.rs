@@ -135,6 +135,17 @@ impl<S: Session> Transaction for S {
         Ok(send_one(self, Statement::new(sql, [])).await?.unwrap_or_default().to_string())
     }
 
+    async fn database_id(&mut self) -> Result<Option<String>, GuardError<S::Error>> {
+        // The first half outlasts a restart or a failover, but not a copy by a dump or a template. The second tells a
+        // physical copy from its original, because no two servers start in the same microsecond.
+        let sql = "SELECT to_jsonb(concat('db.', left(encode(sha256(origin), 'hex'), 16), '.', \
+                left(encode(sha256(origin || timestamptz_send(pg_postmaster_start_time())), 'hex'), 16))) \
+            FROM (SELECT oidsend(oid) || coalesce((SELECT timestamptz_send(server_start) FROM ringfence.installation), '') \
+                FROM pg_database WHERE datname = current_database()) AS own (origin)";
+        let id = send_one(self, Statement::new(sql, [])).await?;
+        Ok(id.and_then(|id| id.as_str().map(str::to_owned)))
+    }
+
     async fn account_of(&mut self, id: &RecordId) -> Result<Option<String>, GuardError<S::Error>> {
         let sql = "SELECT to_jsonb(account) FROM ringfence.operations WHERE (cluster, tenant, principal, key) = ($1, $2, $3, $4)";
         let account = send_one(self, Statement { sql, ..rows::record_of(id) }).await?;

@@ -1,0 +1,77 @@
+//! Keeps the handler of a late message from canceling a job that has continued under another ID.
+use crate::{Client, Error};
+use ringfence_protocol::{ErrorCode, Problem, RunId};
+use std::{
+    collections::VecDeque,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+const MAX_FAILED_TAKES: usize = 10_000;
+
+/// The latest IDs that a client has tried to take, unless it has then finished or paused their job.
+#[derive(Debug, Default)]
+pub(crate) struct FailedTakes(Mutex<VecDeque<RunId>>);
+
+impl FailedTakes {
+    fn ids(&self) -> MutexGuard<'_, VecDeque<RunId>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn insert(&self, id: RunId) {
+        let mut ids = self.ids();
+        ids.retain(|other| *other != id);
+        if ids.len() == MAX_FAILED_TAKES {
+            ids.pop_front();
+        }
+        ids.push_back(id);
+    }
+
+    pub(super) fn remove(&self, id: RunId) {
+        self.ids().retain(|other| *other != id);
+    }
+
+    fn contains(&self, id: RunId) -> bool {
+        self.ids().contains(&id)
+    }
+}
+
+impl Client {
+    /// Fails if this client's take of `id` has failed and the job has continued. Ending an ID that was paused would
+    /// also end the later one.
+    pub(crate) async fn check_not_late(&self, id: RunId) -> Result<(), Error> {
+        if !self.failed_takes.contains(id) {
+            return Ok(());
+        }
+        let latest = match Box::pin(self.job(id)).await {
+            Ok(response) => response.body.continued_by.unwrap_or(response.body.id),
+            // An old node has no such route, and no pauses.
+            Err(error) if error.code() == Some(ErrorCode::NotFound) => id,
+            Err(error) => return Err(error),
+        };
+        if latest == id {
+            return Ok(());
+        }
+
+        let detail = format!(
+            "this client's take of {id} has failed, and {latest} continues its job; revoke the run to cancel the job"
+        );
+        let problem = Box::new(Problem::new(ErrorCode::InvalidTransition, detail.as_str()));
+        Err(Error::Refused { problem, unanswered: None })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{FailedTakes, MAX_FAILED_TAKES, RunId};
+
+    #[test]
+    fn only_the_latest_ids_are_kept() {
+        let ids = (0..).map(RunId::from_bits).take(MAX_FAILED_TAKES).collect();
+        let takes = FailedTakes(std::sync::Mutex::new(ids));
+        takes.insert(RunId::from_bits(0));
+        takes.insert(RunId::from_bits(1 << 20));
+
+        assert!(takes.contains(RunId::from_bits(0)) && !takes.contains(RunId::from_bits(1)));
+        assert_eq!(takes.ids().len(), MAX_FAILED_TAKES);
+    }
+}
