@@ -53,8 +53,6 @@ SDKS = {
             "resumed responses",
             "env",
             "only_this_id",
-            "late messages",
-            "request_approval",
             # `JobError::Unconfirmed` stands for `WriteRejected`, `OutcomeUnknown` and `Forbidden`. It has
             # no response, advice is only logged, and a mistake that the SDK itself finds has no code.
             "error details",

@@ -10,7 +10,6 @@ from harness.gateway import DROP, Reply
 from harness.selection import in_ci
 
 from .marks import guard_only
-from .sdks import needs
 
 pytestmark = guard_only
 
@@ -195,7 +194,6 @@ def test_cancel_ends_the_wait_and_withdraws_the_request(client, order, inbox, po
     assert order.effects == inbox.requests(state="pending") == []
 
 
-@needs("request_approval")
 @pytest.mark.parametrize("has_asked", [False, True])
 def test_step_can_file_a_ticket_instead_of_requesting_approval(order, inbox, upstream, has_asked):
     def attempt(**options):

@@ -33,7 +33,6 @@ def fail_delivery(order, assignment):
 
 
 @guard_only
-@needs("late messages")
 def test_failed_delivery_does_not_cancel_the_continuation(outdated):
     order, first = outdated
     fail_delivery(order, first)
@@ -72,7 +71,6 @@ def test_any_other_cancel_by_the_first_id_ends_the_job(client, driver, outdated,
 
 
 @guard_only
-@needs("late messages")
 @pytest.mark.parametrize("state", ["open", "paused"])
 def test_failed_delivery_still_cancels_its_own_assignment(order, state):
     if state == "paused":
@@ -86,7 +84,6 @@ def test_failed_delivery_still_cancels_its_own_assignment(order, state):
 
 
 @guard_only
-@needs("late messages")
 def test_failure_no_longer_counts_once_the_client_has_paused_the_job(order):
     first = order.assignment
     order.take().release()
