@@ -21,9 +21,9 @@ def view_of(callback: Any, method: str) -> Any:
     if actions := getattr(callback, "actions", None):  # A ViewSet maps methods to its own names.
         name = actions.get(method, "")
         view = getattr(callback.cls, name, None)
-        # The mixin's `partial_update` calls `update`.
+        # The mixin's `partial_update` calls `update`. A guard's wrapper of it has the same module.
         is_inherited = name == "partial_update" and getattr(view, "__module__", "") == "rest_framework.mixins"
-        return callback.cls.update if is_inherited else view
+        return callback.cls.update if is_inherited and not endpoint_of(view) else view
     view = getattr(getattr(callback, "view_class", None), method, callback)
     if (
         getattr(view, "__module__", "") == "rest_framework.decorators"

@@ -20,6 +20,9 @@ from ._write import Write
 T = TypeVar("T")
 
 _LACK_OF_COVER = "SELECT ringfence.lack_of_cover(CAST(%s AS jsonb), CAST(%s AS text))::text"
+_DENIAL = """
+    SELECT ringfence.denial(
+        CAST(%s AS jsonb) || jsonb_build_object('action', CAST(%s AS text)), CAST(%s AS text))::text"""
 # The database checks the changed rows against the outer action, so the inner one must be allowed wherever
 # that is. Without `rules`, a scope needs approval if any of its resources does.
 _STRICTER_SCOPE = """
@@ -92,6 +95,8 @@ class OpenWrite:
 
         if route.action == attempt.route.action:
             return
+        if denial := await db.value(_DENIAL, self.document, route.action, resource):
+            raise from_verdict(json.loads(denial))
         if _may_create_denied_rows(attempt, route.action):
             detail = (
                 f"this route calls one with the action {route.action}, which a rule denies on some "
@@ -100,7 +105,7 @@ class OpenWrite:
             raise Rejection("action_not_permitted", detail, resource=resource)
         if stricter := await db.value(_STRICTER_SCOPE, self.document, route.action):
             scope, error = json.loads(stricter)
-            problem = "the grant does not allow" if error else "needs its own approval"
+            problem = "the grant does not allow" if error else "is denied or needs its own approval"
             detail = (
                 f"this route calls one with the action {route.action}, which {problem} on {scope}; "
                 "call that route directly, or acquire a lease without that limit"

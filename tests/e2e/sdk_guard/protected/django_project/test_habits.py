@@ -13,8 +13,9 @@ from django.views.decorators.http import condition
 from notes.models import Note
 from rest_framework.response import Response
 from rest_framework.views import APIView
+from rest_framework.viewsets import ModelViewSet
 from ringfence.guard import ExternalEffect, Guard
-from ringfence.guard.django import connect, etag, guarded, start
+from ringfence.guard.django import connect, discovery, etag, guarded, start
 from ringfence.testing import local_grants
 
 BOT = {"Authorization": "bot"}
@@ -82,6 +83,14 @@ class Bulk(APIView):
         return response
 
 
+class Inheriting(ModelViewSet):
+    update = shared("replace")(ModelViewSet.update)
+
+
+class Overriding(Inheriting):
+    partial_update = shared("edit")(ModelViewSet.partial_update)
+
+
 @shared()
 async def async_inner(request, id):
     await Note.objects.filter(id=id).aupdate(text="async")
@@ -134,6 +143,9 @@ urlpatterns = [
     path("<int:id>/unversioned", shared(versioned=False)(call_inner)),
     path("<int:id>/import", shared(resource="notes/all", creates=True)(call_inner)),
     path("<int:id>/bulk", Bulk.as_view()),
+    path("<int:id>/inheriting", Inheriting.as_view({"patch": "partial_update"})),
+    path("<int:id>/overriding", Overriding.as_view({"patch": "partial_update"})),
+    discovery,
     path("<int:id>/async", async_outer),
     path("<int:id>/counter", guarded(guard, "counter/{id}", "edit")(lambda r, write, id: counter(r, id=id))),
     path("<int:id>/locking", shared(commits=True)(locking)),
@@ -205,6 +217,17 @@ class Habits(TransactionTestCase):
         headers = self.needing_approval(self.headers(), self.resource, "archive")
         assert self.put("/outer?inner=action", headers) == ("created", "old!!")
         assert self.put("/outer?inner=unversioned&id=0", self.headers()) == ("out_of_scope", "old")
+
+    def test_an_inner_view_reports_a_denial_as_one(self):
+        rules = [{"s": self.resource, "a": ["delete"], "apr": True, "deny": True}]
+        headers = self.needing_approval(self.headers(), self.resource, "delete", rules=rules)
+        assert self.put("/outer?inner=action", headers) == ("action_not_permitted", "old")
+        assert self.put("/outer?inner=same", headers | {"Idempotency-Key": "other"}) == ("created", "old!!")
+
+    def test_a_patch_is_published_with_its_own_action_if_it_has_one(self):
+        routes = self.client.get("/.well-known/ringfence-guard", headers=BOT).json()["routes"]
+        actions = {route["path"]: route["action"] for route in routes if route["method"] == "PATCH"}
+        assert (actions["/{id}/inheriting"], actions["/{id}/overriding"]) == ("replace", "edit")
 
     def test_an_inner_view_creates_no_row_that_a_rule_denies_it(self):
         for action, expected in (
