@@ -463,15 +463,16 @@ fn other_writers_continue_while_a_migration_waits_for_a_long_transaction() {
         assert!(error.to_string().contains("pg_stat_activity"), "{error}");
 
         migrator.batch_execute("RESET lock_timeout").await.unwrap();
-        let migration = tokio::spawn(async move { migrate(&mut migrator).await.unwrap() });
+        let mut migration = tokio::task::JoinSet::new();
+        migration.spawn(async move { migrate(&mut migrator).await.unwrap() });
         while !person.query_one(IS_WAITING, &[]).await.unwrap().get::<_, bool>(0) {
-            assert!(!migration.is_finished(), "the migration did not wait");
+            assert!(migration.try_join_next().is_none(), "the migration did not wait");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         person.batch_execute("SET lock_timeout = '10s'; DELETE FROM ringfence.changes").await.unwrap();
 
         report.batch_execute("COMMIT").await.unwrap();
-        migration.await.unwrap();
+        migration.join_all().await;
         let last = person.query_one("SELECT max(step) FROM ringfence.migrations", &[]).await.unwrap();
         assert_eq!(usize::try_from(last.get::<_, i32>(0)), Ok(postgres::STEPS.len()));
     });

@@ -77,9 +77,9 @@ async fn nest(db: &mut PgConnection, id: i32) -> Result<(), Failure> {
     let mut inner = outer.begin().await?;
     tag(&mut inner, id, "inner").await?;
     if tag(&mut inner, id, "taken").await.is_ok() {
-        inner.commit().await?
+        inner.commit().await?;
     } else {
-        inner.rollback().await?
+        inner.rollback().await?;
     }
     tag(&mut outer, id, "outer").await?;
     Ok(outer.commit().await?)
@@ -107,7 +107,7 @@ impl Service {
             "empty" => {}
             "read_only" => run(db, READ, id).await?,
             "next_number" | "next_number_autocommit" => {
-                number_under_lock(db, id, habit == "next_number").await?
+                number_under_lock(db, id, habit == "next_number").await?;
             }
             "ignored_failure" => {
                 run(db, EDIT, id).await?;
