@@ -8,6 +8,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from ringfence.guard._lookup import GUARD_ID
 
 from guard.support import claims_of
 from harness import Api, wait_until
@@ -75,6 +76,11 @@ def test_write_is_found_at_the_guard_that_made_it(job):
     assert (found.headers["ringfence-outcome"], found.headers["cache-control"]) == ("lookup", "no-store")
     assert job.record(grant) == {"state": "succeeded", "status": 201}
     assert HTTP.get(job.url).json()["edits"] == 1
+
+
+def test_every_guard_names_a_database_alike(service, job):
+    [expected] = query(service.dsn, GUARD_ID)
+    assert job.put(job.take()).headers["ringfence-guard"] == expected
 
 
 def test_external_effect_is_found(job):

@@ -29,12 +29,6 @@ ROUTES = {
 }
 
 
-@pytest.fixture(autouse=True)
-def skip_rust(sdk):
-    if sdk == "rust":
-        pytest.skip("the Rust client does not probe")
-
-
 @pytest.fixture(scope="module")
 def eu(postgres, tenant):
     with closing(MockUpstream()) as front, GuardedShop(postgres.create_database(), front, tenant) as shop:

@@ -29,12 +29,6 @@ RUNNING_NAME = (
     "The test expects a stuck job. A call of a step that is still running now ends only its attempt."
 )
 ROUTE_VECTORS = "The test calls a private function, and expects values that are no longer stored."
-FALSE_LOSS = "An undeclared credential selects the database, which looks like a restore. `redo` ships once."
-FALSE_ABSENCE = (
-    "An undeclared credential selects the database, which looks like a lost request. The step keeps its key "
-    "and ships once, but its undo would be skipped."
-)
-OTHER_DATABASE = "The program itself retries in another database, which looks like a new token. Both ship."
 PROBE_GETS_FAULT = "The mock fails the next request, which is now a probe instead of the write."
 PROBES_COUNTED = "The test counts the lookups, which now include a few probes."
 SERVICES = [
@@ -49,8 +43,10 @@ SERVICES = [
     ("other", "rust", "axum"),
 ]
 # The Python driver of 0.1.6 passes an empty `routing`, which turns probes off.
-PROBING = [("0.1.5", "python"), ("0.1.5", "typescript"), ("0.1.6", "typescript")]
-CREDENTIALS = ("credential", "query credential")
+PROBING = [
+    ("0.1.5", "python"),
+    *((release, sdk) for release in ("0.1.5", "0.1.6") for sdk in ("typescript", "rust")),
+]
 
 # No correct program is affected: the test depends on an internal detail, or on how a mistake was reported.
 JUSTIFIED = [
@@ -404,49 +400,10 @@ JUSTIFIED = [
     ),
 ]
 
-# A correct program needs the change that the changelog names, because the Rust client does not probe.
-ANNOUNCED = [
-    *(
-        ExpectedFailure(
-            "0.1.5",
-            "jobs-test_routes",
-            f"jobs.test_routes.test_{test}[rust-{case}-guard]",
-            error,
-            reason,
-        )
-        for test, cases, error, reason in [
-            (
-                "finished_write_is_not_taken_for_lost_and_no_credential_is_stored",
-                CREDENTIALS,
-                "WriteLost",
-                FALSE_LOSS,
-            ),
-            (
-                "unknown_write_is_settled_only_by_its_own_database",
-                [
-                    f"lost {fault}-{each}"
-                    for fault in ("response-done", "request-not_done")
-                    for each in CREDENTIALS
-                ],
-                "['not_done'] ==",
-                FALSE_ABSENCE,
-            ),
-            (
-                "workers_client_can_supply_the_credential",
-                ["another-secret-unknown"],
-                "['not_done'] ==",
-                FALSE_ABSENCE,
-            ),
-            ("retry_is_not_sent_to_another_database", ["credential"], "DID NOT RAISE", OTHER_DATABASE),
-        ]
-        for case in cases
-    ),
-]
-
 # A correct program of the release no longer works. Fix the SDK, and then remove the entry.
 KNOWN_REGRESSIONS: list[ExpectedFailure] = []
 
-EXCEPTIONS = [*JUSTIFIED, *ANNOUNCED, *KNOWN_REGRESSIONS]
+EXCEPTIONS = [*JUSTIFIED, *KNOWN_REGRESSIONS]
 
 
 def problems(results: Sequence[Result], expected: Sequence[ExpectedFailure]) -> list[str]:
