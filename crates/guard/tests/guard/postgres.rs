@@ -463,7 +463,7 @@ fn other_writers_continue_while_a_migration_waits_for_a_long_transaction() {
         assert!(error.to_string().contains("pg_stat_activity"), "{error}");
 
         migrator.batch_execute("RESET lock_timeout").await.unwrap();
-        let mut migration = tokio::task::JoinSet::new();
+        let mut migration = JoinSet::new();
         migration.spawn(async move { migrate(&mut migrator).await.unwrap() });
         while !person.query_one(IS_WAITING, &[]).await.unwrap().get::<_, bool>(0) {
             assert!(migration.try_join_next().is_none(), "the migration did not wait");
