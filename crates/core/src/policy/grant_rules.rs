@@ -1,5 +1,5 @@
 //! Agreement between the cluster and its targets on which writes need approval, and which are denied.
-use super::matching::{DELETE, common, guarded_actions};
+use super::matching::{DELETE, guarded_actions};
 use crate::{command::validation::invalid, outcome::Refusal, state::State, stored::text};
 use alloc::{collections::BTreeSet, vec::Vec};
 use ringfence_protocol::{
@@ -37,12 +37,17 @@ fn grant_forms<'a>(rule: &PolicyRule, scopes: impl Iterator<Item = &'a Scope>) -
 
 /// Whether a rule denies an action with which the holder of a write set could insert rows.
 fn denies_inserts(rule: &PolicyRule, write_set: &[WriteSetEntry]) -> bool {
-    let only_deletes = |actions: &Actions| {
-        actions.list().is_some_and(|list| list.iter().all(|it| it.as_str().eq_ignore_ascii_case(DELETE)))
+    // A guard matches a denial's actions case-insensitively.
+    let names = |actions: &Actions, name: &str| {
+        actions.list().is_none_or(|list| list.iter().any(|it| it.as_str().eq_ignore_ascii_case(name)))
     };
     let can_insert = |entry: &WriteSetEntry| {
-        entry.mode != Mode::Shared
-            && common(&rule.actions, &entry.actions).is_some_and(|it| !only_deletes(&it))
+        let is_denied_insert = |action: &Action| {
+            let name = action.as_str();
+            !name.eq_ignore_ascii_case(DELETE) && names(&rule.actions, name) && names(&entry.actions, name)
+        };
+        let candidates = rule.actions.list().or_else(|| entry.actions.list());
+        entry.mode != Mode::Shared && candidates.is_none_or(|list| list.iter().any(is_denied_insert))
     };
     rule.deny && rule.when.is_none() && write_set.iter().any(can_insert)
 }

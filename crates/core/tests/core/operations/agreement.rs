@@ -77,6 +77,13 @@ fn check(policies: &Policies, write_set: &[WriteSetEntry]) {
     }
 }
 
+#[test]
+fn a_denial_in_another_case_keeps_its_exception_outside_the_write_set() {
+    let rules = json!([{"scope": "f/a/b"}, {"scope": "f/a/**", "actions": ["Write"], "deny": true}]);
+    let entry = json!({"scope": "f/a/b/c", "mode": "exclusive", "actions": ["write"]});
+    check_denials(&from_value(json!({"rules": rules})).unwrap(), &from_value(entry).unwrap());
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
