@@ -1,21 +1,26 @@
 //! Contract checks applied to every response.
-use crate::{http::Connection, world::Reply};
+use crate::{http::Connection, node::eventually, world::Reply};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Method, Request};
 use ringfence_protocol::ErrorCode;
 use serde_json::Value;
 use std::net::SocketAddr;
+use tokio::sync::OnceCell;
 
 /// The OpenAPI document as a node serves it.
-pub(crate) struct Document(Value);
+pub(crate) struct Document(&'static Value);
 
 impl Document {
     pub(crate) async fn of(address: SocketAddr) -> Self {
-        let mut connection = Connection::open(address).await;
-        let request = Request::builder().uri("/openapi.json").body(Full::<Bytes>::default()).unwrap();
-        let response = connection.send(request).await;
-        Self(serde_json::from_slice(response.body()).unwrap())
+        // Without optimization, a busy node can exceed its request timeout while it builds the document.
+        static DOCUMENT: OnceCell<Value> = OnceCell::const_new();
+        let fetch = async || {
+            let request = Request::builder().uri("/openapi.json").body(Full::<Bytes>::default()).unwrap();
+            let response = Connection::open(address).await.send(request).await;
+            response.status().is_success().then(|| serde_json::from_slice(response.body()).unwrap())
+        };
+        Self(DOCUMENT.get_or_init(|| eventually("the OpenAPI document", fetch)).await)
     }
 
     /// The description of the route that a request belongs to.
