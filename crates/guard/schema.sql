@@ -550,11 +550,14 @@ LANGUAGE sql IMMUTABLE AS $$
 $$;
 
 -- Returns a rejection if a rule denies the attempt's action on a resource, which may be outside the grant's scopes. Otherwise returns null.
+-- The cluster has judged the resource that a statement names, and the grant can be older than a change of the rule.
 CREATE FUNCTION ringfence.denial(attempt jsonb, resource text) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
 DECLARE
     rules jsonb := attempt #> '{grant,rules}';
 BEGIN
-    IF rules @> '[{"deny": true}]' AND ringfence.deciding_rule(rules, resource, attempt->>'action')->'deny' = 'true' THEN
+    IF rules @> '[{"deny": true}]' AND ringfence.deciding_rule(rules, resource, attempt->>'action')->'deny' = 'true'
+        AND (attempt #>> '{approval,resource}', attempt #>> '{approval,action}') IS DISTINCT FROM (resource, attempt->>'action')
+    THEN
         RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('denied', true, 'resource', resource, 'detail',
             format('the write changes %s, on which a rule denies the action `%s`; no approval can permit it, so leave that resource '
                 'unchanged or ask an administrator to change the rule', resource, attempt->>'action')));
@@ -563,23 +566,18 @@ BEGIN
 END $$;
 
 -- Checks the attempt's approval statement. Returns a rejection if the statement is missing, used, withdrawn, for another write or
--- expired, or if a rule denies the write, and null otherwise. `other` names the first part of the write that differs from the statement.
+-- expired, and null otherwise. `other` names the first part of the write that differs from the statement.
 CREATE FUNCTION ringfence.lack_of_approval(attempt jsonb, now_unix_ms bigint) RETURNS jsonb
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
     claims jsonb := attempt->'grant';
     statement jsonb := nullif(attempt->'approval', 'null');
     versions jsonb := coalesce(nullif(attempt->'expected_versions', 'null'), '[]');
-    denial jsonb;
     other text;
 BEGIN
     -- A denied write gets this too. Its client then asks the cluster for an approval, and the cluster reports the denial.
     IF statement IS NULL THEN
         RETURN ringfence.refusal('approval_required');
-    END IF;
-    denial := ringfence.denial(attempt, attempt->>'resource');
-    IF denial IS NOT NULL THEN
-        RETURN denial;
     END IF;
     IF EXISTS (SELECT FROM ringfence.operations AS used
         WHERE used.cluster = statement->>'iss' AND used.tenant = statement->>'tenant'

@@ -19,7 +19,9 @@ CREATE FUNCTION ringfence.denial(attempt jsonb, resource text) RETURNS jsonb LAN
 DECLARE
     rules jsonb := attempt #> '{grant,rules}';
 BEGIN
-    IF rules @> '[{"deny": true}]' AND ringfence.deciding_rule(rules, resource, attempt->>'action')->'deny' = 'true' THEN
+    IF rules @> '[{"deny": true}]' AND ringfence.deciding_rule(rules, resource, attempt->>'action')->'deny' = 'true'
+        AND (attempt #>> '{approval,resource}', attempt #>> '{approval,action}') IS DISTINCT FROM (resource, attempt->>'action')
+    THEN
         RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('denied', true, 'resource', resource, 'detail',
             format('the write changes %s, on which a rule denies the action `%s`; no approval can permit it, so leave that resource '
                 'unchanged or ask an administrator to change the rule', resource, attempt->>'action')));
@@ -33,15 +35,10 @@ DECLARE
     claims jsonb := attempt->'grant';
     statement jsonb := nullif(attempt->'approval', 'null');
     versions jsonb := coalesce(nullif(attempt->'expected_versions', 'null'), '[]');
-    denial jsonb;
     other text;
 BEGIN
     IF statement IS NULL THEN
         RETURN ringfence.refusal('approval_required');
-    END IF;
-    denial := ringfence.denial(attempt, attempt->>'resource');
-    IF denial IS NOT NULL THEN
-        RETURN denial;
     END IF;
     IF EXISTS (SELECT FROM ringfence.operations AS used
         WHERE used.cluster = statement->>'iss' AND used.tenant = statement->>'tenant'

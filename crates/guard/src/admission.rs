@@ -21,7 +21,7 @@ use crate::{
 use ringfence_protocol::{
     OperationState,
     body::{Authority, StepKeys},
-    claims::{GrantClaims, GrantRule},
+    claims::GrantClaims,
 };
 use std::borrow::Cow;
 
@@ -284,11 +284,6 @@ fn check_approval<R: Records<Error = E> + HighWaterMarks<Error = E>, E>(
     let Some(approval) = &attempt.approval else {
         return Ok(Err(Reason::ApprovalRequired));
     };
-    // The statement can be older than the rule.
-    let request = attempt.command.request();
-    if GrantRule::deny(&attempt.grant.0.rules, &request.resource, &request.action) {
-        return Ok(Err(Reason::ActionNotPermitted { action: request.action.clone() }));
-    }
     let claims = approval.claims();
     let id = RecordId::of(attempt);
     let realm = Realm { cluster: claims.iss, tenant: claims.tenant.clone() };

@@ -67,10 +67,14 @@ def test_approved_cascade(agent, rules, outcome, check_statements):
 
 
 @pytest.mark.parametrize("fields", [{}, {"preview": True}, {"deadline_ms": 60_000}], ids=str)
-def test_own_resource_asks_for_an_approval_and_accepts_none(agent, fields):
-    for is_approved, outcome in ((False, "approval_required"), (True, DENIED)):
-        attempt = under([deny("note/1")], request(version(agent), **fields), is_approved)
-        assert write(agent, attempt)["outcome"] == outcome
+def test_own_resource_is_left_to_the_cluster(agent, fields):
+    attempt = under([deny("note/1")], request(version(agent), **fields))
+    assert write(agent, attempt)["outcome"] == "approval_required"
+
+
+def test_statement_overrules_the_denial_of_its_resource_in_an_older_grant(agent):
+    attempt = under([deny("note/1")], request(version(agent)), is_approved=True)
+    assert write(agent, attempt)["outcome"] == OK
 
 
 def test_other_row_is_denied(agent):
