@@ -106,7 +106,9 @@ def test_stored_programs_keep_their_variables_and_files(start_up, binaries, shop
 
 
 @only("0.1.5")
-def test_replacing_a_whole_environment_needs_the_variables_that_matter(binaries, shop, tmp_path, release):
+def test_replacing_a_whole_environment_needs_the_variables_that_matter(
+    binaries, shop, tmp_path, release, monkeypatch
+):
     added = json.loads((release.unpack("gateway-programs.tar.xz", tmp_path) / "added.json").read_text())
     relocate(added["root"], tmp_path, re.escape(added["url"]), shop.url)
     project, stores = tmp_path / "project", tmp_path / "state/ringfence/gateways"
@@ -115,10 +117,11 @@ def test_replacing_a_whole_environment_needs_the_variables_that_matter(binaries,
     env = {"OWN_ACCOUNT": "agents", "KUBECONFIG": "unrelated", "XDG_STATE_HOME": str(tmp_path / "state")}
     replace = ["gateway", "add", "s3", url, "--credential-process", "/bin/true", "--replace", "--offline"]
 
-    refused = binaries.cli(*replace, env=env, cwd=project, check=False)
+    monkeypatch.chdir(project)
+    refused = binaries.cli(*replace, env=env, check=False)
     assert refused.returncode == 2 and re.search("OWN_ACCOUNT.*--keep-env", refused.stderr), refused.stderr
     assert (project / "gateway.toml").read_text() == before
 
-    binaries.cli(*replace, "--keep-env", "OWN_ACCOUNT", env=env, cwd=project)
+    binaries.cli(*replace, "--keep-env", "OWN_ACCOUNT", env=env)
     [secret] = (file.read_text() for file in stores.glob("*/aws-*.secret"))
     assert "OWN_ACCOUNT=agents" in secret and "KUBECONFIG" not in secret
