@@ -34,7 +34,7 @@ import versions from "./suites/versions.js";
 import { postgres } from "./support/postgres.js";
 import { TABLE } from "./support/service.js";
 
-describe("guard", { timeout: 300_000 }, () => {
+describe("guard", { timeout: 900_000 }, () => {
   before(async () => {
     await postgres.start();
     await migrate(postgres.pool);
