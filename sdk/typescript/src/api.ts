@@ -60,6 +60,11 @@ export class Api {
     return this.#send("GET", route`/v1/assignments/${assignment}`, options);
   }
 
+  /** Lists the jobs that match the API's filters, such as `state: "ready"`, without their histories. */
+  jobs(filter: Query = {}, options?: CallOptions): AsyncGenerator<wire.AssignedJob> {
+    return this.#list("/v1/assignments", filter, options);
+  }
+
   /** Lists the leases that match the API's filters. */
   leases(filter: Query = {}, options?: CallOptions): AsyncGenerator<wire.LeaseInfo> {
     return this.#list("/v1/leases", filter, options);
@@ -187,7 +192,7 @@ export class Api {
         throw new ApprovalPending(
           "approval_pending",
           `approval ${id} is pending; ask an approver, then retry`,
-          { operation: approval.operation_id ?? undefined },
+          { operation: approval.operation_id ?? undefined, approvals: [id] },
         );
       }
       await sleep(Math.min(pauseMs, MAX_POLL_MS, deadline - now()), options.signal);

@@ -98,7 +98,6 @@ export async function assign(
   } = options;
   rejectUnknown(rest);
   if (!strict) warnNotStrict();
-  const deadline = now() + checkDuration("waitMs", totalMs);
   const request = {
     job,
     write_set: writeSet(scopes),
@@ -110,6 +109,17 @@ export async function assign(
     strict: strict || undefined,
     redo: redo || undefined,
   };
+  return reserve(client, "/v1/assignments", request, { totalMs, strict, signal });
+}
+
+/** Sends a request that opens a job until it has the write set, and returns the job's ID. */
+export async function reserve(
+  client: Client,
+  path: string,
+  request: { redo?: boolean },
+  { totalMs, strict, signal }: { totalMs: number; strict?: boolean; signal?: AbortSignal },
+): Promise<string> {
+  const deadline = now() + checkDuration("waitMs", totalMs);
   for (;;) {
     const waitMs = Math.ceil(Math.min(Math.max(0, deadline - now()), MAX_QUEUE_WAIT_MS));
     // A resend with `redo` would revive a job that was canceled during the wait. So that request waits only as long as
@@ -117,7 +127,7 @@ export async function assign(
     const isReopening = request.redo && waitMs > 0;
     const call = { body: { ...request, wait_ms: isReopening ? 1 : waitMs }, waitMs, signal };
     try {
-      return (await client.session.send<{ id: string }>("POST", "/v1/assignments", call)).body.id;
+      return (await client.session.send<{ id: string }>("POST", path, call)).body.id;
     } catch (error) {
       // If the assignment ended while it waited, the next response shows whether it was canceled.
       const hasEnded = strict && waitMs > 0 && hasCode(error, "run_ended", "canceled");

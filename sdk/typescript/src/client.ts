@@ -15,11 +15,13 @@ import { WriteKeys } from "./keys/writes.js";
 import type { TakenLease } from "./lease/lease.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
 import { rejectUnknown, type Scopes } from "./options.js";
+import { continueJob, type JobWaitOptions, waitUntilReady } from "./readiness.js";
 import { Run, type Work } from "./run.js";
 import { closedError, Nodes } from "./transport/nodes.js";
 import { Session } from "./transport/session.js";
 import { type ClientOptions, resolveSettings } from "./transport/settings.js";
 import { parseJson } from "./transport/wire.js";
+import type { AssignedJob } from "./types.js";
 
 export type { ClientOptions };
 
@@ -124,6 +126,28 @@ export class Client extends Api {
     if (typeof options === "function") return take(this, assignment, {}, options);
     if (typeof work !== "function") throw new ConfigurationError("take() needs a function that does the job");
     return take(this, assignment, options, work);
+  }
+
+  /**
+   * Waits until a job has paused for approvals and any of them is no longer pending, and returns the job.
+   *
+   * The job stays ready until a worker takes it. An outage of the cluster does not end the wait. Throws `ApprovalPending`
+   * after `waitMs`, and an `AssignmentError` if the job has finished or was canceled, or has paused or expired without a
+   * request.
+   */
+  waitUntilReady(assignment: string, options: JobWaitOptions = {}): Promise<AssignedJob> {
+    return waitUntilReady(this, assignment, options);
+  }
+
+  /**
+   * Assigns a paused or expired job again with its stored write set and options, and returns the ID for `take`.
+   *
+   * The job's assigner or a listed worker can call this with any of its IDs. Repeating it is safe, because an open job
+   * keeps its present ID. Throws `Conflict` if the write set is still taken after `waitMs`, and `AssignmentFinished` or
+   * `AssignmentCanceled` if the job has ended.
+   */
+  continueJob(assignment: string, options: JobWaitOptions = {}): Promise<string> {
+    return continueJob(this, assignment, options);
   }
 
   /** Frees a job's write set and fences out its worker, given any of its IDs. Does nothing if the job has finished. */

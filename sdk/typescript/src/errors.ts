@@ -55,7 +55,19 @@ export class Gone extends ApiError {}
 /** The same request can succeed later. */
 export class Busy extends ApiError {}
 /** No approver has decided yet. */
-export class ApprovalPending extends Busy {}
+export class ApprovalPending extends Busy {
+  /** The ID of the pending request, for `TakenLease.pause`. Empty if the wait has another cause. */
+  readonly approvals: readonly string[];
+
+  constructor(
+    code: string,
+    message: string,
+    { approvals = [], ...details }: ErrorDetails & { approvals?: readonly string[] } = {},
+  ) {
+    super(code, message, details);
+    this.approvals = approvals;
+  }
+}
 /** An approver denied the operation. */
 export class ApprovalDenied extends Conflict {}
 /** The assignment cannot be taken, and a retry does not change that. */

@@ -51,6 +51,7 @@ export type { Attempt } from "./once/attempt.js";
 export type { OnceFunction, OnceOptions, OnceWork } from "./once/once.js";
 export { IntentStore } from "./once/store.js";
 export type { Scope, Scopes } from "./options.js";
+export type { JobWaitOptions } from "./readiness.js";
 export type { Run } from "./run.js";
 export type { History, HistoryWrite } from "./strict/history.js";
 export type { CallOptions } from "./transport/session.js";

@@ -86,6 +86,12 @@ export interface AssignedJob extends Extensible {
   is_paused?: boolean;
   /** The reason that the job needs a person. */
   attention?: { cause: string; step?: string | null } | null;
+  /** The approvals that the job's latest pause has named. */
+  waits_for?: string[];
+  /** Whether any of `waits_for` is no longer pending, and the job needs a worker. */
+  is_ready?: boolean;
+  /** The number of attempts in a row without an applied write. Present from 3 on, when the job counts as stuck. */
+  idle_attempts?: number;
 }
 
 /** One worker's attempt at a job. */
@@ -113,6 +119,8 @@ export interface HistoryEntry extends Extensible {
   target: string | null;
   /** `null` for a direct request to a guarded service. */
   operation: string | null;
+  /** The operation that carries the approval of a direct request to a guarded service. */
+  approval_operation?: string;
   resource: string | null;
   /** The attempt that last sent the write. */
   attempt: number;

@@ -29,7 +29,9 @@ async def wait_for_approval(session: Session, approval: str, timeout: Duration |
             advice = "use a new key or slot" if state == "expired" else "reread, then repeat the request"
             raise Stale(f"{approval} is {state}; {advice}", code="approval_expired", problem=problem)
         if now() >= deadline:
-            raise ApprovalPending(f"{approval} is pending; call again after the decision", problem=problem)
+            error = ApprovalPending(f"{approval} is pending; call again after the decision", problem=problem)
+            error.approvals = [approval]
+            raise error
         await session.io.sleep(min(delay_s, deadline - now()))
         delay_s = min(delay_s * 2, 1)
 

@@ -2,7 +2,7 @@
 
 import math
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from typing import Any, Literal
 
@@ -20,11 +20,12 @@ from ._strict.job import StrictJob
 from ._strict.lookup import Lookups
 from ._strict.route import RoutingNames
 from ._time import now
-from ._types import Json, present
+from ._types import Json, present, strings
 from .errors import AssignmentCanceled, AssignmentPaused, Error, InvalidRequest, StepError
 
 MIN_PAUSE_S = 0.1
 MAX_PAUSE_S = 1.0
+MAX_AWAITED_APPROVALS = 100
 _USE_ASSIGN_JOB = "assign it with `assign_job` (in Temporal, `execute_job`), which sets `strict=True`"
 _NOT_STRICT = f"a retry of a job that is not strict can skip or repeat a write; {_USE_ASSIGN_JOB}"
 # These would give a child process the worker's own tokens, or the run or the keys of another job.
@@ -35,6 +36,13 @@ _TAKEN: ContextVar["Takeover | None"] = ContextVar("ringfence_takeover", default
 async def assign(session: Session, request: Json, wait_s: float) -> str:
     if "strict" not in request:
         warn_once(_NOT_STRICT)
+    # Programs without `strict` expect `Conflict`, and may assign again after `AssignmentExpired`.
+    strict_job = request["job"] if "strict" in request else None
+    return await reserve(session, "/v1/assignments", request, wait_s, strict_job)
+
+
+async def reserve(session: Session, path: str, request: Json, wait_s: float, strict_job: str | None) -> str:
+    """Send a request that opens a job until it has the write set, and return the job's ID."""
     deadline = now() + wait_s
     while True:
         left_s = min(max(deadline - now(), 0), MAX_WAIT_S)
@@ -44,13 +52,12 @@ async def assign(session: Session, request: Json, wait_s: float) -> str:
         wait_ms = min(math.ceil(left_s), 1) if is_reopening else round(left_s * 1000)
 
         # A resend keeps the queue position, so a short timeout detects a hung node at no cost.
-        call = Call("POST", "/v1/assignments", {**request, "wait_ms": wait_ms}, poll_s=POLL_S)
+        call = Call("POST", path, {**request, "wait_ms": wait_ms}, poll_s=POLL_S)
         try:
             return str((await session.send(call, left_s)).body["id"])
         except Error as error:
-            # Programs without `strict` expect `Conflict`, and may assign again after `AssignmentExpired`.
-            if "strict" in request:
-                await raise_if_canceled(session, request["job"], error)
+            if strict_job:
+                await raise_if_canceled(session, strict_job, error)
             if now() >= deadline or error.code not in ("write_set_conflict", "approval_pending"):
                 raise
 
@@ -96,6 +103,8 @@ class Takeover(LeaseState):
         self._outer: Takeover | None = None
         self._has_tried_to_pause = False
         self.outcome: Literal["finished", "paused"] | None = None
+        self.waits_for: list[str] = []
+        """The approvals that the job has paused for."""
         self.ending_error: Error | None = None
         """The reason that the job could not finish or pause."""
 
@@ -166,15 +175,20 @@ class Takeover(LeaseState):
             raise self.ending_error
         await self._end(self._finish if check else None)
 
-    async def pause(self) -> None:
+    async def pause(self, approvals: Sequence[str] | None = None) -> None:
         self.strict_job.require_level_12("`pause()`")
+        if approvals is not None and not approvals:
+            raise InvalidRequest(
+                f"job {self.job!r} would never become ready, because `approvals` is empty; let the attempt "
+                "fail so that it is retried, or call `pause()` without the argument"
+            )
         if step := current_step():
             message = f"the step {step.name!r} is still running; call `pause()` after it has returned"
             raise StepError(message, code="invalid_transition")
         if self.outcome != "paused":
             self.grant()
             self._has_tried_to_pause = True
-            await self._end(self._pause)
+            await self._end(lambda: self._pause(strings(approvals) or []))
 
     def raise_if_paused(self) -> None:
         """Keep a queue from taking the return of a paused job for its completion."""
@@ -182,15 +196,23 @@ class Takeover(LeaseState):
             raise AssignmentPaused(f"job {self.job!r} is paused; assign it again to continue it")
 
     async def _finish(self) -> None:
-        if self.run.job:
-            await self.run.job.prepare_finish(self._session)
-        await self._session.post(f"{self._path}/finish", None)
+        if job := self.run.job:
+            await job.prepare_finish(self._session)
+        body = {"withdraw": True} if job and job.should_withdraw and job.has_readiness else None
+        await self._session.post(f"{self._path}/finish", body)
         self.outcome = "finished"
 
-    async def _pause(self) -> None:
+    async def _pause(self, approvals: list[str]) -> None:
+        named = approvals[:MAX_AWAITED_APPROVALS] if self.strict_job.has_readiness else []
         await self.strict_job.prepare_end(self._session)
-        await self._session.post(f"{self._path}/pause", None)
-        self.outcome = "paused"
+        await self._session.post(f"{self._path}/pause", {"approvals": named} if named else None)
+        self.outcome, self.waits_for = "paused", named
+        if approvals and not named:
+            log.warning(
+                "job %r will not become ready, because that needs a cluster at feature level 14; assign it "
+                "again after the decision",
+                self.job,
+            )
 
     async def _end(self, conclude: Callable[[], Awaitable[None]] | None) -> None:
         if self._owner_pid != os.getpid():

@@ -1,19 +1,20 @@
 """The public client classes."""
 
 import functools
-from collections.abc import Iterable, Mapping, Sequence
+import math
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Generic, Literal, TypeVar
 
 from typing_extensions import Self
 
-from . import _assignment
+from . import _assignment, _readiness
 from ._api import Api, AsyncApi, BlockingApi
 from ._assignment_ids import path_of
 from ._cancel import FailedTakes, cancel
 from ._config import File, locate, token_directory, variable
 from ._credential import Credential
-from ._dual import Blocking, dual
+from ._dual import Blocking, dual, dual_iterator
 from ._execution import Owner
 from ._exit import handle_sigterm
 from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, BaseRun, BaseTakenLease, Lease, Run, TakenLease
@@ -277,6 +278,48 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
     async def get_job(self, assignment: str) -> Json:
         """Return a job with its `state`, its `attempts` and its `history`."""
         return dict(await self._root.get(path_of(assignment)))
+
+    @dual_iterator
+    def jobs(self, /, **filters: str | int) -> AsyncIterator[Json]:
+        """List jobs without their histories, optionally by `job` or by `state`, such as `ready`."""
+        return self._root.pages("/v1/assignments", **filters)
+
+    @dual
+    async def wait_until_ready(self, assignment: str, timeout: Duration | None = None) -> Json:
+        """Wait until a job has paused for approvals and any of them is no longer pending, and return the job.
+
+        The job stays ready until a worker takes it. An outage of the cluster does not end the wait.
+
+        Args:
+            assignment: Any ID of the job.
+            timeout: Time to wait. Default: no limit.
+
+        Raises:
+            ApprovalPending: The job is not ready after `timeout`.
+            AssignmentError: The job has finished or was canceled, or has paused or expired without a request.
+        """
+        timeout_s = math.inf if timeout is None else seconds("timeout", timeout)
+        return await _readiness.wait_until_ready(self._root, assignment, timeout_s)
+
+    @dual
+    async def continue_job(self, assignment: str, *, wait: Duration = 0) -> str:
+        """Assign a paused or expired job again, with its stored write set and options. Repeating it is safe.
+
+        The job's assigner or a listed worker can call this.
+
+        Args:
+            assignment: Any ID of the job.
+            wait: Time to wait for conflicting leases and jobs to end.
+
+        Returns:
+            The ID for `take`. If the job is already open, that is its present ID.
+
+        Raises:
+            Conflict: The write set is still taken after `wait`, or the cluster has no options for the job.
+            AssignmentFinished: A worker has already finished the job.
+            AssignmentCanceled: The job was canceled.
+        """
+        return await _readiness.continue_job(self._root, assignment, seconds("wait", wait))
 
     @dual
     async def cancel_assignment(self, assignment: str, *, only_this_id: bool | None = None) -> None:

@@ -1,7 +1,7 @@
 """The public run and lease classes."""
 
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Generic, TypeVar, overload
 
 from typing_extensions import Self
@@ -186,16 +186,21 @@ class TakenLease(BaseTakenLease, Lease):
         """
         return block(self._state.env(blocking=True))
 
-    def pause(self) -> None:
-        """End this attempt and free the write set. The job continues from its history when assigned again.
+    def pause(self, *, approvals: Sequence[str] | None = None) -> None:
+        """End this attempt and free the write set. `Client.continue_job` continues the job from its history.
 
         Leave the `with` block afterwards. Another `take` of this assignment raises `AssignmentPaused`.
 
+        Args:
+            approvals: The requests that the job waits for, from `ApprovalPending` or `Unfinished`. The job is
+                ready once any of them is no longer pending. Default: it never becomes ready.
+
         Raises:
+            InvalidRequest: `approvals` is empty.
             StepError: A step is running, or the cluster needs an upgrade.
             OutcomeUnknown: The write of a step is still unknown. The job is left to the next worker.
         """
-        block(self._state.pause())
+        block(self._state.pause(approvals))
 
     def finish(self) -> None:
         """Finish the job, as a normal exit from the `with` block does. Raises `LeaseLost` after a loss."""
@@ -248,9 +253,9 @@ class AsyncTakenLease(BaseTakenLease, AsyncLease):
         """Return the environment for a child process or another client, like `TakenLease.env`."""
         return await self._state.env(blocking=False)
 
-    async def pause(self) -> None:
+    async def pause(self, *, approvals: Sequence[str] | None = None) -> None:
         """End this attempt and free the write set, like `TakenLease.pause`."""
-        await self._state.pause()
+        await self._state.pause(approvals)
 
     async def finish(self) -> None:
         """Finish the job, as a normal exit from the `with` block does. Raises `LeaseLost` after a loss."""

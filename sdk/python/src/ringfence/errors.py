@@ -1,7 +1,7 @@
 """The exceptions of the SDK."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -129,6 +129,8 @@ class ApprovalPending(Busy):
     """No approver has decided yet."""
 
     code = "approval_pending"
+    approvals: Sequence[str] = ()
+    """The ID of the pending request, for `TakenLease.pause`. Empty if the wait has another cause."""
 
 
 class ApprovalDenied(Conflict):

@@ -255,14 +255,17 @@ export class TakenLease extends Lease {
   }
 
   /**
-   * Ends this attempt and frees the write set. The job continues from its history when it is assigned again.
+   * Ends this attempt and frees the write set. `Client.continueJob` continues the job from its history.
+   *
+   * `approvals` are the requests that the job waits for, from `ApprovalPending` or `Unfinished`. The job is ready once
+   * any of them is no longer pending. Without the option it never becomes ready, and an empty list throws `InvalidRequest`.
    *
    * Return from the callback of `take` afterwards. Another `take` of this assignment throws `AssignmentPaused`. Throws
    * `StepError` while a step is running or if the cluster needs an upgrade, and `OutcomeUnknown` while
    * a step's write is unknown.
    */
-  async pause(): Promise<void> {
-    return this.strictWorker("pause").pause();
+  async pause(options?: { approvals?: readonly string[] }): Promise<void> {
+    return this.strictWorker("pause").pause(options?.approvals);
   }
 
   /** Superseded by `step`. Returns a key that all workers of a non-strict assignment share. A job throws `StepError`. */

@@ -33,6 +33,7 @@ export class Recorder {
   readonly attempt: number;
   readonly hasLevel12: boolean;
   readonly hasGuardApprovals: boolean;
+  readonly hasReadiness: boolean;
   readonly known: KnownEntries;
   readonly routing: Routing;
   #sequence = 0;
@@ -46,6 +47,7 @@ export class Recorder {
     this.attempt = Number(labels.strict_attempt);
     this.hasLevel12 = Number(labels.history_version) >= 2;
     this.hasGuardApprovals = "guard_approvals" in labels;
+    this.hasReadiness = "job_readiness" in labels;
     this.known = new KnownEntries(this.attempt === 1 && this.hasLevel12 && !labels.history_incomplete);
     this.routing = new Routing(lease, this.hasLevel12, declared, fetch);
   }
@@ -121,8 +123,8 @@ export class Recorder {
     return (await this.#reportDifferences([entry])) ? (await this.job()).history[number - 1]! : entry;
   }
 
-  async end(verb: "finish" | "pause"): Promise<void> {
-    await this.#call("POST", `/${verb}`);
+  async end(verb: "finish" | "pause", body?: object): Promise<void> {
+    await this.#call("POST", `/${verb}`, this.hasReadiness ? body : undefined);
   }
 
   /** Returns the route of a write to a guard, or throws if an earlier copy may be in another database. */

@@ -1,5 +1,5 @@
 import { randomUUID } from "node:crypto";
-import { StepError } from "../errors.js";
+import { InvalidRequest, StepError, warn } from "../errors.js";
 import type { StepOptions, TakenLease } from "../lease/lease.js";
 import { debugJob } from "../log.js";
 import type { Attempt } from "../once/attempt.js";
@@ -20,12 +20,18 @@ import { type OnceHooks, type StepCall, stepCalls, type StepResult, type StepRul
 import { Steps } from "./steps.js";
 import { digestInput, parseResult, resultProblem, serializeResult } from "./values.js";
 
+const MAX_AWAITED_APPROVALS = 100;
+
 /** One attempt at a strict job. It passes each write to the running step, or records it as new after a resumption. */
 export class Worker {
   readonly attempt: number;
   /** If set, a return of the job's code does not finish it, and this is the error's message. */
   finishRefusal?: string;
   isFinished = false;
+  /** Whether finishing also withdraws the job's gateway, MCP and run-once requests for approval. */
+  shouldWithdraw = false;
+  /** The approvals that the job has paused for. */
+  waitsFor: readonly string[] = [];
   /** Whether a write outside any step was refused. */
   hasStrayWrite = false;
   readonly #recorder: Recorder;
@@ -45,6 +51,11 @@ export class Worker {
     this.attempt = this.#recorder.attempt;
   }
 
+  /** Whether the cluster can report the job as ready, and withdraw all of its requests. */
+  get hasReadiness(): boolean {
+    return this.#recorder.hasReadiness;
+  }
+
   /** The job's run-once function that the caller is inside. Its operation stands for its write in the history. */
   get runOnceAttempt(): Attempt | undefined {
     return enclosingAttempts().find(({ lease }) => lease === this.#recorder.lease);
@@ -61,15 +72,31 @@ export class Worker {
   }
 
   finish(): Promise<void> {
-    return this.#endOnce("finish");
+    return this.#endOnce("finish", this.shouldWithdraw ? { withdraw: true } : undefined);
   }
 
-  async pause(): Promise<void> {
+  async pause(approvals?: readonly string[]): Promise<void> {
     this.requireLevel12("`lease.pause()`");
-    return this.#endOnce("pause");
+    const { job } = this.#recorder.lease;
+    if (approvals?.length === 0)
+      throw new InvalidRequest(
+        "invalid_field",
+        `job "${job}" would never become ready, because \`approvals\` is empty; let the attempt fail so that it ` +
+          "is retried, or call `pause()` without the option",
+      );
+
+    const [named, isFirst] = [approvals?.slice(0, MAX_AWAITED_APPROVALS), !this.#ending];
+    await this.#endOnce("pause", named && { approvals: named });
+    if (!named || !isFirst) return;
+    if (this.hasReadiness) this.waitsFor = named;
+    else
+      warn(
+        `job "${job}" will not become ready, because that needs a cluster at feature level 14`,
+        "assign it again after the decision",
+      );
   }
 
-  async #endOnce(verb: "finish" | "pause"): Promise<void> {
+  async #endOnce(verb: "finish" | "pause", body?: object): Promise<void> {
     const [pending] = this.#pending;
     if (pending)
       throw new StepError(
@@ -77,18 +104,18 @@ export class Worker {
         `${pending.what} is still running; await it before the job ends`,
       );
 
-    this.#ending ??= { verb, done: this.#end(verb) };
+    this.#ending ??= { verb, done: this.#end(verb, body) };
     await this.#ending.done;
     if (this.#ending.verb !== verb) throw this.#recorder.lease.lossError();
   }
 
-  async #end(verb: "finish" | "pause"): Promise<void> {
+  async #end(verb: "finish" | "pause", body?: object): Promise<void> {
     const { lease } = this.#recorder;
     let outcome = "failed";
     try {
       const job = await this.#recorder.settleAtEnd();
       if (verb === "finish" && !this.#isResumed) warnAboutSteps(job, this.attempt);
-      await this.#recorder.end(verb);
+      await this.#recorder.end(verb, body);
       this.isFinished = verb === "finish";
       outcome = this.isFinished ? "finished" : "paused";
     } finally {

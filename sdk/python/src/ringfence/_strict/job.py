@@ -39,6 +39,9 @@ class StrictJob:
         self.lease, self.attempt = lease, int(labels["strict_attempt"])
         self.has_level_12 = int(labels.get("history_version", 1)) >= 2
         self.has_guard_approvals = "guard_approvals" in labels
+        self.has_readiness = "job_readiness" in labels
+        self.should_withdraw = False
+        """Whether finishing also withdraws the job's gateway, MCP and run-once requests for approval."""
         self.routing = Routing(lease.job, lookups, self.has_level_12)
         self.is_resumed = self.is_adopting = False
         self.finish_refusal: str | None = None

@@ -78,6 +78,7 @@ class Entry:
     target: str | None = None
     route: Route | None = None
     operation: str | None = None
+    approval_operation: str | None = None
     resource: str | None = None
     attempt: int = 0
     called_in: int | None = None
