@@ -1,12 +1,16 @@
--- Honours the denials in a grant, locks each scope of a grant in its own mode, makes `protect` yield to people, and adds
--- `retain_advisory_locks`. It locks no table. `../schema.sql` explains the functions.
+-- Honours the denials in a grant and an attempt's `further_actions` and `covers`, locks each scope of a grant in its own mode, makes
+-- `protect` yield to people, and adds `retain_advisory_locks`. It locks no table. `../schema.sql` explains the functions.
+
+CREATE FUNCTION ringfence.matches_action(rule jsonb, action text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(rule->'a', '["*"]') ?| ARRAY['*', action]
+        OR ((rule->>'apr')::boolean AND lower((rule->>'a') COLLATE "C")::jsonb ? lower(action COLLATE "C"))
+$$;
 
 CREATE FUNCTION ringfence.deciding_rule(rules jsonb, resource text, action text) RETURNS jsonb
 LANGUAGE sql IMMUTABLE AS $$
     SELECT rule FROM jsonb_array_elements(rules) WITH ORDINALITY AS listed (rule, number)
     WHERE coalesce(ringfence.pattern_covers(rule->>'p', resource), rule->>'s' = ANY (ringfence.covering(resource) || resource))
-        AND (coalesce(rule->'a', '["*"]') ?| ARRAY['*', action]
-            OR ((rule->>'apr')::boolean AND lower((rule->>'a') COLLATE "C")::jsonb ? lower(action COLLATE "C")))
+        AND ringfence.matches_action(rule, action)
     ORDER BY number LIMIT 1
 $$;
 
@@ -15,17 +19,173 @@ LANGUAGE sql IMMUTABLE AS $$
     SELECT coalesce((ringfence.deciding_rule(rules, resource, action)->>'apr')::boolean, false)
 $$;
 
+CREATE OR REPLACE FUNCTION ringfence.cover(attempt jsonb) RETURNS jsonb
+LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    resource text := attempt->>'resource';
+    claims jsonb := attempt->'grant';
+    entry jsonb;
+BEGIN
+    IF attempt->>'further_actions' IS NOT NULL OR attempt->>'covers' IS NOT NULL THEN
+        RETURN ringfence.cover_further(attempt);
+    END IF;
+
+    SELECT scope INTO entry FROM jsonb_array_elements(claims->'scopes') AS scope
+    WHERE scope->>'s' = resource
+        OR (right(scope->>'s', 3) = '/**' AND starts_with(resource || '/', left(scope->>'s', -2)));
+    IF entry IS NULL THEN
+        RETURN ringfence.refusal('out_of_scope');
+    END IF;
+    IF entry->>'m' = 's' OR NOT coalesce(entry->'a', '["*"]') ?| ARRAY['*', attempt->>'action']
+        OR (coalesce(claims->>'authority', 'write') <> 'write' AND NOT coalesce((attempt->>'preview')::boolean, false))
+    THEN
+        RETURN ringfence.refusal('action_not_permitted');
+    END IF;
+    RETURN jsonb_build_object('verdict', 'permitted', 'scope', entry->>'s', 'mode', entry->>'m', 'needs_approval',
+        lower(coalesce(entry->>'apr', '[]') COLLATE "C")::jsonb ?| ARRAY['*', lower((attempt->>'action') COLLATE "C")]
+            AND (claims->'rules' IS NULL OR ringfence.rules_require_approval(claims->'rules', resource, attempt->>'action')));
+END $$;
+
+CREATE FUNCTION ringfence.actions_of(attempt jsonb) RETURNS text[] LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    IF attempt->>'further_actions' IS NULL THEN
+        RETURN ARRAY[attempt->>'action'];
+    END IF;
+    RETURN ARRAY[attempt->>'action'] || ARRAY(SELECT jsonb_array_elements_text(attempt->'further_actions'));
+END $$;
+
+CREATE FUNCTION ringfence.cover_further(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    plain jsonb := attempt - 'further_actions' - 'covers';
+    verdict jsonb := ringfence.cover(plain);
+    needs_approval boolean := verdict->'needs_approval' = 'true';
+    actions text[] := ringfence.actions_of(attempt);
+    action text;
+    scope text;
+    other jsonb;
+BEGIN
+    IF verdict->>'verdict' = 'refused' THEN
+        RETURN verdict;
+    END IF;
+
+    FOREACH action IN ARRAY actions[2:] LOOP
+        other := ringfence.cover(plain || jsonb_build_object('action', action));
+        IF other->>'verdict' = 'refused' THEN
+            RETURN other || jsonb_build_object('action', action, 'detail',
+                format('this command also has the action `%s`, which the grant does not allow on %s; acquire a lease with both `%s` and `%1$s`',
+                    action, attempt->>'resource', attempt->>'action'));
+        END IF;
+        needs_approval := needs_approval OR other->'needs_approval' = 'true';
+    END LOOP;
+
+    FOR scope IN SELECT jsonb_array_elements_text(nullif(attempt->'covers', 'null')) LOOP
+        CONTINUE WHEN scope = attempt->>'resource';
+        FOREACH action IN ARRAY actions LOOP
+            IF attempt->'compare' IS DISTINCT FROM 'true' THEN
+                other := ringfence.lack_of_whole_scope(plain || jsonb_build_object('action', action), scope);
+                IF other IS NOT NULL THEN
+                    RETURN other;
+                END IF;
+            END IF;
+            IF NOT needs_approval AND attempt #> '{grant,denials}' = 'true' THEN
+                needs_approval := ringfence.has_rule_within(attempt->'grant', scope, action, false);
+            END IF;
+        END LOOP;
+    END LOOP;
+    RETURN verdict || jsonb_build_object('needs_approval', needs_approval);
+END $$;
+
+CREATE FUNCTION ringfence.lack_of_whole_scope(attempt jsonb, scope text) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+    action text := attempt->>'action';
+    verdict jsonb := ringfence.cover(attempt || jsonb_build_object('resource', scope));
+    problem text;
+BEGIN
+    IF verdict->>'error' = 'out_of_scope' THEN
+        problem := 'which no scope of the grant covers; acquire a lease that includes it';
+    ELSIF verdict->>'verdict' = 'refused' THEN
+        problem := format('on which the grant does not allow the action `%s`; check its mode and actions', action);
+    ELSIF ringfence.has_rule_within(claims, scope, action, true) THEN
+        verdict := ringfence.refusal('action_not_permitted', '{"denied": true}');
+        problem := format('on which a rule denies the action `%s`; no approval can permit it, so ask an administrator to change the rule', action);
+    ELSIF claims->'denials' IS DISTINCT FROM 'true' AND ringfence.has_rule_within(claims, scope, action, false) THEN
+        verdict := ringfence.refusal('action_not_permitted');
+        problem := 'which needs approval, but `covers` needs a grant that marks denials; upgrade the cluster and renew the lease';
+    ELSE
+        RETURN NULL;
+    END IF;
+    RETURN verdict || jsonb_build_object('resource', ringfence.resource_of(scope), 'detail', format('the write can change %s, %s', scope, problem));
+END $$;
+
+CREATE FUNCTION ringfence.has_rule_within(claims jsonb, scope text, action text, is_denial boolean) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    rules jsonb := coalesce(claims->'rules', '[{"p": "*/**", "apr": true}]');
+    entry jsonb;
+    rule jsonb;
+    leased text;
+    region text;
+    earlier text[];
+BEGIN
+    FOR entry IN SELECT jsonb_array_elements(claims->'scopes') LOOP
+        CONTINUE WHEN NOT lower(coalesce(entry->>'apr', '[]') COLLATE "C")::jsonb ?| ARRAY['*', lower(action COLLATE "C")];
+        leased := ringfence.intersection(entry->>'s', scope);
+        CONTINUE WHEN leased IS NULL;
+
+        earlier := '{}';
+        FOR rule IN SELECT jsonb_array_elements(rules) LOOP
+            CONTINUE WHEN NOT ringfence.matches_action(rule, action);
+            region := ringfence.intersection(coalesce(rule->>'p', rule->>'s'), leased);
+            CONTINUE WHEN region IS NULL;
+            IF rule->'apr' = 'true' AND rule @> '{"deny": true}' = is_denial
+                AND NOT EXISTS (SELECT FROM unnest(earlier) AS shadow WHERE ringfence.intersection(shadow, region) = region)
+            THEN
+                RETURN true;
+            END IF;
+            earlier := earlier || region;
+        END LOOP;
+    END LOOP;
+    RETURN false;
+END $$;
+
+CREATE FUNCTION ringfence.intersection(one text, another text) RETURNS text LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+DECLARE
+    ones text[] := string_to_array(ringfence.resource_of(one), '/');
+    others text[] := string_to_array(ringfence.resource_of(another), '/');
+    is_one_subtree boolean := right(one, 3) = '/**';
+    is_another_subtree boolean := right(another, 3) = '/**';
+    shared text[] := '{}';
+BEGIN
+    IF (cardinality(ones) < cardinality(others) AND NOT is_one_subtree) OR (cardinality(others) < cardinality(ones) AND NOT is_another_subtree) THEN
+        RETURN NULL;
+    END IF;
+    FOR place IN 1..greatest(cardinality(ones), cardinality(others)) LOOP
+        IF nullif(ones[place], '*') <> nullif(others[place], '*') THEN
+            RETURN NULL;
+        END IF;
+        shared := shared || coalesce(nullif(ones[place], '*'), others[place], '*');
+    END LOOP;
+    RETURN array_to_string(shared, '/') || CASE WHEN is_one_subtree AND is_another_subtree THEN '/**' ELSE '' END;
+END $$;
+
 CREATE FUNCTION ringfence.denial(attempt jsonb, resource text) RETURNS jsonb LANGUAGE plpgsql STABLE AS $$
 DECLARE
     rules jsonb := attempt #> '{grant,rules}';
+    action text;
 BEGIN
-    IF rules @> '[{"deny": true}]' AND ringfence.deciding_rule(rules, resource, attempt->>'action')->'deny' = 'true'
-        AND (attempt #>> '{approval,resource}', attempt #>> '{approval,action}') IS DISTINCT FROM (resource, attempt->>'action')
-    THEN
-        RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('denied', true, 'resource', resource, 'detail',
-            format('the write changes %s, on which a rule denies the action `%s`; no approval can permit it, so leave that resource '
-                'unchanged or ask an administrator to change the rule', resource, attempt->>'action')));
+    IF rules IS NULL OR NOT rules @> '[{"deny": true}]' THEN
+        RETURN NULL;
     END IF;
+    FOREACH action IN ARRAY ringfence.actions_of(attempt) LOOP
+        CONTINUE WHEN attempt #>> '{approval,resource}' = resource
+            AND (attempt #>> '{approval,action}' = action OR attempt #> '{approval,further_actions}' ? action);
+        IF ringfence.deciding_rule(rules, resource, action)->'deny' = 'true' THEN
+            RETURN ringfence.refusal('action_not_permitted', jsonb_build_object('denied', true, 'resource', resource, 'detail',
+                format('the write changes %s, on which a rule denies the action `%s`; no approval can permit it, so leave that resource '
+                    'unchanged or ask an administrator to change the rule', resource, action)));
+        END IF;
+    END LOOP;
     RETURN NULL;
 END $$;
 
@@ -35,10 +195,14 @@ DECLARE
     claims jsonb := attempt->'grant';
     statement jsonb := nullif(attempt->'approval', 'null');
     versions jsonb := coalesce(nullif(attempt->'expected_versions', 'null'), '[]');
+    further jsonb := jsonb_strip_nulls(jsonb_build_object(
+        'further_actions', nullif(attempt->'further_actions', '[]'), 'covers', nullif(attempt->'covers', '[]')));
+    advice CONSTANT text := 'include that in the request for approval, as a job does if it calls this service directly; the gateway does not';
     other text;
 BEGIN
     IF statement IS NULL THEN
-        RETURN ringfence.refusal('approval_required');
+        RETURN ringfence.refusal('approval_required', CASE WHEN further = '{}' THEN '{}'
+            ELSE jsonb_build_object('detail', format('this write requires an approval that also names %s; %s', further, advice)) END);
     END IF;
     IF EXISTS (SELECT FROM ringfence.operations AS used
         WHERE used.cluster = statement->>'iss' AND used.tenant = statement->>'tenant'
@@ -62,6 +226,11 @@ BEGIN
     END;
     IF other IS NOT NULL THEN
         RETURN ringfence.refusal('approval_mismatch', jsonb_build_object('what', other));
+    END IF;
+    IF NOT statement @> further THEN
+        RETURN ringfence.refusal('approval_mismatch', jsonb_build_object(
+            'what', CASE WHEN statement @> (further - 'covers') THEN 'the resource' ELSE 'the action' END,
+            'detail', format('the approval must also name %s; %s', further, advice)));
     END IF;
     IF now_unix_ms >= (statement->>'exp')::bigint * 1000 THEN
         RETURN ringfence.refusal('approval_expired');
@@ -423,12 +592,16 @@ BEGIN
     PERFORM ringfence.reject(rejection);
 END $$;
 
+CREATE FUNCTION ringfence.is_covered(attempt jsonb, resource text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(attempt->'covers' ?| (ringfence.covering(resource) || resource), false)
+$$;
+
 CREATE OR REPLACE FUNCTION ringfence.lack_of_cover(attempt jsonb, of_resource text) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     claims jsonb := ringfence.expand_grant(attempt->'grant');
     of_cluster text := claims->>'iss';
     of_tenant text := claims->>'tenant';
-    verdict jsonb := ringfence.cover(attempt || jsonb_build_object('grant', claims, 'resource', of_resource));
+    verdict jsonb := ringfence.cover(attempt || jsonb_build_object('grant', claims, 'resource', of_resource, 'covers', NULL));
     denial jsonb := ringfence.denial(attempt, of_resource);
     blocker ringfence.operations;
     problem text;
@@ -438,12 +611,16 @@ BEGIN
     ELSIF verdict->>'error' = 'out_of_scope' THEN
         problem := 'which no scope of the grant covers; acquire a lease that includes it';
     ELSIF verdict->>'verdict' = 'refused' THEN
-        problem := 'on which the grant does not allow this action; check its mode and actions';
-    ELSIF verdict->'needs_approval' = 'true' AND NOT (starts_with(of_resource, (attempt->>'resource') || '/')
-        AND ringfence.cover(jsonb_set(attempt, '{grant}', claims))->'needs_approval' = 'true')
+        problem := format('on which the grant does not allow %s; check its mode and actions',
+            coalesce('the action `' || (verdict->>'action') || '`', 'this action'));
+    ELSIF verdict->'needs_approval' = 'true' AND NOT (
+        (starts_with(of_resource, (attempt->>'resource') || '/') OR (claims @> '{"denials": true}' AND ringfence.is_covered(attempt, of_resource)))
+        AND ringfence.cover(jsonb_set(attempt, '{grant}', claims)) @> '{"needs_approval": true}')
     THEN
         verdict := ringfence.refusal('approval_required');
-        problem := 'which needs its own approval; change it in a separate write';
+        problem := 'which needs its own approval; change it in a separate write, or ' || CASE WHEN ringfence.is_covered(attempt, of_resource)
+            THEN 'upgrade the cluster and renew the lease, because `covers` needs a grant that marks denials'
+            ELSE 'ask the service''s owner to add it to the route''s `covers`' END;
     ELSIF EXISTS (SELECT FROM ringfence.operations
         WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource AND state IN ('running', 'unknown'))
     THEN
