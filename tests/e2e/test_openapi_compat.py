@@ -9,6 +9,7 @@ import pytest
 
 from compat.releases import RELEASES
 from harness.api import HTTP
+from harness.selection import first_in_ci, in_ci
 from openapi_compat import breaking_changes
 
 # Old clients tolerate unknown event types. New error codes are checked per route instead.
@@ -64,7 +65,7 @@ def corrected_baseline():
     return document
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=str)
+@pytest.mark.parametrize("release", in_ci(RELEASES, RELEASES[0], RELEASES[-1]), ids=str)
 def test_a_running_node_is_compatible_with_the_release(make_cluster, release):
     current = make_cluster(1).leader().get("/openapi.json").raise_for_status().json()
     old = corrected_baseline() if release.version == "0.1.0" else release.read_json("openapi.json")
@@ -109,7 +110,7 @@ def changes_after(path, value):
 
 @pytest.mark.parametrize(
     ("path", "value", "expected"),
-    [
+    first_in_ci(
         ("paths /v1/plan", REMOVE, "POST /v1/plan: route removed"),
         (LIST, REMOVE, "GET /v1/leases: route removed"),
         (f"{LIST} operationId", "new", "operationId changed"),
@@ -147,7 +148,7 @@ def changes_after(path, value):
         (f"{SCHEMAS} ErrorCode enum 0", REMOVE, ".error: enum changed"),
         (f"{SCHEMAS} Happening oneOf 0", REMOVE, "GET /v1/watch 200"),
         (f"{SCHEMAS} Happening oneOf 0 required 0", REMOVE, ".lease: now optional"),
-    ],
+    ),
 )
 def test_a_breaking_change_is_reported(path, value, expected):
     changes = changes_after(path, value)

@@ -11,7 +11,7 @@ from . import day, model
 from .runs import Workers
 from .shop import Order, lose_response, no_fault, throttle
 
-FRAMEWORKS = in_ci(["langgraph", "langchain", "pydantic", "openai", "ai"], "langgraph", "ai")
+FRAMEWORKS = in_ci(["langgraph", "langchain", "pydantic", "openai", "ai"], "langgraph", "openai", "ai")
 VARIANTS = ["langgraph-async", "langchain-async", "openai-stream", "ai-stream", "ai6"]
 SEEDS = range(*map(int, os.environ.get("RINGFENCE_SEEDS", "0..1").split("..")))
 PAY = {"name": "add", "args": {"action": "pay", "words": ""}}

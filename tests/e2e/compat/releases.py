@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from harness import REPOSITORY
+from harness.selection import in_ci
 
 FIXTURES = REPOSITORY / "tests/fixtures"
 
@@ -48,6 +49,9 @@ def _read_releases() -> list[Release]:
 
 # Oldest first.
 RELEASES = _read_releases()
+oldest_and_newest_in_ci = pytest.mark.parametrize(
+    "release", in_ci(RELEASES, RELEASES[0], RELEASES[-1]), ids=str
+)
 
 
 def _releases_since(version: str) -> list[Release]:

@@ -14,7 +14,7 @@ from harness import REPOSITORY, Api, wait_until
 from . import client_frames
 from .clock import SOON_AFTER_S
 from .mcp import Mcp
-from .releases import matrix_since, only
+from .releases import matrix_since, oldest_and_newest_in_ci, only
 from .sdks import SDKS, run_agent, run_worker
 from .state import assert_preserved, stable
 from .targets import APPROVED, SLED, TARGETS, SledService, assert_statement_admits_write
@@ -33,6 +33,7 @@ def unexpired(cluster, token, now=None):
     return jwt.encode(claims, key, "EdDSA", jwt.get_unverified_header(token))
 
 
+@oldest_and_newest_in_ci
 @pytest.mark.parametrize("store", TARGETS)
 def test_a_guard_keeps_its_fences_and_keys(
     store, cluster, expected, make_service, postgres, tmp_path, release

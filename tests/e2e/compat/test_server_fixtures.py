@@ -12,7 +12,7 @@ from harness.gateway import MockUpstream
 from harness.selection import first_in_ci
 
 from .levels import HOLD, levels, wait_level_raised
-from .releases import RELEASES, matrix_since, since
+from .releases import RELEASES, matrix_since, oldest_and_newest_in_ci, since
 from .replication import append_entries, snapshots
 from .state import assert_preserved, replay, visible_state
 from .webhooks import send_webhooks
@@ -50,6 +50,7 @@ def assert_export_is_readable(binaries, directory):
     assert_preserved([json.loads(line) for line in old], [json.loads(line) for line in new])
 
 
+@oldest_and_newest_in_ci
 def test_the_log_replays_to_the_same_state_at_the_old_level(stored, expected, release):
     stored.nodes[0].config[HOLD] = release.level
     stored.start()

@@ -17,7 +17,6 @@ def test_a_write_passes_through_the_gateway_within_the_allowance(owner, cluster)
     assert write.headers["authorization"] == f"Bearer {cluster.secret.read_text()}"
 
 
-@both_users
 @pytest.mark.parametrize("wrap", [plain, confined])
 def test_only_an_unconfined_command_can_approve_its_own_write(owner, cluster, wrap):
     owner.run("rm -f resume")
@@ -47,7 +46,6 @@ def test_no_visible_file_or_process_has_a_token_of_the_cluster(owner, cluster):
     assert [secret for secret in (*cluster.tokens.values(), SECRET) if secret in seen] == []
 
 
-@both_users
 def test_a_secret_that_is_rotated_meanwhile_is_used_but_stays_hidden(owner, cluster):
     rotated, files = "second-upstream-secret", f"{cluster.secret} ringfence-data/extra.token"
     owner.run("rm -f resume; echo old >ringfence-data/extra.token")
@@ -66,7 +64,6 @@ def test_a_secret_that_is_rotated_meanwhile_is_used_but_stays_hidden(owner, clus
     assert is_used()
 
 
-@both_users
 def test_a_second_exec_works_and_gains_nothing(account, cluster, other):
     account.write("~/canary", "canary")
     probe = f"cat ~/canary || {CURL} --noproxy '' {other.url} || {DIRECT_CURL} {cluster.upstream.url}"

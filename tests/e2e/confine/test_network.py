@@ -71,7 +71,6 @@ def test_a_port_is_reachable_only_if_it_is_named(account, other):
         assert account.run(line) == 3 * "other"
 
 
-@both_users
 @pytest.mark.parametrize("host", first_in_ci("127.0.0.1", "localhost", NAME))
 def test_the_port_of_an_upstream_is_unreachable_even_if_it_is_named(resolving, cluster, host):
     address, connections = f"{host}:{cluster.upstream.port}", cluster.upstream.connection_count

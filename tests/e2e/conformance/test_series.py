@@ -21,6 +21,7 @@ def assert_safe(deployment, seed, events):
     assert Series(deployment, random).run(random.sample(events, len(events))) == {}
 
 
+@pytest.mark.long
 @each_language(RUST, further=pytest.mark.long)
 def test_series_with_each_event_is_safe(deployment):
     assert_safe(deployment, 0, EVENTS)
@@ -33,6 +34,7 @@ def test_series_with_repeated_events_is_safe(deployment, seed):
     assert_safe(deployment, seed, EVENTS * 3)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("deployment", [RUST], indirect=True)
 def test_checker_finds_a_missing_reseed_and_a_broken_lookup(deployment):
     query(deployment.provider, FORGET_KEYS)

@@ -8,6 +8,7 @@ import pytest
 
 from harness import REPOSITORY
 from harness.process import environment
+from harness.selection import first_in_ci
 
 # Each program prints the fence of a lease, or the name and text of a configuration error.
 PYTHON = """
@@ -77,10 +78,12 @@ def test_variables_win(run, copy, profile, deployment):
     ("name", "text"),
     [
         ("orchestrator.token", None),
-        ("orchestrator.token", "\n"),
-        ("profile.json", '{"format": 2, "urls": ["https://127.0.0.1:1"]}'),
-        ("profile.json", '{"format": 1, "urls": "https://127.0.0.1:1"}'),
-        ("profile.json", "{"),
+        *first_in_ci(
+            ("profile.json", '{"format": 2, "urls": ["https://127.0.0.1:1"]}'),
+            ("orchestrator.token", "\n"),
+            ("profile.json", '{"format": 1, "urls": "https://127.0.0.1:1"}'),
+            ("profile.json", "{"),
+        ),
     ],
 )
 def test_an_unusable_file_is_named(run, copy, name, text):

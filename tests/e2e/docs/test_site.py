@@ -10,6 +10,7 @@ from playwright.sync_api import expect
 from console.browser import Pages, launch
 from harness import wait_until
 from harness.api import HTTP
+from harness.selection import first_in_ci
 from manual import build
 from manual.pages import ManualError, write
 from manual.server import listen
@@ -75,8 +76,13 @@ def test_llms_txt_links_to_markdown(site):
         ({"docs/guide.md": "[a](gone.md)"}, "docs/guide.md links to gone.md, which does not exist"),
         ({"DESIGN.md": "\n[a]: gone.rs"}, "DESIGN.md links to gone.rs, which does not exist"),
         ({"DESIGN.md": "[a](local.secret)", "local.secret": "x"}, "which Git does not track"),
-        ({"docs/guide.md": "[a](new.md)", "docs/new.md": "# New"}, "docs/new.md is not in the navigation"),
-        ({"docs/guide.md": "[a](../DESIGN.md#gone)"}, "(?s)Dead anchors.*DESIGN.md#gone"),
+        *first_in_ci(
+            (
+                {"docs/guide.md": "[a](new.md)", "docs/new.md": "# New"},
+                "docs/new.md is not in the navigation",
+            ),
+            ({"docs/guide.md": "[a](../DESIGN.md#gone)"}, "(?s)Dead anchors.*DESIGN.md#gone"),
+        ),
     ],
     ids=["page", "source", "untracked", "navigation", "anchor"],
 )

@@ -6,6 +6,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from gateway.collisions.runner import finish, succeeded
+from harness.selection import first_in_ci
 
 from .user import GIT, kill
 
@@ -39,7 +40,7 @@ def test_taken_ports_are_replaced_and_get_no_request(stopped, cleanup):
             listener.accept()
 
 
-@pytest.mark.parametrize("killed", ["up", "serve", "up serve"])
+@pytest.mark.parametrize("killed", first_in_ci("up serve", "up", "serve"))
 def test_the_next_command_recovers_from_a_crash(shared_user, killed):
     before = shared_user.json("cluster status")["cluster"], shared_user.json("policy show")
     assert len(shared_user.background()) == 2

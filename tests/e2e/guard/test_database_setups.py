@@ -58,7 +58,7 @@ def test_lock_timeout_is_only_a_default(postgres, dsn, start_releases, run, name
 
 
 # The conformance suite runs the Python guard behind a pooler.
-@pytest.mark.parametrize("language", in_ci(LANGUAGES, "rust", "express"))
+@pytest.mark.parametrize("language", in_ci(LANGUAGES, "rust"))
 def test_three_services_share_a_transaction_pool(cluster, dsn, start_releases, language, run, name, cleanup):
     pooled = cleanup.enter_context(pgbouncer(dsn))
     services = [start_releases(language, pooled, follow=cluster.urls[0]) for _ in range(3)]

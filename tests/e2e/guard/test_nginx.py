@@ -6,8 +6,9 @@ import uuid
 import pytest
 
 from harness.api import HTTP
-from harness.selection import first_in_ci
+from harness.selection import first_in_ci, in_ci
 
+from .examples import LANGUAGES
 from .proxies import nginx
 from .support import CREATE, Releases, error_of
 
@@ -90,6 +91,7 @@ def test_cli_reaches_a_node_under_a_path_prefix(binaries, prefixed_url, run, nam
     assert 0 < int(result.stdout) < run.acquire(f"job/{name}")["fence"]
 
 
+@pytest.mark.parametrize("language", in_ci(LANGUAGES, "rust"))
 def test_target_follows_the_stream_under_a_path_prefix(
     cluster, start_releases, language, dsn, prefixed_url, run, name
 ):

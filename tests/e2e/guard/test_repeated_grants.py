@@ -11,6 +11,8 @@ from typing import Any
 import psycopg
 import pytest
 
+from harness.selection import first_in_ci
+
 from .grants import Grant, announce, await_block, by_judge, by_pass, observe, repeated
 from .support import judge, migrations, value
 
@@ -93,7 +95,7 @@ def test_grant_whose_first_write_was_rolled_back_is_recorded_again(connect, name
     assert not by_judge(database, older)
 
 
-@pytest.mark.parametrize("analyzed", [False, True])
+@pytest.mark.parametrize("analyzed", first_in_ci(False, True))
 def test_plans_for_an_empty_table_do_not_scan_the_records(postgres, dsn, name, write, analyzed):
     postgres.sql(dsn, migrations() + "VACUUM ANALYZE" * analyzed)
     reads = """SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class

@@ -1,10 +1,16 @@
 """Previews and malformed requests, on the `releases` examples."""
 
+import pytest
+
+from harness.selection import in_ci
+
+from .examples import LANGUAGES
 from .support import COMMAND, CREATE, PREVIEW, error_of
 
 CURRENT = {"If-Match": '"1"'}
 
 
+@pytest.mark.parametrize("language", in_ci(LANGUAGES, "rust"))
 def test_preview_changes_nothing(start_releases, language, postgres, dsn, run, name):
     releases = start_releases(language, dsn)
     grant = run.acquire(f"release/{name}")["grant"]

@@ -47,6 +47,7 @@ def habit(request, service):
     return request.param
 
 
+@pytest.mark.matrix
 def test_the_table_has_the_result_without_the_guard(habit, unguarded):
     assert unguarded.result_of(habit, "person") == habit.result
 

@@ -10,6 +10,7 @@ import pytest
 
 from harness import wait_until
 from harness.process import environment
+from harness.selection import first_in_ci
 
 from .tenant import Tenant
 
@@ -108,7 +109,7 @@ def test_a_revoke_during_a_disconnect_stops_the_command(make_cluster, execute):
     assert wrapper.wait() == EXIT_LEASE_LOST
 
 
-@pytest.mark.parametrize("name", ["HUP", "INT", "QUIT", "TERM", "USR1", "USR2", "ALRM"])
+@pytest.mark.parametrize("name", ["INT", *first_in_ci("TERM", "HUP", "QUIT", "USR1", "USR2", "ALRM")])
 def test_a_signal_is_forwarded(name, tenant, execute):
     wrapper, pids = execute(tenant.env, f"ulimit -c 0; trap 'exit 42' {name}; {WITH_CHILD}")
     os.kill(wrapper.pid, signal.Signals[f"SIG{name}"])

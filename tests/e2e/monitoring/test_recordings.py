@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from harness.selection import in_ci
+
 from .promtool import replay
 from .recording import Recording, recorded
 from .shipped import DIRECTORY, alerts, rule_metrics
@@ -42,7 +44,10 @@ JOB_METRICS = {"ringfence_jobs_stuck"}
 SYNTHETIC_ONLY = {"RingfenceJournalDiffers"}
 
 
-@pytest.mark.parametrize("name", recorded())
+@pytest.mark.parametrize(
+    "name",
+    in_ci(recorded(), "job_expires_half_done", "quorum_is_lost", "response_is_lost", "rolling_restart"),
+)
 def test_rules_match_the_recording(name, tmp_path):
     recording = Recording.load(name)
     assert rule_metrics() - JOB_METRICS <= set(recording.metrics), "record again with RINGFENCE_RECORD=1"

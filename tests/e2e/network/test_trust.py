@@ -8,6 +8,7 @@ import pytest
 from gateway.http_support import result
 from gateway.real.support import program
 from harness import wait_until
+from harness.selection import first_in_ci
 from webhooks.support import count, freeze
 
 from .certificates import Certificate
@@ -49,7 +50,7 @@ def test_the_default_certificate_of_openssl_is_accepted(make_agent, make_server,
     assert result(agent.create()) == 201
 
 
-@pytest.mark.parametrize("case", ["valid", *REJECTED])
+@pytest.mark.parametrize("case", ["valid", *first_in_ci(*REJECTED)])
 def test_a_self_signed_receiver_provider_and_collector(make_cluster, tmp_path, cleanup, case):
     served, trusted = self_signed(tmp_path, case)
     destinations = Destinations(tmp_path, cleanup, served.server_context(), "127.0.0.1")

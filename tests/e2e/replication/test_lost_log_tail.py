@@ -5,6 +5,7 @@ import re
 import pytest
 
 from harness import wait_until
+from harness.selection import first_in_ci
 
 RECORD_MAGIC = b"RfR1"
 RECORD_HEADER_BYTES = 40
@@ -25,7 +26,7 @@ def zero_second_half(node, offset_in_record):
     file.write_bytes(data[:end].ljust(len(data), b"\0"))
 
 
-@pytest.mark.parametrize("shutdown", ["stop", "kill"])
+@pytest.mark.parametrize("shutdown", first_in_ci("stop", "kill"))
 @pytest.mark.parametrize("offset", [0, RECORD_HEADER_BYTES], ids=["between-records", "mid-record"])
 def test_log_shorter_than_the_watermark_is_refused_and_can_be_restored(make_cluster, shutdown, offset):
     cluster = make_cluster(1)

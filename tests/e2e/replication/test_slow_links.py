@@ -76,6 +76,7 @@ def test_follower_catches_up_on_commands_that_grow_when_canonicalized(make_clust
     assert_catches_up(cluster, follower, count * 850_000)
 
 
+@pytest.mark.matrix
 @backlogs((30, 16), (30, 2))
 def test_lagging_follower_restores_the_quorum_after_the_leader_dies(make_cluster, count, mbit_per_s):
     cluster, follower = start_cluster(make_cluster)

@@ -19,6 +19,7 @@ import ringfence
 from approvals.tenant import Tenant
 from harness import Cluster
 from harness.gateway import DROP, MockUpstream, Reply
+from harness.selection import first_in_ci
 from sdk_python.senders import SENDERS
 
 
@@ -233,7 +234,7 @@ def test_model_retry_after_a_sign_of_an_effect_leaves_the_outcome_unknown(client
         assert runs_again(once(), "earlier")
 
 
-@pytest.mark.parametrize("library", ["httpx", "httpx2-async", "requests"])
+@pytest.mark.parametrize("library", first_in_ci("httpx", "httpx2-async", "requests"))
 def test_model_retry_after_only_rejected_writes_leaves_the_slot_open(
     client, once, cleanup, monkeypatch, library
 ):

@@ -7,6 +7,7 @@ import pytest
 from guard.examples import Example
 from guard.support import COMMAND, CREATE, PREVIEW, Releases, error_of
 from harness import wait_until
+from harness.selection import in_ci
 
 from .support import CURRENT, approve, claim, revoke
 
@@ -68,7 +69,7 @@ def test_revoked_lease_is_rejected(cluster, releases, run, name):
     assert releases.eventual_error(name, lease["grant"], CREATE) == (409, "stale_fence")
 
 
-@pytest.mark.parametrize("kind", ONE_PER_SDK)
+@pytest.mark.parametrize("kind", in_ci(ONE_PER_SDK, "express"))
 def test_stream_survives_the_loss_of_each_node(kind, make_cluster, dsn, tmp_path, name, cleanup):
     cluster = make_cluster()
     example = Example(kind, tmp_path, dsn, cluster.urls, cluster.role("target").token)

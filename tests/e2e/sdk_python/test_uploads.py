@@ -35,11 +35,11 @@ def read_digest(handler):
     ("library", "source", "adapter"),
     [
         ("httpx", "generator", "guard"),
-        ("httpx", "form", "gateway"),
-        ("httpx2", "file", "guard"),
         ("httpx-async", "generator", "gateway"),
-        ("requests", "file", "gateway"),
         *first_in_ci(
+            ("requests", "file", "gateway"),
+            ("httpx", "form", "gateway"),
+            ("httpx2", "file", "guard"),
             ("requests", "generator", "guard"),
             ("httpx2-async", "generator", "guard"),
             ("httpx2-async", "form", "guard"),

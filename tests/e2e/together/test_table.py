@@ -22,6 +22,14 @@ TARGETS = {
     "Gateway": ["plain"],
 }
 WRITERS = {"Step": ["step", "rust"], "Agent": ["agent"], "once": ["once"], "exec": ["exec"]}
+# CI runs every event for these pairs, which include each writer and each heading. The others get only "Edit".
+IN_CI = {
+    ("fastapi", "agent"),
+    ("axum", "rust"),
+    ("fastapi_upstream", "step"),
+    ("plain", "once"),
+    ("plain", "exec"),
+}
 REMEDY_IF_REFUSED = {"exec": "call this service through the gateway", "once": "outside the run-once function"}
 
 
@@ -55,8 +63,7 @@ def cells() -> Iterator[object]:
             # The Rust example's worker writes only to a guard.
             if writer == "rust" and target_heading != "Guard":
                 continue
-            mixes_languages = target.startswith("axum") != (writer == "rust")
-            marks = [pytest.mark.matrix] if mixes_languages and event != "Edit" else []
+            marks = [] if (target, writer) in IN_CI or event == "Edit" else [pytest.mark.matrix]
             name = f"{target}-{writer}-{EVENTS[event].__name__}"
             yield pytest.param(Cell(target, writer, event, expected), id=name, marks=marks)
 

@@ -62,7 +62,7 @@ def assert_fast_forwards(repository, script):
 
 
 @pytest.mark.parametrize("case", in_ci([Case.RUN, Case.OUTSIDE], Case.RUN))
-@pytest.mark.parametrize("history", in_ci(HISTORIES, "empty pack", "deltified commits"))
+@pytest.mark.parametrize("history", in_ci(HISTORIES, "deltified commits"))
 def test_a_fast_forward_from_an_unfetched_commit_passes(request, history, case):
     assert_fast_forwards(fall_behind(Repository(request, case)), HISTORIES[history])
 

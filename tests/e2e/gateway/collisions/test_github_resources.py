@@ -109,7 +109,7 @@ def limited(github_site):
     return github_site.parties.fenced("agent", allow=[f"{WIDGETS}/**"])
 
 
-@pytest.mark.parametrize("command", in_ci(COMMANDS, "gh issue view 1", EDIT, "gh pr checks 2"))
+@pytest.mark.parametrize("command", in_ci(COMMANDS, EDIT))
 def test_a_command_works_as_directly_in_a_run_limited_to_its_repository(
     github_site, limited, tenant, command
 ):

@@ -48,7 +48,7 @@ def assert_landed(store, kind, etag):
         assert etag.strip('"\n') == store.client.head_object(Bucket=store.bucket, Key="a")["ETag"].strip('"')
 
 
-@pytest.mark.parametrize("kind", in_ci(WRITES, "if-none-match", "copy", "complete"))
+@pytest.mark.parametrize("kind", in_ci(WRITES, "if-none-match"))
 def test_a_write_whose_response_is_lost_succeeds(s3, store, tenant, kind):
     agent = s3.under_exec()
     store.lose_response(writes("a"))

@@ -13,6 +13,7 @@ BY_BRANCH_NAME = [
 ]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", SEEDS)
 def test_three_agents_share_a_repository(developer, repository, forge, seed):
     has_ssh_and_lfs = seed % 2 == 1

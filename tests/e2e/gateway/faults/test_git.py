@@ -35,7 +35,6 @@ def site(request):
 @cases(
     dict.fromkeys(PUSHES, AMBIGUOUS) | dict.fromkeys(["update", "retried"], AMBIGUOUS | NO_EFFECT),
     "update-lost-response",
-    "update-redirect",
     "retried-unavailable",
 )
 def test_a_push_is_never_worse_and_does_not_hold_back_the_next(site, write, fault):

@@ -73,8 +73,6 @@ FAULTS = NETWORK_FAULTS | {
 IN_CI = {
     ("generated-name", "lost-response"),
     ("json-patch", "throttled"),
-    ("scale", "timeout-after-landing"),
-    ("apply", "504-before-landing"),
     ("delete", "lost-request"),
 }
 CASES = [

@@ -99,7 +99,6 @@ def run_both_ways(s3, case):
     in_ci(
         cases(COMMANDS, AMBIGUOUS) + cases(["copy", "complete"], ["200-InternalError"]),
         "complete lost-response",
-        "put timeout-after-landing",
     ),
 )
 def test_a_write_of_unknown_outcome_does_no_worse_under_exec(s3, case):
@@ -114,7 +113,6 @@ def test_a_write_of_unknown_outcome_does_no_worse_under_exec(s3, case):
         + cases(["edit"], ["ConditionalRequestConflict"])
         + cases(["copy", "complete"], ["200-SlowDown"]),
         "put RequestTimeout",
-        "put TemporaryRedirect",
     ),
 )
 def test_an_error_without_effect_holds_back_neither_its_retry_nor_the_next_write(s3, tenant, case):

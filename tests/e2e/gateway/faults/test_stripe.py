@@ -111,7 +111,6 @@ def site(request, localstripe):
 @cases(
     {f"{library}-{write}": FAULTS for library in ("python", "node") for write in WRITES},
     "python-charge-lost-response",
-    "node-charge-timeout-after-landing",
     "node-charge-retryable-400",
 )
 def test_a_write_is_never_worse_and_does_not_hold_back_the_next(site, write, fault):

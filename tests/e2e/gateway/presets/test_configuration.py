@@ -7,6 +7,7 @@ import tomllib
 import pytest
 
 from approvals.tenant import Run
+from harness.selection import in_ci
 
 from ..http_support import BEARER, SECRET, aws_auth, result
 from ..transparent.support import FILES, NOT_ALLOWED, SETTLES, route, upstream_table
@@ -159,7 +160,7 @@ def test_check_names_a_missing_secret_file(init, binaries, tmp_path):
     assert rejected.returncode != 0 and secret_file in rejected.stderr
 
 
-@pytest.mark.parametrize("preset", NAMES)
+@pytest.mark.parametrize("preset", in_ci(NAMES, "kubernetes"))
 def test_the_printed_routes_behave_as_the_preset_does(init, check, explain, preset):
     options = ("--preset", preset, "--name", "api", "--upstream-url", URL)
     short, full = init(*options).stdout, init(*options, "--routes").stdout

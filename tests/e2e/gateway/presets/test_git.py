@@ -253,6 +253,7 @@ def test_push_and_clone_of_50_mb(compare):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_several_refs_tags_forced_updates_and_deletions(compare):
     def scenario(side):
         first = side.init()

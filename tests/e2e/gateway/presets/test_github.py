@@ -399,7 +399,7 @@ def test_a_graphql_query_is_a_read(compare, tenant, arguments):
     assert operations(tenant) == []
 
 
-@pytest.mark.parametrize("arguments", MUTATIONS.values(), ids=MUTATIONS)
+@pytest.mark.parametrize("arguments", in_ci(MUTATIONS.values(), MUTATIONS["beside_a_query"]), ids=MUTATIONS)
 def test_a_graphql_mutation_is_a_write(compare, fenced, tenant, arguments):
     command = gh(f"gh api graphql {arguments}")
     reader = fenced.start(command, "--allow", "github/_graphql/query")

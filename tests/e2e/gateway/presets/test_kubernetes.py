@@ -269,7 +269,7 @@ def compare(apiserver, direct, run, namespace):
     return compare
 
 
-@pytest.mark.parametrize("side", ["client", "server"])
+@pytest.mark.parametrize("side", first_in_ci("client", "server"))
 def test_apply_is_the_same_as_directly(compare, writes, mode, side):
     apply = f"kubectl -n $NS apply --server-side={str(side == 'server').lower()}"
     compare(f"{apply} -f first.yaml -f web.yaml")
@@ -345,6 +345,7 @@ def test_a_watch_that_offers_a_websocket_is_served_over_http(gateway, tenant, na
     assert (response.status_code, response.json()["type"]) == (200, "ADDED"), response.text
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("has_kubeconfig", in_ci([True, False], True))
 @pytest.mark.parametrize("language", in_ci(LIBRARIES, "javascript"))
 def test_a_client_library_writes_through_the_gateway(
@@ -409,6 +410,7 @@ def test_the_api_server_reports_an_outdated_update_itself(compare, mode):
     assert mode() == "second"
 
 
+@pytest.mark.matrix
 def test_diff_dry_runs_and_reviews_are_reads(compare, tenant, writes, mode, namespace):
     compare("kubectl -n $NS apply -f first.yaml")
     # A write would wait for this lease.
@@ -449,6 +451,7 @@ def test_a_quiet_watch_outlasts_the_upstream_timeout(start_gateway, start, apise
     wait_until("the object is printed", lambda: watch.stdout == "configmap/late\n")
 
 
+@pytest.mark.matrix
 def test_helm_is_the_same_as_directly(compare, writes, mode, namespace):
     allow = ("--allow", f"k8s/{namespace}/**")
     compare("helm -n $NS install demo ./chart", *allow)
@@ -485,18 +488,20 @@ def test_a_run_limited_to_a_namespace_has_discovery_and_works_there(compare, mod
     "command",
     [
         "kubectl -n $OTHER apply -f second.yaml",
+        "kubectl -n $OTHER get configmaps",
+        *first_in_ci(
+            "kubectl get configmaps --all-namespaces",
+            "kubectl -n $OTHER create configmap new",
+            "kubectl -n $OTHER create configmap new --dry-run=server",
+            "kubectl -n $OTHER delete configmap settings",
+            "kubectl get namespaces",
+            "kubectl create namespace $NS-new",
+            "kubectl delete namespace $OTHER --wait=false",
+            "kubectl create clusterrole $NS --verb=get --resource=pods",
+        ),
         pytest.param(
             "kubectl -n $OTHER apply --server-side --force-conflicts -f second.yaml", marks=pytest.mark.matrix
         ),
-        "kubectl -n $OTHER create configmap new",
-        "kubectl -n $OTHER create configmap new --dry-run=server",
-        "kubectl -n $OTHER delete configmap settings",
-        "kubectl -n $OTHER get configmaps",
-        "kubectl get configmaps --all-namespaces",
-        "kubectl get namespaces",
-        "kubectl create namespace $NS-new",
-        "kubectl delete namespace $OTHER --wait=false",
-        "kubectl create clusterrole $NS --verb=get --resource=pods",
         pytest.param("helm -n $OTHER install demo ./chart", marks=pytest.mark.matrix),
     ],
 )
@@ -598,11 +603,11 @@ def test_impersonation_is_rejected(run, create_settings, mode, writes, command):
 
 @pytest.mark.parametrize(
     ("command", "reason"),
-    [
+    first_in_ci(
         ("create token robot", "token"),
         ("exec web -- true", "exec"),
         ("get --raw /api/v1/namespaces/$NS/services/web/proxy/", "proxy"),
-    ],
+    ),
 )
 def test_unsupported_requests_are_rejected_with_the_reason(run, command, reason):
     # The pod has no node and the service does not exist, so the API server would connect to nothing.
@@ -654,12 +659,9 @@ def test_a_narrowed_preset_rejects_other_actions(start_gateway, run, mode):
 
 @pytest.mark.parametrize(
     ("address", "location"),
-    [
-        ("name", "default"),
-        ("loopback", "KUBECONFIG"),
-        pytest.param("name", "KUBECONFIG", marks=pytest.mark.matrix),
-        pytest.param("loopback", "default", marks=pytest.mark.matrix),
-    ],
+    first_in_ci(
+        ("name", "default"), ("loopback", "KUBECONFIG"), ("name", "KUBECONFIG"), ("loopback", "default")
+    ),
 )
 def test_the_kubeconfig_of_the_user_keeps_its_contexts(
     start_gateway, run, apiserver, ca_file, home, namespace, mode, writes, cleanup, address, location
@@ -748,12 +750,14 @@ def test_the_approver_sees_the_data_of_a_config_map(approve, mode):
     ("exists", "command"),
     [
         (False, f"create secret generic database --from-literal=password={PASSWORD}"),
-        (False, "apply -f secret.yaml"),
-        (False, "apply --server-side -f secret.yaml"),
-        (True, "apply -f secret.yaml"),
-        (True, "replace -f secret.yaml"),
-        (True, f"patch secret database -p '{json.dumps(MERGE_PATCH)}'"),
-        (True, f"patch secret database --type=json -p '{json.dumps(JSON_PATCH)}'"),
+        *first_in_ci(
+            (False, "apply -f secret.yaml"),
+            (False, "apply --server-side -f secret.yaml"),
+            (True, "apply -f secret.yaml"),
+            (True, "replace -f secret.yaml"),
+            (True, f"patch secret database -p '{json.dumps(MERGE_PATCH)}'"),
+            (True, f"patch secret database --type=json -p '{json.dumps(JSON_PATCH)}'"),
+        ),
     ],
     ids=["create", "first apply", "server-side apply", "later apply", "replace", "patch", "JSON patch"],
 )

@@ -214,7 +214,7 @@ def test_another_host_is_tunnelled_and_shows_its_own_certificate(session, gatewa
     assert (secure.requests[-1].headers["authorization"], operations(tenant)) == ("Bearer own", [])
 
 
-@pytest.mark.parametrize("client", in_ci(CLIENTS, "curl", "urllib", "fetch"))
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "curl"))
 def test_the_user_s_own_ca_is_still_trusted(session, gateway, authority, secure, client):
     variable = {"curl": "CURL_CA_BUNDLE", "urllib": "SSL_CERT_FILE", "httpx": "SSL_CERT_FILE"}
     trusting = session(gateway, env={variable.get(client, "NODE_EXTRA_CA_CERTS"): authority.file})
@@ -279,12 +279,12 @@ def test_a_refusal_by_the_user_s_proxy_is_reported(session, gateway, make_proxy,
 
 @pytest.mark.parametrize(
     ("variable", "entries"),
-    [
+    first_in_ci(
         ("NO_PROXY", "127.0.0.1,.example.test"),
         ("no_proxy", f"127.0.0.1, {HOST}"),
         ("NO_PROXY", "127.0.0.0/8,EXAMPLE.TEST"),
         ("no_proxy", "*"),
-    ],
+    ),
 )
 def test_no_proxy_bypasses_the_user_s_proxy_but_not_the_gateway(
     session, gateway, make_proxy, authority, secure, plain, upstream, variable, entries

@@ -252,6 +252,7 @@ def test_the_server_requires_its_credential(server, bucket, tmp_path, no_other_h
     assert "SignatureDoesNotMatch" in run_client(*listing, **env | {"AWS_SECRET_ACCESS_KEY": "wrong"}).stderr
 
 
+@pytest.mark.matrix
 def test_aws_copies_moves_lists_and_removes(compare):
     def scenario(side):
         side.write({"a.txt": b"first\n"})
@@ -288,6 +289,7 @@ def test_aws_syncs_in_both_directions(compare):
     compare(scenario)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("mib", "parts"), [(9, 2), pytest.param(20, 3, marks=pytest.mark.long)])
 def test_aws_uploads_downloads_and_copies_in_parts(compare, mib, parts):
     def scenario(side):
@@ -424,6 +426,7 @@ def test_boto3_gets_ranges_conditions_and_errors_from_the_server(compare):
     compare(scenario)
 
 
+@pytest.mark.matrix
 def test_boto3_sends_trailing_checksums(compare):
     def scenario(side):
         results = side.boto3("""
@@ -495,7 +498,8 @@ def test_the_command_never_has_the_credential(make_client):
     assert SECRET_KEY not in output and ACCESS_KEY_ID not in output
 
 
-@pytest.mark.parametrize("size", in_ci([10, 9 * MIB], 9 * MIB), ids=["one request", "multipart"])
+@pytest.mark.matrix
+@pytest.mark.parametrize("size", [10, 9 * MIB], ids=["one request", "multipart"])
 def test_the_second_of_two_edits_is_rejected_until_it_downloads_again(make_client, size):
     first, second = make_client(), make_client()
     download, upload = ("s3", "cp", "s3://BUCKET/plan", "plan"), ("s3", "cp", "plan", "s3://BUCKET/plan")

@@ -132,6 +132,7 @@ def compare(direct, fenced):
     return run
 
 
+@pytest.mark.matrix
 @libraries("node")
 def test_customers_are_created_updated_listed_and_deleted(compare, fenced, tenant, library):
     create = 'api.customers.create({"email": "a+b@example.test", "metadata": {"plan": "Größe & more"}})'

@@ -12,6 +12,7 @@ import pytest
 from approvals.tenant import Run
 from harness import wait_until
 from harness.gateway import MockUpstream, Reply
+from harness.selection import first_in_ci
 
 from .support import program, run_client
 
@@ -200,13 +201,9 @@ def proxied(tmp_path, upstream, make_gateway, tenant):
     "script",
     [
         forms,
-        ranges,
-        conditions,
-        compression,
-        redirects,
-        uploads,
-        retries_after_503,
-        retries_after_an_outage,
+        *first_in_ci(
+            retries_after_503, ranges, conditions, compression, redirects, uploads, retries_after_an_outage
+        ),
         pytest.param(retries_after_timeouts, marks=pytest.mark.matrix),
     ],
 )

@@ -12,6 +12,8 @@ from harness import wait_until
 from .gitea import create_token, run_gitea
 from .support import holder, on_free_port, recipe, relay, resolve, result
 
+pytestmark = pytest.mark.matrix
+
 ISSUE = {"title": "Disk full"}
 
 

@@ -11,6 +11,8 @@ from ..test_http_process import certificate
 from .apiserver import TOKEN
 from .support import holder, program, recipe, relay, run_client
 
+pytestmark = pytest.mark.matrix
+
 SETTINGS = {"metadata": {"name": "settings"}, "data": {"mode": "first"}}
 
 

@@ -153,6 +153,7 @@ def test_recipe_has_at_most_40_lines():
     assert len((REPOSITORY / "examples/gateway/webdav.toml").read_text().splitlines()) <= 40
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "script",
     [

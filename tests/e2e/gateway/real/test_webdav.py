@@ -63,7 +63,7 @@ def authorized(origin, tenant, upstream):
         yield upstream.url
 
 
-@pytest.mark.parametrize("suite", in_ci(["basic", "copymove", "props", "locks", "http"], "props", "locks"))
+@pytest.mark.parametrize("suite", in_ci(["basic", "copymove", "props", "locks", "http"], "locks"))
 def test_litmus_passes_what_it_passes_directly(server, authorized, tmp_path, suite):
     unpacked = TOOLS / "debian/usr"
     paths = {"TESTROOT": unpacked / "libexec/litmus", "HTDOCS": unpacked / "share/litmus/htdocs"}

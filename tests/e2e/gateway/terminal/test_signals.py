@@ -28,7 +28,7 @@ def job(request, testbed):
     return shell.foreground if request.param == "terminal" else process.pid
 
 
-@pytest.mark.parametrize("name", in_ci(NAMES, "TERM", "USR1"))
+@pytest.mark.parametrize("name", in_ci(NAMES, "TERM"))
 def test_a_signal_to_the_process_reaches_only_the_command(testbed, job, name):
     os.kill(job, signal.Signals[f"SIG{name}"])
     assert (testbed.settled_signals("command", job), testbed.signals("child")) == ([name], [])

@@ -14,7 +14,7 @@ from .clients import CLIENTS, GATEWAYS, OWN, PYTHON_CLIENTS, QUICK_JVM, credenti
 PORTABLE = {"RINGFENCE_TEST_PORTABLE": "1"}
 
 
-@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("client", in_ci(CLIENTS, "urllib3", "HttpClient"))
 def test_only_requests_for_the_upstream_go_to_the_gateway(
     session, gateway, upstream, plain, tenant, put_with, client
 ):

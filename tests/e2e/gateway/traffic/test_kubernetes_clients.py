@@ -55,6 +55,7 @@ def test_a_client_needs_no_kubeconfig(session, gateway, upstream, create):
     assert credentials(upstream) == [GATEWAYS]
 
 
+@pytest.mark.matrix
 def test_the_user_s_context_for_the_upstream_leads_to_the_gateway(
     session, gateway, upstream, authority, home, create
 ):
@@ -63,7 +64,7 @@ def test_the_user_s_context_for_the_upstream_leads_to_the_gateway(
     assert credentials(upstream) == [GATEWAYS]
 
 
-@pytest.mark.parametrize("env", [{}, {"RINGFENCE_TEST_PORTABLE": "1"}], ids=["linux", "portable"])
+@pytest.mark.parametrize("env", first_in_ci({}, {"RINGFENCE_TEST_PORTABLE": "1"}), ids=["linux", "portable"])
 def test_another_cluster_gets_the_user_s_credential(
     session, gateway, upstream, secure, authority, home, create, env
 ):

@@ -8,6 +8,7 @@ import pytest
 
 from harness import Process, reserve_port, wait_until
 from harness.gateway import DROP, Reply
+from harness.selection import first_in_ci
 
 from ..presets.exec_support import CURL, api_config, output, wait_for_message
 from ..real.support import program, run_client
@@ -62,7 +63,7 @@ def compare(session, gateway, home):
 
 @pytest.mark.parametrize(
     ("gateway", "host"),
-    [("named", "localhost"), ("named", "127.0.0.1"), ("loopback", "localhost")],
+    first_in_ci(("named", "localhost"), ("named", "127.0.0.1"), ("loopback", "localhost")),
     indirect=["gateway"],
 )
 def test_a_closed_local_port_refuses_the_connection(compare, host):

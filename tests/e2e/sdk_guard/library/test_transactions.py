@@ -18,6 +18,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from guard.support import CREATE, PREVIEW
+from harness.selection import first_in_ci
 
 from .support import ROUTE, grant_for, outcome, request_for, url_of
 
@@ -77,7 +78,7 @@ def reject():
     raise Rejection("invariant_violated", "not now")
 
 
-@pytest.mark.parametrize("already_begun", [False, True])
+@pytest.mark.parametrize("already_begun", first_in_ci(False, True))
 async def test_only_a_successful_write_commits_but_every_fence_does(app, name, stored, already_begun):
     async def put(request, *then):
         if already_begun:
@@ -214,7 +215,7 @@ async def test_application_rollback_undoes_the_write_but_not_the_fence(app, name
 
 
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-@pytest.mark.parametrize("already_begun", [False, True])
+@pytest.mark.parametrize("already_begun", first_in_ci(False, True))
 async def test_handler_cannot_end_the_transaction(app, name, stored, end, already_begun):
     async def end_and_write():
         await resolved(getattr(app.db, end)())
