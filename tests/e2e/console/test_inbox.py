@@ -5,8 +5,9 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from approvals.tenant import RELEASE, Run, outcome
+from approvals.tenant import GATED, RELEASE, Run, outcome
 from gateway.http_support import APPROVAL, PENDING, result
+from jobs.plain_worker import Worker, assign
 
 from .browser import DESKTOP, PHONE
 from .scenarios import (
@@ -19,6 +20,7 @@ from .scenarios import (
     request_rows,
     supersede,
 )
+from .tab import navigate
 
 
 def test_an_approved_gateway_call_is_written_once(open_console, make_agent, upstream):
@@ -77,10 +79,34 @@ def test_an_operation_cannot_pose_as_an_admission(open_console, tenant):
     expect(card.get_by_role("heading")).to_have_text(f"admit {RELEASE}")
 
 
+def test_only_what_competes_for_the_resource_is_a_conflict(open_console, tenant):
+    tenant.set_rules(GATED)
+    job = assign(tenant, "roll-out", RELEASE)
+    worker = Worker(tenant, job)
+    own = worker.request_approval("deploy", RELEASE)
+    # The write set returns to the job's own assignment.
+    worker.fail()
+    page = open_console(approval_page(own), "approver")
+    conflicts = definition(page, "Conflicts")
+    expect(conflicts).to_have_text("Nothing else competes for this resource")
+
+    Worker(tenant, job).release("pause")
+    bystander = Run(tenant, name="bystander").acquire("release/**")
+    rival = Run(tenant, name="rival").claim()
+    navigate(page, approval_page(rival))
+    expect(conflicts.get_by_role("listitem")).to_have_text([re.compile("roll-out.*pending", re.S)])
+
+    bystander.api.call("DELETE", f"/v1/leases/{bystander.lease['id']}")
+    assign(tenant, "hotfix", RELEASE)
+    navigate(page, approval_page(own))
+    expect(conflicts.get_by_role("listitem")).to_contain_text(["hotfix", "rival"])
+
+
 @pytest.mark.matrix
 def test_the_inbox_shows_what_a_decision_needs(open_console, tenant):
-    Run(tenant, name="hotfix").acquire(purpose="patch the config")
-    _, operation = pending(tenant, expected_version="41")
+    run, operation = pending(tenant, expected_version="41")
+    run.api.call("DELETE", f"/v1/leases/{run.lease['id']}")
+    Run(tenant, name="hotfix").api.acquire(RELEASE, purpose="patch the config")
     card = open_console("/ui", "approver").get_by_role("article")
     for label, value in {
         "Run": "deployer",

@@ -57,11 +57,21 @@ class Worker:
     def write(self, step: str, **fields: Any) -> None:
         self.confirm(self.send(step, **fields))
 
+    def request_approval(self, step: str, resource: str, **fields: Any) -> Any:
+        """Return the operation of a run-once step that deploys a resource, for which a rule needs approval."""
+        key = f"{step}-{self.id}"
+        self.begin(step)
+        self.record(send={"step": step, "key": key})
+        claim = {"resource": resource, "action": "deploy", "command": step, **fields}
+        operation = self.api.call("POST", "/v1/operations", claim, key)
+        self.record(end={"step": step})
+        return operation
+
     def fail(self) -> None:
         end(self._tenant, self.id, "failed")
 
-    def release(self, how: Literal["finish", "pause"]) -> None:
-        self.api.call("POST", f"{self._path}/{how}", {})
+    def release(self, how: Literal["finish", "pause"], **body: Any) -> None:
+        self.api.call("POST", f"{self._path}/{how}", body)
         end(self._tenant, self.id, how)
 
 

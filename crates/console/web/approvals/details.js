@@ -2,14 +2,16 @@
 
 import { Badge } from "../components/badge.js";
 import { DefinitionList } from "../components/layout.js";
-import { LeaseLink, ResourceLink, RunLink } from "../components/links.js";
+import { ResourceLink, RunLink } from "../components/links.js";
 import { Text } from "../components/text.js";
 import { Time } from "../components/time.js";
 import { gatewayCall } from "../gateway/call.js";
 import { GatewayEffect, GatewayRequest, RawCommand } from "../gateway/request.js";
 import { html } from "../lib/ui.js";
 import { Command } from "../operations/command.js";
+import { furtherActions } from "../operations/resources.js";
 import { AllowanceTerms } from "./allowance.js";
+import { Conflicts } from "./conflicts.js";
 import { useFurtherResources } from "./resources.js";
 
 /**
@@ -32,26 +34,6 @@ function Reversibility({ value }) {
   return html`<${Badge} tone=${value ? "success" : "danger"}>${value ? "Reversible" : "Irreversible"}<//>`;
 }
 
-/** @param {{approval: any}} props */
-function Conflicts({ approval }) {
-  /** @type {any[]} */
-  const others = approval.holders.filter(
-    (/** @type {any} */ holder) => holder.run !== approval.requested_by_run,
-  );
-  if (others.length === 0) return html`<span class="muted">No other run holds this resource</span>`;
-  return html`<ul class="plain-list stack tight">
-    ${others.map(
-      (holder) => html`<li key=${holder.lease + holder.scope}>
-      <${RunLink} id=${holder.run} /> <${Badge} tone="warning">${holder.mode}<//>
-      <div class="small muted">
-        Holds <${Text} mono value=${holder.scope} /> with <${LeaseLink} id=${holder.lease} />
-        ${holder.purpose && html`: <${Text} value=${holder.purpose} />`}
-      </div>
-    </li>`,
-    )}
-  </ul>`;
-}
-
 /** @param {{writes: any[]}} props */
 const LastWrites = ({ writes }) => html`<ul class="plain-list stack tight">
   ${writes.map(
@@ -67,7 +49,7 @@ const LastWrites = ({ writes }) => html`<ul class="plain-list stack tight">
 
 /**
  * @param {any} approval
- * @param {[string, import("../lib/ui.js").Children][]} further
+ * @param {ReturnType<typeof useFurtherResources>} further
  * @returns {[string, import("../lib/ui.js").Children][]}
  */
 function facts(approval, further) {
@@ -85,8 +67,9 @@ function facts(approval, further) {
   }
   return [
     ["Resource", html`<${ResourceLink} resource=${approval.resource} />`],
-    ...further,
+    ...further.items,
     ["Action", html`<${Text} mono value=${approval.action} />`],
+    furtherActions(further.operation),
     ["Reversibility", html`<${Reversibility} value=${approval.reversible} />`],
     [
       "Expected version",
@@ -111,7 +94,7 @@ function Facts({ approval }) {
     ["Run", !gatewayCall(approval.command) && requestingRun(approval)],
     ["Requested by", html`<${Text} value=${approval.requested_by} />`],
     ["Requested at", html`<${Time} value=${approval.requested_at} />`],
-    ...facts(approval, further.items),
+    ...facts(approval, further),
   ]} />`;
 }
 

@@ -1,4 +1,4 @@
-// An approval names one resource. Its operation has the others.
+// An approval names one resource and one action. Its operation has the others.
 
 import { gatewayCall } from "../gateway/call.js";
 import { useApi } from "../lib/poll.js";
@@ -6,16 +6,19 @@ import { html } from "../lib/ui.js";
 import { furtherResources } from "../operations/resources.js";
 
 /**
- * Loads the further resources of a gateway request, as items for a definition list. They are part of the
- * fingerprint, so they cannot change.
+ * Loads a request's operation, and returns its further resources as items for a definition list. They cannot change.
+ * A write to a guard can be decided without them, because its effect names them too.
  * @param {any} approval
- * @returns {{items: [string, import("../lib/ui.js").Children][], isComplete: boolean}}
+ * @returns {{items: [string, import("../lib/ui.js").Children][], operation: any, isComplete: boolean}}
  */
 export function useFurtherResources(approval) {
-  const isNeeded = Boolean(gatewayCall(approval.command)?.hasFurtherResources);
-  const path = isNeeded ? `/v1/operations/${approval.operation_id}` : null;
+  const call = gatewayCall(approval.command);
+  const isNeeded = Boolean(call?.hasFurtherResources);
+  const path =
+    isNeeded || (!call && approval.operation_id) ? `/v1/operations/${approval.operation_id}` : null;
   const { data, error } = useApi(path, {}, { intervalMs: Infinity });
-  if (!isNeeded || data) return { items: furtherResources(data ?? {}), isComplete: true };
+  const operation = data ?? {};
+  if (!isNeeded || data) return { items: furtherResources(operation), operation, isComplete: true };
   const status = html`<strong>${error ? "Could not be loaded" : "Loading…"}</strong>`;
-  return { items: [["Further resources", status]], isComplete: false };
+  return { items: [["Further resources", status]], operation, isComplete: false };
 }

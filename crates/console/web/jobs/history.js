@@ -4,14 +4,16 @@ import { StateBadge } from "../components/badge.js";
 import { FilterInput } from "../components/filter.js";
 import { Section } from "../components/layout.js";
 import { OperationLink, ResourceLink } from "../components/links.js";
+import { Notice } from "../components/states.js";
 import { Pager, Table, usePager } from "../components/table.js";
 import { Text } from "../components/text.js";
 import { Folded } from "../gateway/parts.js";
 import { formatCount, humanize } from "../lib/format.js";
 import { html, useState } from "../lib/ui.js";
 import { latestSteps, ResolveButton } from "./resolve.js";
+import { unappliedCalls } from "./status.js";
 
-/** @import { HistoryEntry } from "./types.js" */
+/** @import { HistoryEntry, Job } from "./types.js" */
 
 const PAGE_SIZE = 50;
 const RESOLUTIONS = { done: "resolved as done", again: "resolved to run again" };
@@ -64,6 +66,23 @@ const COLUMNS = [
   { label: "Attempt", cell: (entry) => entry.attempt, class: "nowrap" },
   { label: "Outcome", cell: (entry) => html`<${Outcome} entry=${entry} />` },
 ];
+
+/** @param {{job: Job}} props */
+export function UnappliedCalls({ job }) {
+  const calls = unappliedCalls(job);
+  if (calls.length === 0) return null;
+
+  const title = "Tool calls that were not applied";
+  return html`${
+    job.state === "finished" &&
+    html`<${Notice} tone="warning">The job has finished without the calls below. Check whether they are still needed.<//>`
+  }
+  <${Section} flush title=${title}
+    actions=${calls.length > PAGE_SIZE && html`<span class="small muted">The latest ${PAGE_SIZE}</span>`}>
+    <${Table} label=${title} columns=${COLUMNS} rows=${calls.slice(-PAGE_SIZE).reverse()}
+      rowKey=${(/** @type {HistoryEntry} */ entry) => entry.number} />
+  <//>`;
+}
 
 /**
  * @param {HistoryEntry[]} entries

@@ -4,7 +4,7 @@ import { Badge, StateBadge } from "../components/badge.js";
 import { ActionButton } from "../components/dialog.js";
 import { Notice } from "../components/states.js";
 import { Text } from "../components/text.js";
-import { humanize } from "../lib/format.js";
+import { formatCount, humanize } from "../lib/format.js";
 import { html } from "../lib/ui.js";
 import { latestSteps } from "./resolve.js";
 
@@ -24,13 +24,41 @@ const PROBLEMS = {
     "has lost its write in a restore of the service's database. Check the data, and then resolve the step.",
 };
 
+/**
+ * Returns the recorded tool calls without an effect, except those that a worker may be running.
+ * @param {Job} job
+ */
+export function unappliedCalls({ state, attempts, history }) {
+  const running = state === "taken" ? attempts.at(-1)?.number : undefined;
+  const steps = latestSteps(history);
+  return history.filter(
+    (entry) =>
+      entry.tool &&
+      steps.get(entry.name) === entry &&
+      entry.outcome === "not_done" &&
+      !entry.is_finished &&
+      entry.called_in !== running,
+  );
+}
+
 /** @param {{job: Job}} props */
 export function JobBadges({ job }) {
-  const cause = job.attention?.cause;
+  const cause = job.attention?.cause ?? (job.idle_attempts ? "no_progress" : undefined);
+  const unapplied = job.state === "finished" ? unappliedCalls(job).length : 0;
   const problem = cause === "expired" ? "half done" : cause && humanize(cause).toLowerCase();
   return html`<${StateBadge} state=${job.is_paused ? "paused" : job.state} />${" "}
+    ${job.is_ready && html`<${Badge} tone="info">Ready<//>${" "}`}
+    ${unapplied > 0 && html`<${Badge} tone="warning">${formatCount(unapplied)} not applied<//>`}
     ${problem && html`<${Badge} tone="danger">Stuck: ${problem}<//>`}`;
 }
+
+/** @param {{job: Job}} props */
+export const IdleNotice = ({ job }) =>
+  job.idle_attempts &&
+  html`<${Notice} tone="danger">
+    The last ${job.idle_attempts} attempts have applied no write. Check the worker's log, and whether the job's requests
+    for approval keep expiring.
+  <//>`;
 
 /** @param {{job: Job, onResolve?: (entry: HistoryEntry) => void}} props */
 export function StuckStepNotice({ job, onResolve }) {
@@ -47,7 +75,14 @@ export function StuckStepNotice({ job, onResolve }) {
 
 /** @param {{job: Job}} props */
 export function StoppedNotice({ job }) {
+  if (job.is_ready) {
+    return html`<${Notice}>
+      The job is ready, because a request that it waits for is no longer pending. Unless its queue continues it,
+      run <code>ringfence job continue</code>, and send the ID to a worker.
+    <//>`;
+  }
   if (job.state !== "expired" || !job.strict || job.continued_by) return null;
+  if (job.waits_for) return html`<${Notice}>The job waits for an approver, and its write set is free.<//>`;
 
   const isHalfDone = job.attention?.cause === "expired";
   const expiry = isHalfDone ? "has expired half done" : "has expired";

@@ -10,7 +10,8 @@
  *   resolution?: "done" | "again", tool?: ToolCall}} HistoryEntry
  * @typedef {{id: string, job: string, state: string, strict: boolean, created_by: string, created_at: string,
  *   write_set: import("../explore/types.js").WriteSetEntry[], attempts: Attempt[], may_be_incomplete: boolean,
- *   history: HistoryEntry[], continued_by: string | null, is_paused?: boolean,
+ *   history: HistoryEntry[], continued_by: string | null, is_paused?: boolean, is_ready?: boolean,
+ *   waits_for?: string[], idle_attempts?: number,
  *   attention?: {cause: string, step: string | null}}} Job
  */
 

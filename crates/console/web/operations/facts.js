@@ -6,7 +6,7 @@ import { Text } from "../components/text.js";
 import { Time } from "../components/time.js";
 import { gatewayCall, unconfirmedResponse } from "../gateway/call.js";
 import { html } from "../lib/ui.js";
-import { furtherResources } from "./resources.js";
+import { furtherActions, furtherResources } from "./resources.js";
 
 /** @param {unknown} value */
 const code = (value) => value != null && html`<${Text} mono value=${value} />`;
@@ -24,6 +24,7 @@ export function OperationFacts({ operation, brief = false }) {
     ["Run", run && html`<${RunLink} id=${run} />`],
     ["Resource", html`<${ResourceLink} resource=${operation.resource} />`],
     ...furtherResources(operation),
+    furtherActions(operation),
     ["Idempotency key", code(operation.key)],
     ["Business key", code(operation.business_key)],
     ["Reference", reference !== unconfirmedResponse(operation)?.location && code(reference)],

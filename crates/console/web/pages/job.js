@@ -7,9 +7,10 @@ import { Loaded, Notice } from "../components/states.js";
 import { Table } from "../components/table.js";
 import { Text } from "../components/text.js";
 import { Time } from "../components/time.js";
-import { History } from "../jobs/history.js";
+import { AwaitedApprovals } from "../jobs/approvals.js";
+import { History, UnappliedCalls } from "../jobs/history.js";
 import { ResolveStepDialog } from "../jobs/resolve.js";
-import { JobBadges, StoppedNotice, StuckStepNotice } from "../jobs/status.js";
+import { IdleNotice, JobBadges, StoppedNotice, StuckStepNotice } from "../jobs/status.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { html, useRef, useState } from "../lib/ui.js";
@@ -91,8 +92,11 @@ export function JobPage({ id }) {
       badge=${data && !query.stale && html`<${JobBadges} job=${data} />`} />
     <${Loaded} query=${query}>${(/** @type {Job} */ job) => html`
       <${StuckStepNotice} job=${job} onResolve=${onResolve} />
+      <${IdleNotice} job=${job} />
       <${StoppedNotice} job=${job} />
       <${HistoryNotice} job=${job} />
+      <${AwaitedApprovals} job=${job} />
+      <${UnappliedCalls} job=${job} />
       <${Details} job=${job} />
       ${!job.continued_by && html`<${Attempts} attempts=${job.attempts} />`}
       ${!job.continued_by && job.strict && html`<${History} entries=${job.history} onResolve=${onResolve} />`}

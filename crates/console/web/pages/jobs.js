@@ -16,7 +16,17 @@ import { html } from "../lib/ui.js";
 /** @import { Job } from "../jobs/types.js" */
 
 const PAGE_SIZE = 50;
-const STATES = ["waiting", "reserved", "taken", "paused", "stuck", "finished", "canceled", "expired"];
+const STATES = [
+  "waiting",
+  "reserved",
+  "taken",
+  "paused",
+  "ready",
+  "stuck",
+  "finished",
+  "canceled",
+  "expired",
+];
 
 /** @type {{label: string, cell: (job: Job) => unknown, class?: string}[]} */
 const COLUMNS = [
