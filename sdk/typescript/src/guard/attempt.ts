@@ -1,6 +1,7 @@
 /** Validation of a request before it reaches the database. */
 import { CommandError, canonicalJson, fingerprint } from "../fingerprint.js";
 import { isResourceId } from "../names.js";
+import type { Further } from "./further.js";
 import { type RequestHeaders, header, keyWarning, parseKey, parsePreview } from "./headers.js";
 import { type Expected, hasPrecondition, MissingVersion, parseExpected } from "./preconditions.js";
 import { Rejection } from "./rejection.js";
@@ -44,6 +45,9 @@ export interface Change {
   resource: string;
   action: string;
   command: unknown;
+  further?: Further;
+  /** The reason why `further` is not known. It must not keep a finished write from being replayed. */
+  failure?: Rejection;
   shortForm?: ShortForm;
   /** Whether any request of the route can have a short form. */
   hasShortForms?: boolean;

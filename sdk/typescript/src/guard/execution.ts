@@ -21,7 +21,14 @@ import {
 } from "./response.js";
 import { Session } from "./session.js";
 import { enterEitherForm } from "./short-form.js";
-import { type Permit, type StoredResult, type Verdict, checkProtection, rejectionFor } from "./verdict.js";
+import {
+  type Permit,
+  type Refusal,
+  type StoredResult,
+  type Verdict,
+  checkProtection,
+  rejectionFor,
+} from "./verdict.js";
 import { Write } from "./write.js";
 
 export type Handler = (write: Write) => Promise<WriteResult>;
@@ -122,8 +129,14 @@ export class Execution {
   }
 
   async #judge(): Promise<Verdict> {
+    const { failure } = this.attempt;
+    const failed: Refusal | undefined = failure && {
+      verdict: "refused",
+      error: failure.code,
+      rejection: failure,
+    };
     // Memory comes first, because an event leaves it only after the database has it.
-    const refusal = this.services.pending.refusalOf(this.attempt);
+    const refusal = failed ?? this.services.pending.refusalOf(this.attempt);
     if (refusal) await this.db.query("SAVEPOINT ringfence_pending");
     const verdict = await enterEitherForm(
       this.attempt,
@@ -131,6 +144,8 @@ export class Execution {
       (message) => this.services.warnOnce(message),
     );
     if ("version" in verdict) this.#write.seenVersion = verdict.version?.toString() ?? null;
+    // Any other refusal holds whatever the actions are, and may describe an earlier write with this key.
+    if (failed && verdict.verdict === "refused" && verdict.error.startsWith("approval_")) return failed;
     if (verdict.verdict !== "permitted") return verdict;
     if (refusal && (!refusal.withdrawn || verdict.needs_approval)) {
       // Freeing the key instead would delete the record of an unknown effect.
@@ -308,6 +323,7 @@ export class Execution {
       fingerprint,
       resource,
       action,
+      ...this.attempt.further,
       version: this.#write.seenVersion,
       refused: refused ? await this.#describe(refused) : null,
     };

@@ -246,6 +246,8 @@ export class OperationRecord {
       fingerprint,
       resource,
       action,
+      further_actions: this.attempt.further?.further_actions,
+      covers: this.attempt.further?.covers,
       preview,
       alone,
       business_key: this.attempt.businessKey,

@@ -4,6 +4,7 @@ import { isResourceId, resourceId } from "../names.js";
 import type { HeaderRules } from "./attempt.js";
 import type { BodyOptions } from "./body.js";
 import type { Claim } from "./claim.js";
+import { ACTION, PARAMETER, wrongFurther } from "./further.js";
 import { checkNames, checkRange } from "./options.js";
 import type { Version } from "./preconditions.js";
 import { Rejection } from "./rejection.js";
@@ -11,7 +12,6 @@ import type { GuardRequest } from "./request.js";
 import type { HandlerResult } from "./response.js";
 import { type StandardSchema, isSchema } from "./schema.js";
 
-const PARAMETER = /\{\*?(\w+)\}/g;
 const PATH = /^(\/(:\w+|[^/:*?+(){}\\]*))*(\/\*\w+)?$/;
 export const METHODS: Method[] = ["PUT", "PATCH", "POST", "DELETE"];
 const MAX_DEADLINE_MS = 2 ** 31 - 1;
@@ -29,6 +29,18 @@ export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, 
   resource: string;
   /** The action that the grant must allow. */
   action: string;
+  /** The actions that `addActions` may return, such as `large_refund`. None can be `create`. */
+  furtherActions?: string[];
+  /**
+   * Returns the further actions that a command has besides the route's own. The grant must allow each, and the
+   * strictest rule applies. If this function fails, the write is rejected.
+   */
+  addActions?: (command: Command) => readonly string[] | ReadonlySet<string>;
+  /**
+   * The further scopes that an approval of the write covers, such as `port/**` or `account/{to}`. A name is a path
+   * parameter, or else a top-level field of the command. Their rules apply to the write.
+   */
+  covers?: string[];
   /** Declares that the route creates a resource and chooses its ID, so callers state no version. Default: false. */
   creates?: boolean;
   /**
@@ -131,6 +143,9 @@ type Kind = "string" | "number" | "boolean" | "function" | "array of strings";
 const COMMON_KINDS: Record<keyof CommonRouteOptions<unknown, unknown>, Kind> = {
   resource: "string",
   action: "string",
+  furtherActions: "array of strings",
+  addActions: "function",
+  covers: "array of strings",
   creates: "boolean",
   command: "function",
   commandHeaders: "array of strings",
@@ -181,7 +196,11 @@ export function publish<Command, Context>(
   const { resource, conflicts = "human", retryForMs = retentionMs, commandHeaders = [] } = options;
   if (isProtected(options)) kinds = { ...kinds, ...PROTECTED_KINDS };
   checkNames(options, kinds);
-  const problem = wrongKind(options, kinds) ?? wrongLocation(method, path, resource) ?? wrongValue(options);
+  const problem =
+    wrongKind(options, kinds) ??
+    wrongLocation(method, path, resource) ??
+    wrongValue(options) ??
+    wrongFurther(options);
   if (problem) throw new TypeError(`${method} ${path}: ${problem}`);
   checkRange("retryForMs", retryForMs, 1, retentionMs);
   checkRange("maxBodyBytes", options.maxBodyBytes ?? 0, 0);
@@ -252,7 +271,7 @@ function wrongValue<Command, Context>(options: CommonRouteOptions<Command, Conte
   const { resource, action = "", conflicts = "human", unlisted = "reject" } = options;
   if (!options.escape && !isResourceId(resource.replace(PARAMETER, "x")))
     return "`resource` never gives a valid resource ID; use segments from `A-Z a-z 0-9 . _ ~ : @ + -`";
-  if (!/^[\w.:-]{1,64}$/.test(action)) return "`action` needs 1 to 64 characters from `A-Z a-z 0-9 . _ : -`";
+  if (!ACTION.test(action)) return "`action` needs 1 to 64 characters from `A-Z a-z 0-9 . _ : -`";
   if (!["reread", "human", "owner"].includes(conflicts)) return "`conflicts` must be reread, human or owner";
   if (!["reject", "include"].includes(unlisted)) return "`unlisted` must be reject or include";
   if (options.creates && isVersioned(options))

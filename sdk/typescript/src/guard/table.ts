@@ -4,6 +4,7 @@ import type { Claim } from "./claim.js";
 import { readCommand } from "./command.js";
 import { performEffect } from "./effect.js";
 import { matchReads, readEtag } from "./etags.js";
+import { furtherOf } from "./further.js";
 import type { Guard } from "./guard.js";
 import type { RequestHeaders } from "./headers.js";
 import { HeldResponse } from "./held.js";
@@ -257,6 +258,10 @@ export class RouteTable<Context = void> {
         if (credentials.keyWarning) added.push(["ringfence-key-warning", credentials.keyWarning]);
         if (credentials.approval) this.#approvals.check(route);
         const { command, identity, shortForm } = await readCommand(request, context, options);
+        const derived =
+          options.addActions || options.covers
+            ? await furtherOf(options, request, command, this.guard.engine.report)
+            : undefined;
         const attempt = buildAttempt(credentials, {
           alone: pipeline.change.alone,
           effect: pipeline.change.effect,
@@ -266,6 +271,8 @@ export class RouteTable<Context = void> {
           request: context,
           resource: resourceOf(request.params, options),
           action: options.action,
+          further: derived?.further,
+          failure: derived?.failure,
           command: identity,
           shortForm,
           hasShortForms,

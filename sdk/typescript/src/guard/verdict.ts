@@ -48,6 +48,8 @@ export interface Refusal {
   resource?: string;
   version?: number | null;
   detail?: string;
+  /** Set by the guard itself, for an attempt's `failure`. */
+  rejection?: Rejection;
 }
 
 const DETAILS: Partial<Record<RejectionCode, string>> = {
@@ -80,6 +82,7 @@ export function checkProtection(permit: Permit, { protection, versioned, resourc
 }
 
 export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
+  if (refusal.rejection) return refusal.rejection;
   if (refusal.failover) {
     return new Rejection("busy", "the database has failed over; retry with the grant of the next renewal");
   }
@@ -96,6 +99,7 @@ export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
   ) {
     members.action = attempt.action;
     members.command = attempt.command ?? null;
+    Object.assign(members, attempt.further);
   }
   if (error === "outcome_unknown") members.state = "unknown";
   if (error === "operation_in_progress") {

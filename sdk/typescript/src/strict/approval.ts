@@ -29,6 +29,8 @@ export interface Claim {
   action: string;
   command: unknown;
   expected_version?: string;
+  further_actions?: string[];
+  covers?: string[];
 }
 
 interface Decision {
@@ -44,12 +46,12 @@ interface Wait {
 
 /** Returns the operation that a guard wants approved, if its response describes one. */
 export async function claimFor({ init }: Prepared, response: Response): Promise<Claim | undefined> {
-  const { error, resource, action, command } = (await problemOf(response)) as Partial<
-    Claim & { error: string }
-  >;
+  const { error, resource, action, command, further_actions, covers } = (await problemOf(
+    response,
+  )) as Partial<Claim & { error: string }>;
   if (error !== "approval_required" || !resource || !action) return undefined;
   const version = ONE_VERSION.exec(init.headers.get("If-Match") ?? "")?.[1];
-  return { resource, action, command, expected_version: version };
+  return { resource, action, command, expected_version: version, further_actions, covers };
 }
 
 /** Requests an approval, or continues the key's request. Throws `ApprovalPending` or `ApprovalDenied`. */

@@ -8,6 +8,7 @@ import cluster from "./suites/cluster.js";
 import databases from "./suites/databases.js";
 import effects from "./suites/effects.js";
 import escapes from "./suites/escapes.js";
+import furtherActions from "./suites/further-actions.js";
 import history from "./suites/history.js";
 import inputs from "./suites/inputs.js";
 import joins from "./suites/joins.js";
@@ -68,6 +69,7 @@ describe("guard", { timeout: 900_000 }, () => {
     sharing,
     undeclared,
     resources,
+    furtherActions,
   ];
   for (const suite of [vectors, ...requests, startup, keys, migrations, cluster]) describe(suite.name, suite);
 });

@@ -35,7 +35,8 @@ def claim_for(request: Any, response: Any) -> Json | None:
         return None
     version = _ONE_VERSION.fullmatch(str(request.headers.get("If-Match", "")))
     claim = {name: field_of(response, name) for name in ("resource", "action", "command")}
-    return claim | present(expected_version=version[1] if version else None)
+    further = {name: field_of(response, name) for name in ("further_actions", "covers")}
+    return claim | present(expected_version=version[1] if version else None, **further)
 
 
 async def obtain(job: StrictJob, session: Session, key: str, claim: Json, deadline: float) -> Decision:

@@ -8,6 +8,7 @@ from ..fingerprint import InexactNumberError, fingerprint
 from . import _headers
 from ._command import Command, business_key_of, conceal, resource_of
 from ._database import Database
+from ._further import Further, further_of
 from ._keys import APPROVAL, GRANT, Keys, log
 from ._messages import Request
 from ._rejection import Json, MissingVersion, Rejection
@@ -25,6 +26,10 @@ _RECORD = """
 
 class Attempt:
     """Checks everything that needs no database, or raises `Rejection`."""
+
+    further = Further()
+    failure: Rejection | None = None
+    """The reason why `further` is not known. It must not keep a finished write from being replayed."""
 
     def __init__(self, keys: Keys, route: Route, request: Request, needs_account: bool = False) -> None:
         self.route = route
@@ -88,6 +93,11 @@ class Attempt:
         self.route_digest = None if self.business_key else route_digest(self.request)
         if self.approval and self.approval["fingerprint"] != self.fingerprint:
             self._match_approval(self.approval["fingerprint"])
+        if route.add_actions or route.covers:
+            try:
+                self.further = further_of(route, self.request.params, self.command)
+            except Rejection as rejection:
+                self.failure = rejection
 
     def _fingerprint(self, command: object) -> str:
         return fingerprint(self.grant["tenant"], self.resource, self.route.action, command)
@@ -146,6 +156,8 @@ class Attempt:
             "alone": self.route.alone,
             "check_statements": True,
         }
+        if self.further.actions or self.further.covers:
+            document |= self.further.members()
         if self.request.account is not None:
             document["account"] = self.request.account
         if self.route.protected:

@@ -217,6 +217,7 @@ class Execution:
             "fingerprint": attempt.fingerprint,
             "resource": attempt.resource,
             "action": attempt.route.action,
+            **attempt.further.members(),
             "version": version and str(version),
             "refused": refused,
         }
@@ -236,6 +237,11 @@ class Execution:
             self._document["fingerprint"] = self._attempt.fingerprint
             return await self._admit(db)
         self._verdict = verdict = self._services.revocations.overrule(self._attempt, verdict)
+        # Any other verdict holds whatever the actions are, and may describe an earlier write with this key.
+        if self._attempt.failure and (
+            verdict["verdict"] == "permitted" or verdict.get("error", "").startswith("approval_")
+        ):
+            raise self._attempt.failure
         if route.protected:
             self._adopt_comparison(verdict)
         if verdict["verdict"] == "permitted":
@@ -258,6 +264,7 @@ class Execution:
         # A verdict names only another resource than the route's, which no approval of this command covers.
         if rejection.code == "approval_required" and "resource" not in verdict:
             rejection.problem.update(action=attempt.route.action, command=attempt.full_command)
+            rejection.problem.update(attempt.further.members())
         return rejection
 
     def _name_resource(self, response: Response) -> None:

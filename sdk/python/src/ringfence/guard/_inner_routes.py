@@ -11,6 +11,7 @@ from typing import TypeVar
 from ._attempt import Attempt
 from ._command import Command, business_key_of, resource_of
 from ._database import Database, run_blocking
+from ._further import Further, further_of, needs_command
 from ._messages import Request
 from ._overrides import overridden
 from ._rejection import Json, Rejection, from_verdict
@@ -29,9 +30,10 @@ _STRICTER_SCOPE = """
     SELECT min(jsonb_build_array(scope->>'s', own->>'error')::text)
     FROM CAST(%s AS jsonb) AS attempt, CAST(%s AS text) AS action,
         ringfence.expand_grant(attempt->'grant') AS claims, jsonb_array_elements(claims->'scopes') AS scope,
-        jsonb_build_object('grant', claims - 'rules', 'resource', scope->>'s') AS whole_scope,
+        jsonb_build_object('grant', claims - 'rules', 'resource', scope->>'s', 'covers', NULL) AS whole_scope,
         ringfence.cover(attempt || whole_scope) AS enclosing,
-        ringfence.cover(attempt || whole_scope || jsonb_build_object('action', action)) AS own
+        jsonb_build_object('action', action, 'further_actions', NULL) AS only_action,
+        ringfence.cover(attempt || whole_scope || only_action) AS own
     WHERE enclosing->>'verdict' = 'permitted'
         AND (own->>'verdict' = 'refused' OR own->'needs_approval' = 'true')"""
 
@@ -51,10 +53,12 @@ class OpenWrite:
         """Run an inner route's handler, or raise `Rejection` if this write does not meet its rules."""
         request.account = self.write._attempt.request.account
         try:
-            command = Command(route, request).value if _uses_command(route) else None
+            uses_command = _uses_command(route) or needs_command(route, request.params)
+            command = Command(route, request).value if uses_command else None
             resource = resource_of(route, request, command)
-            self._require_options(route, resource, command)
-            run_blocking(self._require_grant(route, resource))
+            further = further_of(route, request.params, command)
+            self._require_options(route, resource, command, further)
+            run_blocking(self._require_grant(resource, [route.action, *further.actions]))
         except Rejection as rejection:
             self.rejection = self.rejection or rejection
             raise
@@ -62,7 +66,7 @@ class OpenWrite:
         with overridden(self.write, command=copy.deepcopy(command)):
             return handler(self.write)
 
-    def _require_options(self, route: Route, resource: str, command: object) -> None:
+    def _require_options(self, route: Route, resource: str, command: object, further: Further) -> None:
         attempt = self.write._attempt
         outer = attempt.route
         if attempt.preview and not route.previews:
@@ -80,6 +84,9 @@ class OpenWrite:
             and not (is_same_operation and business_key == attempt.business_key),
             "`alone`": route.alone and not outer.alone,
             "its `command_headers`": _lowercase(route) - _lowercase(outer),
+            "its `covers`": not all(
+                scope == attempt.resource or attempt.further.includes(scope) for scope in further.covers
+            ),
         }
         if unmet := [name for name, is_unmet in needs.items() if is_unmet]:
             raise Rejection(
@@ -88,26 +95,30 @@ class OpenWrite:
                 "call that route directly, or ask the service's owner to declare both alike",
             )
 
-    async def _require_grant(self, route: Route, resource: str) -> None:
+    async def _require_grant(self, resource: str, actions: list[str]) -> None:
         attempt, db = self.write._attempt, self.db
         if resource != attempt.resource and (lack := await db.value(_LACK_OF_COVER, self.document, resource)):
             raise from_verdict(json.loads(lack))
 
-        if route.action == attempt.route.action:
-            return
-        if denial := await db.value(_DENIAL, self.document, route.action, resource):
+        for action in actions:
+            if action != attempt.route.action and action not in attempt.further.actions:
+                await self._require_action(resource, action)
+
+    async def _require_action(self, resource: str, action: str) -> None:
+        attempt, db = self.write._attempt, self.db
+        if denial := await db.value(_DENIAL, self.document, action, resource):
             raise from_verdict(json.loads(denial))
-        if _may_create_denied_rows(attempt, route.action):
+        if _may_create_denied_rows(attempt, action):
             detail = (
-                f"this route calls one with the action {route.action}, which a rule denies on some "
+                f"this route calls one with the action {action}, which a rule denies on some "
                 "resources; call that route directly"
             )
             raise Rejection("action_not_permitted", detail, resource=resource)
-        if stricter := await db.value(_STRICTER_SCOPE, self.document, route.action):
+        if stricter := await db.value(_STRICTER_SCOPE, self.document, action):
             scope, error = json.loads(stricter)
             problem = "the grant does not allow" if error else "is denied or needs its own approval"
             detail = (
-                f"this route calls one with the action {route.action}, which {problem} on {scope}; "
+                f"this route calls one with the action {action}, which {problem} on {scope}; "
                 "call that route directly, or acquire a lease without that limit"
             )
             raise Rejection(error or "approval_required", detail, resource=resource)

@@ -3,13 +3,14 @@
 import functools
 import re
 import string
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import Any, Literal, TypedDict
 
 from .._time import Duration, seconds
 from ..errors import ConfigurationError
 from ._claim import ExternalEffect
+from ._further import ACTION, check_declaration
 from ._messages import Request
 
 DISCOVERY_PATH = "/.well-known/ringfence-guard"
@@ -40,6 +41,9 @@ class RouteOptions(TypedDict, total=False):
     protected: bool
     commits: bool
     idle_timeout: Duration
+    further_actions: Sequence[str]
+    add_actions: Callable[[Any], Collection[str]]
+    covers: Sequence[str]
 
 
 @dataclass(frozen=True)
@@ -93,9 +97,21 @@ class Route:
     """
     idle_timeout: Duration | None = None
     """How long the handler may run between two statements. Default: the connection's limit, or 10 s."""
+    further_actions: Sequence[str] = ()
+    """The actions that `add_actions` may return, such as `large_refund`. None can be `create`."""
+    add_actions: Callable[[Any], Collection[str]] | None = None
+    """Takes the command, and returns a list of the further actions that it has besides the route's own.
+
+    The grant must allow each, and the strictest rule applies. If this function fails, the write is rejected.
+    """
+    covers: Sequence[str] = ()
+    """The further scopes that an approval of the write covers, such as `port/**` or `account/{to}`.
+
+    A name is a path parameter, or else a top-level field of the command. Their rules apply to the write.
+    """
 
     def __post_init__(self) -> None:
-        if not re.fullmatch(r"[A-Za-z0-9._:-]{1,64}", self.action):
+        if not ACTION.fullmatch(self.action):
             raise ConfigurationError(f"invalid action {self.action!r}; use 1 to 64 of A-Z a-z 0-9 . _ : -")
         if self.conflicts not in ("human", "reread", "owner"):
             raise ConfigurationError(f"invalid conflicts={self.conflicts!r}; use human, reread or owner")
@@ -107,6 +123,7 @@ class Route:
         if self.idle_timeout is not None and not 0.001 <= seconds("idle_timeout", self.idle_timeout) <= 86400:
             raise ConfigurationError(f"invalid idle_timeout={self.idle_timeout!r}; use 1 ms to one day")
         placeholders(self)
+        check_declaration(self)
         if self.creates:
             object.__setattr__(self, "versioned", False)
 
