@@ -67,6 +67,7 @@ export class UndeclaredRoutes {
       "forbidden",
       `${method} ${path} is not guarded, so agents cannot write to it; the service's owner must guard the ` +
         "route or list it in `unguarded`",
+      { field: "route" },
     );
   }
 

@@ -96,6 +96,7 @@ class Screening:
             "forbidden",
             f"{self._route} is not guarded, so agents cannot write to it; "
             "the service's owner must guard the route or list it in `unguarded`",
+            field="route",
         )
 
 
