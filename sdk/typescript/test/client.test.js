@@ -14,4 +14,5 @@ import "./client/jobs.js";
 import "./client/assignments.js";
 import "./client/redeliveries.js";
 import "./client/steps.js";
+import "./client/finishing.js";
 import "./client/failover.js";

@@ -1,17 +1,17 @@
 """Runs `catalog_app`, with a gateway of its own, and describes tool calls on one of its products."""
 
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from typing import Any
 
 import psycopg
 
 from harness import REPOSITORY, Process, reserve_port, wait_until
 from harness.api import HTTP
-from harness.gateway import Gateway
+from harness.gateway import Gateway, MockUpstream, Received, Reply
 
 from .drivers import Json, Result, Worker
-from .shop import Order, Shop
+from .shop import Fault, Order, Shop, forward, no_fault
 
 RULES = [
     {"scope": "product/**", "actions": ["discount"], "approval": "per_operation"},
@@ -35,6 +35,10 @@ class Catalog(ExitStack):
         wait_until("the catalog listens", lambda: "running on" in service.stderr or not service.running, 120)
         assert service.running, service.stderr
         self.url = f"http://127.0.0.1:{port}"
+        self.faults: dict[str, list[Fault]] = {}
+        """The faults of each product's next writes through `front`."""
+        self.front = self.enter_context(closing(MockUpstream()))
+        self.front.default = self._forward
         self.db = self.enter_context(psycopg.connect(dsn, autocommit=True))
 
         # The gateway does not know that `reprice` needs a version, so the 428 comes from the guard.
@@ -58,6 +62,12 @@ class Catalog(ExitStack):
         self.approver = cluster.role("approver")
         return self
 
+    def _forward(self, request: Received) -> Reply:
+        faults = self.faults.get(request.path.split("/")[2])
+        # A write's first request only learns that it needs a version.
+        is_write = "If-Match" in request.headers and "Want-Ringfence-Resource" not in request.headers
+        return (faults.pop(0) if faults and is_write else no_fault)(lambda: forward(request, self.url))
+
 
 class Product:
     """A row with the price 100, which tools reach through the adapter that `via` names."""
@@ -66,6 +76,18 @@ class Product:
         self._catalog, self._via, self.id = catalog, via, order.name
         self._base = f"{catalog.gateway.url}/catalog" if via == "gateway" else catalog.url
         catalog.db.execute("INSERT INTO products VALUES (%s, 100, 5)", [self.id])
+
+    def fail(self, *faults: Fault) -> None:
+        """Give a fault to each of the next writes to the guard."""
+        self._base, self._catalog.faults[self.id] = self._catalog.front.url, list(faults)
+
+    def delete(self) -> None:
+        self._catalog.db.execute("DELETE FROM products WHERE id = %s", [self.id])
+
+    @property
+    def pending(self) -> list[Json]:
+        pending = self._catalog.approver.items("/v1/approvals", state="pending")
+        return [each for each in pending if each["resource"] == f"product/{self.id}"]
 
     @property
     def price(self) -> int:
@@ -92,7 +114,6 @@ class Product:
 
     def decide(self, verb: str) -> None:
         approver = self._catalog.approver
-        pending = approver.items("/v1/approvals", state="pending")
-        [approval] = [each for each in pending if each["resource"] == f"product/{self.id}"]
+        [approval] = self.pending
         body = {"fingerprint": approval["fingerprint"]} if verb == "approve" else {"reason": "too low"}
         approver.call("POST", f"/v1/approvals/{approval['id']}/{verb}", body)

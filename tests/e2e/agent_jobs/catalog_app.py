@@ -29,7 +29,7 @@ class Change(BaseModel):
 
 
 Db = Annotated[Connection, Depends(connect)]
-guard = Guard(DSN)
+guard = Guard(DSN, unguarded=[])
 app = FastAPI(lifespan=guard.lifespan)
 install(app)
 
@@ -59,6 +59,11 @@ def add_price_route(action: str) -> None:
 # The policy holds `discount` for approval, and denies `dump`.
 for name in ("edit", "reprice", "discount", "dump"):
     add_price_route(name)
+
+
+@app.post("/products/{id}/undeclared")
+def undeclared(id: str) -> None:
+    pass
 
 
 @app.post("/products/{id}/restock")

@@ -6,9 +6,10 @@ from contextlib import ExitStack, closing
 import pytest
 from ringfence._log import warn_once
 
-from harness import REPOSITORY, Binaries, Cluster, Process, wait_until
+from harness import REPOSITORY, Binaries, Cluster, Postgres, Process, wait_until
 from harness.api import HTTP
 
+from .catalog import Catalog
 from .drivers import Driver, Python, Worker
 from .shop import Order, Shop
 
@@ -18,6 +19,12 @@ def shop(tmp_path_factory: pytest.TempPathFactory, binaries: Binaries) -> Iterat
     directory = tmp_path_factory.mktemp("agent-jobs")
     with closing(Cluster(directory / "cluster", binaries, 1)) as cluster, Shop() as shop:
         yield shop.start(cluster.start(), directory)
+
+
+@pytest.fixture(scope="package")
+def catalog(shop: Shop, postgres: Postgres) -> Iterator[Catalog]:
+    with Catalog() as catalog:
+        yield catalog.start(shop, postgres.create_database())
 
 
 @pytest.fixture
@@ -52,9 +59,14 @@ def warnings(driver: Driver, node_driver: Process, caplog: pytest.LogCaptureFixt
 
 
 @pytest.fixture
-def take(driver: Driver, order: Order, cleanup: ExitStack) -> Callable[..., Worker]:
+def allows_unapplied() -> bool:
+    return False
+
+
+@pytest.fixture
+def take(driver: Driver, order: Order, allows_unapplied: bool, cleanup: ExitStack) -> Callable[..., Worker]:
     def take(order: Order = order) -> Worker:
-        worker = Worker(driver, order)
+        worker = Worker(driver, order, allows_unapplied)
         cleanup.callback(worker.send, "leave")
         return worker
 

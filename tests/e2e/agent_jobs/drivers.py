@@ -16,7 +16,7 @@ import httpx
 import requests
 import ringfence
 from ringfence._dual import block
-from ringfence.agents import is_refusal
+from ringfence.agents import Refused, is_refusal
 from ringfence.agents._calls import Call, Framework
 from ringfence.agents._rule import Roles, Rule
 
@@ -38,13 +38,14 @@ class Python:
             return self._take(command) if command["op"] == "take" else self._run(command)
         except Exception as error:
             calls = [asdict(call) for call in getattr(error, "calls", ())]
-            return {"error": type(error).__name__, "text": str(error), "calls": calls}
+            approvals = list(getattr(error, "approvals", ()))
+            return {"error": type(error).__name__, "text": str(error), "calls": calls, "approvals": approvals}
 
     def _take(self, command: Json) -> Json:
         lease = self._shop.client.take(command["assignment"], attempt=command["attempt"], ttl=120).acquire()
         self._workers[command["worker"]] = (
             lease,
-            Rule(lease._state.strict_job, Roles(**command["roles"]), Framework()),
+            Rule(lease._state.strict_job, Roles(**command["roles"]), Framework(), command["allows"]),
         )
         return {}
 
@@ -79,6 +80,8 @@ class Python:
             options["auth"] = ringfence.GuardAuth(lease)
         elif op.get("via") or op["url"].startswith(self._shop.front.url):
             options["auth"] = ringfence.GatewayAuth(lease, url=op["url"])
+        if "headers" in op:
+            options["headers"] = op["headers"]
         if "etag" in op:
             options["headers"] = {"If-Match": self._send(lease, op["etag"]).headers["ETag"]}
 
@@ -97,6 +100,8 @@ class Python:
             response = self._send(lease, op)
             if not op.get("unchecked"):
                 response.raise_for_status()
+            if "MCP-Protocol-Version" in op.get("headers", ()) and '"isError":true' in response.text:
+                raise RuntimeError(response.text)
             return response.text
         if "step" in op:
             with suppress(*[httpx.HTTPError] if op.get("caught") else []):
@@ -105,6 +110,8 @@ class Python:
         if "once" in op:
             pay = lease.once(f"order/{lease.job}/card", "pay", slot=lease.job, no_effect=())
             return pay(lambda words: self._do(lease, op["effect"]))(op["once"])
+        if "refuse" in op:
+            raise Refused(op["refuse"])
         if "raise" in op:
             raise ringfence.NoEffect if op["raise"] == "NoEffect" else RuntimeError(op["raise"])
         if "return" in op:
@@ -121,6 +128,15 @@ class Result:
     receipts: list[str] = field(default_factory=list)
     calls: list[Json] = field(default_factory=list)
     dismissed: list[Json] = field(default_factory=list)
+    approvals: list[str] = field(default_factory=list)
+
+    @property
+    def unapplied(self) -> list[tuple[str, int]]:
+        """The state of each call that a successful `finish` has returned, and the number of later writes."""
+        assert not self.error, self.text
+        return [
+            (each["state"], len(each.get("later_writes", each.get("laterWrites")))) for each in self.calls
+        ]
 
     @property
     def is_held(self) -> bool:
@@ -132,10 +148,11 @@ class Worker:
 
     _attempts = itertools.count(1)
 
-    def __init__(self, driver: Driver, order: Order) -> None:
+    def __init__(self, driver: Driver, order: Order, allows_unapplied: bool = False) -> None:
         self._driver, self._order, self._id = driver, order, uuid4().hex
         roles = {"reads": ["read"], "delegates": ["billing", "packing"], "guarded": ["add", "save"]}
-        taken = self.send("take", assignment=order.assignment, attempt=next(self._attempts), roles=roles)
+        options = {"attempt": next(self._attempts), "roles": roles, "allows": allows_unapplied}
+        taken = self.send("take", assignment=order.assignment, **options)
         assert not taken.error, taken.text
 
     def send(self, op: str, **fields: Any) -> Result:
@@ -171,8 +188,8 @@ class Worker:
     def add(self, action: str, *seen: Result, **place: Any) -> Result:
         return self.run(self.adding(action, *seen, **place))
 
-    def read(self, **place: Any) -> Result:
-        return self.call("read", [self.get()], **place)
+    def read(self, *seen: Result, **place: Any) -> Result:
+        return self.call("read", [self.get()], *seen, **place)
 
     def save(self, text: str, *seen: Result) -> Result:
         put = self.get() | {"method": "PUT", "json": {"text": text}}

@@ -19,7 +19,9 @@ ROUTES = """[
     { method = "POST", path = "/{order}/keyless", resource = "order/{order}/keyless", action = "add" },
     { method = "GET", path = "/{order}/note", resource = "order/{order}/note" },
     { method = "PUT", path = "/{order}/note", resource = "order/{order}/note", action = "set", etag = "pin" },
-]""".replace("KEYS", KEYS)
+    { method = "GET", path = "/{order}/memo", resource = "order/{order}/memo" },
+    { method = "PUT", path = "/{order}/memo", resource = "order/{order}/memo", action = "set", REQUIRED },
+]""".replace("KEYS", KEYS).replace("REQUIRED", 'etag = "pin", version = { required = true }')
 EXPLICIT = '{ method = "POST", path = "/{order}/explicit", resource = "order/{order}/card", action = "add" }'
 OFFLINE = {
     "no_proxy": "*",
@@ -40,9 +42,27 @@ def throttle(_: Callable[[], Reply]) -> Reply:
     return Reply(429, b"slow down")
 
 
+def lose_request(_: Callable[[], Reply]) -> Reply:
+    return DROP
+
+
+def time_out(handle: Callable[[], Reply]) -> Reply:
+    handle()
+    return Reply(504, b"timed out")
+
+
 def lose_response(handle: Callable[[], Reply]) -> Reply:
     handle()
     return DROP
+
+
+def forward(request: Received, base: str) -> Reply:
+    response = HTTP.request(
+        request.method, base + request.path, headers=request.headers, content=request.body
+    )
+    framing = ("content-length", "transfer-encoding")
+    headers = {name: value for name, value in response.headers.items() if name not in framing}
+    return Reply(response.status_code, response.content, headers)
 
 
 class Shop(ExitStack):
@@ -80,11 +100,7 @@ class Shop(ExitStack):
     def _forward(self, request: Received) -> Reply:
         def send() -> Reply:
             upstream = "explicit" if request.path.endswith("/explicit") else "shop"
-            url = f"{self._gateway.url}/{upstream}{request.path}"
-            response = HTTP.request(request.method, url, headers=request.headers, content=request.body)
-            framing = ("content-length", "transfer-encoding")
-            headers = {name: value for name, value in response.headers.items() if name not in framing}
-            return Reply(response.status_code, response.content, headers)
+            return forward(request, f"{self._gateway.url}/{upstream}")
 
         faults = self.orders[request.path.split("/")[1]].network_faults
         return faults.pop(0)(send) if faults and request.method != "GET" else send()

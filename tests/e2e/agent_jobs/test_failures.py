@@ -5,12 +5,7 @@ import pytest
 from harness.gateway import Reply
 from harness.selection import in_ci
 
-from .shop import no_fault, throttle
-
-
-def time_out(handle):
-    handle()
-    return Reply(504, b"timed out")
+from .shop import no_fault, throttle, time_out
 
 
 def steps(worker, *actions, **options):

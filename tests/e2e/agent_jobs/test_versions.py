@@ -4,14 +4,8 @@ import pytest
 
 from harness.selection import first_in_ci
 
-from .catalog import Catalog, Product
+from .catalog import Product
 from .shop import Order
-
-
-@pytest.fixture(scope="module")
-def catalog(shop, postgres):
-    with Catalog() as catalog:
-        yield catalog.start(shop, postgres.create_database())
 
 
 @pytest.fixture

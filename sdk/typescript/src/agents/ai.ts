@@ -2,10 +2,18 @@
 import { InvalidRequest, messageOf } from "../errors.js";
 import type { TakenLease } from "../lease/lease.js";
 import { type Message, type ModelOutput, Replies, withReceipt } from "./ai-messages.js";
-import type { FailedCall, ToolCall } from "./calls.js";
+import type { FailedCall, UnappliedCall } from "./calls.js";
+import { unsentCall } from "./finishing.js";
 import { type AgentJobOptions, Rule } from "./rule.js";
 
-export { type FailedCall, isRefusal, type ToolCall, Unfinished } from "./calls.js";
+export {
+  type FailedCall,
+  isRefusal,
+  Refused,
+  type ToolCall,
+  type UnappliedCall,
+  Unfinished,
+} from "./calls.js";
 export type { AgentJobOptions } from "./rule.js";
 
 /** The result of a wrapped tool. It keeps its receipt in stored model messages and UI messages. */
@@ -27,7 +35,7 @@ export type WrappedTool<Tool> = Tool extends { execute?: (...args: infer Args) =
 
 /** The options of `AgentJob.finish`. */
 export interface FinishOptions {
-  /** Returns whether the job can do without a failed call, as `isRefusal` does. Default: it cannot. */
+  /** Returns whether the job can do without a call that blocks it. Default: it cannot. */
   dismiss?: (call: FailedCall) => boolean;
 }
 
@@ -67,24 +75,26 @@ export class AgentJob {
   }
 
   /**
-   * Finishes the job, given the result of the last `generateText` or `streamText`. Returns the calls that this attempt
-   * has held, and has not sent later with the same arguments.
+   * Finishes the job, given the result of the last `generateText` or `streamText`. Returns every call of the job that was
+   * not applied. Without `allowUnapplied`, it returns only those that this attempt has held, and has not sent later with
+   * the same arguments.
    *
-   * Throws `Unfinished` if the model has not given its final reply, or if a failed call is open. Throws
+   * Throws `Unfinished` if the model has not given its final reply, or if a call blocks the job. Throws
    * `OutcomeUnknown` if a write may have taken effect, which cannot be dismissed, and `StepError` if a tool has run
    * without the wrapper.
    */
   async finish(
     result: { readonly steps: readonly object[] | PromiseLike<readonly object[]> },
     { dismiss }: FinishOptions = {},
-  ): Promise<ToolCall[]> {
+  ): Promise<UnappliedCall[]> {
     this.#rule.check();
     const steps = (await result.steps) as Step[];
     const bypassed = steps
       .flatMap(({ content }) => content)
       .filter(({ type, output }) => type === "tool-result" && !output?.ringfenceReceipt)
       .map(({ toolName }) => toolName!);
-    return this.#rule.finish(steps.length > 0 && isFinal(steps.at(-1)!), dismiss, bypassed);
+    const calls = await this.#rule.finish(steps.length > 0 && isFinal(steps.at(-1)!), dismiss, bypassed);
+    return calls.map((call) => ("state" in call ? call : unsentCall(call)));
   }
 
   #wrap(name: string, tool: AiTool): object {

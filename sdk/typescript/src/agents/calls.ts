@@ -1,6 +1,6 @@
 /** The records that pass between a framework's adapter and the rule. */
 import { createHash } from "node:crypto";
-import { RingfenceError } from "../errors.js";
+import { NoEffect, RingfenceError } from "../errors.js";
 
 const MAX_ARGUMENTS_BYTES = 4000;
 
@@ -18,15 +18,55 @@ export interface ToolCall {
 export interface FailedCall extends ToolCall {
   /** The HTTP status with which its write was rejected, if it has one. */
   readonly status?: number;
-  /** Whether the write awaited an approver when the call last ran, or a person or a rule has denied it. */
+  /**
+   * Whether the write awaits an approver, or a person or a rule has denied it. Without `allowUnapplied`, it stays
+   * `pending` after an approval, until the call runs again.
+   */
   readonly approval?: "pending" | "denied";
   /** @internal */
   readonly isRefused?: boolean;
 }
 
+/** A writing call that a job has not applied. */
+export interface UnappliedCall extends ToolCall {
+  /**
+   * The reason. It is `refused`, `denied`, `conflict`, `failed` (throttled, lost or crashed), `expired` (its request for
+   * approval), `approved` (but not sent again) or `held` (never sent). A call that `dismiss` has accepted can also be
+   * `pending` or `half_done`.
+   */
+  readonly state:
+    | "refused"
+    | "denied"
+    | "conflict"
+    | "failed"
+    | "expired"
+    | "approved"
+    | "held"
+    | "pending"
+    | "half_done"
+    | "unknown";
+  /** The HTTP status with which its write was rejected, if it has one. */
+  readonly status?: number;
+  /**
+   * The job's later calls that have written the same resource, and may have replaced this one. Empty if the call has sent
+   * no write, because its resource is then not known.
+   */
+  readonly laterWrites: readonly ToolCall[];
+}
+
 /**
- * Returns whether a call of a guarded tool was definitely refused, and has had no effect. Pass this to `finish` as
- * `dismiss`. It accepts the service's own 400, 404, 410 and 422, an invalid command and a denial.
+ * Throw this in a writing tool that has had no effect, and that would never accept these arguments. The model gets the
+ * message, and the call counts as refused. After an outage, it counts as failed instead.
+ */
+export class Refused extends NoEffect {
+  /** The error code. */
+  override readonly code: string = "refused";
+}
+
+/**
+ * Returns whether a call of a guarded tool was definitely refused, and has had no effect. Without `allowUnapplied`, pass
+ * this to `finish` as `dismiss`. It accepts the service's own 400, 404, 410 and 422, an invalid command, a denial and
+ * `Refused`.
  */
 export function isRefusal(call: FailedCall): boolean {
   return call.isRefused === true;
@@ -34,13 +74,16 @@ export function isRefusal(call: FailedCall): boolean {
 
 /** An agent's job cannot finish yet. The worker still holds it, so the agent can continue. */
 export class Unfinished extends RingfenceError {
-  /** The failed calls that are open. Empty if the agent's run has not ended. */
+  /** The calls that block the job. Empty if the agent's run has not ended. */
   readonly calls: readonly FailedCall[];
+  /** The IDs of the requests to pause for, if every one of `calls` awaits an approver. Otherwise empty. */
+  readonly approvals: readonly string[];
 
   /** @internal */
-  constructor(message: string, calls: readonly FailedCall[] = []) {
+  constructor(message: string, calls: readonly FailedCall[] = [], approvals: readonly string[] = []) {
     super("job_unfinished", message);
     this.calls = calls;
+    this.approvals = approvals;
   }
 }
 

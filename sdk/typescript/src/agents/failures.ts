@@ -14,7 +14,12 @@ const INVALID_COMMANDS = [
 ];
 
 export interface Failure {
-  kind: "refused" | "denied" | "pending" | "stale" | "other";
+  /**
+   * After `unread`, the gateway requires a read that the conversation has not made in this job. After `unrouted`, the guard
+   * or the gateway has no such route for agents. Without `allowUnapplied`, these two count as `other`, so that no program
+   * finishes a job that it left open.
+   */
+  kind: "refused" | "denied" | "pending" | "stale" | "unread" | "unrouted" | "other";
   status?: number;
   /** Digests of the resource and the target of the write. */
   subjects: string[];
@@ -22,6 +27,10 @@ export interface Failure {
 
 export function isFinal({ kind }: Failure): boolean {
   return kind === "refused" || kind === "denied";
+}
+
+export function isOutage(status: number): boolean {
+  return status === 408 || status === 429 || status >= 499;
 }
 
 export async function kindOf(response: Response, isGateway: boolean): Promise<Failure["kind"]> {
@@ -33,11 +42,13 @@ export async function kindOf(response: Response, isGateway: boolean): Promise<Fa
 
   if (status === 412 || code === "stale_version" || (status === 428 && headers.has("Ringfence-Resource")))
     return "stale";
+  if (gatewayCode === "precondition_required") return "unread";
+  if (gatewayCode === "not_found" || (code === "forbidden" && problem.field === "route")) return "unrouted";
   if (code === "approval_pending") return "pending";
   if (code === "approval_denied" || (code === "forbidden" && problem.field === "policy")) return "denied";
   if (code && INVALID_COMMANDS.includes(code)) return "refused";
 
-  // Behind a guard, `not_found` comes from the handler. From the gateway, it means that a route is missing.
+  // Behind a guard, `not_found` comes from the handler.
   const isFromService = !gatewayCode && (!code || code === "not_found");
   const isWrite = !isGateway || headers.has("Ringfence-Operation");
   return isFromService && isWrite && REFUSING_STATUSES.includes(status) ? "refused" : "other";

@@ -49,6 +49,7 @@ export interface CallRecord extends ToolCall {
   entries: HistoryEntry[];
   failure: Failure;
   isStale: boolean;
+  isConflict: boolean;
   isRefused: boolean;
   /** Whether the call can run again without repeating a write. Its named steps are replayed. */
   mayContinue: boolean;
@@ -63,6 +64,7 @@ function recordOf(job: string, entry: HistoryEntry, parts: HistoryEntry[]): Call
   const status = entries.find((each) => each.status && each.outcome !== "done")?.status ?? undefined;
   const failure = label.failure ?? { kind: "other", status, subjects: [] };
   const targets = entries.map((each) => each.resource ?? each.target).filter(Boolean);
+  const isStale = failure.kind === "stale" || entries.some((each) => each.is_stale);
   return {
     ...call,
     tool: name,
@@ -81,7 +83,8 @@ function recordOf(job: string, entry: HistoryEntry, parts: HistoryEntry[]): Call
     parts: new Map(parts.map((part) => [part.name!.slice(step.length + 1), part])),
     entries,
     failure,
-    isStale: failure.kind === "stale" || entries.some((each) => each.is_stale),
+    isStale,
+    isConflict: isStale || failure.kind === "unread",
     isRefused: isFinal(failure) && entries.every(({ outcome }) => outcome === "not_done"),
     mayContinue: !hasWritten(entry) || (parts.length > 0 && !entry.is_finished),
     subjects: [...failure.subjects, ...targets.map((each) => tag(each))],
@@ -94,11 +97,27 @@ export function failedCallOf(record: CallRecord): FailedCall {
   return { ...summaryOf(record), status, approval, isRefused: record.isRefused };
 }
 
-function closes(later: CallRecord, failed: CallRecord): boolean {
-  if (later.order <= failed.order) return false;
+/** Returns whether a call is a later success with the same arguments. */
+function repeats(later: CallRecord, failed: CallRecord): boolean {
+  const isEqual = later.hasSucceeded && later.entry.arguments === failed.entry.arguments;
   // A half-done call is completed only by its own steps.
-  if (later.hasSucceeded && later.entry.arguments === failed.entry.arguments)
-    return !(failed.parts.size > 0 && failed.hasWritten && failed.mayContinue);
+  const hasStepsLeft = failed.parts.size > 0 && failed.hasWritten && failed.mayContinue;
+  return later.order > failed.order && isEqual && !hasStepsLeft;
+}
+
+/**
+ * Returns whether a call is a repetition that could not continue the failed call's own step. Otherwise the two are equal
+ * calls of one reply, which are separate writes.
+ */
+function applies(later: CallRecord, failed: CallRecord): boolean {
+  const isOutOfReach = !(failed.mayContinue && failed.conversation.startsWith(later.conversation));
+  return repeats(later, failed) && isOutOfReach;
+}
+
+/** Takes the place of `applies` without `allowUnapplied`. */
+function closes(later: CallRecord, failed: CallRecord): boolean {
+  if (repeats(later, failed)) return true;
+  if (later.order <= failed.order) return false;
   if (!failed.isStale || failed.hasWritten || later.tool !== failed.tool) return false;
 
   // After a 412, the model must read again, so its next write has other arguments. If that one is refused or awaits
@@ -117,6 +136,7 @@ export class Ledger {
     job: string,
     readonly attempt: number,
     history: HistoryEntry[],
+    readonly allowsUnapplied = false,
   ) {
     this.unknown = history.filter((entry) => entry.outcome === "unknown" && !entry.resolution);
 
@@ -138,13 +158,14 @@ export class Ledger {
   }
 
   openCalls(conversation = ""): CallRecord[] {
+    const ends = this.allowsUnapplied ? applies : closes;
     return this.records
       .filter((each) => !each.hasSucceeded && each.conversation.startsWith(conversation))
-      .filter((failed) => !this.records.some((later) => closes(later, failed)));
+      .filter((failed) => !this.records.some((later) => ends(later, failed)));
   }
 
   /** Returns the open calls that are a model's own, and that the same arguments can complete. */
-  repeatableCalls(conversation: string): CallRecord[] {
+  #repeatableCalls(conversation: string): CallRecord[] {
     return this.openCalls(conversation).filter(
       (each) => each.reply && each.mayContinue && !each.isStale && !each.isRefused,
     );
@@ -183,7 +204,8 @@ export class Ledger {
    * arguments close that call, so the model must see them before it writes in other words.
    */
   rewordsUnseenFailure(call: Call): boolean {
-    return this.repeatableCalls(call.conversation).some(
+    if (this.allowsUnapplied) return false;
+    return this.#repeatableCalls(call.conversation).some(
       ({ tool, entry, reply, receipt }) =>
         tool === call.tool &&
         entry.called_in !== this.attempt &&

@@ -3,13 +3,17 @@ import { observers } from "../strict/observer.js";
 import type { Worker } from "../strict/worker.js";
 import { type Call, type Outcome, shortHash } from "./calls.js";
 import { readReceipt, readWindows } from "./ledger.js";
-import { fieldsOf, GONE, READ, receiptOf, UNVERSIONED } from "./receipts.js";
+import { fieldsOf, GONE, READ, receiptOf, TOOL, UNVERSIONED } from "./receipts.js";
 import { Reading } from "./requests.js";
 import type { Turns } from "./turns.js";
 import { tag, Versions } from "./versions.js";
 
 /** An error carries no receipt, so this attempt retains what each conversation's errors have shown. */
 export class Reads {
+  /** The subjects of this attempt's conflicts, by the receipt that a read of one of them earns. */
+  conflicts = new Map<string, string[]>();
+  /** The receipts that have been earned. */
+  readonly reread = new Set<string>();
   readonly #gone = new Set<string>();
   readonly #failed = new Set<string>();
 
@@ -21,30 +25,45 @@ export class Reads {
   ) {}
 
   async run(call: Call, versions: Versions, work: () => unknown): Promise<Outcome> {
-    const reading = new Reading();
+    const reading = new Reading(call.tool);
     const read = await this.turns.take(async ({ peers }) => {
       const start = await this.worker.mark();
       try {
         const output = await observers.run(reading, work);
-        return { output, peers, start, end: await this.worker.mark() };
+        const end = await this.worker.mark();
+        return { output, peers, start, end, rereads: this.#noteRereads(versions, reading) };
       } catch (error) {
         this.#noteFailure(call, versions, reading);
+        if (!reading.hasFoundNothing) throw error;
         // Such an error hides no content from the model, so its turn does not fail.
-        if (reading.hasFoundNothing) return { error };
-        throw error;
+        this.#noteRereads(versions, reading);
+        return { error };
       }
     }, call.reply);
     if (!read.peers) throw read.error;
 
     // The window also covers the reads of overlapping calls, which the model sees only if those succeed.
-    const { output, peers, start, end } = read;
+    const { output, peers, start, end, rereads } = read;
     const successes = await Promise.all(peers.map((peer) => peer.hasSucceeded));
-    if (successes.includes(false)) return { output, receipts: reading.receipts };
+    if (successes.includes(false)) return { output, receipts: [...reading.receipts, ...rereads] };
 
     const receipts = [readReceipt(this.job, call, [start, end]), ...reading.receipts];
     if ((start !== end && !reading.isVersioned) || this.#foreignCalls(call).has(tag(call.digest)))
       receipts.push(receiptOf(UNVERSIONED, tag(this.job), tag(call.digest), call.tool));
-    return { output, receipts };
+    return { output, receipts: [...receipts, ...rereads] };
+  }
+
+  #noteRereads({ reads }: Versions, reading: Reading): string[] {
+    // A 404 need not name its resource.
+    const gone = reads
+      .filter(({ path }) => reading.missing.includes(path))
+      .map(({ resource }) => tag(resource));
+    const read = new Set([...reading.subjects, ...gone]);
+    const receipts = [...this.conflicts]
+      .filter(([receipt, subjects]) => !this.reread.has(receipt) && subjects.some((each) => read.has(each)))
+      .map(([receipt]) => receipt);
+    for (const receipt of receipts) this.reread.add(receipt);
+    return receipts;
   }
 
   #noteFailure({ conversation, digest }: Call, { reads }: Versions, reading: Reading): void {
@@ -86,7 +105,9 @@ export class Reads {
       .map((_, depth, names) => [...names.slice(0, depth), ""].join("/"));
     const own = parents.map((each) => `r${shortHash(this.job, each)}`);
     const named = new Set(
-      receipts.filter((_, at) => [READ, GONE, UNVERSIONED].includes(fieldsOf(receipts[at + 1] ?? "")[0])),
+      receipts.filter((_, at) =>
+        [READ, GONE, UNVERSIONED, TOOL].includes(fieldsOf(receipts[at + 1] ?? "")[0]),
+      ),
     );
     return receipts
       .filter((each) => each.startsWith("r") && !named.has(each))

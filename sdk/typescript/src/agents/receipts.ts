@@ -11,6 +11,10 @@ export const GONE = "x";
 export const ADVANCE = "a";
 /** The job, digest and tool of a reading call that only its own job can check. */
 export const UNVERSIONED = "c";
+/** The digest of a path, and the name of the tool that has read it. */
+export const TOOL = "n";
+/** Starts a receipt without fields, which shows the state of a call that was not applied. */
+export const TOLD = "t";
 
 export function receiptOf(kind: string, ...fields: string[]): string {
   return [kind, ...fields.map((field) => encodeURIComponent(field).replaceAll("%2F", "/"))].join(",");

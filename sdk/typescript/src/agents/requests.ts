@@ -1,24 +1,29 @@
 /** Follows the requests of a tool call: notes the versions of its reads, and gives its writes theirs. */
 import { Stale, warnOnce } from "../errors.js";
-import { isSuccess } from "../request/evidence.js";
+import { isSuccess, problemOf } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
 import { targetOf } from "../strict/events.js";
 import type { Observer, Resend } from "../strict/observer.js";
-import { type Failure, isFinal, kindOf } from "./failures.js";
-import { ADVANCE, GONE, READ, receiptOf } from "./receipts.js";
+import { type Failure, isFinal, isOutage, kindOf } from "./failures.js";
+import { ADVANCE, GONE, READ, receiptOf, TOOL } from "./receipts.js";
 import * as texts from "./texts.js";
-import { oldest, tag, type Versions } from "./versions.js";
+import { oldest, subjectsAt, tag, type Versions } from "./versions.js";
 
 const RESOURCE = "Ringfence-Resource";
 const WANT_RESOURCE = "Want-Ringfence-Resource";
+const VERSION_REQUIRED = "Ringfence-Version-Required";
 /** No resource has this version. Unlike a local rejection, it lets the target replay a write that is done. */
 const NO_VERSION = "0";
 
 /** A query can select other content, but can also hold a credential. */
 function pathOf(url: string): string {
-  // A program's own `fetch` may accept a relative URL.
-  const { pathname, search } = new URL(url, "http://base.invalid");
+  const { pathname, search } = parseUrl(url);
   return search ? `${pathname}?${tag(search.slice(1))}` : pathname;
+}
+
+/** A program's own `fetch` may accept a relative URL. */
+function parseUrl(url: string): URL {
+  return new URL(url, "http://base.invalid");
 }
 
 function numberIn(text: string): string | undefined {
@@ -36,10 +41,14 @@ export class Reading implements Observer {
   hasMadeRequest = false;
   readonly receipts: string[] = [];
   readonly missing: string[] = [];
+  /** Digests of what the call has read, or has found to be gone. */
+  readonly subjects: string[] = [];
   #responses = 0;
   #versioned = 0;
 
-  /** Whether a guard has named the version of everything that the call has read. */
+  constructor(private readonly tool: string) {}
+
+  /** Whether a later job's write is checked against everything that the call has read. */
   get isVersioned(): boolean {
     return this.#responses > 0 && this.#versioned === this.#responses;
   }
@@ -50,23 +59,33 @@ export class Reading implements Observer {
 
   onResponse(method: string, url: string, response: Response, isGateway: boolean): void {
     this.#responses++;
-    if (method !== "GET") return;
-
     const { ok, status, headers } = response;
-    const [path, resource, version] = [pathOf(url), headers.get(RESOURCE) ?? "", versionIn(response)];
-    if ((status === 404 || status === 410) && !headers.has("Ringfence-Error")) {
+    const [isGet, isFound] = [method === "GET", ok || status === 304];
+    const isGone = isGet && (status === 404 || status === 410) && !headers.has("Ringfence-Error");
+    if (!isFound && !isGone) return;
+
+    const [path, resource] = [pathOf(url), headers.get(RESOURCE) ?? ""];
+    const version = isGet && isFound && (resource || isGateway) ? versionIn(response) : undefined;
+    // The gateway rejects a later job's write until that job has read the resource itself.
+    const isRequired = isGateway && headers.get(VERSION_REQUIRED) === "true";
+    if (isRequired || (version && resource)) this.#versioned++;
+    const { origin, pathname } = parseUrl(url);
+    if (isGet) this.subjects.push(tag(resource || path), ...subjectsAt(origin + pathname));
+
+    if (isGone) {
       this.missing.push(path);
       this.receipts.push(receiptOf(GONE, path));
-    } else if ((ok || status === 304) && version && (resource || isGateway)) {
-      if (resource) this.#versioned++;
+    } else if (version) {
       this.receipts.push(receiptOf(READ, resource, path, version));
     }
+    if (isFound && (version || isRequired)) this.receipts.push(receiptOf(TOOL, tag(path), this.tool));
   }
 }
 
 /** The requests of a writing call. */
 export class Writing implements Observer {
   hasMadeRequest = false;
+  hasMetOutage = false;
   /** The resources that were at another version when the call's arguments were first chosen. */
   readonly outdated: string[];
   readonly advances: string[] = [];
@@ -77,7 +96,8 @@ export class Writing implements Observer {
   constructor(
     readonly tool: string,
     readonly versions: Versions,
-    pin: string[],
+    readonly pin: string[],
+    readonly namesPaths: boolean,
   ) {
     this.outdated = versions.changedSince(pin);
   }
@@ -85,7 +105,24 @@ export class Writing implements Observer {
   /** The write that explains the call's failure. A refusal does not hide one that may yet succeed. */
   get failed(): Write | undefined {
     const failed = [...this.#writes.values()].filter((write) => !write.hasSucceeded);
-    return failed.findLast((write) => !isFinal(write.failure)) ?? failed.at(-1);
+    const open = failed.filter((write) => !isFinal(write.failure));
+    return open.findLast((write) => write.failure.kind !== "unrouted") ?? open.at(-1) ?? failed.at(-1);
+  }
+
+  get latest(): Write | undefined {
+    return [...this.#writes.values()].at(-1);
+  }
+
+  get isRejectedByGuard(): boolean {
+    const write = this.latest;
+    const status = write && !write.isGateway && !write.hasSucceeded && write.failure.status;
+    return Boolean(status && !isOutage(status));
+  }
+
+  /** Digests of what the call has written, unless its last write has failed. */
+  get written(): string[] {
+    const writes = [...this.#writes.values()].filter((each) => each.hasSucceeded || each === this.latest);
+    return [...new Set(writes.flatMap((each) => each.subjects))];
   }
 
   advance(receipts: string[]): void {
@@ -94,6 +131,7 @@ export class Writing implements Observer {
   }
 
   onResponse(method: string, url: string, response: Response, isGateway: boolean): void {
+    this.hasMetOutage = isOutage(response.status);
     if (isGateway && (method === "GET" || method === "HEAD") && !response.headers.has(RESOURCE))
       this.fetched.set(pathOf(url), versionIn(response));
   }
@@ -104,6 +142,8 @@ export class Writing implements Observer {
     if (earlier?.isOverruled && earlier.advice) throw new Stale("stale_version", earlier.advice);
 
     const write = new Write(this, request, isGateway);
+    write.resource = earlier?.resource;
+    this.#writes.delete(targetOf(request));
     this.#writes.set(targetOf(request), write);
     write.prepare();
     return (response) => write.receive(response);
@@ -117,6 +157,8 @@ class Write {
   failure: Failure = { kind: "other", subjects: [] };
   /** After a rejection of the conversation's version, the text that tells the model what to read. */
   advice?: string;
+  /** The resource, once the target has named it. */
+  resource?: string;
   readonly #headers: Headers;
   readonly #header: string;
   readonly #own: string;
@@ -131,6 +173,10 @@ class Write {
     this.#headers = request.init.headers;
     this.#header = this.#headers.has("Ringfence-If-Version") ? "Ringfence-If-Version" : "If-Match";
     this.#own = this.#headers.get(this.#header) ?? "";
+  }
+
+  get subjects(): string[] {
+    return [this.resource, targetOf(this.request)].filter(Boolean).map((each) => tag(each));
   }
 
   prepare(): void {
@@ -167,6 +213,8 @@ class Write {
 
   async receive(response: Response): Promise<boolean> {
     const [{ status }, named] = [response, response.headers.get(RESOURCE)];
+    this.call.hasMetOutage = isOutage(status);
+    this.resource = this.#resource ?? named ?? this.resource;
     if (status === 428 && named && !this.#resource && this.#chooseVersion(named)) return true;
 
     const resource = this.#resource;
@@ -179,12 +227,16 @@ class Write {
       return false;
     }
 
-    const subjects = [resource ?? named, targetOf(this.request)].filter(Boolean).map((each) => tag(each));
-    this.failure = { kind: await kindOf(response, this.isGateway), status, subjects };
-    if (this.failure.kind === "stale" && resource && (this.#version || status === 428)) {
-      const paths = this.call.versions.of(resource).map(({ path }) => path);
-      this.advice = texts.stale(resource, paths);
+    const [kind, { versions, namesPaths }] = [await kindOf(response, this.isGateway), this.call];
+    if (kind === "unread") {
+      const path = pathOf(this.request.url);
+      this.resource = ((await problemOf(response)).resource as string | undefined) ?? this.resource ?? path;
+      this.advice = texts.unread(this.resource, versions.toolsOf(path));
+    } else if (kind === "stale" && resource && (this.#version || status === 428)) {
+      const paths = versions.of(resource).map(({ path }) => path);
+      this.advice = texts.stale(resource, paths, versions.toolsOf(resource), namesPaths);
     }
+    this.failure = { kind, status, subjects: this.subjects };
     return false;
   }
 }

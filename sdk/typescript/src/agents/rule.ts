@@ -7,6 +7,7 @@ import { rejectUnknown } from "../options.js";
 import { resolveCommand } from "../strict/advice.js";
 import type { Worker } from "../strict/worker.js";
 import type { HistoryEntry } from "../types.js";
+import { rowsOf } from "./approvals.js";
 import {
   type Call,
   callOf,
@@ -15,19 +16,20 @@ import {
   type Outcome,
   summaryOf,
   type ToolCall,
+  type UnappliedCall,
   Unfinished,
 } from "./calls.js";
-import { type CallRecord, failedCallOf, latest, Ledger, readReceipt, readWindows } from "./ledger.js";
+import { failedCall, unappliedCalls, unfinished, unsentCall } from "./finishing.js";
+import { Holds } from "./holds.js";
+import { type CallRecord, latest, Ledger } from "./ledger.js";
 import { Reads } from "./reads.js";
+import { TOLD } from "./receipts.js";
 import { causes, hadNoEffect, Notice, Steps } from "./steps.js";
+import { blocks, rereadReceipt } from "./table.js";
 import * as texts from "./texts.js";
 import { Turns } from "./turns.js";
 import { Versions } from "./versions.js";
 
-const MAX_HOLD_FAILURES = 10;
-const MAX_HOLD_RESULTS = 20;
-const MAX_HOLD_WINDOWS = 20;
-const MAX_HOLD_RESOURCES = 20;
 const FATAL = [LeaseLost, StepError, WriteLost];
 
 /** The options of `AgentJob`. */
@@ -41,6 +43,11 @@ export interface AgentJobOptions {
    * any other tool fails before such a request, its outcome is unknown unless it throws `NoEffect`. Default: none.
    */
   guarded?: boolean | readonly string[];
+  /**
+   * Whether the job can finish without a call that was refused or denied, or that the model has given up. Pass the calls
+   * that `finish` then returns on to a person. Default: false.
+   */
+  allowUnapplied?: boolean;
 }
 
 /** A call in progress, with the receipts that its sub-agent has seen. */
@@ -50,6 +57,8 @@ interface Frame {
   work: () => unknown;
   signal?: AbortSignal;
   versions: Versions;
+  /** The ID of the call that runs this one's agent. Empty for the main agent. */
+  delegation: string;
   receipts: Set<string>;
   /** The receipts of the sub-agent's calls, in their order. */
   results: string[];
@@ -65,11 +74,15 @@ export class Rule {
   dismissed: FailedCall[] = [];
   readonly #delegates: Set<string>;
   readonly #guarded: boolean | Set<string>;
+  readonly #allowsUnapplied: boolean;
   readonly #lease: TakenLease;
   readonly #worker: Worker;
   readonly #steps: Steps;
   readonly #reads: Reads;
+  readonly #holds: Holds;
   readonly #turns = new Turns();
+  /** The receipts for the states of calls that this attempt's conversations have, or were given. */
+  readonly #told = new Set<string>();
   readonly #frames = new Set<Frame>();
   readonly #held = new Map<string, Call>();
   /** The writing calls without an outcome. One that is aborted while it waits is in no history. */
@@ -77,15 +90,20 @@ export class Rule {
   readonly #withoutEffect = new Set<string>();
   #fatal?: Error;
 
-  constructor(lease: TakenLease, { reads, delegates, guarded = false, ...rest }: AgentJobOptions) {
+  constructor(
+    lease: TakenLease,
+    { reads, delegates, guarded = false, allowUnapplied = false, ...rest }: AgentJobOptions,
+  ) {
     rejectUnknown(rest);
     this.reads = new Set(reads);
     this.#delegates = new Set(delegates);
     this.#guarded = typeof guarded === "boolean" ? guarded : new Set(guarded);
+    this.#allowsUnapplied = allowUnapplied;
     this.#lease = lease;
     this.#worker = lease.strictWorker("AgentJob");
-    this.#steps = new Steps(this.#worker, lease);
+    this.#steps = new Steps(this.#worker, lease, allowUnapplied);
     this.#reads = new Reads(this.#worker, lease.job, this.#turns, this.reads);
+    this.#holds = new Holds(lease, this.#steps, this.#reads);
 
     this.#worker.requireLevel12("wrapping an agent");
     if (this.#worker.finishRefusal)
@@ -114,7 +132,17 @@ export class Rule {
     const call = callOf(request, parent?.call);
     // A sub-agent's task can build on what its parent has read.
     const versions = this.#reads.versions(call, parent?.versions.report());
-    const frame: Frame = { rule: this, call, work, signal, versions, receipts: new Set(), results: [] };
+    const delegation = parent?.call.id ?? "";
+    const frame: Frame = {
+      rule: this,
+      call,
+      work,
+      signal,
+      versions,
+      delegation,
+      receipts: new Set(),
+      results: [],
+    };
     this.#frames.add(frame);
     try {
       this.check();
@@ -125,7 +153,10 @@ export class Rule {
         );
 
       const outcome = await frames.run(frame, () => this.#dispatch(frame));
-      for (const receipt of [...request.receipts, ...outcome.receipts]) parent?.receipts.add(receipt);
+      for (const receipt of [...request.receipts, ...outcome.receipts]) {
+        parent?.receipts.add(receipt);
+        if (receipt.startsWith(TOLD)) this.#told.add(receipt);
+      }
       parent?.results.push(...outcome.receipts);
       return outcome;
     } catch (error) {
@@ -139,7 +170,18 @@ export class Rule {
 
   async #dispatch(frame: Frame): Promise<Outcome> {
     const { call } = frame;
-    if (this.reads.has(call.tool)) return this.#reads.run(call, frame.versions, frame.work);
+    const isRead = this.reads.has(call.tool);
+    if (this.#allowsUnapplied) {
+      if (!isRead && !this.#delegates.has(call.tool)) this.#unrecorded.add(call);
+      const notice = await this.#holds.notice(call, frame.delegation, () => this.#ledger({ settle: false }));
+      if (notice) {
+        this.#unrecorded.delete(call);
+        if (!isRead) this.#held.set(call.digest, call);
+        return notice;
+      }
+    }
+
+    if (isRead) return this.#reads.run(call, frame.versions, frame.work);
     if (this.#delegates.has(call.tool)) return this.#delegate(frame);
 
     this.#unrecorded.add(call);
@@ -170,7 +212,7 @@ export class Rule {
     const reads = new Versions([...inherited, ...results])
       .report()
       .filter((each) => !inherited.includes(each));
-    return { output, receipts: [...written, ...reads] };
+    return { output, receipts: [...written, ...reads, ...results.filter((each) => each.startsWith(TOLD))] };
   }
 
   async #write(frame: Frame): Promise<Outcome> {
@@ -217,8 +259,9 @@ export class Rule {
       return work();
     };
 
+    const writing = this.#steps.writing(call, record, versions);
     try {
-      return await this.#steps.run(call, record, start, this.#isGuarded(call), versions);
+      return await this.#steps.run(call, record, start, this.#isGuarded(call), writing);
     } catch (error) {
       if (hadNoEffect(error)) this.#withoutEffect.add(call.id);
       const repetition = await this.#closeRepetition(call, error);
@@ -227,11 +270,19 @@ export class Rule {
       if (causes(error).some((cause) => cause instanceof StepError)) await this.#keepOpen(call);
 
       // If a resend has not settled the write, the model can do nothing more about it.
-      const isResend = record?.entries.some(({ outcome }) => outcome === "unknown");
-      const [unknown] = isResend ? (await this.#ledger()).unknown : [];
+      const isRepetition = record?.entries.some(({ outcome }) => outcome === "unknown");
+      const [unknown] = isRepetition || writing.isRejectedByGuard ? (await this.#ledger()).unknown : [];
       if (unknown) throw (this.#fatal ??= this.#unknown(unknown));
+      if (this.#allowsUnapplied) await this.#noteConflicts();
       throw error;
     }
+  }
+
+  async #noteConflicts(): Promise<void> {
+    const conflicts = (await this.#ledger({ settle: false }))
+      .openCalls()
+      .filter((each) => each.isConflict && each.entry.called_in === this.#worker.attempt);
+    this.#reads.conflicts = new Map(conflicts.map((each) => [rereadReceipt(each), each.subjects]));
   }
 
   /** Finishes a call without a write if the job has already used its run-once slot in other words. */
@@ -245,7 +296,8 @@ export class Rule {
     if (!first) return undefined;
     const notice = new Notice(`${texts.SLOT_USED}\n- ${texts.describe(first)}`);
     this.#held.set(call.digest, call);
-    return this.#steps.run(call, ledger.recordOf(call), () => notice, true, new Versions());
+    const writing = this.#steps.writing(call, undefined, new Versions());
+    return this.#steps.run(call, ledger.recordOf(call), () => notice, true, writing);
   }
 
   /** The outcome of a recorded write does not show what else an unguarded tool has done, or omitted. */
@@ -254,7 +306,7 @@ export class Rule {
       const isWithoutEffect = this.#withoutEffect.has(record.callId) && record.entry.outcome === "not_done";
       if (record.isCutOff && !isWithoutEffect && !this.#isGuarded(record))
         return new OutcomeUnknown(
-          `${this.#unknown(record.entry).message}. If "${record.tool}" writes only through a guard, ` +
+          `${this.#needsPerson(record.entry).message}. If "${record.tool}" writes only through a guard, ` +
             "the gateway or a run-once function, list it in `guarded` instead",
         );
     }
@@ -289,34 +341,29 @@ export class Rule {
     return { notice: texts.reread(tools), receipts: [] };
   }
 
-  async #hold(ledger: Ledger, call: Call): Promise<Outcome> {
-    const { job } = this.#lease;
-    debugJob(this.#lease, "holding a call of %s, whose conversation lacks receipts", call.tool);
+  #hold(ledger: Ledger, call: Call): Promise<Outcome> {
     this.#held.set(call.digest, call);
-
-    const isSeen = (each: CallRecord) => call.receipts.includes(each.receipt);
-    const writes = ledger.writes(call.conversation);
-    const unseen = writes.every(isSeen) ? [] : writes.slice(writes.findIndex((each) => !isSeen(each)));
-    const failures = ledger
-      .repeatableCalls(call.conversation)
-      .sort((a, b) => Number(isSeen(a)) - Number(isSeen(b)))
-      .slice(0, MAX_HOLD_FAILURES);
-    const notice = texts.hold(unseen, await this.#steps.excerpts(unseen.slice(-MAX_HOLD_RESULTS)), failures);
-
-    const receipts = [...latest(writes, call.conversation), ...failures].map((each) => each.receipt);
-    // A conversation that keeps only its last results would otherwise lose its reads to the hold.
-    const windows = readWindows(job, call).slice(-MAX_HOLD_WINDOWS);
-    receipts.push(...windows.map((window) => readReceipt(job, call, window)));
-    return { notice, receipts: [...receipts, ...this.#reads.versions(call).report(MAX_HOLD_RESOURCES)] };
+    return this.#holds.hold(ledger, call);
   }
 
   async #ledger({ settle = true } = {}): Promise<Ledger> {
     let job = await this.#worker.read();
     if (settle && job.history.some((entry) => entry.outcome === "unknown")) job = await this.#worker.settle();
-    return new Ledger(this.#lease.job, this.#worker.attempt, job.history);
+    return new Ledger(this.#lease.job, this.#worker.attempt, job.history, this.#allowsUnapplied);
   }
 
-  #unknown({ name, key }: HistoryEntry): OutcomeUnknown {
+  #unknown(entry: HistoryEntry): OutcomeUnknown {
+    // A guard can rule out a late copy only once a takeover has fenced the attempt that sent it.
+    if (!entry.target || entry.operation || entry.attempt !== this.#worker.attempt)
+      return this.#needsPerson(entry);
+    return new OutcomeUnknown(
+      `the call "${entry.name}" may have taken effect, so this attempt cannot write or finish; ` +
+        "retry the job, whose next attempt finds that out",
+      { key: entry.key },
+    );
+  }
+
+  #needsPerson({ name, key }: HistoryEntry): OutcomeUnknown {
     return new OutcomeUnknown(
       `the call "${name}" may have taken effect, so the job cannot write or finish; check its target, and run ` +
         `${resolveCommand(this.#lease.job, name!, "--done")}, or the same with \`--again\``,
@@ -345,7 +392,7 @@ export class Rule {
     hasEnded: boolean,
     dismiss?: (call: FailedCall) => boolean,
     bypassed: string[] = [],
-  ): Promise<ToolCall[]> {
+  ): Promise<(ToolCall | UnappliedCall)[]> {
     this.check();
     this.#checkWrapped(bypassed);
     if (this.#frames.size > 0 || !hasEnded)
@@ -358,27 +405,34 @@ export class Rule {
     if (failure) throw failure;
     if (ledger.unknown[0]) throw this.#unknown(ledger.unknown[0]);
 
-    const failed = [...ledger.openCalls().map(failedCallOf), ...[...this.#unrecorded].map(summaryOf)];
-    // The promise of an `async` function must not dismiss every call.
-    const calls = failed.filter((call) => dismiss?.(call) !== true);
-    if (calls.length > 0) throw new Unfinished(unfinishedMessage(calls), calls);
+    const rows = await rowsOf(this.#lease, ledger.openCalls());
+    // A run has ended only after a reply without tool calls, so the model has replied to every result.
+    const answered = new Set([...this.#told, ...this.#reads.reread]);
+    const blocking = rows.filter((each) => !this.#allowsUnapplied || blocks(each, ledger, answered));
+    const failed = [
+      ...blocking.map((each) => failedCall(each, ledger)),
+      ...[...this.#unrecorded].map(summaryOf),
+    ];
 
+    // The promise of an `async` function must not dismiss every call.
+    const verdicts = failed.map((call) => dismiss?.(call) !== true);
+    const isKept = (_: unknown, at: number) => verdicts[at];
+    if (verdicts.includes(true)) throw unfinished(failed.filter(isKept), blocking.filter(isKept), ledger);
+
+    const unapplied = this.#allowsUnapplied
+      ? [...(await unappliedCalls(this.#steps, ledger, rows)), ...this.#unsent(ledger)]
+      : [...this.#held.values()].map(summaryOf);
+    this.#worker.shouldWithdraw = this.#allowsUnapplied;
     await this.#worker.finish();
     this.dismissed = failed;
-    return [...this.#held.values()].map(summaryOf);
+    return unapplied;
   }
-}
 
-function unfinishedMessage(calls: FailedCall[]): string {
-  const problem = `the job has failed calls of ${[...new Set(calls.map(({ tool }) => tool))].sort().join(", ")}`;
-  if (calls.some(({ approval }) => approval === "pending"))
-    return (
-      `${problem}, and one awaits approval; call \`lease.pause()\`, and after the decision assign the ` +
-      "job again and have the agent repeat that call"
-    );
-  return (
-    `${problem}; have the agent read again and redo a change that was stale, and repeat any other call ` +
-    "with the same arguments, or pass `dismiss: isRefusal` if the job can do without the calls that were " +
-    "definitely refused"
-  );
+  /** A held call with the arguments of a recorded one is that call, and shares its state. */
+  #unsent(ledger: Ledger): UnappliedCall[] {
+    const calls = new Map([...this.#held].map(([digest, call]) => [digest, unsentCall(call)]));
+    for (const call of this.#unrecorded) calls.set(call.digest, unsentCall(call, "failed"));
+    for (const { entry } of ledger.records) calls.delete(entry.arguments!);
+    return [...calls.values()];
+  }
 }

@@ -16,15 +16,15 @@ import { observers } from "../strict/observer.js";
 import { stepCalls } from "../strict/step.js";
 import type { Worker } from "../strict/worker.js";
 import type { HistoryEntry } from "../types.js";
-import { type Call, digestOf, type Outcome, shorten, shortHash } from "./calls.js";
-import { type Failure, REFUSING_STATUSES } from "./failures.js";
+import { type Call, digestOf, type Outcome, Refused, shorten, shortHash } from "./calls.js";
+import { type Failure, isOutage, REFUSING_STATUSES } from "./failures.js";
 import { formatLabel } from "./label.js";
 import { type CallRecord, Ledger, readWindows, writeReceipt } from "./ledger.js";
 import { Incomplete, Parts } from "./parts.js";
 import { Writing } from "./requests.js";
 import { MAX_EXCERPT_BYTES, parseStored, type Stored } from "./stored.js";
-import { DENIED, incomplete, LOOKED_UP, NO_RESULT, PENDING, REJECTED, UNCONFIRMED } from "./texts.js";
-import type { Versions } from "./versions.js";
+import { DENIED, incomplete, lookedUp, NO_RESULT, PENDING, REFUSED, REJECTED, UNCONFIRMED } from "./texts.js";
+import { subjectsAt, type Versions } from "./versions.js";
 
 const MAX_ERROR_BYTES = 4000;
 const MAX_WINDOWS = 1000;
@@ -49,8 +49,14 @@ export function hadNoEffect(error: unknown): boolean {
   return causes(error).some((each) => each instanceof NoEffect);
 }
 
+function refusalIn(error: unknown): Refused | undefined {
+  return causes(error).find((each) => each instanceof Refused);
+}
+
 function failureOf(error: unknown, writing: Writing): Failure | undefined {
   const failure = writing.failed?.failure;
+  if ((failure?.kind === "other" || failure?.kind === "unrouted") && refusalIn(error))
+    return failure.status && !isOutage(failure.status) ? { ...failure, kind: "refused" } : failure;
   const cause = causes(error).find(
     (each) => each instanceof ApprovalPending || each instanceof ApprovalDenied,
   );
@@ -59,9 +65,17 @@ function failureOf(error: unknown, writing: Writing): Failure | undefined {
 }
 
 /** Classifies a call that has sent no write through the SDK's adapters. */
-function unobservedFailure({ failure, entries }: CallRecord, earlier?: CallRecord): Failure | undefined {
+function unobservedFailure(
+  { failure, entries, isStale }: CallRecord,
+  earlier: CallRecord | undefined,
+  isDeclared: boolean,
+): Failure | undefined {
   const isAdopted = entries.some((each) => each.is_rejected && each.operation);
   if (isAdopted && REFUSING_STATUSES.includes(failure.status!)) return { ...failure, kind: "refused" };
+
+  // An operation without a status may still await its approval.
+  const mayPassLater = isStale || (failure.status ? isOutage(failure.status) : isAdopted);
+  if (isDeclared && !mayPassLater) return { ...failure, kind: "refused" };
   // A write that was throttled, for example, is still owed.
   return earlier?.isRefused ? undefined : earlier?.label.failure;
 }
@@ -70,18 +84,23 @@ export class Steps {
   constructor(
     readonly worker: Worker,
     readonly lease: TakenLease,
+    private readonly allowsUnapplied: boolean,
   ) {}
+
+  writing(call: Call, record: CallRecord | undefined, versions: Versions): Writing {
+    // A conversation that repeats an open call can have copied arguments that build on an older read.
+    const pin = record?.label.pin.length && !record.isConflict ? record.label.pin : versions.pin();
+    return new Writing(call.tool, versions, pin, !this.allowsUnapplied);
+  }
 
   async run(
     call: Call,
     record: CallRecord | undefined,
     work: () => unknown,
     isGuarded: boolean,
-    versions: Versions,
+    writing: Writing,
   ): Promise<Outcome> {
-    // A conversation that repeats an open call can have copied arguments that build on an older read.
-    const pin = record?.label.pin.length && !record.isStale ? record.label.pin : versions.pin();
-    const reply = formatLabel({ callId: call.id, pin });
+    const reply = formatLabel({ callId: call.id, pin: writing.pin });
     const begin = {
       step: record?.step ?? `${shorten(call.tool, 64)}-${shortHash(call.id, call.digest)}`,
       arguments: call.digest,
@@ -89,7 +108,6 @@ export class Steps {
       reads: readWindows(this.lease.job, call).slice(-MAX_WINDOWS),
       unguarded: !isGuarded,
     };
-    const writing = new Writing(call.tool, versions, pin);
     const parts = new Parts(this.worker, begin, writing, record);
 
     let returned: Result | undefined;
@@ -100,14 +118,16 @@ export class Steps {
       parts.checkComplete();
     };
     const encode = (_: unknown, isLookedUp: boolean) =>
-      this.#encode(returned!, writing.advances, isLookedUp || parts.isLookedUp);
+      this.#encode(returned!, writing, isLookedUp || parts.isLookedUp);
 
     const step = await this.worker
       .callStep(begin, observedWork, { encode, noEffect: hadNoEffect })
       .catch(async (error: unknown) => {
         if (error instanceof StepError) throw error;
-        if (isGuarded) await this.#labelFailure(call, record, failureOf(error, writing));
-        const text = this.#explain(error, writing, returned);
+        const refusal = refusalIn(error);
+        const isRefused = (isGuarded || refusal) && (await this.#labelFailure(call, record, error, writing));
+        const text =
+          refusal && isRefused ? REFUSED + refusal.message : this.#explain(error, writing, returned);
         throw text ? new Error(text, { cause: error }) : error;
       });
 
@@ -135,13 +155,22 @@ export class Steps {
     return returned && start + this.#describe(returned.output, MAX_ERROR_BYTES);
   }
 
-  /** Stores why a call has failed. If the worker stops first, the call is merely open. */
-  async #labelFailure(call: Call, earlier?: CallRecord, observed?: Failure): Promise<void> {
+  /**
+   * Stores why a call has failed, and returns whether it was refused without any effect. If the worker stops first, the
+   * call is merely open.
+   */
+  async #labelFailure(
+    call: Call,
+    earlier: CallRecord | undefined,
+    error: unknown,
+    writing: Writing,
+  ): Promise<boolean> {
     const { history } = await this.worker.read();
     const record = new Ledger(this.lease.job, this.worker.attempt, history).recordOf(call);
-    if (!record || record.entry.is_finished || record.entry.outcome !== "not_done") return;
-    const failure = observed ?? unobservedFailure(record, earlier);
-    if (!failure) return;
+    if (!record || record.entry.is_finished || record.entry.outcome !== "not_done") return false;
+    const isDeclared = refusalIn(error) !== undefined && !writing.hasMetOutage;
+    const failure = failureOf(error, writing) ?? unobservedFailure(record, earlier, isDeclared);
+    if (!failure) return false;
 
     // Beginning the step again clears the cluster's own record of the rejection.
     const kind = record.isStale && failure.kind === "other" ? "stale" : failure.kind;
@@ -153,6 +182,7 @@ export class Steps {
       arguments: call.digest,
       tool: { ...record.entry.tool!, reply },
     });
+    return kind === "refused" && !record.hasWritten;
   }
 
   /** Adds a failed step for the rest of a call. It belongs to no reply, and no call has its digest. */
@@ -175,7 +205,7 @@ export class Steps {
     return { ...result, receipts: [record.receipt, ...(stored.advances ?? [])] };
   }
 
-  /** Returns the start of each step's result, or else of the response to its write. */
+  /** Returns the start of each step's result. */
   async excerpts(writes: CallRecord[]): Promise<Map<string, string>> {
     const excerpts = new Map<string, string>();
     for (const write of writes.filter(({ entry }) => entry.is_finished)) {
@@ -184,12 +214,29 @@ export class Steps {
     }
 
     const others = writes.filter(({ step }) => !excerpts.has(step));
-    const responses = await this.worker.responses(others.map(({ entry }) => entry));
+    const responses = await this.#responses(others.map(({ entry }) => entry));
     for (const { step, entry } of others) {
       const response = responses.get(entry.number);
       if (response) excerpts.set(step, shorten(await response.text(), MAX_EXCERPT_BYTES));
     }
     return excerpts;
+  }
+
+  /**
+   * A response has the fields that its tool would remove, so the model normally gets none. A program without
+   * `allowUnapplied` can depend on the gateway's, which it has always been given.
+   */
+  #responses(entries: HistoryEntry[]): Promise<Map<number, Response | undefined>> {
+    return this.worker.responses(entries.filter((each) => each.operation && !this.allowsUnapplied));
+  }
+
+  /** Returns the digests of what a call has written. The history lacks the resource of a guard. */
+  async subjectsOf(write: CallRecord): Promise<string[]> {
+    const urls = write.entries.flatMap(({ target, resource }) =>
+      resource ? [] : (target?.split(" ")[1] ?? []),
+    );
+    const stored = write.entry.is_finished ? await this.stored(write) : undefined;
+    return [...write.subjects, ...(stored?.on ?? []), ...urls.flatMap(subjectsAt)];
   }
 
   async stored({ step, entry }: CallRecord): Promise<Stored> {
@@ -214,10 +261,10 @@ export class Steps {
   }
 
   /** Never fails, because a step without a stored result could run again. */
-  #encode({ output, notice }: Result, advances: string[], isLookedUp: boolean): string {
-    const stored: Stored = { ringfence_excerpt: "", advances, is_looked_up: isLookedUp };
+  #encode({ output, notice }: Result, { advances, written, latest }: Writing, isLookedUp: boolean): string {
+    const stored: Stored = { ringfence_excerpt: "", advances, is_looked_up: isLookedUp, on: written };
     // The tool's own text would make the model repeat a write that is done.
-    if (isLookedUp) return JSON.stringify(stored);
+    if (isLookedUp) return JSON.stringify({ ...stored, resource: latest?.resource });
 
     stored.ringfence_excerpt = this.#describe(output, MAX_EXCERPT_BYTES);
     try {
@@ -231,10 +278,9 @@ export class Steps {
 
   async #decode(stored: Stored, entry: HistoryEntry): Promise<Result> {
     if (stored.is_looked_up) {
-      const text = await (await this.worker.responses([entry])).get(entry.number)?.text();
-      return {
-        notice: text ? `${LOOKED_UP} The service responded: ${shorten(text, MAX_ERROR_BYTES)}` : LOOKED_UP,
-      };
+      const notice = lookedUp(entry.resource ?? stored.resource);
+      const text = await (await this.#responses([entry])).get(entry.number)?.text();
+      return { notice: text ? `${notice} The service responded: ${shorten(text, MAX_ERROR_BYTES)}` : notice };
     }
     return "value" in stored
       ? { output: decodeResult(stored.value) }

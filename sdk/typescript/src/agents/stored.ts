@@ -10,6 +10,10 @@ export interface Stored {
   advances?: string[];
   /** Whether only a lookup has confirmed the write, so that the function may have reported a failure. */
   is_looked_up?: boolean;
+  /** Digests of what the call has written. */
+  on?: string[];
+  /** The resource of a write that was looked up, if its target has named it. */
+  resource?: string;
 }
 
 export function parseStored(text: string): Stored {

@@ -1,6 +1,8 @@
 /** The texts that a model reads. The Python SDK has the same ones. */
 import { shorten, type ToolCall } from "./calls.js";
 import { type CallRecord, hasWritten } from "./ledger.js";
+import type { Row, State } from "./table.js";
+import { tag, type Versions } from "./versions.js";
 
 const MAX_WRITES = 200;
 /** The size that the arguments of all listed writes share. */
@@ -10,7 +12,7 @@ export const NO_RESULT = "This call has already succeeded, but its result was no
 export const REJECTED = "The write of this call was rejected. The tool returned: ";
 export const UNCONFIRMED =
   "The write of this call may have taken effect. To find out, call the tool again with the same arguments.";
-export const LOOKED_UP = "This call has succeeded, although the tool got no confirmation. Do not repeat it.";
+export const REFUSED = "Not written. The tool has refused this call: ";
 export const PENDING =
   "Not written yet. This call awaits a person's approval. Report that and stop. When you are asked to " +
   "continue, repeat it with exactly the same arguments.";
@@ -18,27 +20,64 @@ export const DENIED =
   "Not written. This call was denied, and that is final. Do not repeat it or work around it.";
 export const SLOT_USED =
   "Not sent. This action can happen only once, and the call below has done it. Do not repeat it.";
+export const LISTED_ELSEWHERE =
+  "Not sent. The result of another call in this reply lists this job's earlier calls. Make this call again " +
+  "if it is still needed after those.";
 const WRITES =
   "This job has already made the writes below, which this conversation has not seen. Do not repeat them; " +
   "continue with what is still needed, including this call if it is.";
-const FAILURES =
-  "The calls below have failed or were interrupted. Repeat each one that is still needed with exactly the " +
-  "same arguments; then continue, including this call if it is a different action.";
+const NO_WRITES =
+  "This job has made the earlier calls below. Continue with what is still needed, including this call if " +
+  "it is.";
+const NOT_APPLIED = "The calls below were not applied, because";
+const REASONS: Partial<Record<State, string>> = {
+  refused: `${NOT_APPLIED} they were refused`,
+  denied: `${NOT_APPLIED} they were denied`,
+  conflict: `${NOT_APPLIED} they were not based on the current data`,
+  failed: `${NOT_APPLIED} they failed or were interrupted`,
+  expired: `${NOT_APPLIED} their requests for approval have expired`,
+  approved: `${NOT_APPLIED} they were approved only later, and must be sent again to take effect`,
+  pending: `${NOT_APPLIED} they await a person's approval`,
+};
+const DECIDE =
+  "For each one that is still needed, read what it depends on, and decide again. If you arrive at the same " +
+  "change, send it with exactly the same arguments.";
+const OUTDATED =
+  "Their arguments are based on an outdated read, so do not copy them. Read the current data, and decide " +
+  "again. If it already has such a change, another writer has made it.";
 
 export function describe(call: ToolCall): string {
   return `${call.conversation}${call.tool} ${call.arguments}`;
 }
 
-export function stale(resource: string, paths: string[]): string {
+export function lookedUp(resource?: string): string {
+  const written = resource ? ` It has written ${resource}.` : "";
+  return `This call has succeeded, although the tool got no confirmation.${written} Do not repeat it.`;
+}
+
+export function stale(resource: string, paths: string[], tools: string[], namesPaths: boolean): string {
   if (paths.length === 0)
     return (
       `Not written (status 428). This conversation has not read ${resource}, and a list does not ` +
       `count. Read ${resource} itself, and then decide again.`
     );
   const names = new Set(paths.map((path) => path.replace(/\?.*/, " (with each earlier query)")));
+  let what = `${[...names].sort().join(" and ")} again`;
+  if (tools.length > 0) {
+    const how = `with ${tools.join(" and ")}${paths.length > 1 ? ", repeating each earlier read" : ""}`;
+    what = namesPaths ? `${what}, ${how}` : `it again ${how}`;
+  }
   return (
     `Not written (status 412). ${resource} has changed since the read on which this call is based. ` +
-    `Read ${[...names].sort().join(" and ")} again, and then redo your change if it is still needed.`
+    `Read ${what}, and then redo your change if it is still needed.`
+  );
+}
+
+export function unread(resource: string, tools: string[]): string {
+  const how = tools.length > 0 ? ` with ${tools.join(" and ")}` : "";
+  return (
+    `Not written (status 428). This conversation has no current read of ${resource}. Read it${how}, and ` +
+    "then decide again."
   );
 }
 
@@ -53,8 +92,13 @@ export function incomplete(steps: string): string {
   return `This call is not complete, because these steps failed or did not run: ${steps}. The tool returned: `;
 }
 
-export function hold(writes: CallRecord[], results: Map<string, string>, failures: CallRecord[]): string {
-  const lines = writes.length > 0 ? [WRITES] : [];
+export function hold(
+  writes: CallRecord[],
+  results: Map<string, string>,
+  rows: Row[],
+  versions: Versions,
+): string {
+  const lines = [writes.length > 0 ? WRITES : NO_WRITES];
   const omitted = writes.length - MAX_WRITES;
   if (omitted > 0)
     lines.push(`${omitted} earlier writes are not listed. Read the current state before you write.`);
@@ -70,8 +114,54 @@ export function hold(writes: CallRecord[], results: Map<string, string>, failure
     else lines.push(`${line} failed, and may have done part of its work`);
   }
 
-  if (failures.length > 0) lines.push(FAILURES, ...failures.map((each) => `* ${describe(each)}`));
-  return `Not sent. ${lines.join("\n")}`;
+  const groups = new Map<string, string[]>();
+  for (const row of [...rows].sort((a, b) => Number(mayRepeat(a)) - Number(mayRepeat(b)))) {
+    const heading = headingOf(row, versions);
+    const line = `${mayRepeat(row) ? "*" : "-"} ${describe(row.record)}`;
+    groups.set(heading, [...(groups.get(heading) ?? []), line]);
+  }
+  return `Not sent. ${[...lines, ...[...groups].flat(2)].join("\n")}`;
+}
+
+function mayRepeat({ record, state }: Row): boolean {
+  if (state === "unknown") return record.entries.some((each) => each.target);
+  return !["refused", "denied", "conflict"].includes(state) && record.reply !== "" && record.mayContinue;
+}
+
+/** Says whether a call was applied, why not, and what the model can do. */
+function headingOf(row: Row, versions: Versions): string {
+  const { record, state } = row;
+  if (state === "unknown")
+    return mayRepeat(row)
+      ? "The calls below may have taken effect. Repeat each with exactly the same arguments, which is safe."
+      : "The calls below may have taken effect. Report that, and do not repeat them.";
+  if (state === "half_done" && !mayRepeat(row))
+    return "The calls below may have been applied only in part. Check their effect, and report that.";
+  if (record.hasWritten) {
+    const waits = state === "pending" ? ", and await a person's approval" : "";
+    return (
+      `The calls below were applied only in part${waits}. To run the remaining steps of one, read what ` +
+      "it depends on, and if it is still right, send it with exactly the same arguments."
+    );
+  }
+
+  const { status } = record.failure;
+  const hasStatus = status && (state === "refused" || state === "failed");
+  const reason = REASONS[state]! + (hasStatus ? ` (status ${status})` : "");
+  if (state === "refused") return `${reason}. Do not send the same arguments again.`;
+  if (state === "denied") return `${reason}, and that is final. Do not repeat them or work around it.`;
+  return `${reason}. ${state === "conflict" || isOutdated(record, versions) ? OUTDATED : DECIDE}`;
+}
+
+/** Returns whether the conversation has read another version of what the call has tried to write. */
+function isOutdated({ entries, subjects, label }: CallRecord, versions: Versions): boolean {
+  const paths = entries.map(({ target }) => target?.replace(/^\S+ (\w+:\/\/[^/]+)?/, ""));
+  return versions
+    .changedSince(label.pin)
+    .some(
+      (resource) =>
+        subjects.includes(tag(resource)) || versions.of(resource).some(({ path }) => paths.includes(path)),
+    );
 }
 
 export function blocked(unknown: ToolCall, conversation: string): string {

@@ -1,6 +1,6 @@
 /** The versions that a conversation has read, from its receipts. This module does no I/O. */
 import { shortHash } from "./calls.js";
-import { ADVANCE, fieldsOf, GONE, READ, receiptOf, REPORTED } from "./receipts.js";
+import { ADVANCE, fieldsOf, GONE, READ, receiptOf, REPORTED, TOOL } from "./receipts.js";
 
 const MAX_PINNED_RESOURCES = 15;
 
@@ -21,9 +21,15 @@ export function tag(...parts: unknown[]): string {
   return shortHash(...parts).slice(0, 6);
 }
 
+/** Returns the digests by which a write to a URL without a query is known, whatever its method. */
+export function subjectsAt(url: string): string[] {
+  return ["POST", "PUT", "PATCH", "DELETE"].map((method) => tag(`${method} ${url}`));
+}
+
 export class Versions {
   /** The latest read of each path, in the order of reading. */
   reads: Read[] = [];
+  readonly #tools = new Map<string, string>();
 
   constructor(receipts: readonly string[] = []) {
     this.apply(receipts);
@@ -34,6 +40,8 @@ export class Versions {
       if (kind === READ || kind === REPORTED) {
         const [resource, path, version] = fields;
         this.#add({ resource: resource || path, path, version, isReported: kind === REPORTED });
+      } else if (kind === TOOL) {
+        this.#tools.set(fields[0], fields[1]);
       } else if (kind === GONE) {
         this.forget(({ path }) => path === fields[0]);
       } else if (kind === ADVANCE) {
@@ -57,6 +65,12 @@ export class Versions {
 
   of(resource: string): Read[] {
     return this.reads.filter((read) => read.resource === resource);
+  }
+
+  /** Returns the tools that have read a resource, or none unless every path has a known one. */
+  toolsOf(resource: string): string[] {
+    const tools = new Set(this.of(resource).map(({ path }) => this.#tools.get(tag(path)) ?? ""));
+    return tools.has("") ? [] : [...tools].sort();
   }
 
   /** A write can build on any path of its resource, so the oldest one counts. */

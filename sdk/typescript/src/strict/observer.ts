@@ -7,6 +7,8 @@ export type Resend = (response: Response) => Promise<boolean>;
 
 export interface Observer {
   hasMadeRequest: boolean;
+  /** Whether the last request has got no response, or one that asks for a retry. */
+  hasMetOutage?: boolean;
   /** Takes note of a response, without reading its body. */
   onResponse(method: string, url: string, response: Response, isGateway: boolean): void;
   /** Prepares a step's write before it is recorded. */

@@ -1,10 +1,10 @@
-import { ApprovalDenied, ApprovalPending, hasCode, StepError } from "../errors.js";
+import { ApprovalDenied, ApprovalPending, hasCode, OutcomeUnknown, StepError } from "../errors.js";
 import { debugJob } from "../log.js";
 import { findByKey } from "../once/claims.js";
 import { evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
-import { now } from "../time.js";
+import { now, sleep } from "../time.js";
 import type { HistoryEntry } from "../types.js";
 import { addAdvice } from "./advice.js";
 import { claimFor, obtain, STATEMENT } from "./approval.js";
@@ -15,6 +15,10 @@ import type { Recorder } from "./recorder.js";
 import { checkNotRefused } from "./refusals.js";
 
 const MAX_APPROVAL_ROUNDS = 8;
+const MAX_RESENDS = 3;
+const RESEND_PAUSE_MS = 250;
+/** A proxy gives these in place of a response that it has lost. */
+const LOST_STATUSES = [502, 503, 504];
 const OWN_HANDLING = "To get the guard's 409 instead, pass `requestApproval: false` to `guardFetch`";
 
 /** Sends a step's requests under the key of its entry, and moves to a new entry if that key is spent. */
@@ -44,7 +48,7 @@ export class StepWrite {
     let roundsLeft = mayAsk ? MAX_APPROVAL_ROUNDS : 0;
 
     for (;;) {
-      const response = await this.#sendToGuard(adapter, request);
+      const response = await this.#sendUntilAnswered(adapter, request);
       const claim =
         roundsLeft-- > 0 && this.finding?.kind === "rejected" && (await claimFor(request, response));
       if (!claim) return response;
@@ -61,6 +65,23 @@ export class StepWrite {
       if (kind === "approved") roundsLeft = 0;
       if (statement) headers.set(STATEMENT, statement);
     }
+  }
+
+  /** Resends the write of a tool call, which has no retries of its own, and whose failure costs a reply of the model. */
+  async #sendUntilAnswered(adapter: Adapter, request: Prepared): Promise<Response> {
+    const { signal } = request.init;
+    for (let resendsLeft = this.resend ? MAX_RESENDS : 0; resendsLeft > 0; resendsLeft--) {
+      try {
+        const response = await this.#sendToGuard(adapter, request);
+        if (!this.#isUnanswered || !LOST_STATUSES.includes(response.status)) return response;
+        await response.arrayBuffer().catch(() => undefined);
+      } catch (error) {
+        if (!(error instanceof OutcomeUnknown && this.#isUnanswered) || signal?.aborted) throw error;
+      }
+      debugJob(this.recorder.lease, "write %d has got no response, and is sent again", this.entry!.number);
+      await sleep(RESEND_PAUSE_MS, signal);
+    }
+    return this.#sendToGuard(adapter, request);
   }
 
   /** Gives up the key, unless an approved copy under it may still be on its way. */

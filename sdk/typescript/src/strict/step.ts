@@ -38,6 +38,8 @@ export function checkStepRun(run: Run | undefined): void {
 
 export function noteRequest(): void {
   for (const each of [stepCalls.getStore(), observers.getStore()]) if (each) each.hasMadeRequest = true;
+  const observer = observers.getStore();
+  if (observer) observer.hasMetOutage = true;
 }
 
 /** Records the key of an operation before a run-once call claims it. */

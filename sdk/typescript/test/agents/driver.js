@@ -2,16 +2,16 @@
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 import { Client, gatewayFetch, guardFetch, NoEffect } from "ringfence";
-import { isRefusal } from "ringfence/ai";
+import { isRefusal, Refused } from "ringfence/ai";
 import { Rule } from "../../dist/agents/rule.js";
 
 const client = new Client();
 const workers = new Map();
 
-function take({ worker, assignment, attempt, roles }) {
+function take({ worker, assignment, attempt, roles, allows }) {
   return new Promise((resolve, reject) => {
     const left = client.take(assignment, { attempt, ttlMs: 120_000 }, (lease) => {
-      const rule = new Rule(lease, roles);
+      const rule = new Rule(lease, { ...roles, allowUnapplied: allows });
       resolve({});
       return new Promise((leave) => workers.set(worker, { lease, rule, leave, left }));
     });
@@ -19,8 +19,8 @@ function take({ worker, assignment, attempt, roles }) {
   });
 }
 
-async function send(lease, { method, url, json, via, etag }) {
-  const headers = { "Content-Type": "application/json" };
+async function send(lease, { method, url, json, via, etag, ...op }) {
+  const headers = { "Content-Type": "application/json", ...op.headers };
   if (etag) headers["If-Match"] = (await send(lease, etag)).headers.get("ETag");
   const init = { method, headers, body: JSON.stringify(json) };
 
@@ -33,7 +33,9 @@ async function perform(lease, op) {
   if (op.url) {
     const response = await send(lease, op);
     if (!response.ok && !op.unchecked) throw new Error(`status ${response.status}`);
-    return response.text();
+    const text = await response.text();
+    if (op.headers?.["MCP-Protocol-Version"] && text.includes('"isError":true')) throw new Error(text);
+    return text;
   }
   if (op.step) {
     const step = lease.step(op.step, null, () => perform(lease, op.effect));
@@ -43,6 +45,7 @@ async function perform(lease, op) {
     const options = { resource: `order/${lease.job}/card`, action: "pay", slot: lease.job };
     return lease.once(options, () => perform(lease, op.effect))(op.once);
   }
+  if (op.refuse) throw new Refused(op.refuse);
   if (op.raise) throw op.raise === "NoEffect" ? new NoEffect() : new Error(op.raise);
   if (op.return) return { large: "x".repeat(40_000), opaque: () => {}, secret: lease.run.token }[op.return];
   return JSON.stringify(await handle(op));
@@ -78,7 +81,7 @@ async function handle(command) {
   try {
     return (await OPERATIONS[command.op](command, workers.get(command.worker))) ?? {};
   } catch (error) {
-    return { error: error.name, text: error.message, calls: error.calls };
+    return { error: error.name, text: error.message, calls: error.calls, approvals: error.approvals };
   }
 }
 

@@ -24,7 +24,7 @@ def note_request() -> None:
     if step := current_step():
         step.has_made_request = True
     if observer := OBSERVER.get():
-        observer.has_made_request = True
+        observer.has_made_request = observer.has_met_outage = True
 
 
 def refuse(error: Error) -> NoReturn:

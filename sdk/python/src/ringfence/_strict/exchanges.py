@@ -11,6 +11,7 @@ from .._claim import find
 from .._dual import block
 from .._exchange import KEY, Exchange, identity_of, is_write, key_of, watch_send
 from .._io import has_running_loop
+from .._lease import RETRY_S
 from .._log import warn_once
 from .._redirects import trace_of
 from .._responses import deciding_response, evidence_in, field_of, guard_of, is_gateway_read, is_success
@@ -42,6 +43,9 @@ _ISSUED = "ringfence_key"
 _MAX_DETAIL_CHARS = 1000
 # httpx counts resends as redirects, of which it allows 20.
 _MAX_APPROVAL_ROUNDS = 8
+MAX_RESENDS = 3
+# A proxy gives these in place of a response that it has lost.
+_LOST_STATUSES = (502, 503, 504)
 _OWN_HANDLING = "To get the guard's 409 instead, pass `request_approval=False` to `GuardAuth`"
 # No step adopts a write whose key starts with this.
 _UNNAMED = "unnamed."
@@ -259,6 +263,7 @@ class StepExchange(_RecordedExchange):
         self._step = step
         self._send: Send | None = None
         self._resend: Resend | None = None
+        self._resends_left = 0
         self._has_new_key = self._is_redirect_after_success = False
         may_ask = (
             step.job.has_guard_approvals and approval_wait_s is not None and STATEMENT not in request.headers
@@ -274,6 +279,8 @@ class StepExchange(_RecordedExchange):
         self._identity = identity_of(request, self._routing_names) if is_compared else self._target
         if observer := OBSERVER.get():
             self._resend = observer.on_write(request, self._is_gateway)
+            # A tool has no retries of its own, and its failure costs a reply of the model.
+            self._resends_left = 0 if self._is_gateway else MAX_RESENDS
         try:
             if has_own_key:
                 raise StepError(
@@ -369,7 +376,10 @@ class StepExchange(_RecordedExchange):
         if is_success(response):
             return False
 
-        if await self._is_key_spent(response, kind) and not self._has_new_key:
+        if self._resends_left and response.status_code in _LOST_STATUSES:
+            self._resends_left -= 1
+            await self._session.io.sleep(RETRY_S)
+        elif await self._is_key_spent(response, kind) and not self._has_new_key:
             self._job.debug("the key of write %d is spent, so the step gets another", self._entry.number)
             self._has_new_key = True
             send.is_rejected, send.has_earlier_copy = True, False

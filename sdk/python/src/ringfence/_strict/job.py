@@ -42,6 +42,7 @@ class StrictJob:
         self.has_readiness = "job_readiness" in labels
         self.should_withdraw = False
         """Whether finishing also withdraws the job's gateway, MCP and run-once requests for approval."""
+        self.lookups = lookups
         self.routing = Routing(lease.job, lookups, self.has_level_12)
         self.is_resumed = self.is_adopting = False
         self.finish_refusal: str | None = None

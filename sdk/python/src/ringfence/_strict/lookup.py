@@ -83,6 +83,34 @@ class Lookups:
             records, body["fenced"], guard_of(response), parts_of(response.request, self.names)
         )
 
+    async def request(
+        self, session: Session, method: str, url: str, headers: dict[str, str], body: bytes, auth: Any
+    ) -> None:
+        """Send another request with the client that reaches the service."""
+        http = self._client_for(session, url)
+        if http is None:
+            # Unlike `request`, `send` adds no cookie that another job has received.
+            plain = _plain_client(os.getpid(), has_green_threads())
+            send = functools.partial(plain.send, httpx.Request(method, url, headers=headers, content=body))
+        else:
+            options = {"content" if hasattr(http, "follow_redirects") else "data": body, **_options(http)}
+            send = functools.partial(http.request, method, url, headers=headers, **options)
+
+        if http is not None and _is_async(http):
+            await http.request(*send.args, **send.keywords, auth=auth)
+        elif session.blocking:
+            send(auth=auth)
+        else:
+            await asyncio.to_thread(send, auth=auth)
+
+    def _client_for(self, session: Session, url: str) -> Any:
+        http = self.http(url) if callable(self.http) else self.http
+        if http is None:
+            return None
+        self._check_client(http)
+        # A blocking write under an asynchronous lease cannot await the caller's client.
+        return None if session.blocking and _is_async(http) else http
+
     async def _send_until(
         self, deadline: float, session: Session, url: str, parts: Parts, lookup: str
     ) -> Any:
@@ -91,7 +119,7 @@ class Lookups:
             try:
                 response = await self._send(session, url, parts, lookup)
             except Exception as error:
-                if not _is_http_error(error):
+                if not is_http_error(error):
                     raise
                 if TLS_FAILURE.search(str(error)):
                     return None
@@ -115,18 +143,14 @@ class Lookups:
             "Ringfence-Grant": self._lease.required_grant(),
             "Cache-Control": "no-cache, no-store",
         }
-        http = self.http(url) if callable(self.http) else self.http
-        if http is not None:
-            self._check_client(http)
+        http = self._client_for(session, url)
         if query := "&".join(part.pair for part in parts if part.is_query):
             url += f"?{query}"
 
-        # A blocking write under an asynchronous lease cannot await the caller's client.
-        if http is None or (session.blocking and _is_async(http)):
+        if http is None:
             send = functools.partial(_get, url, headers)
         else:
-            option = "follow_redirects" if hasattr(http, "follow_redirects") else "allow_redirects"
-            send = functools.partial(http.get, url, headers=headers, timeout=TIMEOUT_S, **{option: False})
+            send = functools.partial(http.get, url, headers=headers, **_options(http))
             if "authorization" in headers:
                 # The client's own `auth` would replace the write's credential.
                 send = functools.partial(send, auth=lambda request: request)
@@ -144,11 +168,16 @@ def url_of(target: str) -> str:
     return target.partition(" ")[2]
 
 
+def _options(http: Any) -> dict[str, Any]:
+    redirects = "follow_redirects" if hasattr(http, "follow_redirects") else "allow_redirects"
+    return {"timeout": TIMEOUT_S, redirects: False}
+
+
 def _is_async(http: Any) -> bool:
     return inspect.iscoroutinefunction(http.request)
 
 
-def _is_http_error(error: Exception) -> bool:
+def is_http_error(error: Exception) -> bool:
     return isinstance(error, OSError) or any(name.endswith(".HTTPError") for name in lineage(type(error)))
 
 

@@ -16,6 +16,8 @@ StepRunner = Callable[["Begin", Callable[[], Any], Callable[[Any], str]], Awaita
 
 class Observer:
     has_made_request = False
+    has_met_outage = False
+    """Whether the last request has got no response, or one that asks for a retry."""
 
     def on_read(self, request: Any, response: Any, is_gateway: bool) -> None:
         """Take note of the response to a request that is not a step's write. Its body may be unread."""

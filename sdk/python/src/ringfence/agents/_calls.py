@@ -2,14 +2,27 @@
 
 import hashlib
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import astuple, dataclass, field
 from functools import cached_property
 from typing import Any, Literal
 
-from ..errors import Error, StepError
+from ..errors import Error, NoEffect, StepError
 
 MAX_ARGUMENTS_BYTES = 4000
+
+State = Literal[
+    "refused",
+    "denied",
+    "conflict",
+    "failed",
+    "expired",
+    "approved",
+    "held",
+    "pending",
+    "half_done",
+    "unknown",
+]
 
 
 @dataclass(frozen=True)
@@ -33,8 +46,8 @@ class FailedCall(ToolCall):
 
     Attributes:
         status: The HTTP status with which its write was rejected, if it has one.
-        approval: `pending` if the write awaited an approver when the call last ran, and `denied` if a person
-            or a rule has denied it.
+        approval: `pending` if the write awaits an approver, and `denied` if a person or a rule has denied it.
+            Without `allow_unapplied`, it stays `pending` after an approval, until the call runs again.
     """
 
     status: int | None = None
@@ -47,11 +60,43 @@ class FailedCall(ToolCall):
     __hash__ = ToolCall.__hash__
 
 
+@dataclass(frozen=True, eq=False)
+class UnappliedCall(ToolCall):
+    """A writing call that a job has not applied. It equals the `ToolCall` with the same three attributes.
+
+    Attributes:
+        state: The reason. It is `refused`, `denied`, `conflict`, `failed` (throttled, lost or crashed),
+            `expired` (its request for approval), `approved` (but not sent again) or `held` (never sent).
+            A call that `dismiss` has accepted can also be `pending` or `half_done`.
+        status: The HTTP status with which its write was rejected, if it has one.
+        later_writes: The job's later calls that have written the same resource, and may have replaced this
+            one. Empty if the call has sent no write, because its resource is then not known.
+    """
+
+    state: State = "held"
+    status: int | None = None
+    later_writes: tuple[ToolCall, ...] = ()
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ToolCall) and astuple(self)[:3] == astuple(other)[:3]
+
+    __hash__ = ToolCall.__hash__
+
+
+class Refused(NoEffect):
+    """Raise this in a writing tool that has had no effect, and that would never accept these arguments.
+
+    The model gets the message, and the call counts as refused. After an outage, it counts as failed instead.
+    """
+
+    code = "refused"
+
+
 def is_refusal(call: FailedCall) -> bool:
     """Return whether a call of a guarded tool was definitely refused, and has had no effect.
 
-    Pass this to `finish` as `dismiss`. It accepts the service's own 400, 404, 410 and 422, an invalid
-    command, a denial, and Pydantic AI's `ModelRetry` before any write.
+    Without `allow_unapplied`, pass this to `finish` as `dismiss`. It accepts the service's own 400, 404, 410
+    and 422, an invalid command, a denial, `Refused`, and a tool's own `ModelRetry` before any write.
     """
     return call._is_refusal
 
@@ -61,7 +106,9 @@ class Unfinished(Error):
 
     code = "job_unfinished"
     calls: Sequence[FailedCall] = ()
-    """The failed calls that are open. Empty if the agent's run has not ended."""
+    """The calls that block the job. Empty if the agent's run has not ended."""
+    approvals: Sequence[str] = ()
+    """The IDs of the requests to pause for, if every one of `calls` awaits an approver. Otherwise empty."""
 
 
 @dataclass(frozen=True)
@@ -95,6 +142,14 @@ class Outcome:
     value: Any
     receipts: Sequence[str] = ()
     is_error: bool = False
+
+
+@dataclass(frozen=True)
+class Ending:
+    """The receipts in the conversation of an agent's last run, before and after the model's last reply."""
+
+    answered: Collection[str] = ()
+    unanswered: Collection[str] = ()
 
 
 @dataclass(frozen=True)

@@ -6,6 +6,11 @@ from typing import Any
 from .._responses import field_of
 
 REFUSED, DENIED, PENDING, STALE, OTHER = "refused", "denied", "pending", "stale", "other"
+# Without `allow_unapplied`, these two count as `OTHER`, so that no program finishes a job that it left open.
+UNREAD = "unread"
+"""The gateway requires a read, which the conversation has not made in this job."""
+UNROUTED = "unrouted"
+"""The guard or the gateway has no such route for agents."""
 REFUSING_STATUSES = (400, 404, 410, 422)
 _INVALID_COMMANDS = (
     "duplicate_field",
@@ -31,6 +36,10 @@ class Failure:
         return self.kind in (REFUSED, DENIED)
 
 
+def is_outage(status: int) -> bool:
+    return status in (408, 429) or status >= 499
+
+
 def kind_of(response: Any, is_gateway: bool) -> str:
     status, headers = response.status_code, response.headers
     gateway_code = headers.get("Ringfence-Error")
@@ -39,6 +48,10 @@ def kind_of(response: Any, is_gateway: bool) -> str:
 
     if status == 412 or code == "stale_version" or (status == 428 and "Ringfence-Resource" in headers):
         return STALE
+    if gateway_code == "precondition_required":
+        return UNREAD
+    if gateway_code == "not_found" or (code == "forbidden" and field_of(response, "field") == "route"):
+        return UNROUTED
     if code == "approval_pending":
         return PENDING
     if code == "approval_denied" or (code == "forbidden" and field_of(response, "field") == "policy"):
@@ -46,7 +59,7 @@ def kind_of(response: Any, is_gateway: bool) -> str:
     if code in _INVALID_COMMANDS:
         return REFUSED
 
-    # Behind a guard, `not_found` comes from the handler. From the gateway, it means that a route is missing.
+    # Behind a guard, `not_found` comes from the handler.
     is_from_service = not gateway_code and (not code or code == "not_found")
     is_write = not is_gateway or "Ringfence-Operation" in headers
     return REFUSED if is_from_service and is_write and status in REFUSING_STATUSES else OTHER

@@ -6,7 +6,8 @@ from typing import Any, ClassVar, Generic, TypeVar, overload
 from .._dual import block
 from .._handles import AsyncTakenLease, TakenLease
 from ..errors import InvalidRequest
-from ._calls import FailedCall, Framework, ToolCall
+from ._calls import Ending, FailedCall, Framework, UnappliedCall
+from ._finishing import as_held
 from ._rule import Roles, Rule
 
 L = TypeVar("L", TakenLease, AsyncTakenLease)
@@ -23,6 +24,7 @@ class BaseAgentJob(Generic[L]):
         reads: Collection[str] = (),
         delegates: Collection[str] = (),
         guarded: bool | Collection[str] = False,
+        allow_unapplied: bool = False,
     ) -> None:
         """Take charge of a job, which only `finish` can then finish.
 
@@ -33,17 +35,24 @@ class BaseAgentJob(Generic[L]):
             guarded: The names of the tools that write only through a guard, the gateway or a run-once
                 function, or `True` for all. If any other tool fails before such a request, its outcome is
                 unknown unless it raises `NoEffect`.
+            allow_unapplied: Whether the job can finish without a call that was refused or denied, or that the
+                model has given up. Pass the calls that `finish` then returns on to a person.
         """
         if any(isinstance(names, str) for names in (reads, delegates, guarded)):
             raise InvalidRequest("`reads`, `delegates` and `guarded` take a list of names, and not a string")
         self._is_blocking: bool = lease._state.blocking
-        self._rule: Rule = Rule(lease._state.strict_job, Roles(reads, delegates, guarded), self._framework)
+        roles = Roles(reads, delegates, guarded)
+        self._rule: Rule = Rule(lease._state.strict_job, roles, self._framework, allow_unapplied)
+        self._allows_unapplied = allow_unapplied
 
     def _has_ended(self, result: Any) -> bool:
         raise NotImplementedError
 
     def _bypassed(self, result: Any) -> Iterable[str]:
         """Return the tools that have a successful result without a receipt in this run."""
+        raise NotImplementedError
+
+    def _ending(self, result: Any) -> Ending:
         raise NotImplementedError
 
     @property
@@ -54,26 +63,31 @@ class BaseAgentJob(Generic[L]):
     @overload
     def finish(
         self: "BaseAgentJob[TakenLease]", result: object, *, dismiss: Dismiss | None = None
-    ) -> list[ToolCall]: ...
+    ) -> list[UnappliedCall]: ...
     @overload
     def finish(
         self: "BaseAgentJob[AsyncTakenLease]", result: object, *, dismiss: Dismiss | None = None
-    ) -> Coroutine[Any, Any, list[ToolCall]]: ...
+    ) -> Coroutine[Any, Any, list[UnappliedCall]]: ...
     def finish(self, result: object, *, dismiss: Dismiss | None = None) -> Any:
         """Finish the job. Await this if the lease is from an `AsyncClient`.
 
         Args:
             result: The result of the framework's last run, which shows whether it only stopped for a person.
-            dismiss: A function that returns whether the job can do without a failed call, such as
-                `is_refusal`.
+            dismiss: A function that returns whether the job can do without a call that blocks it.
 
         Returns:
-            The calls that this attempt has held, and has not sent later with the same arguments.
+            Every call of the job that was not applied. Without `allow_unapplied`, only those that this
+            attempt has held, and has not sent later with the same arguments.
 
         Raises:
-            Unfinished: The run has not ended, or a failed call is open.
+            Unfinished: The run has not ended, or a call blocks the job.
             OutcomeUnknown: A write may have taken effect. It cannot be dismissed.
             StepError: A tool has run without the wrapper.
         """
-        finishing = self._rule.finish(self._has_ended(result), dismiss, self._bypassed(result))
-        return block(finishing) if self._is_blocking else finishing
+        has_ended = self._has_ended(result)
+        ending = self._ending(result) if has_ended and self._allows_unapplied else None
+
+        async def finish() -> list[UnappliedCall]:
+            return as_held(await self._rule.finish(has_ended, dismiss, self._bypassed(result), ending))
+
+        return block(finish()) if self._is_blocking else finish()

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from .._strict.records import Entry
 from ._calls import Call, FailedCall, ToolCall, short_hash
-from ._failures import DENIED, PENDING, STALE, Failure
+from ._failures import DENIED, PENDING, STALE, UNREAD, Failure
 from ._label import Label
 from ._versions import tag
 
@@ -64,6 +64,10 @@ class Record:
         return self.failure.kind == STALE or any(each.is_stale for each in self.entries)
 
     @property
+    def is_conflict(self) -> bool:
+        return self.is_stale or self.failure.kind == UNREAD
+
+    @property
     def is_refused(self) -> bool:
         return self.failure.is_final and all(each.outcome == "not_done" for each in self.entries)
 
@@ -120,12 +124,27 @@ class Record:
         """Return whether the call belongs to that conversation or to one of its sub-agents."""
         return self.call.conversation.startswith(conversation)
 
+    def repeats(self, failed: "Record") -> bool:
+        """Return whether this is a later success with the same arguments."""
+        is_equal = self.has_succeeded and self.entry.arguments == failed.entry.arguments
+        # A half-done call is completed only by its own steps.
+        has_steps_left = failed.parts and failed.has_written and failed.may_continue
+        return self.order > failed.order and is_equal and not has_steps_left
+
+    def applies(self, failed: "Record") -> bool:
+        """Return whether this is a repetition that could not continue the failed call's own step.
+
+        Otherwise the two are equal calls of one reply, which are separate writes.
+        """
+        is_out_of_reach = not (failed.may_continue and failed.is_within(self.call.conversation))
+        return self.repeats(failed) and is_out_of_reach
+
     def closes(self, failed: "Record") -> bool:
+        """Take the place of `applies` without `allow_unapplied`."""
+        if self.repeats(failed):
+            return True
         if self.order <= failed.order:
             return False
-        if self.has_succeeded and self.entry.arguments == failed.entry.arguments:
-            # A half-done call is completed only by its own steps.
-            return not (failed.parts and failed.has_written and failed.may_continue)
         if not failed.is_stale or failed.has_written or self.call.tool != failed.call.tool:
             return False
 
@@ -140,8 +159,10 @@ class Record:
 class Ledger:
     """The writing calls of a job, in the order in which they last ran."""
 
-    def __init__(self, job: str, attempt: int, history: Sequence[Entry]) -> None:
-        self._attempt = attempt
+    def __init__(
+        self, job: str, attempt: int, history: Sequence[Entry], allows_unapplied: bool = False
+    ) -> None:
+        self.attempt, self.allows_unapplied = attempt, allows_unapplied
         self.unknown = [entry for entry in history if entry.outcome == "unknown" and not entry.resolution]
         self.records: list[Record] = []
 
@@ -170,9 +191,10 @@ class Ledger:
 
     def open_calls(self, conversation: str = "") -> list[Record]:
         failed = (each for each in self.records if not each.has_succeeded and each.is_within(conversation))
-        return [each for each in failed if not any(other.closes(each) for other in self.records)]
+        ends = Record.applies if self.allows_unapplied else Record.closes
+        return [each for each in failed if not any(ends(other, each) for other in self.records)]
 
-    def repeatable_calls(self, conversation: str) -> list[Record]:
+    def _repeatable_calls(self, conversation: str) -> list[Record]:
         """Return the open calls that are a model's own, and that the same arguments can complete."""
         calls = (each for each in self.open_calls(conversation) if each.reply and each.may_continue)
         return [each for each in calls if not (each.is_stale or each.is_refused)]
@@ -217,12 +239,12 @@ class Ledger:
 
         Only the same arguments close that call, so the model must see them before it writes in other words.
         """
-        return any(
+        return not self.allows_unapplied and any(
             each.call.tool == call.tool
-            and each.entry.called_in != self._attempt
+            and each.entry.called_in != self.attempt
             and each.reply != call.reply
             and each.receipt not in call.receipts
-            for each in self.repeatable_calls(call.conversation)
+            for each in self._repeatable_calls(call.conversation)
         )
 
 

@@ -45,6 +45,9 @@ class Replies:
         self._delivered: dict[str, _Stamp] = {}
         self.outputs: dict[str, tuple[Any, Any]] = {}
         """The value that each call's tool has returned, and its form for the model."""
+        self.issued: set[str] = set()
+        self.answered: set[str] = set()
+        """The receipts that were in the input of a reply."""
 
     def output_of(self, result: FunctionToolResult) -> Any:
         """Return a tool's own value, unless a replay, the rule or a guardrail has supplied the output."""
@@ -71,6 +74,7 @@ class Replies:
         if not outcome.receipts:
             return outcome.value
 
+        self.issued.update(outcome.receipts)
         stamp = self._delivered[context.tool_call_id] = _stamp_of(context)
         line = f"{_prefix(stamp)}{' '.join(outcome.receipts)}]"
         if isinstance(outcome.value, list):
@@ -111,6 +115,7 @@ class Hooks(AgentHooks[Any]):
 
     async def on_llm_end(self, context: RunContextWrapper[Any], agent: Any, response: ModelResponse) -> None:
         reply, receipts = uuid.uuid4().hex, self._receipts.pop(context, [])
+        self._replies.answered.update(receipts)
         calls: list[Any] = [item for item in response.output if item.type == "function_call"]
         for position, call in enumerate(calls):
             stamp = _Stamp(reply=reply, position=position, receipts=receipts)

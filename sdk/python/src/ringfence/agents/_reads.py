@@ -1,6 +1,6 @@
 """Runs reading calls, and finds what a conversation has read."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from itertools import accumulate, pairwise
 from typing import Any
 
@@ -23,11 +23,15 @@ class Reads:
         self._job, self._name, self._turns, self._tools = job, job.lease.job, turns, tools
         self._gone: dict[str, set[Read]] = {}
         self._failed: set[tuple[str, str]] = set()
+        self.conflicts: Mapping[str, set[str]] = {}
+        """The subjects of this attempt's conflicts, by the receipt that a read of one of them earns."""
+        self.reread: set[str] = set()
+        """The receipts that have been earned."""
 
     async def run(
         self, session: Session, call: Call, versions: Versions, function: Callable[[], Any]
     ) -> Outcome:
-        reading = Reading()
+        reading = Reading(call.tool)
         async with self._turns.take(session.blocking, group=call.reply) as turn:
             start = await self._job.mark(session)
             try:
@@ -37,18 +41,29 @@ class Reads:
                 self._note_failure(call, versions, reading)
                 # Such an error hides no content from the model.
                 turn.has_succeeded = reading.has_found_nothing
+                if reading.has_found_nothing:
+                    self._note_rereads(versions, reading)
                 raise
             end = await self._job.mark(session)
+            rereads = self._note_rereads(versions, reading)
 
         # The window also covers the reads of overlapping calls, which the model sees only if those succeed.
         await wait_for(turn.peers, session.blocking)
         if not all(peer.has_succeeded for peer in turn.peers):
-            return Outcome(value, reading.receipts)
+            return Outcome(value, reading.receipts + rereads)
 
         receipts = [read_receipt(self._name, call.conversation, start, end), *reading.receipts]
         if (start != end and not reading.is_versioned) or tag(call.digest) in self._foreign_calls(call):
             receipts.append(receipt_of(_receipts.UNVERSIONED, tag(self._name), tag(call.digest), call.tool))
-        return Outcome(value, receipts)
+        return Outcome(value, receipts + rereads)
+
+    def _note_rereads(self, versions: Versions, reading: Reading) -> list[str]:
+        # A 404 need not name its resource.
+        gone = {tag(each.resource) for each in versions.reads if each.path in reading.missing}
+        read = {each for each, subjects in self.conflicts.items() if subjects & (reading.subjects | gone)}
+        receipts = sorted(read - self.reread)
+        self.reread.update(receipts)
+        return receipts
 
     def _note_failure(self, call: Call, versions: Versions, reading: Reading) -> None:
         gone = self._gone.setdefault(call.conversation, set())
@@ -86,7 +101,7 @@ class Reads:
 
         parents = accumulate((f"{name}/" for name in call.conversation.split("/")[:-1]), initial="")
         own = {f"r{short_hash(self._name, conversation)}" for conversation in parents}
-        kinds = (_receipts.READ, _receipts.GONE, _receipts.UNVERSIONED)
+        kinds = (_receipts.READ, _receipts.GONE, _receipts.UNVERSIONED, _receipts.TOOL)
         named = {each for each, following in pairwise(call.receipts) if fields_of(following)[0] in kinds}
         windows = (each.split("-") for each in set(call.receipts) - named if each.startswith("r"))
         return any(owner not in own and start != end for owner, start, end in windows)

@@ -12,6 +12,10 @@ ADVANCE = "a"
 """A resource, and its versions before and after a conditional write."""
 UNVERSIONED = "c"
 """The job, digest and tool of a reading call that only its own job can check."""
+TOOL = "n"
+"""The digest of a path, and the name of the tool that has read it."""
+TOLD = "t"
+"""Starts a receipt without fields, which shows the state of a call that was not applied."""
 
 
 def receipt_of(kind: str, *fields: str) -> str:

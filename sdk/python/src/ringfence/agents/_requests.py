@@ -1,22 +1,22 @@
 """Follows the requests of a tool call: notes the versions of its reads, and gives its writes theirs."""
 
 import re
-from collections.abc import Collection
 from typing import Any
 from urllib.parse import urlsplit
 
 from .._log import log, warn_once
-from .._responses import is_success
+from .._responses import field_of, is_success
 from .._strict.lookup import origin_of
 from .._strict.observer import Observer, Resend
 from ..errors import Stale
 from . import _receipts, _texts
-from ._failures import STALE, Failure, kind_of
+from ._failures import STALE, UNREAD, UNROUTED, Failure, is_outage, kind_of
 from ._receipts import receipt_of
-from ._versions import Versions, oldest, tag
+from ._versions import Versions, oldest, subjects_at, tag
 
 RESOURCE = "Ringfence-Resource"
 WANT_RESOURCE = "Want-Ringfence-Resource"
+VERSION_REQUIRED = "Ringfence-Version-Required"
 # No resource has this version. Unlike a local rejection, it lets the target replay a write that is done.
 NO_VERSION = "0"
 
@@ -25,6 +25,11 @@ def _path_of(request: Any) -> str:
     """A query can select other content, but can also hold a credential."""
     url = urlsplit(str(request.url))
     return (url.path or "/") + (f"?{tag(url.query)}" if url.query else "")
+
+
+def _url_of(request: Any) -> str:
+    url = str(request.url)
+    return origin_of(url) + urlsplit(url).path
 
 
 def _number_in(text: str) -> str | None:
@@ -42,14 +47,17 @@ def _version_in(response: Any) -> str | None:
 class Reading(Observer):
     """The requests of a reading call."""
 
-    def __init__(self) -> None:
+    def __init__(self, tool: str) -> None:
+        self._tool = tool
         self.receipts: list[str] = []
+        self.subjects: set[str] = set()
+        """Digests of what the call has read, or has found to be gone."""
         self.missing: list[str] = []
         self._responses = self._versioned = 0
 
     @property
     def is_versioned(self) -> bool:
-        """Whether a guard has named the version of everything that the call has read."""
+        """Whether a later job's write is checked against everything that the call has read."""
         return 0 < self._versioned == self._responses
 
     @property
@@ -58,24 +66,34 @@ class Reading(Observer):
 
     def on_read(self, request: Any, response: Any, is_gateway: bool) -> None:
         self._responses += 1
-        if request.method != "GET":
+        status, path, headers = response.status_code, _path_of(request), response.headers
+        is_get, is_found = request.method == "GET", status < 300 or status == 304
+        is_gone = is_get and status in (404, 410) and "Ringfence-Error" not in headers
+        if not (is_found or is_gone):
             return
 
-        status, path = response.status_code, _path_of(request)
-        resource, version = response.headers.get(RESOURCE, ""), _version_in(response)
-        if status in (404, 410) and "Ringfence-Error" not in response.headers:
+        resource, version = headers.get(RESOURCE, ""), _version_in(response)
+        has_version = is_get and is_found and version and (resource or is_gateway)
+        # The gateway rejects a later job's write until that job has read the resource itself.
+        is_required = is_gateway and headers.get(VERSION_REQUIRED) == "true"
+        self._versioned += bool(is_required or (has_version and resource))
+        if is_get:
+            self.subjects |= {tag(resource or path), *subjects_at(_url_of(request))}
+
+        if is_gone:
             self.missing.append(path)
             self.receipts.append(receipt_of(_receipts.GONE, path))
-        elif (status < 300 or status == 304) and version and (resource or is_gateway):
-            self._versioned += bool(resource)
+        elif has_version and version:
             self.receipts.append(receipt_of(_receipts.READ, resource, path, version))
+        if is_found and (has_version or is_required):
+            self.receipts.append(receipt_of(_receipts.TOOL, tag(path), self._tool))
 
 
 class Writing(Observer):
     """The requests of a writing call."""
 
-    def __init__(self, tool: str, versions: Versions, pin: Collection[str]) -> None:
-        self.tool, self.versions = tool, versions
+    def __init__(self, tool: str, versions: Versions, pin: tuple[str, ...], names_paths: bool) -> None:
+        self.tool, self.versions, self.pin, self.names_paths = tool, versions, pin, names_paths
         self.outdated = versions.changed_since(pin)
         """The resources that were at another version when the call's arguments were first chosen."""
         self.advances: list[str] = []
@@ -87,13 +105,32 @@ class Writing(Observer):
     def failed(self) -> "Write | None":
         """The write that explains the call's failure. A refusal does not hide one that may yet succeed."""
         failed = [each for each in reversed(self._writes.values()) if not each.has_succeeded]
-        return min(failed, key=lambda each: each.failure.is_final, default=None)
+        return min(
+            failed, key=lambda each: (each.failure.is_final, each.failure.kind == UNROUTED), default=None
+        )
+
+    @property
+    def latest(self) -> "Write | None":
+        return next(reversed(self._writes.values()), None)
+
+    @property
+    def is_rejected_by_guard(self) -> bool:
+        write = self.latest
+        status = write and not (write.is_gateway or write.has_succeeded) and write.failure.status
+        return bool(status and not is_outage(status))
+
+    @property
+    def written(self) -> list[str]:
+        """Digests of what the call has written, unless its last write has failed."""
+        writes = (each for each in self._writes.values() if each.has_succeeded or each is self.latest)
+        return list(dict.fromkeys(subject for each in writes for subject in each.subjects))
 
     def advance(self, receipts: list[str]) -> None:
         self.advances += receipts
         self.versions.apply(receipts)
 
     def on_read(self, request: Any, response: Any, is_gateway: bool) -> None:
+        self.has_met_outage = is_outage(response.status_code)
         if is_gateway and RESOURCE not in response.headers:
             self.fetched[_path_of(request)] = _version_in(response)
 
@@ -103,6 +140,8 @@ class Writing(Observer):
         if (earlier := self._writes.get(write.target)) and earlier.is_overruled and earlier.advice:
             raise Stale(earlier.advice, code="stale_version")
 
+        write.resource = earlier.resource if earlier else None
+        self._writes.pop(write.target, None)
         self._writes[write.target] = write
         write.prepare(request)
         return write.receive
@@ -112,9 +151,10 @@ class Write:
     """One write. Only its target knows its resource and whether it needs a version, and says so in a 428."""
 
     def __init__(self, call: Writing, request: Any, is_gateway: bool) -> None:
-        url = str(request.url)
-        self.target = f"{request.method} {origin_of(url)}{urlsplit(url).path}"
-        self.is_gateway = is_gateway
+        self.target = f"{request.method} {_url_of(request)}"
+        self.resource: str | None = None
+        """The resource, once the target has named it."""
+        self.request, self.is_gateway = request, is_gateway
         self.has_succeeded = self.is_overruled = False
         self.failure = Failure()
         self.advice: str | None = None
@@ -125,6 +165,10 @@ class Write:
         self._own = str(request.headers.get(self._header, ""))
         self._resource: str | None = None
         self._version: str | None = None
+
+    @property
+    def subjects(self) -> tuple[str, ...]:
+        return tuple(tag(each) for each in (self.resource, self.target) if each)
 
     def prepare(self, request: Any) -> None:
         if "If-None-Match" in request.headers:
@@ -164,6 +208,8 @@ class Write:
 
     def receive(self, request: Any, response: Any) -> bool:
         status, named = response.status_code, response.headers.get(RESOURCE)
+        self._call.has_met_outage = is_outage(status)
+        self.resource = self._resource or named or self.resource
         if status == 428 and named and not self._resource and self._choose_version(request, named):
             return True
 
@@ -175,8 +221,12 @@ class Write:
                 self._call.advance([receipt_of(_receipts.ADVANCE, resource, self._version, after)])
             return False
 
-        subjects = tuple(tag(each) for each in (resource or named, self.target) if each)
-        self.failure = Failure(kind_of(response, self.is_gateway), status, subjects)
-        if self.failure.kind == STALE and resource and (self._version or status == 428):
-            self.advice = _texts.stale(resource, [each.path for each in self._call.versions.of(resource)])
+        kind, call = kind_of(response, self.is_gateway), self._call
+        if kind == UNREAD:
+            self.resource = str(field_of(response, "resource") or self.resource or _path_of(request))
+            self.advice = _texts.unread(self.resource, call.versions.tools_of(_path_of(request)))
+        elif kind == STALE and resource and (self._version or status == 428):
+            paths = [each.path for each in call.versions.of(resource)]
+            self.advice = _texts.stale(resource, paths, call.versions.tools_of(resource), call.names_paths)
+        self.failure = Failure(kind, status, self.subjects)
         return False

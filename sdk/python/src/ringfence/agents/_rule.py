@@ -4,7 +4,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import astuple, dataclass, field, replace
-from itertools import dropwhile
+from functools import partial
+from itertools import compress
 from typing import Any, NoReturn
 
 from .._log import warn_once
@@ -13,17 +14,27 @@ from .._strict.advice import resolve_command
 from .._strict.job import StrictJob
 from .._strict.records import Entry
 from ..errors import Conflict, Error, LeaseLost, OutcomeUnknown, StepError, WriteLost
-from . import _texts
-from ._calls import Call, FailedCall, Framework, Outcome, ToolCall, Unfinished, short_hash
-from ._ledger import Ledger, Record, latest, read_receipt, read_windows
+from . import _finishing, _receipts, _texts
+from ._approvals import rows_of
+from ._calls import (
+    Call,
+    Ending,
+    FailedCall,
+    Framework,
+    Outcome,
+    ToolCall,
+    UnappliedCall,
+    Unfinished,
+    short_hash,
+)
+from ._holds import Holds
+from ._ledger import Ledger, Record, latest
 from ._reads import Reads
+from ._requests import Writing
 from ._steps import Steps, causes
+from ._table import blocks, reread_receipt
 from ._turns import Turns
 from ._versions import Versions
-
-MAX_HOLD_RESULTS = 20
-MAX_HOLD_WINDOWS = 20
-MAX_HOLD_RESOURCES = 20
 
 Function = Callable[[], Any]
 
@@ -48,6 +59,8 @@ class _Frame:
     rule: "Rule"
     call: Call
     versions: Versions
+    delegation: str
+    """The ID of the call that runs this one's agent. Empty for the main agent."""
     receipts: set[str] = field(default_factory=set)
     results: list[str] = field(default_factory=list)
     """The receipts of the sub-agent's calls, in their order."""
@@ -59,7 +72,9 @@ _FRAME: ContextVar[_Frame | None] = ContextVar("ringfence_tool_call", default=No
 class Rule:
     """The tool calls of one attempt at a job."""
 
-    def __init__(self, job: StrictJob, roles: Roles, framework: Framework) -> None:
+    def __init__(
+        self, job: StrictJob, roles: Roles, framework: Framework, allows_unapplied: bool = False
+    ) -> None:
         job.require_level_12("wrapping an agent")
         if job.finish_refusal:
             raise StepError("the lease already has an AgentJob; use that one for all agents of the job")
@@ -73,8 +88,12 @@ class Rule:
         """The names of the tools that the program has given to the wrapper."""
         self.dismissed: list[FailedCall] = []
         self._job, self._name = job, job.lease.job
-        self._steps, self._turns = Steps(job, framework), Turns()
+        self._allows_unapplied = allows_unapplied
+        self._steps, self._turns = Steps(job, framework, allows_unapplied), Turns()
         self._reads = Reads(job, self._turns, roles.reads)
+        self._holds = Holds(job, self._steps, self._reads)
+        self._told: set[str] = set()
+        """The receipts for the states of calls that this attempt's conversations have, or were given."""
         self._interrupts, self._answer_advice = framework.interrupts, framework.answer_advice
         self._frames: set[_Frame] = set()
         self._fatal: Error | None = None
@@ -107,6 +126,7 @@ class Rule:
                     self._fatal = self._fatal or cause
             raise
 
+        self._told.update(_told([*call.receipts, *outcome.receipts]))
         if parent:
             parent.receipts.update(call.receipts, outcome.receipts)
             parent.results.extend(outcome.receipts)
@@ -125,7 +145,8 @@ class Rule:
     @contextmanager
     def _enter(self, call: Call, parent: _Frame | None) -> Iterator[_Frame]:
         # A sub-agent's task can build on what its parent has read.
-        frame = _Frame(self, call, self._reads.versions(call, parent.versions.report() if parent else []))
+        versions = self._reads.versions(call, parent.versions.report() if parent else [])
+        frame = _Frame(self, call, versions, parent.call.id if parent else "")
         token = _FRAME.set(frame)
         self._frames.add(frame)
         try:
@@ -136,16 +157,30 @@ class Rule:
 
     async def _dispatch(self, session: Session, frame: _Frame, function: Function) -> Outcome:
         call = frame.call
+        if self.roles.writes(call.tool):
+            self._unrecorded[call.id, call.digest] = call
+        if notice := await self._notice(session, frame):
+            self._unrecorded.pop((call.id, call.digest), None)
+            return notice
+
         if call.tool in self.roles.reads:
             return await self._reads.run(session, call, frame.versions, function)
         if call.tool in self.roles.delegates:
             return await self._delegate(session, frame, function)
 
-        self._unrecorded[call.id, call.digest] = call
         async with self._turns.take(session.blocking):
             outcome = await self._write(session, frame, function)
             self._unrecorded.pop((call.id, call.digest), None)
             return outcome
+
+    async def _notice(self, session: Session, frame: _Frame) -> Outcome | None:
+        if not self._allows_unapplied:
+            return None
+        call, read_ledger = frame.call, partial(self._ledger, session, settle=False)
+        notice = await self._holds.notice(session, call, frame.delegation, read_ledger)
+        if notice and call.tool not in self.roles.reads:
+            self._held[call.digest] = call.summary
+        return notice
 
     async def _delegate(self, session: Session, frame: _Frame, function: Function) -> Outcome:
         # A sub-agent needs only its own receipts, so it would repeat a write that another agent has made.
@@ -165,6 +200,7 @@ class Rule:
         writes = (await self._ledger(session, settle=False)).writes(conversation)
         inherited = frame.versions.report()
         reads = [each for each in Versions([*inherited, *frame.results]).report() if each not in inherited]
+        reads += _told(frame.results)
         if not {each.receipt for each in latest(writes, conversation)} <= frame.receipts:
             return Outcome(value, reads)
         return Outcome(value, [each.receipt for each in latest(writes, call.conversation)] + reads)
@@ -214,8 +250,9 @@ class Rule:
                     self._unrecorded.pop(key, None)
             return function()
 
+        writing = self._steps.writing(call, record, frame.versions)
         try:
-            outcome = await self._steps.run(session, call, record, start, is_guarded, frame.versions)
+            outcome = await self._steps.run(session, call, record, start, is_guarded, writing)
         except Exception as error:
             if self._steps.had_no_effect(error):
                 self._without_effect.add(call.id)
@@ -225,10 +262,22 @@ class Rule:
             if any(isinstance(cause, StepError) for cause in causes(error)):
                 await self._keep_open(session, call)
             elif not isinstance(error, self._interrupts):
-                await self._check_resend(session, record)
+                await self._check_resend(session, record, writing)
+                await self._note_conflicts(session)
             raise
-        await self._check_resend(session, record)
+        await self._check_resend(session, record, writing)
+        if outcome.is_error:
+            await self._note_conflicts(session)
         return outcome
+
+    async def _note_conflicts(self, session: Session) -> None:
+        if self._allows_unapplied:
+            calls = (await self._ledger(session, settle=False)).open_calls()
+            self._reads.conflicts = {
+                reread_receipt(each): each.subjects
+                for each in calls
+                if each.is_conflict and each.entry.called_in == self._job.attempt
+            }
 
     async def _close_repetition(self, session: Session, call: Call, error: Exception) -> Outcome | None:
         """Finish a call without a write if the job has already used its run-once slot in other words."""
@@ -243,7 +292,8 @@ class Rule:
             return None
         text = f"{_texts.SLOT_USED}\n- {_texts.describe(first.call)}"
         self._held[call.digest] = call.summary
-        return await self._steps.run(session, call, ledger.record_of(call), lambda: text, True, Versions())
+        writing = self._steps.writing(call, None, Versions())
+        return await self._steps.run(session, call, ledger.record_of(call), lambda: text, True, writing)
 
     def _unguarded_failure(self, ledger: Ledger) -> OutcomeUnknown | None:
         """The outcome of a recorded write does not show what else an unguarded tool has done, or omitted."""
@@ -251,8 +301,8 @@ class Rule:
             had_no_effect = record.call_id in self._without_effect and record.entry.outcome == "not_done"
             if record.is_cut_off and not (had_no_effect or self.roles.is_guarded(record.call.tool)):
                 return OutcomeUnknown(
-                    f"{self._unknown(record.entry)}. If {record.call.tool!r} writes only through a guard, "
-                    "the gateway or a run-once function, list it in `guarded` instead"
+                    f"{self._needs_person(record.entry)}. If {record.call.tool!r} writes only through a "
+                    "guard, the gateway or a run-once function, list it in `guarded` instead"
                 )
         return None
 
@@ -262,9 +312,10 @@ class Rule:
         if record and record.has_succeeded:
             await self._steps.record_failure(session, record)
 
-    async def _check_resend(self, session: Session, record: Record | None) -> None:
+    async def _check_resend(self, session: Session, record: Record | None, writing: Writing) -> None:
         """If a resend has not settled an unknown write, the model can do nothing more about it."""
-        if record and any(each.outcome == "unknown" for each in record.entries):
+        is_repetition = record and any(each.outcome == "unknown" for each in record.entries)
+        if is_repetition or writing.is_rejected_by_guard:
             for entry in (await self._ledger(session)).unknown:
                 self.stop(self._unknown(entry))
 
@@ -285,28 +336,25 @@ class Rule:
         return Outcome(_texts.reread(tools))
 
     async def _hold(self, session: Session, ledger: Ledger, call: Call) -> Outcome:
-        self._job.debug("holding a call of %s, whose conversation lacks receipts", call.tool)
         self._held[call.digest] = call.summary
-
-        writes, seen = ledger.writes(call.conversation), set(call.receipts)
-        unseen = list(dropwhile(lambda each: each.receipt in seen, writes))
-        failures = ledger.repeatable_calls(call.conversation)
-        failures = sorted(failures, key=lambda each: each.receipt in seen)[: _texts.MAX_FAILURES]
-        text = _texts.hold(unseen, await self._steps.excerpts(session, unseen[-MAX_HOLD_RESULTS:]), failures)
-
-        # A conversation that keeps only its last results would otherwise lose its reads to the hold.
-        windows = read_windows(self._name, call)[-MAX_HOLD_WINDOWS:]
-        reads = [read_receipt(self._name, call.conversation, *window) for window in windows]
-        reads += self._reads.versions(call, []).report(MAX_HOLD_RESOURCES)
-        return Outcome(text, [each.receipt for each in latest(writes, call.conversation) + failures] + reads)
+        return await self._holds.hold(session, ledger, call)
 
     async def _ledger(self, session: Session, settle: bool = True) -> Ledger:
         job = await self._job.read(session)
         if settle and any(entry.outcome == "unknown" for entry in job.history):
             job = await self._job.settle(session)
-        return Ledger(self._name, self._job.attempt, job.history)
+        return Ledger(self._name, self._job.attempt, job.history, self._allows_unapplied)
 
     def _unknown(self, entry: Entry) -> OutcomeUnknown:
+        # A guard can rule out a late copy only once a takeover has fenced the attempt that sent it.
+        if entry.target and not entry.operation and entry.attempt == self._job.attempt:
+            return OutcomeUnknown(
+                f"the call {entry.name!r} may have taken effect, so this attempt cannot write or finish; "
+                "retry the job, whose next attempt finds that out"
+            )
+        return self._needs_person(entry)
+
+    def _needs_person(self, entry: Entry) -> OutcomeUnknown:
         command = resolve_command(self._name, str(entry.name), "--done")
         return OutcomeUnknown(
             f"the call {entry.name!r} may have taken effect, so the job cannot write or finish; check its "
@@ -329,7 +377,11 @@ class Rule:
             warn_once(f"{problem}; wrap it, or list it in `reads` if it does not write")
 
     async def finish(
-        self, has_ended: bool, dismiss: Callable[[FailedCall], bool] | None, bypassed: Iterable[str] = ()
+        self,
+        has_ended: bool,
+        dismiss: Callable[[FailedCall], bool] | None,
+        bypassed: Iterable[str] = (),
+        ending: Ending | None = None,
     ) -> list[ToolCall]:
         """`bypassed` names the tools that have a successful result without a receipt in the last run."""
         self.check()
@@ -339,35 +391,47 @@ class Rule:
                 "the agent's run has not ended; continue it, or call `lease.pause()` if it waits for a person"
             )
 
-        ledger = await self._ledger(self._job.session(self._job.lease.blocking))
+        session = self._job.session(self._job.lease.blocking)
+        ledger = await self._ledger(session)
         if failure := self._unguarded_failure(ledger):
             raise failure
         if ledger.unknown:
             raise self._unknown(ledger.unknown[0])
 
-        failed = [each.failed_call for each in ledger.open_calls()]
+        rows = await rows_of(self._job, session, ledger.open_calls())
+        answered = self._answered(ending or Ending())
+        blocking = [each for each in rows if not self._allows_unapplied or blocks(each, ledger, answered)]
+        failed = [_finishing.failed_call(each, ledger) for each in blocking]
         unrecorded = (FailedCall(*astuple(each.summary)) for each in self._unrecorded.values())
         failed += [each for each in unrecorded if each not in failed]
-        if calls := [call for call in failed if not (dismiss and dismiss(call))]:
-            error = Unfinished(_unfinished_message(calls))
-            error.calls = calls
-            raise error
 
-        self._job.finish_refusal = None
+        is_kept = [not (dismiss and dismiss(call)) for call in failed]
+        if any(is_kept):
+            calls, kept = list(compress(failed, is_kept)), list(compress(blocking, is_kept))
+            raise _finishing.unfinished(calls, kept, ledger)
+
+        unapplied = list(self._held.values())
+        if self._allows_unapplied:
+            recorded = await _finishing.unapplied_calls(session, self._steps, ledger, rows)
+            unapplied = recorded + self._unsent(ledger)
+
+        self._job.finish_refusal, self._job.should_withdraw = None, self._allows_unapplied
         await self._job.lease.release(check=True)
         self.dismissed = failed
-        return list(self._held.values())
+        return unapplied
+
+    def _answered(self, ending: Ending) -> set[str]:
+        """Return the receipts to which a model has replied. A run can also end with a tool's result."""
+        return (self._told | self._reads.reread).difference(ending.unanswered).union(ending.answered)
+
+    def _unsent(self, ledger: Ledger) -> list[ToolCall]:
+        """A held call with the arguments of a recorded one is that call, and shares its state."""
+        recorded = {each.entry.arguments for each in ledger.records}
+        calls = {digest: UnappliedCall(*astuple(each)) for digest, each in self._held.items()}
+        for call in self._unrecorded.values():
+            calls[call.digest] = UnappliedCall(*astuple(call.summary), state="failed")
+        return [each for digest, each in calls.items() if digest not in recorded]
 
 
-def _unfinished_message(calls: list[FailedCall]) -> str:
-    problem = f"the job has failed calls of {', '.join(sorted({call.tool for call in calls}))}"
-    if any(call.approval == "pending" for call in calls):
-        return (
-            f"{problem}, and one awaits approval; call `lease.pause()`, and after the decision assign the "
-            "job again and have the agent repeat that call"
-        )
-    return (
-        f"{problem}; have the agent read again and redo a change that was stale, and repeat any other call "
-        "with the same arguments, or pass `dismiss=ringfence.agents.is_refusal` if the job can do without "
-        "the calls that were definitely refused"
-    )
+def _told(receipts: Iterable[str]) -> list[str]:
+    return [each for each in receipts if each.startswith(_receipts.TOLD)]

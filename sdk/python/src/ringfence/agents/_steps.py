@@ -13,7 +13,9 @@ from .._strict import records
 from .._strict.call import call_step
 from .._strict.context import current_step
 from .._strict.job import StrictJob
+from .._strict.lookup import is_http_error
 from .._strict.observer import OBSERVER, setting
+from .._strict.step import Step
 from ..errors import (
     AlreadyWritten,
     ApprovalDenied,
@@ -24,14 +26,15 @@ from ..errors import (
     WriteRejected,
 )
 from . import _texts
-from ._calls import Call, Framework, Outcome, digest_of, short_hash, shorten
-from ._failures import DENIED, OTHER, PENDING, REFUSED, REFUSING_STATUSES, STALE, Failure
+from ._calls import Call, Framework, Outcome, Refused, digest_of, short_hash, shorten
+from ._failures import DENIED, OTHER, PENDING, REFUSED, REFUSING_STATUSES, STALE, UNROUTED, Failure, is_outage
 from ._label import Label
 from ._ledger import Ledger, Record, read_windows, write_receipt
 from ._parts import Incomplete, Parts
 from ._requests import Writing
+from ._resending import resend_lost_write
 from ._stored import MAX_EXCERPT_BYTES, MISSING, Stored
-from ._versions import Versions
+from ._versions import Versions, subjects_at
 
 MAX_ERROR_BYTES = 4000
 MAX_WINDOWS = 1000
@@ -48,8 +51,15 @@ def causes(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__cause__
 
 
+def _refusal_in(error: Exception) -> Refused | None:
+    return next((each for each in causes(error) if isinstance(each, Refused)), None)
+
+
 def _failure_of(error: Exception, writing: Writing) -> Failure | None:
     failure = writing.failed.failure if writing.failed else None
+    if failure and failure.kind in (OTHER, UNROUTED) and _refusal_in(error):
+        is_rejected = failure.status and not is_outage(failure.status)
+        return replace(failure, kind=REFUSED) if is_rejected else failure
     for cause in causes(error):
         if isinstance(cause, ApprovalPending | ApprovalDenied):
             kind = PENDING if isinstance(cause, ApprovalPending) else DENIED
@@ -58,10 +68,15 @@ def _failure_of(error: Exception, writing: Writing) -> Failure | None:
 
 
 class Steps:
-    def __init__(self, job: StrictJob, framework: Framework) -> None:
-        self._job, self._framework = job, framework
+    def __init__(self, job: StrictJob, framework: Framework, allows_unapplied: bool) -> None:
+        self._job, self._framework, self._allows_unapplied = job, framework, allows_unapplied
         self._results: dict[str, Stored] = {}
         """The results of finished calls, by receipt."""
+
+    def writing(self, call: Call, record: Record | None, versions: Versions) -> Writing:
+        # A conversation that repeats an open call can have copied arguments that build on an older read.
+        pin = (record.label.pin if record and not record.is_conflict else ()) or versions.pin()
+        return Writing(call.tool, versions, pin, names_paths=not self._allows_unapplied)
 
     async def run(
         self,
@@ -70,30 +85,40 @@ class Steps:
         record: Record | None,
         function: Callable[[], Any],
         guarded: bool,
-        versions: Versions,
+        writing: Writing,
     ) -> Outcome:
-        # A conversation that repeats an open call can have copied arguments that build on an older read.
-        pin = (record.label.pin if record and not record.is_stale else ()) or versions.pin()
         job, returned = self._job.lease.job, []
         begin = records.Begin(
             record.step if record else f"{shorten(call.tool, 64)}-{short_hash(call.id, call.digest)}",
             arguments=call.digest,
             tool=records.ToolCall(
-                call.tool, call.conversation, str(Label(call.id, pin)), call.summary.arguments
+                call.tool, call.conversation, str(Label(call.id, writing.pin)), call.summary.arguments
             ),
             reads=read_windows(job, call)[-MAX_WINDOWS:],
             unguarded=not guarded,
         )
-        writing = Writing(call.tool, versions, pin)
         parts = Parts(begin, record, writing)
+
+        async def run_tool(step: Step) -> bool:
+            """Return whether only a resend has confirmed the write."""
+            try:
+                returned.append(await session.io.call(function))
+            except Exception as error:
+                is_lost = guarded and any(map(is_http_error, causes(error)))
+                if not (is_lost and await resend_lost_write(session, step, writing)):
+                    raise
+                returned.append(None)
+                return True
+            return await resend_lost_write(session, step, writing)
 
         async def work() -> Stored:
             step = current_step()
             assert step
             step.run_inner = partial(parts.run, step)
+            is_resent = False
             try:
                 with setting(OBSERVER, writing):
-                    returned.append(await session.io.call(function))
+                    is_resent = await run_tool(step)
             except AlreadyWritten:
                 if not guarded:
                     raise
@@ -101,7 +126,9 @@ class Steps:
             finally:
                 await parts.join(session)
             parts.check_complete()
-            return Stored("", returned[0], writing.advances, step.is_unconfirmed or parts.is_looked_up)
+            is_looked_up = is_resent or step.is_unconfirmed or parts.is_looked_up
+            resource = (is_looked_up and writing.latest and writing.latest.resource) or ""
+            return Stored("", returned[0], writing.advances, is_looked_up, writing.written, resource)
 
         run = (lambda: block(work())) if session.blocking else work
         try:
@@ -111,8 +138,11 @@ class Steps:
         except Exception as error:
             if isinstance(error, (StepError, *self._framework.interrupts)):
                 raise
-            if guarded:
-                await self._label_failure(session, call, record, error, writing)
+            refusal = _refusal_in(error)
+            if guarded or refusal:
+                is_refused = await self._label_failure(session, call, record, error, writing)
+                if refusal and is_refused:
+                    return Outcome(f"{_texts.REFUSED}{refusal}", is_error=True)
             if text := self._explain(error, writing, returned):
                 return Outcome(text, is_error=True)
             raise
@@ -148,8 +178,11 @@ class Steps:
 
     async def _label_failure(
         self, session: Session, call: Call, earlier: Record | None, error: Exception, writing: Writing
-    ) -> None:
-        """Store why a call has failed. If the worker stops first, the call is merely open."""
+    ) -> bool:
+        """Store why a call has failed, and return whether it was refused without any effect.
+
+        If the worker stops first, the call is merely open.
+        """
         history = (await self._job.read(session)).history
         record = Ledger(self._job.lease.job, self._job.attempt, history).record_of(call)
         if (
@@ -157,9 +190,10 @@ class Steps:
             or record.entry.is_finished
             or record.entry.outcome != "not_done"
         ):
-            return
-        if not (failure := _failure_of(error, writing) or self._unobserved_failure(record, earlier, error)):
-            return
+            return False
+        failure = _failure_of(error, writing) or self._unobserved_failure(record, earlier, error, writing)
+        if not failure:
+            return False
 
         # Beginning the step again clears the cluster's own record of the rejection.
         kind = STALE if record.is_stale and failure.kind == OTHER else failure.kind
@@ -168,20 +202,33 @@ class Steps:
         self._job.debug("the call %s has failed (%s, status %s)", record.step, kind, failure.status)
         tool = replace(record.entry.tool, reply=str(label))
         await self._record_open(session, records.Begin(record.step, call.digest, tool=tool))
+        return kind == REFUSED and not record.has_written
 
-    def _unobserved_failure(self, record: Record, earlier: Record | None, error: Exception) -> Failure | None:
+    def _unobserved_failure(
+        self, record: Record, earlier: Record | None, error: Exception, writing: Writing
+    ) -> Failure | None:
         """Classify a call that has sent no write through the SDK's adapters."""
         status = record.failure.status
         if status in REFUSING_STATUSES and any(
             each.is_rejected and each.operation for each in record.entries
         ):
             return Failure(REFUSED, status)
+
+        # An operation without a status may still await its approval.
+        is_waiting = not status and any(each.operation and each.is_rejected for each in record.entries)
+        may_pass_later = writing.has_met_outage or record.is_stale or is_waiting or is_outage(status or 0)
+        if _refusal_in(error) and not may_pass_later:
+            return Failure(REFUSED, status)
         # A write that was throttled, for example, is still owed.
         if earlier and earlier.label.failure and not earlier.is_refused:
             return earlier.label.failure
 
         has_attempted = record.subjects or record.is_cut_off
-        if not has_attempted and any(map(self._framework.rejects_arguments, causes(error))):
+        # A write of another client leaves no trace if its server or the gateway is down.
+        may_hide_outage = writing.has_met_outage or (self._allows_unapplied and self._job.is_adopting)
+        if not (has_attempted or may_hide_outage) and any(
+            map(self._framework.rejects_arguments, causes(error))
+        ):
             return Failure(REFUSED)
         return None
 
@@ -204,7 +251,7 @@ class Steps:
         return Outcome(await self._decode(session, stored, record.entry), [record.receipt, *stored.advances])
 
     async def excerpts(self, session: Session, writes: Sequence[Record]) -> dict[str, str]:
-        """Return the start of each step's result, or else of the response to its write."""
+        """Return the start of each step's result."""
         excerpts, others = {}, []
         for write in writes:
             if write.entry.is_finished and not (stored := await self.stored(session, write)).is_looked_up:
@@ -212,11 +259,25 @@ class Steps:
             else:
                 others.append(write)
 
-        responses = await self._job.responses(session, [each.entry for each in others])
+        responses = await self._responses(session, [each.entry for each in others])
         for write in others:
-            if response := responses.get(write.entry.number):
-                excerpts[write.step] = shorten(response.text, MAX_EXCERPT_BYTES)
+            if text := responses.get(write.entry.number):
+                excerpts[write.step] = shorten(text, MAX_EXCERPT_BYTES)
         return excerpts
+
+    async def _responses(self, session: Session, entries: list[records.Entry]) -> dict[int, str]:
+        """A response has the fields that its tool would remove, so the model normally gets none.
+
+        A program without `allow_unapplied` can depend on the gateway's, which it has always been given.
+        """
+        shown = [each for each in entries if each.operation and not self._allows_unapplied]
+        return {number: each.text for number, each in (await self._job.responses(session, shown)).items()}
+
+    async def subjects_of(self, session: Session, write: Record) -> set[str]:
+        """Return the digests of what a call has written. The history lacks the resource of a guard."""
+        urls = (each.target.partition(" ")[2] for each in write.entries if each.target and not each.resource)
+        stored = await self.stored(session, write) if write.entry.is_finished else Stored()
+        return write.subjects.union(stored.subjects, *map(subjects_at, urls))
 
     async def stored(self, session: Session, record: Record) -> Stored:
         def refuse() -> None:
@@ -256,9 +317,9 @@ class Steps:
 
     async def _decode(self, session: Session, stored: Stored, entry: records.Entry) -> Any:
         if stored.is_looked_up:
-            response = (await self._job.responses(session, [entry])).get(entry.number)
-            text = shorten(response.text, MAX_ERROR_BYTES) if response else ""
-            return f"{_texts.LOOKED_UP} The service responded: {text}" if text else _texts.LOOKED_UP
+            text = _texts.looked_up(entry.resource or stored.resource)
+            response = (await self._responses(session, [entry])).get(entry.number)
+            return f"{text} The service responded: {shorten(response, MAX_ERROR_BYTES)}" if response else text
         if stored.value is not MISSING:
             return self._framework.decode(stored.value)
         if stored.excerpt:

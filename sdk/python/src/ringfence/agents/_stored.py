@@ -20,9 +20,14 @@ class Stored:
     advances: Sequence[str] = ()
     is_looked_up: bool = False
     """Whether only a lookup has confirmed the write, so that the function may have reported a failure."""
+    subjects: Sequence[str] = ()
+    """Digests of what the call has written."""
+    resource: str = ""
+    """The resource of a write that was looked up, if its target has named it."""
 
     def __str__(self) -> str:
         fields = {_EXCERPT: self.excerpt, "advances": self.advances, "is_looked_up": self.is_looked_up}
+        fields |= {name: each for name, each in (("on", self.subjects), ("resource", self.resource)) if each}
         if self.value is not MISSING:
             fields["value"] = self.value
         return json.dumps(fields, ensure_ascii=False, allow_nan=False)
@@ -35,4 +40,5 @@ class Stored:
         if not (isinstance(fields, dict) and _EXCERPT in fields):
             return cls(shorten(text, MAX_EXCERPT_BYTES), text)
         value, advances = fields.get("value", MISSING), fields.get("advances", ())
-        return cls(fields[_EXCERPT], value, advances, fields.get("is_looked_up", False))
+        is_looked_up, subjects = fields.get("is_looked_up", False), fields.get("on", ())
+        return cls(fields[_EXCERPT], value, advances, is_looked_up, subjects, fields.get("resource", ""))

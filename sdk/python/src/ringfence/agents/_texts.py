@@ -2,12 +2,14 @@
 
 import json
 from collections.abc import Mapping, Sequence
+from urllib.parse import urlsplit
 
-from ._calls import ToolCall, shorten
+from ._calls import State, ToolCall, shorten
 from ._ledger import Record, has_written
+from ._table import Row
+from ._versions import Versions, tag
 
 MAX_WRITES = 200
-MAX_FAILURES = 10
 MAX_ARGUMENTS_BYTES = 24_000
 """The size that the arguments of all listed writes share."""
 
@@ -16,20 +18,42 @@ REJECTED = "The write of this call was rejected. The tool returned: "
 UNCONFIRMED = (
     "The write of this call may have taken effect. To find out, call the tool again with the same arguments."
 )
-LOOKED_UP = "This call has succeeded, although the tool got no confirmation. Do not repeat it."
+REFUSED = "Not written. The tool has refused this call: "
 PENDING = (
     "Not written yet. This call awaits a person's approval. Report that and stop. When you are asked to "
     "continue, repeat it with exactly the same arguments."
 )
 DENIED = "Not written. This call was denied, and that is final. Do not repeat it or work around it."
 SLOT_USED = "Not sent. This action can happen only once, and the call below has done it. Do not repeat it."
+LISTED_ELSEWHERE = (
+    "Not sent. The result of another call in this reply lists this job's earlier calls. Make this call again "
+    "if it is still needed after those."
+)
 _WRITES = (
     "This job has already made the writes below, which this conversation has not seen. Do not repeat them; "
     "continue with what is still needed, including this call if it is."
 )
-_FAILURES = (
-    "The calls below have failed or were interrupted. Repeat each one that is still needed with exactly the "
-    "same arguments; then continue, including this call if it is a different action."
+_NO_WRITES = (
+    "This job has made the earlier calls below. Continue with what is still needed, including this call if "
+    "it is."
+)
+_NOT_APPLIED = "The calls below were not applied, because"
+_REASONS: Mapping[State, str] = {
+    "refused": f"{_NOT_APPLIED} they were refused",
+    "denied": f"{_NOT_APPLIED} they were denied",
+    "conflict": f"{_NOT_APPLIED} they were not based on the current data",
+    "failed": f"{_NOT_APPLIED} they failed or were interrupted",
+    "expired": f"{_NOT_APPLIED} their requests for approval have expired",
+    "approved": f"{_NOT_APPLIED} they were approved only later, and must be sent again to take effect",
+    "pending": f"{_NOT_APPLIED} they await a person's approval",
+}
+_DECIDE = (
+    "For each one that is still needed, read what it depends on, and decide again. If you arrive at the same "
+    "change, send it with exactly the same arguments."
+)
+_OUTDATED = (
+    "Their arguments are based on an outdated read, so do not copy them. Read the current data, and decide "
+    "again. If it already has such a change, another writer has made it."
 )
 
 
@@ -37,16 +61,33 @@ def describe(call: ToolCall) -> str:
     return f"{call.conversation}{call.tool} {call.arguments}"
 
 
-def stale(resource: str, paths: Sequence[str]) -> str:
+def looked_up(resource: str) -> str:
+    written = f" It has written {resource}." if resource else ""
+    return f"This call has succeeded, although the tool got no confirmation.{written} Do not repeat it."
+
+
+def stale(resource: str, paths: Sequence[str], tools: Sequence[str], names_paths: bool) -> str:
     if not paths:
         return (
             f"Not written (status 428). This conversation has not read {resource}, and a list does not "
             f"count. Read {resource} itself, and then decide again."
         )
     names = (path.partition("?")[0] + (" (with each earlier query)" if "?" in path else "") for path in paths)
+    what = f"{' and '.join(sorted(set(names)))} again"
+    if tools:
+        how = f"with {' and '.join(tools)}" + (", repeating each earlier read" if len(paths) > 1 else "")
+        what = f"{what}, {how}" if names_paths else f"it again {how}"
     return (
         f"Not written (status 412). {resource} has changed since the read on which this call is based. "
-        f"Read {' and '.join(sorted(set(names)))} again, and then redo your change if it is still needed."
+        f"Read {what}, and then redo your change if it is still needed."
+    )
+
+
+def unread(resource: str, tools: Sequence[str]) -> str:
+    how = f" with {' and '.join(tools)}" if tools else ""
+    return (
+        f"Not written (status 428). This conversation has no current read of {resource}. Read it{how}, and "
+        "then decide again."
     )
 
 
@@ -63,8 +104,10 @@ def incomplete(steps: str) -> str:
     )
 
 
-def hold(writes: Sequence[Record], results: Mapping[str, str], failures: Sequence[Record]) -> str:
-    lines = [_WRITES] if writes else []
+def hold(
+    writes: Sequence[Record], results: Mapping[str, str], rows: Sequence[Row], versions: Versions
+) -> str:
+    lines = [_WRITES if writes else _NO_WRITES]
     if (omitted := len(writes) - MAX_WRITES) > 0:
         lines.append(f"{omitted} earlier writes are not listed. Read the current state before you write.")
 
@@ -80,9 +123,54 @@ def hold(writes: Sequence[Record], results: Mapping[str, str], failures: Sequenc
             line += f" returned {json.dumps(result, ensure_ascii=False)}"
         lines.append(line)
 
-    if failures:
-        lines += [_FAILURES, *(f"* {describe(each.call)}" for each in failures)]
+    groups: dict[str, list[str]] = {}
+    for row in sorted(rows, key=_may_repeat):
+        bullet = "*" if _may_repeat(row) else "-"
+        groups.setdefault(_heading(row, versions), []).append(f"{bullet} {describe(row.record.call)}")
+    for heading, calls in groups.items():
+        lines += [heading, *calls]
     return "Not sent. " + "\n".join(lines)
+
+
+def _may_repeat(row: Row) -> bool:
+    record = row.record
+    if row.state == "unknown":
+        return any(each.target for each in record.entries)
+    return row.state not in ("refused", "denied", "conflict") and bool(record.reply) and record.may_continue
+
+
+def _heading(row: Row, versions: Versions) -> str:
+    """Say whether a call was applied, why not, and what the model can do."""
+    record, state = row.record, row.state
+    if state == "unknown":
+        advice = "Repeat each with exactly the same arguments, which is safe" if _may_repeat(row) else None
+        return f"The calls below may have taken effect. {advice or 'Report that, and do not repeat them'}."
+    if state == "half_done" and not _may_repeat(row):
+        return "The calls below may have been applied only in part. Check their effect, and report that."
+    if record.has_written:
+        waits = ", and await a person's approval" if state == "pending" else ""
+        return (
+            f"The calls below were applied only in part{waits}. To run the remaining steps of one, read what "
+            "it depends on, and if it is still right, send it with exactly the same arguments."
+        )
+
+    reason, status = _REASONS[state], record.failure.status
+    if status and state in ("refused", "failed"):
+        reason += f" (status {status})"
+    if state == "refused":
+        return f"{reason}. Do not send the same arguments again."
+    if state == "denied":
+        return f"{reason}, and that is final. Do not repeat them or work around it."
+    return f"{reason}. {_OUTDATED if state == 'conflict' or _is_outdated(record, versions) else _DECIDE}"
+
+
+def _is_outdated(record: Record, versions: Versions) -> bool:
+    """Return whether the conversation has read another version of what the call has tried to write."""
+    paths = {urlsplit(str(each.target).partition(" ")[2]).path for each in record.entries}
+    return any(
+        tag(resource) in record.subjects or any(each.path in paths for each in versions.of(resource))
+        for resource in versions.changed_since(record.label.pin)
+    )
 
 
 def blocked(unknown: Record, conversation: str) -> str:

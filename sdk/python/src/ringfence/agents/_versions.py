@@ -28,11 +28,17 @@ def tag(*parts: object) -> str:
     return short_hash(*parts)[:6]
 
 
+def subjects_at(url: str) -> set[str]:
+    """Return the digests by which a write to a URL without a query is known, whatever its method."""
+    return {tag(f"{method} {url}") for method in ("POST", "PUT", "PATCH", "DELETE")}
+
+
 class Versions:
     """The latest read of each path, in the order of reading."""
 
     def __init__(self, receipts: Iterable[str] = ()) -> None:
         self._reads: dict[tuple[str, str], Read] = {}
+        self._tools: dict[str, str] = {}
         self.apply(receipts)
 
     @property
@@ -44,6 +50,8 @@ class Versions:
             match _receipts.fields_of(receipt):
                 case [_receipts.READ | _receipts.REPORTED as kind, resource, path, version]:
                     self._add(Read(resource or path, path, version, kind == _receipts.REPORTED))
+                case [_receipts.TOOL, path, tool]:
+                    self._tools[path] = tool
                 case [_receipts.GONE, path]:
                     self.forget([each for each in self.reads if each.path == path])
                 case [_receipts.ADVANCE, resource, before, after]:
@@ -64,6 +72,11 @@ class Versions:
 
     def of(self, resource: str) -> list[Read]:
         return [each for each in self.reads if each.resource == resource]
+
+    def tools_of(self, resource: str) -> list[str]:
+        """Return the tools that have read a resource, or none unless every path has a known one."""
+        tools = {self._tools.get(tag(each.path), "") for each in self.of(resource)}
+        return sorted(tools) if all(tools) else []
 
     def version_of(self, resource: str) -> str | None:
         """A write can build on any path of its resource, so the oldest one counts."""

@@ -17,7 +17,7 @@ from pydantic import ValidationError
 from .._dual import block
 from .._log import warn_once
 from ..errors import InvalidRequest
-from ._calls import Call, ErrorResult, Framework, Outcome, position_of, short_hash
+from ._calls import Call, Ending, ErrorResult, Framework, Outcome, position_of, short_hash
 from ._job import BaseAgentJob, L
 from ._rule import Rule
 from ._tool_runs import ToolRuns
@@ -95,6 +95,10 @@ class AgentJob(BaseAgentJob[L]):
                     f"attempt; if a node calls its function, use `tool_node` instead. {_ANSWER_ADVICE}"
                 )
 
+    def _ending(self, result: Any) -> Ending:
+        earlier, _, later = _around_last_reply(_messages(_state_of(result), "messages"))
+        return Ending(_receipts_in(earlier), _receipts_in(later))
+
     def _has_ended(self, result: Any) -> bool:
         if isinstance(result, StateSnapshot):
             return not (result.next or result.interrupts)
@@ -105,13 +109,16 @@ class AgentJob(BaseAgentJob[L]):
         raise InvalidRequest("finish() needs the result of `graph.invoke()` or of `graph.get_state()`")
 
 
-def _results_without_receipt(state: Any) -> Iterator[tuple[str, str]]:
-    """Yield the tool and the call's ID for each such success in the last turn."""
-    if isinstance(state, StateSnapshot | GraphOutput):
-        state = state.values if isinstance(state, StateSnapshot) else state.value
+def _state_of(result: Any) -> Any:
+    if isinstance(result, StateSnapshot):
+        return result.values
+    return result.value if isinstance(result, GraphOutput) else result
 
+
+def _results_without_receipt(result: Any) -> Iterator[tuple[str, str]]:
+    """Yield the tool and the call's ID for each such success in the last turn."""
     # A state has no mark for the start of a run, and earlier turns may have had no job.
-    for message in reversed(_messages(state, "messages")):
+    for message in reversed(_messages(_state_of(result), "messages")):
         if isinstance(message, HumanMessage):
             return
         if not (isinstance(message, ToolMessage) and message.name and message.status == "success"):
@@ -158,19 +165,26 @@ class _Wrapper:
         return request.override(tool=cast(BaseTool, tool))
 
 
-def _locate(original: ToolCallRequest, edited: ToolCallRequest, key: str) -> Call:
-    messages = _messages(original.state, key)[:]
-    while messages and not isinstance(messages[-1], AIMessage):
-        messages.pop()
-    reply = messages.pop() if messages else AIMessage("")
+def _around_last_reply(messages: list[Any]) -> tuple[list[Any], AIMessage, list[Any]]:
+    for index, message in reversed(list(enumerate(messages))):
+        if isinstance(message, AIMessage):
+            return messages[:index], message, messages[index + 1 :]
+    return [], AIMessage(""), messages
 
+
+def _receipts_in(messages: list[Any]) -> list[str]:
     results = [each for each in messages if isinstance(each, ToolMessage) and each.status == "success"]
+    return [receipt for each in results for receipt in each.response_metadata.get(_RECEIPTS, ())]
+
+
+def _locate(original: ToolCallRequest, edited: ToolCallRequest, key: str) -> Call:
+    earlier, reply, _ = _around_last_reply(_messages(original.state, key))
     return Call(
         edited.tool_call["name"],
         edited.tool_call["args"],
         short_hash(reply.id, reply.tool_calls),
         position_of(original.tool_call, reply.tool_calls, lambda call: call["id"]),
-        [receipt for each in results for receipt in each.response_metadata.get(_RECEIPTS, ())],
+        _receipts_in(earlier),
     )
 
 

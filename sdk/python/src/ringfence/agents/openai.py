@@ -27,7 +27,7 @@ from pydantic_core import to_jsonable_python
 
 from ..errors import InvalidRequest, StepError
 from . import _openai_internals as internals
-from ._calls import ErrorResult, Framework
+from ._calls import Ending, ErrorResult, Framework
 from ._job import BaseAgentJob, L
 from ._openai_mcp import successful
 from ._openai_replies import Hooks, Replies, without_receipt
@@ -64,6 +64,9 @@ class AgentJob(BaseAgentJob[L]):
             raise InvalidRequest("finish() needs the result of the agent's last run")
         return not result.interruptions and result.final_output is not None
 
+    def _ending(self, result: Any) -> Ending:
+        return self._wrapper.ending
+
     def _bypassed(self, result: Any) -> Iterator[str]:
         calls = (item.raw_item for item in result.new_items if isinstance(item, ToolCallItem))
         names = {
@@ -92,6 +95,10 @@ class _Wrapper:
         self._rule, self._replies = rule, Replies()
         # Handoffs can form a cycle. Each original is kept, so that its ID is not used again.
         self._agents: dict[int, tuple[Agent[Any], Any]] = {}
+
+    @property
+    def ending(self) -> Ending:
+        return Ending(self._replies.answered, self._replies.issued)
 
     def agent(self, agent: A) -> A:
         if isinstance(agent, _Wrapped):

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
+from traceback import walk_tb
 from typing import Any
 
 from pydantic import TypeAdapter
@@ -14,7 +15,7 @@ from pydantic_ai.messages import ModelMessage, ModelResponse, ToolCallPart, Tool
 from pydantic_ai.result import StreamedRunResult, StreamedRunResultSync
 
 from ..errors import InvalidRequest
-from ._calls import Call, Framework, position_of, short_hash
+from ._calls import Call, Ending, Framework, position_of, short_hash
 from ._job import BaseAgentJob, L
 from ._rule import Rule
 from ._turns import to_completion
@@ -30,8 +31,10 @@ def _as_return(value: Any) -> ToolReturn[Any]:
 
 
 def _rejects_arguments(error: BaseException) -> bool:
-    # Pydantic AI reports a tool's timeout with the same exception.
-    return isinstance(error, ModelRetry) and not isinstance(error.__context__, TimeoutError)
+    # Pydantic AI raises the same exception for a timeout, and for any error of an MCP server or a gateway.
+    modules = {frame.f_globals.get("__name__") for frame, _ in walk_tb(error.__traceback__)}
+    is_own = "pydantic_ai.mcp" not in modules and not isinstance(error.__context__, TimeoutError)
+    return isinstance(error, ModelRetry) and is_own
 
 
 class AgentJob(BaseAgentJob[L]):
@@ -64,6 +67,11 @@ class AgentJob(BaseAgentJob[L]):
         if not isinstance(result, AgentRunResult):
             raise InvalidRequest("finish() needs the result of the agent's last `run` or `run_stream`")
         return not isinstance(result.output, DeferredToolRequests)
+
+    def _ending(self, result: Any) -> Ending:
+        messages = result.all_messages()
+        last = max((n for n, each in enumerate(messages) if isinstance(each, ModelResponse)), default=0)
+        return Ending(_receipts_in(messages[:last]), _receipts_in(messages[last:]))
 
     def _bypassed(self, result: Any) -> Iterator[str]:
         # A final message with results has those of the output tools, which no capability wraps.
@@ -116,19 +124,22 @@ async def _join_threads(handler: Any, args: Any) -> Any:
         await to_completion(asyncio.to_thread(executor.shutdown))
 
 
-def _locate(messages: list[ModelMessage], call: ToolCallPart) -> Call:
-    index, reply = [(n, each) for n, each in enumerate(messages) if isinstance(each, ModelResponse)][-1]
-    receipts = [
+def _receipts_in(messages: list[ModelMessage]) -> list[str]:
+    return [
         receipt
-        for message in messages[:index]
+        for message in messages
         for part in message.parts
         if isinstance(part, ToolReturnPart) and part.outcome == "success" and isinstance(part.metadata, dict)
         for receipt in part.metadata.get(_RECEIPTS, ())
     ]
+
+
+def _locate(messages: list[ModelMessage], call: ToolCallPart) -> Call:
+    index, reply = [(n, each) for n, each in enumerate(messages) if isinstance(each, ModelResponse)][-1]
     return Call(
         call.tool_name,
         call.args_as_dict(),
         short_hash(reply.run_id, reply.provider_response_id, reply.timestamp.timestamp()),
         position_of(call, reply.tool_calls, lambda each: each.tool_call_id),
-        receipts,
+        _receipts_in(messages[:index]),
     )

@@ -1,0 +1,43 @@
+"""Asks the cluster what has become of the requests for approval of a job's calls."""
+
+from collections.abc import Sequence
+
+from .._session import Session, route
+from .._strict.job import StrictJob
+from ..errors import Error, Gone, NotFound
+from ._failures import PENDING
+from ._ledger import Record
+from ._table import Request, Row, operations_of, row_of
+
+
+async def rows_of(job: StrictJob, session: Session, records: Sequence[Record]) -> list[Row]:
+    """Return the present state of each call."""
+    requests = {}
+    try:
+        for record in records:
+            for operation in operations_of(record):
+                requests[operation] = await _request_of(session, operation, record)
+    except Error as error:
+        job.lease.raise_if_lost(error)
+        raise
+    return [row_of(each, requests) for each in records]
+
+
+async def _request_of(session: Session, operation_id: str, record: Record) -> Request:
+    try:
+        operation = await session.get(route("/v1/operations/{}", operation_id))
+        approval = operation.get("approval")
+        if operation.get("cancel_reason") == "approval_denied":
+            return Request("denied")
+        if not approval or operation["state"] not in ("awaiting_approval", "queued", "canceled"):
+            return Request("failed")
+        if operation["state"] == "canceled":
+            return Request("expired")
+        # An operation still waits after its approval has been superseded.
+        state = (await session.get(route("/v1/approvals/{}", approval)))["state"]
+    except (NotFound, Gone):
+        return Request("expired" if record.failure.kind == PENDING else "failed")
+
+    if state in ("pending", "denied"):
+        return Request(state, approval)
+    return Request("approved" if state in ("approved", "consumed") else "expired")

@@ -1,0 +1,81 @@
+"""Answers a call that does not run with the job's earlier calls."""
+
+from collections.abc import Awaitable, Callable
+from itertools import dropwhile
+
+from .._session import Session
+from .._strict.job import StrictJob
+from . import _texts
+from ._approvals import rows_of
+from ._calls import Call, Outcome
+from ._ledger import Ledger, latest, read_receipt, read_windows
+from ._reads import Reads
+from ._steps import Steps
+from ._table import Row, is_shown
+from ._turns import Turns
+
+MAX_RESULTS = 20
+MAX_WINDOWS = 20
+MAX_RESOURCES = 20
+
+
+class Holds:
+    def __init__(self, job: StrictJob, steps: Steps, reads: Reads) -> None:
+        self._job, self._name, self._steps, self._reads = job, job.lease.job, steps, reads
+        self._turns = Turns()
+        self._first_replies: dict[str, tuple[str, bool]] = {}
+        """The first reply of each conversation in this attempt, and whether it is held."""
+        self._listed: dict[str, tuple[str, str]] = {}
+        """For each held reply, the call that has got the list, and its text."""
+
+    async def notice(
+        self, session: Session, call: Call, delegation: str, read_ledger: Callable[[], Awaitable[Ledger]]
+    ) -> Outcome | None:
+        """Hold a conversation's first reply if it does not show the present state of every call.
+
+        Later replies pass, or a conversation that keeps only its last results would never get further.
+        """
+        if self._job.attempt == 1 and not delegation:
+            return None
+
+        async with self._turns.take(session.blocking):
+            reply, is_held = self._first_replies.get(delegation, (call.reply, True))
+            if reply != call.reply or not is_held:
+                return None
+
+            ledger = await read_ledger()
+            rows = await self._unshown(session, ledger, call)
+            if delegation not in self._first_replies:
+                # A reply that continues from a checkpoint must replay its calls, so the next one is checked.
+                if any(f"{each.reply}/".startswith(f"{call.reply}/") for each in ledger.records):
+                    return None
+                is_held = bool(rows) or not ledger.has_seen_writes(call)
+                self._first_replies[delegation] = call.reply, is_held
+            return await self._list(session, ledger, call, rows) if is_held else None
+
+    async def hold(self, session: Session, ledger: Ledger, call: Call) -> Outcome:
+        return await self._list(session, ledger, call, await self._unshown(session, ledger, call))
+
+    async def _unshown(self, session: Session, ledger: Ledger, call: Call) -> list[Row]:
+        rows = await rows_of(self._job, session, ledger.open_calls(call.conversation))
+        return [each for each in rows if not is_shown(each, call.receipts)]
+
+    async def _list(self, session: Session, ledger: Ledger, call: Call, rows: list[Row]) -> Outcome:
+        self._job.debug("holding a call of %s, whose conversation lacks receipts", call.tool)
+        writes, seen = ledger.writes(call.conversation), set(call.receipts)
+        unseen = list(dropwhile(lambda each: each.receipt in seen, writes))
+        versions = self._reads.versions(call, [])
+        results = await self._steps.excerpts(session, unseen[-MAX_RESULTS:])
+        text = _texts.hold(unseen, results, rows, versions)
+
+        first, listed = self._listed.get(call.reply, (call.id, text))
+        if first != call.id and listed == text:
+            return Outcome(_texts.LISTED_ELSEWHERE)
+        self._listed[call.reply] = call.id, text
+
+        receipts = [each.receipt for each in latest(writes, call.conversation)]
+        receipts += [each.receipt if ledger.allows_unapplied else each.record.receipt for each in rows]
+        # A conversation that keeps only its last results would otherwise lose its reads to the hold.
+        windows = read_windows(self._name, call)[-MAX_WINDOWS:]
+        receipts += [read_receipt(self._name, call.conversation, *window) for window in windows]
+        return Outcome(text, receipts + versions.report(MAX_RESOURCES))

@@ -1,0 +1,121 @@
+/**
+ * The table that says which calls keep a job from finishing. This module does no I/O.
+ *
+ * It compares no versions, and never asks which call has replaced which, because both would need a guess.
+ */
+import { type FailedCall, shortHash, summaryOf, type UnappliedCall } from "./calls.js";
+import type { CallRecord, Ledger } from "./ledger.js";
+import { TOLD } from "./receipts.js";
+
+export type State = Exclude<UnappliedCall["state"], "held">;
+type Blocks = "no" | "yes" | "until read" | "until told";
+
+/** Whether a call blocks in the attempt that last sent it, and in a later attempt. */
+const TABLE: Record<State, [Blocks, Blocks]> = {
+  refused: ["no", "no"],
+  denied: ["no", "no"],
+  unknown: ["yes", "yes"],
+  half_done: ["yes", "yes"],
+  pending: ["yes", "yes"],
+  conflict: ["until read", "until told"],
+  failed: ["yes", "until told"],
+  expired: ["yes", "until told"],
+  approved: ["yes", "until told"],
+};
+
+/** The request for approval of one write, as the cluster shows it now. */
+export interface ApprovalRequest {
+  /** `failed` is a write that has failed after its approval, or has needed none. */
+  state: "pending" | "approved" | "denied" | "expired" | "failed";
+  approval?: string;
+}
+
+/** A call that was not applied. */
+export interface Row {
+  record: CallRecord;
+  state: State;
+  /** The IDs of its pending requests, if the cluster has named them. */
+  approvals: string[];
+  /** Proves that a conversation was shown the call in this state. */
+  receipt: string;
+}
+
+export function toldReceipt(record: CallRecord, state: string): string {
+  return TOLD + shortHash(record.receipt, state).slice(0, 10);
+}
+
+/** Returns the proof that a conversation has read the resource of a conflict again. */
+export function rereadReceipt(record: CallRecord): string {
+  return toldReceipt(record, "read");
+}
+
+export function failedCallOfRow({ record, state }: Row): FailedCall {
+  const approval = state === "pending" || state === "denied" ? state : undefined;
+  const isRefused = state === "refused" || state === "denied";
+  return { ...summaryOf(record), status: record.failure.status, approval, isRefused };
+}
+
+/** Returns the operations that decide a call's state. A later rejection overrules its request. */
+export function operationsOf({ isConflict, failure, entries }: CallRecord): string[] {
+  if (isConflict || ["refused", "unrouted", "denied"].includes(failure.kind)) return [];
+  return entries
+    .filter(({ outcome }) => outcome === "not_done")
+    .flatMap((each) => each.approval_operation ?? each.operation ?? []);
+}
+
+/** `requests` are by operation. */
+export function rowOf(record: CallRecord, requests: ReadonlyMap<string, ApprovalRequest>): Row {
+  const own = operationsOf(record).flatMap((each) => requests.get(each) ?? []);
+  const approvals = own.filter((each) => each.state === "pending").flatMap((each) => each.approval ?? []);
+  const state = stateOf(record, new Set(own.map((each) => each.state)));
+  return { record, state, approvals, receipt: toldReceipt(record, state) };
+}
+
+function stateOf(record: CallRecord, requests: Set<string>): State {
+  const { kind } = record.failure;
+  if (record.entries.some((each) => each.outcome === "unknown" && !each.resolution)) return "unknown";
+  // A cluster below feature level 14 does not name the operation of a write to a guard.
+  if (requests.has("pending") || (kind === "pending" && requests.size === 0)) return "pending";
+  // A record without a reply stands for the rest of a call that has already written.
+  if (record.hasWritten || !record.reply) return "half_done";
+
+  if (record.isConflict) return "conflict";
+  // A write that a restore has lost is still owed, whatever became of the call's other steps.
+  if (record.entries.some(({ outcome }) => outcome === "lost")) return "failed";
+  if (kind === "refused" || kind === "unrouted") return "refused";
+  if (requests.has("approved")) return "approved";
+  if (requests.has("expired")) return "expired";
+  return kind === "denied" || (requests.has("denied") && requests.size === 1) ? "denied" : "failed";
+}
+
+export function isShown(row: Row, receipts: ReadonlySet<string>): boolean {
+  return receipts.has(row.receipt) || (row.state === "conflict" && receipts.has(rereadReceipt(row.record)));
+}
+
+/** `receipts` are those of the results to which a model has replied. */
+export function blocks(row: Row, ledger: Ledger, receipts: ReadonlySet<string>): boolean {
+  const [current, later] = TABLE[row.state];
+  const rule = row.record.entry.called_in === ledger.attempt ? current : later;
+  if (rule === "until read")
+    return !receipts.has(rereadReceipt(row.record)) && !gatewayHasSeenRead(row.record, ledger);
+  if (rule === "until told") return !isShown(row, receipts);
+  return rule === "yes";
+}
+
+/** The worker cannot tell what an MCP tool reads, but the gateway admits no write without that read. */
+function gatewayHasSeenRead(conflict: CallRecord, ledger: Ledger): boolean {
+  return ledger.records.some(
+    (later) =>
+      later.order > conflict.order &&
+      later.tool === conflict.tool &&
+      !later.isConflict &&
+      later.entries.some((each) => each.operation) &&
+      later.subjects.some((each) => conflict.subjects.includes(each)),
+  );
+}
+
+/** Returns the requests for which a job can pause. If anything else blocks it, its queue must retry it. */
+export function awaitedApprovals(blocking: Row[]): string[] {
+  if (!blocking.every((each) => each.state === "pending" && each.approvals.length > 0)) return [];
+  return [...new Set(blocking.flatMap((each) => each.approvals))];
+}

@@ -1,0 +1,30 @@
+"""The table of `finish`, in process. sdk/typescript/test/client/finishing.js reads the same vectors."""
+
+import json
+
+import pytest
+from ringfence._strict.records import Entry
+from ringfence.agents._ledger import Ledger
+from ringfence.agents._table import Request, Row, awaited_approvals, blocks, reread_receipt, row_of
+
+from harness import REPOSITORY
+
+CASES = json.loads((REPOSITORY / "sdk/vectors/finishing.json").read_text())["cases"]
+
+
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case["name"])
+def test_the_table_matches_the_vectors(case):
+    history = [
+        Entry.parse(each | {"number": n, "order": n, "key": ""}) for n, each in enumerate(case["history"], 1)
+    ]
+    ledger = Ledger("job", case["attempt"], history, allows_unapplied=True)
+    records = {each.step: each for each in ledger.records}
+    receipts = [Row(records[step], state).receipt for step, state in case.get("told", {}).items()]
+    receipts += [reread_receipt(records[step]) for step in case.get("read", ())]
+
+    requests = {operation: Request(**each) for operation, each in case.get("requests", {}).items()}
+    rows = [row_of(each, requests) for each in ledger.open_calls()]
+    blocking = [each for each in rows if blocks(each, ledger, receipts)]
+    assert {each.record.step: each.state for each in rows} == case["states"]
+    assert [each.record.step for each in blocking] == case["blocking"]
+    assert awaited_approvals(blocking) == case["approvals"]
