@@ -29,6 +29,20 @@ async function target(t, ...script) {
   return { run, lease, url, keys, put, send: (init, path = "") => guardFetch(lease)(url + path, init) };
 }
 
+// A process warns only once, so this must precede the cases for other shards, which cause the same warning.
+describe("the first write without a key on another route", { timeout: 120_000 }, () => {
+  it("keeps its key in another region, with a warning", async (t) => {
+    const { send, keys } = await target(t, "lose", "lose");
+    const { mock } = t.mock.method(process, "emitWarning", () => {});
+    for (const region of ["eu", "eu", "us"]) {
+      await send(json("POST", 5, { "X-Region": region })).catch(() => {});
+      const hasWarned = mock.calls.some((call) => /another region/.test(call.arguments[0]));
+      assert.equal(hasWarned, region === "us");
+    }
+    assert.deepEqual(keys(), [1, 1, 1]);
+  });
+});
+
 describe("a write without a key", { concurrency: 4, timeout: 120_000 }, () => {
   it("is replayed by a guard when ky retries it", async (t) => {
     const scope = newScope();
@@ -98,17 +112,6 @@ describe("a write without a key", { concurrency: 4, timeout: 120_000 }, () => {
       await assert.rejects(write("a", "second"), needsKey);
       assert.deepEqual(keys(), [1, 2, 2, 3]);
     });
-
-  it("keeps its key in another region, with a warning", async (t) => {
-    const { send, keys } = await target(t, "lose", "lose");
-    const { mock } = t.mock.method(process, "emitWarning", () => {});
-    for (const region of ["eu", "eu", "us"]) {
-      await send(json("POST", 5, { "X-Region": region })).catch(() => {});
-      const hasWarned = mock.calls.some((call) => /another region/.test(call.arguments[0]));
-      assert.equal(hasWarned, region === "us");
-    }
-    assert.deepEqual(keys(), [1, 1, 1]);
-  });
 
   for (const isReplayed of [true, false])
     it(`keeps its key for another shard, and ${isReplayed ? "a replay settles" : "leaves open"} the first`, async (t) => {
