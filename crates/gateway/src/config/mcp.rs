@@ -31,6 +31,10 @@ pub(crate) struct Mcp {
     pub(crate) directory: Option<PathBuf>,
     /// Rejects a write without the argument `slot`.
     pub(crate) require_slot: bool,
+    /// Texts of errors with which a tool refuses a call before it has any effect, such as `Input validation error`. A
+    /// job can finish without a write whose error contains one.
+    #[serde(deserialize_with = "texts")]
+    pub(crate) refusals: Vec<String>,
     /// Time after which an unfinished write returns a result that tells the model to call again: 2,000 to 3,600,000.
     /// Keep it below the host's timeout. Default: 50,000.
     pub(crate) reply_ms: Option<u64>,
@@ -41,6 +45,16 @@ pub(crate) struct Mcp {
     max_sessions: Option<usize>,
     /// Time in which the server must start and list its tools: 1,000 to 600,000. Default: 30,000.
     start_timeout_ms: Option<u64>,
+}
+
+fn texts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let texts = Vec::<String>::deserialize(deserializer)?;
+    if texts.iter().any(|text| text.trim().is_empty()) {
+        return Err(D::Error::custom(
+            "a blank text would match every error; quote a part of the tool's message",
+        ));
+    }
+    Ok(texts)
 }
 
 #[derive(Debug, Clone, Deserialize)]

@@ -8,6 +8,7 @@ use crate::{
     cluster::rejection,
     config::MEMORY_RESPONSE_BYTES,
     mask::{Inspector, StreamMask},
+    request::Call,
     response::{
         Buffered, MASKED_HEADER, check_credential, content_coding, has_transfer_coding, sanitize, unavailable,
     },
@@ -18,6 +19,9 @@ use axum::response::{IntoResponse, Response};
 use http::{StatusCode, response::Parts};
 use ringfence_protocol::{ErrorCode, Problem};
 use std::time::Duration;
+
+/// Spares an agent's next job from repeating the read, because a write that lacks it fails with 428.
+const VERSION_REQUIRED_HEADER: &str = "ringfence-version-required";
 
 pub(crate) fn has_secret(name: &str) -> Problem {
     tracing::warn!(upstream = name, "withheld a response that contains the upstream's secret");
@@ -40,6 +44,16 @@ fn shown_part(head: &Parts) -> Option<bool> {
     }
 }
 
+/// Whether no write to the resource of a read can pass unless its own run has read that resource.
+fn writes_require_read(call: &Call<'_>) -> bool {
+    let routes = call.upstream.routes.iter();
+    let mut writes =
+        routes.filter(|route| !route.is_read() && route.resource == call.route.resource).peekable();
+    !call.upstream.guarded
+        && writes.peek().is_some()
+        && writes.all(|route| route.version.as_ref().is_some_and(|version| version.required == Some(true)))
+}
+
 pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, Problem> {
     let Context { cluster, secrets, call, .. } = context;
     let (others, sources) = call.further_resources();
@@ -58,6 +72,9 @@ pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, 
     let is_success = head.status.as_u16() < 400;
     if is_success && headers.contains_key(MASKED_HEADER) {
         return Err(has_secret(call.name));
+    }
+    if writes_require_read(call) {
+        set(&mut headers, VERSION_REQUIRED_HEADER, &true);
     }
     let filter = if is_success || !coding.is_empty() {
         Filter::Inspect(Box::new(Inspector::new(mask, &coding)))

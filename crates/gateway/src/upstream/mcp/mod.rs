@@ -201,6 +201,7 @@ impl Prepared {
             Ok(reply) => outcome::of_reply(
                 &reply,
                 tool.map(|it| it.on_error).unwrap_or_default(),
+                call.upstream.mcp.as_ref().map_or(&[], |mcp| &mcp.refusals),
                 &context.secrets.mask(),
             ),
             Err(error) => {

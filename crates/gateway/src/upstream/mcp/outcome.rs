@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 /// Names the member of the server's response that a stored body is. Without it, the body explains a failure.
 const MEMBER_HEADER: &str = "mcp-member";
+/// Marks a result that the configuration declares to have had no effect.
+const REFUSAL_HEADER: &str = "mcp-refusal";
 /// The errors with which a server rejects a request before it runs a tool.
 const NOT_RUN: [i64; 7] = [
     mcp::PARSE_ERROR,
@@ -46,8 +48,18 @@ fn outcome_of(reply: &Reply, on_error: OnError) -> AttemptOutcome {
     }
 }
 
-pub(super) fn of_reply(reply: &Reply, on_error: OnError, mask: &Arc<Mask>) -> Sent {
-    let outcome = outcome_of(reply, on_error);
+fn is_refusal(reply: &Reply, refusals: &[String]) -> bool {
+    let Reply::Result(text) = reply else { return false };
+    let error = Object::parse(text).filter(|result| is_complete(result) && result.value("isError") == true);
+    let content = error.and_then(|error| error.objects("content")).unwrap_or_default();
+    content.iter().any(|part| {
+        part.value("text").as_str().is_some_and(|text| refusals.iter().any(|known| text.contains(known)))
+    })
+}
+
+pub(super) fn of_reply(reply: &Reply, on_error: OnError, refusals: &[String], mask: &Arc<Mask>) -> Sent {
+    let is_refused = !refusals.is_empty() && is_refusal(reply, refusals);
+    let outcome = if is_refused { Failed } else { outcome_of(reply, on_error) };
     let status = match outcome {
         Succeeded => StatusCode::OK,
         Failed => StatusCode::UNPROCESSABLE_ENTITY,
@@ -60,6 +72,9 @@ pub(super) fn of_reply(reply: &Reply, on_error: OnError, mask: &Arc<Mask>) -> Se
     let mut headers = HeaderMap::new();
     set(&mut headers, "content-type", "application/json");
     set(&mut headers, MEMBER_HEADER, member);
+    if is_refused {
+        set(&mut headers, REFUSAL_HEADER, "true");
+    }
     Sent { outcome, response: Some(Buffered::new(status, headers, mask.json(text).map(String::into_bytes))) }
 }
 
@@ -76,9 +91,10 @@ pub(super) fn of_error(error: &SendError, cause: String) -> Sent {
     }
 }
 
-/// Whether a response that [`of_reply`] made is the result of a tool, which has therefore run.
+/// Whether a response that [`of_reply`] made is the result of a tool that has run, and has not refused the call.
 pub(crate) fn is_result(headers: &HeaderMap) -> bool {
     headers.get(MEMBER_HEADER).is_some_and(|member| member == "result")
+        && !headers.contains_key(REFUSAL_HEADER)
 }
 
 /// Returns the server's response from the headers and the body that [`of_reply`] made.
@@ -90,6 +106,19 @@ pub(crate) fn stored_reply(headers: &HeaderMap, body: &str) -> Option<Reply> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_error_with_a_declared_text_is_a_refusal() {
+        let refusals = ["not a \"SKU\"".to_owned()];
+        for (text, expected) in [
+            (r#"{"isError":true,"content":[{"type":"text","text":"7 is not a \"SKU\"."}]}"#, true),
+            (r#"{"isError":true,"content":[{"type":"text","text":"The database is down."}]}"#, false),
+            (r#"{"content":[{"type":"text","text":"Saved, although 7 is not a \"SKU\"."}]}"#, false),
+            (r#"{"isError":true}"#, false),
+        ] {
+            assert_eq!(is_refusal(&Reply::Result(text.to_owned()), &refusals), expected, "{text}");
+        }
+    }
 
     #[test]
     fn only_a_complete_result_or_a_rejection_settles_a_write() {
