@@ -102,6 +102,10 @@ where
         Ok(permit) => permit,
         Err(refusal) => return Ok(Verdict::Refused(refusal.reason)),
     };
+    match attempt.check_extent() {
+        Ok(needs_approval) => permit.needs_approval |= needs_approval,
+        Err(reason) => return Ok(Verdict::Refused(reason)),
+    }
     if !holds_fence {
         let fence = claims.fence;
         return Ok(Verdict::Refused(Reason::StaleFence { fence, newer: StaleCause::Duplicate { fence } }));

@@ -170,6 +170,25 @@ pub enum Reason {
     /// The database has a new timeline, and the grant may be older than that.
     #[error("the database has failed over; retry with the grant of the lease's next renewal")]
     Failover,
+    /// The grant lacks a scope that the route covers.
+    #[error(
+        "the write can change {scope}, which no scope of the grant covers; acquire a lease that includes it"
+    )]
+    CoveredScopeMissing {
+        /// The covered scope.
+        scope: Scope,
+    },
+    /// The grant does not allow an action in a scope that the route covers, or a rule denies it there.
+    #[error(
+        "the write can change {scope}, on which the grant does not allow the action `{action}`; check the lease's mode \
+         and actions, and the rules that deny it"
+    )]
+    CoveredScopeNotPermitted {
+        /// The covered scope.
+        scope: Scope,
+        /// The action.
+        action: Action,
+    },
 }
 
 /// The reason a grant failed verification.
@@ -359,8 +378,10 @@ impl Reason {
             Self::ApprovalMismatch { .. } => ErrorCode::ApprovalMismatch,
             Self::ApprovalWithdrawn | Self::ApprovalExpired => ErrorCode::ApprovalExpired,
             Self::ApprovalConsumed => ErrorCode::ApprovalConsumed,
-            Self::OutOfScope => ErrorCode::OutOfScope,
-            Self::ActionNotPermitted { .. } => ErrorCode::ActionNotPermitted,
+            Self::OutOfScope | Self::CoveredScopeMissing { .. } => ErrorCode::OutOfScope,
+            Self::ActionNotPermitted { .. } | Self::CoveredScopeNotPermitted { .. } => {
+                ErrorCode::ActionNotPermitted
+            }
             Self::StaleFence { .. } => ErrorCode::StaleFence,
             Self::GrantExpired { .. } => ErrorCode::GrantExpired,
             Self::TakingBackMore { .. } | Self::StaleVersion { .. } => ErrorCode::StaleVersion,
@@ -434,6 +455,8 @@ impl From<Refusal> for Problem {
             | Reason::KeyMissing
             | Reason::KeyInvalid(_)
             | Reason::KeyNoIdentity(_)
+            | Reason::CoveredScopeMissing { .. }
+            | Reason::CoveredScopeNotPermitted { .. }
             | Reason::ApprovalRequired
             | Reason::ApprovalMismatch { .. }
             | Reason::ApprovalExpired

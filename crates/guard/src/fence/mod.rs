@@ -56,7 +56,7 @@ pub struct Permit {
     fence: Fence,
     scope: Scope,
     mode: Mode,
-    needs_approval: bool,
+    pub(crate) needs_approval: bool,
     /// The highest version that a restore may have lost. PostgreSQL reports it only outside the fast path.
     pub(crate) version_floor: u64,
     pub(crate) protection: crate::protection::Protection,

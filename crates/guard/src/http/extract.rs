@@ -1,5 +1,6 @@
 //! Request extractors for guarded handlers.
 use super::{
+    declarations::Declarations,
     headers::{Credentials, GuardHeaders},
     query::Query,
     response::{Rejection, internal},
@@ -19,7 +20,11 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode, header::CONTENT_TYPE, request::Parts};
 use ringfence_protocol::{ErrorCode, Problem, idempotency::IdempotencyKey, json};
 use serde::de::DeserializeOwned;
-use std::sync::{Arc, OnceLock};
+use serde_json::Value;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 /// Extracts the grant, idempotency key and expected version of a write.
 ///
@@ -53,15 +58,27 @@ struct AttemptParts {
     preview: bool,
     command_headers: Vec<(&'static str, Option<String>)>,
     query: Query,
+    declarations: Option<Arc<(Declarations, BTreeMap<&'static str, String>)>>,
+    /// The handler's input, if the command wraps it.
+    input: Option<Value>,
     trace: Trace,
     command: Arc<OnceLock<Command>>,
 }
 
 impl AttemptParts {
-    fn attempt(&self, grant: &VerifiedGrant, expected: Option<&Expected>, command: Command) -> Attempt {
+    fn attempt(&self, grant: &VerifiedGrant, expected: Option<&Expected>, mut command: Command) -> Attempt {
+        let mut failure = None;
+        if let Some((declarations, parameters)) = self.declarations.as_deref() {
+            match declarations.extent(parameters, self.input.as_ref().unwrap_or_else(|| command.form())) {
+                Ok(extent) => command.extent = extent,
+                Err(problem) => failure = Some(Box::new(problem)),
+            }
+        }
+
         let command = command.with_inputs(&self.command_headers, &self.query);
         self.command.get_or_init(|| command.clone());
         let mut attempt = Attempt::new(grant.clone(), self.key.clone(), command);
+        attempt.doubt = failure;
         if let Some(expected) = expected {
             attempt = attempt.expecting(expected.clone());
         }
@@ -88,6 +105,12 @@ impl GuardedWrite {
 }
 
 impl GuardedAction {
+    /// Names the handler's input, for a command that wraps it.
+    #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
+    pub(super) fn set_input(&mut self, input: &Value) {
+        self.base.input = self.base.declarations.as_ref().map(|_| input.clone());
+    }
+
     /// Builds an attempt for `command` on a route that does not check versions.
     ///
     /// # Errors
@@ -154,6 +177,8 @@ impl GuardHeaders {
             preview: self.preview,
             command_headers: self.command_headers.clone(),
             query: self.query.clone(),
+            declarations: self.declarations.clone(),
+            input: None,
             trace,
             command: Arc::clone(&self.command),
         }

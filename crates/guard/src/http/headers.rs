@@ -1,5 +1,5 @@
 //! Parses the guard's headers once per request.
-use super::query::Query;
+use super::{declarations::Declarations, query::Query};
 use crate::{
     guard::Guard,
     idempotency::command::Command,
@@ -15,7 +15,10 @@ use ringfence_protocol::{
     APPROVAL_HEADER, GRANT_HEADER, IF_VERSION_HEADER, PREVIEW_HEADER,
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey, KeyError},
 };
-use std::sync::{Arc, OnceLock};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 /// A request's verified grant and approval, and its parsed idempotency key and preconditions.
 #[derive(Debug, Clone)]
@@ -29,6 +32,8 @@ pub(super) struct GuardHeaders {
     pub(super) command_headers: Vec<(&'static str, Option<String>)>,
     /// The query parameters that the route does not exempt.
     pub(super) query: Query,
+    /// The declarations of the route with the parameters of the path, if it has any.
+    pub(super) declarations: Option<Arc<(Declarations, BTreeMap<&'static str, String>)>>,
     /// The command that the handler builds, with which the layer describes its response.
     pub(super) command: Arc<OnceLock<Command>>,
 }
@@ -73,6 +78,7 @@ impl GuardHeaders {
             preview,
             command_headers,
             query: Query::default(),
+            declarations: None,
             command: Arc::default(),
         })
     }

@@ -203,7 +203,11 @@ impl GuardLayer {
         }
         let exempt = route.map(Route::exempt_parameters).unwrap_or_default();
         let query = Query::parse(request.uri().query().unwrap_or_default(), exempt);
-        request.extensions_mut().insert(GuardHeaders { query, command: Arc::clone(command), ..inspected });
+        let declarations = route
+            .filter(|route| !route.declarations.is_empty())
+            .map(|route| Arc::new((route.declarations.clone(), route.parameters(request.uri().path()))));
+        let command = Arc::clone(command);
+        request.extensions_mut().insert(GuardHeaders { query, declarations, command, ..inspected });
         Ok(warning)
     }
 }

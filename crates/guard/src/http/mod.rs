@@ -12,6 +12,7 @@
 //!
 //! The idempotency, fence and version checks run in [`Guard::write`](crate::Guard::write), within the write's
 //! transaction. Call it through [`run_to_end`] and return the resulting [`Done`](crate::Done).
+mod declarations;
 mod extract;
 mod headers;
 mod layer;
@@ -26,6 +27,7 @@ mod task;
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 mod writer;
 
+pub use declarations::AddActions;
 pub use extract::{GuardedAction, GuardedRead, GuardedWrite, StrictJson};
 pub use layer::{GuardLayer, GuardService};
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]

@@ -229,7 +229,10 @@ impl ProtectLayer {
                     head.method,
                     matched_path(head).unwrap_or(head.uri.path())
                 );
-                Err(reject(ErrorCode::Forbidden, &detail))
+                // An agent's job takes this field for a refusal, which no retry changes.
+                let mut problem = Problem::new(ErrorCode::Forbidden, detail);
+                problem.field = Some("route".to_owned());
+                Err(Rejection::from(problem).into_response())
             }
         }
     }

@@ -91,6 +91,7 @@ pub(super) fn describe_approval(command: &Command, response: &mut Response) {
         let mut body = serde_json::json!(problem);
         body["action"] = command.request().action.as_str().into();
         body["command"] = command.form().clone();
+        command.extent.add_to(&mut body);
         *response.body_mut() = body.to_string().into();
         response.headers_mut().remove(http::header::CONTENT_LENGTH);
     }

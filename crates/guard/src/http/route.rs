@@ -1,6 +1,7 @@
 //! Published metadata for guarded routes: conflict resolution and retry windows.
 //!
 //! One declaration drives the responses, the discovery route and the service's OpenAPI document.
+use super::declarations::{AddActions, Declarations};
 use crate::guard::Guard;
 use axum_core::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, header::CONTENT_TYPE};
@@ -56,6 +57,7 @@ pub struct Route {
     retry_for_ms: Option<u64>,
     headers: Vec<&'static str>,
     exempt_query: Vec<&'static str>,
+    pub(super) declarations: Declarations,
 }
 
 impl Route {
@@ -74,6 +76,7 @@ impl Route {
             retry_for_ms: None,
             headers: Vec::new(),
             exempt_query: Vec::new(),
+            declarations: Declarations::NONE,
         }
     }
 
@@ -167,6 +170,32 @@ impl Route {
     #[must_use]
     pub fn exempt_query(mut self, names: &[&'static str]) -> Self {
         self.exempt_query.extend(names);
+        self
+    }
+
+    /// Declares further actions, such as `large_refund`, and a function that adds any of them to the route's own.
+    ///
+    /// The function gets the handler's validated input. The grant must allow each action, and the strictest rule applies.
+    /// An error, or an action that is not declared, rejects the write.
+    ///
+    /// # Panics
+    /// If an action is not a valid name, or is `create`.
+    #[must_use]
+    pub fn further_actions(mut self, actions: &[&'static str], add: AddActions) -> Self {
+        self.declarations.set_actions(actions, add);
+        self
+    }
+
+    /// Declares further scopes that an approval of the write covers, such as `port/**` or `account/{to}`.
+    ///
+    /// A placeholder is a parameter of the path, or else a top-level field of the handler's validated input. A rule that
+    /// requires approval in any of these scopes applies to the write, and a denial there still holds.
+    ///
+    /// # Panics
+    /// If a template is not that of a scope.
+    #[must_use]
+    pub fn covers(mut self, templates: &[&'static str]) -> Self {
+        self.declarations.add_covers(templates);
         self
     }
 

@@ -124,7 +124,7 @@ impl Writer {
         command: impl Serialize,
     ) -> Result<Open<S>, Response> {
         transaction.send(vec![WATCH]).await.map_err(reject)?;
-        let Some(write) = self.0 else { return Ok(Open::Unchecked(transaction)) };
+        let Some(mut write) = self.0 else { return Ok(Open::Unchecked(transaction)) };
         let attempt = write.attempt(command).map_err(reject)?;
         match write.agent.guard.admit(transaction, &attempt).await.map_err(reject)? {
             Admitted::Done(done) => Err(done.into_response()),
@@ -138,7 +138,7 @@ fn reject(error: impl Into<Rejection>) -> Response {
 }
 
 impl AgentWrite {
-    fn attempt(&self, command: impl Serialize) -> Result<Attempt, Rejection> {
+    fn attempt(&mut self, command: impl Serialize) -> Result<Attempt, Rejection> {
         let Agent { route, account, path, .. } = &self.agent;
         let (resource, action) =
             (route.resource_at(path).unwrap_or_default(), route.action.unwrap_or_default());
@@ -147,6 +147,7 @@ impl AgentWrite {
         let mut parameters = route.parameters(path);
         parameters.retain(|name, _| !route.resource.contains(&format!("{{{name}}}")));
         if !parameters.is_empty() {
+            self.request.set_input(command.form());
             command =
                 Command::new(&resource, action, &json!({"body": command.form(), "params": parameters}))?;
         }

@@ -21,7 +21,7 @@ pub struct Attempt {
     pub(crate) preview: bool,
     pub(crate) alone: bool,
     pub(crate) is_protected: bool,
-    /// The error from online verification, if it was performed and failed.
+    /// The error from online verification or from the route's declarations. It rejects the write, but not a replay.
     pub(crate) doubt: Option<Box<Problem>>,
     pub(crate) trace: Trace,
     /// The digest of the HTTP route, if the layer built the attempt.

@@ -1,4 +1,5 @@
 //! Validated commands, in the canonical form used for fingerprinting.
+use super::extent::Extent;
 use crate::effects::external::hex;
 use ringfence_protocol::{
     Action, ErrorCode, Problem, ResourceId, Tenant,
@@ -45,6 +46,7 @@ pub struct Command {
     request: Request,
     form: Value,
     business_key: Option<Box<str>>,
+    pub(crate) extent: Extent,
 }
 
 /// Maximum length of a business key, in bytes.
@@ -72,7 +74,7 @@ impl Command {
             problem.field = (!path.is_empty()).then_some(path);
             return Err(problem);
         }
-        Ok(Self { request, form, business_key: None })
+        Ok(Self { request, form, business_key: None, extent: Extent::default() })
     }
 
     /// Creates a command from a non-JSON body, fingerprinted by its bytes and media type.

@@ -4,6 +4,7 @@
 //! keys neither leak nor collide between principals.
 pub(crate) mod attempt;
 pub(crate) mod command;
+pub(crate) mod extent;
 pub mod key;
 pub(crate) mod preview;
 pub mod response;

@@ -41,7 +41,7 @@ fn response_of(
     refused: Option<&Problem>,
 ) -> Result<WriteResponse, Problem> {
     let command = &attempt.command;
-    let preview = json!({
+    let mut preview = json!({
         "command": command.form(),
         "fingerprint": attempt.fingerprint,
         "resource": command.request().resource,
@@ -49,5 +49,6 @@ fn response_of(
         "version": seen.map(|version| version.get().to_string()),
         "refused": refused,
     });
+    command.extent.add_to(&mut preview);
     Ok(WriteResponse::json(200, &preview)?.with_header("cache-control", "no-store"))
 }

@@ -19,13 +19,14 @@ pub(crate) fn check(approval: &StatementPayload, attempt: &Attempt, now_unix_ms:
         _ => None,
     };
     let write = (&request.resource, &request.action);
-    if let Some(what) = approval.mismatch(
+    let mismatch = approval.mismatch(
         attempt.grant.claims(),
         write,
         attempt.key.as_str(),
         attempt.fingerprint,
         version.as_deref(),
-    ) {
+    );
+    if let Some(what) = mismatch.or_else(|| attempt.command.extent.mismatch(approval)) {
         return Err(Reason::ApprovalMismatch { what });
     }
     // No clock leeway: the approver's decision must not outlast its expiry.

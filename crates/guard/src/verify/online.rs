@@ -65,7 +65,7 @@ impl Guard {
     ) -> Attempt {
         let request = attempt.command.request().clone();
         let question = Verify { grant: token.to_owned(), resource: request.resource, action: request.action };
-        attempt.doubt = match (cluster.ask(question).await, when_down) {
+        let doubt = match (cluster.ask(question).await, when_down) {
             (Ok(()), _) | (Err(VerifyError::Down(_)), OutagePolicy::GoOn) => None,
             (Err(VerifyError::Refused(problem)), _) => Some(problem),
             (Err(VerifyError::Down(_)), OutagePolicy::Refuse) => {
@@ -73,6 +73,7 @@ impl Guard {
                 Some(Box::new(Problem::new(ErrorCode::NoLeader, detail)))
             }
         };
+        attempt.doubt = doubt.or(attempt.doubt);
         attempt
     }
 }

@@ -7,6 +7,7 @@ mod ends_of_transactions;
 mod external_effects;
 mod fast_path;
 mod fence_events;
+mod further_actions;
 mod histories;
 mod http;
 mod keys;

@@ -41,7 +41,7 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         Expiry::Leeway { ms } => Some(ms.min(MAX_DURATION_MS)),
         Expiry::OrderOnly => None,
     };
-    json!({
+    let mut encoded = json!({
         "grant": &*attempt.grant().0,
         "key": attempt.key.as_str(),
         "fingerprint": attempt.fingerprint(),
@@ -59,7 +59,9 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         "alone": attempt.alone,
         "compare": attempt.is_protected,
         "account": attempt.account,
-    })
+    });
+    command.extent.add_to(&mut encoded);
+    encoded
 }
 
 /// Inserts the record of a transactional write if admission did not create one.
@@ -274,6 +276,15 @@ pub(super) fn verdict(json: Json, admission: &Admission<'_>) -> Result<Verdict, 
 
 impl SqlRefusal {
     fn reason(self, admission: &Admission<'_>) -> Result<Reason, serde_json::Error> {
+        // A further action or a covered scope can be the cause.
+        let explained = |reason: Reason| {
+            admission
+                .attempt
+                .check_extent()
+                .err()
+                .filter(|cause| cause.code() == reason.code())
+                .unwrap_or(reason)
+        };
         Ok(match self {
             Self::FingerprintConflict { state } => Reason::FingerprintConflict { state },
             Self::OperationInProgress { left_ms } => Reason::OperationInProgress { left_ms },
@@ -282,9 +293,10 @@ impl SqlRefusal {
             }
             Self::AnswerTooLarge { state } => Reason::AnswerTooLarge { state },
             Self::KeyRetired { state } => Reason::KeyRetired { state },
-            Self::OutOfScope => Reason::OutOfScope,
+            Self::OutOfScope => explained(Reason::OutOfScope),
             Self::ActionNotPermitted => {
-                Reason::ActionNotPermitted { action: admission.attempt.command().request().action.clone() }
+                let action = admission.attempt.command().request().action.clone();
+                explained(Reason::ActionNotPermitted { action })
             }
             Self::StaleFence { fence, newer } => Reason::StaleFence { fence, newer: newer.into() },
             Self::GrantExpired { failover: true, .. } => Reason::Failover,
