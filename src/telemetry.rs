@@ -75,7 +75,7 @@ fn count(event: &Event, times: u64) {
         Event::Job { change: JobChange::Ended(state), .. } => {
             metrics::counter!("ringfence_jobs_ended_total", "state" => state.as_str()).increment(times);
         }
-        Event::Job { change: JobChange::Stuck(_), .. } | Event::Withdrawn { .. } => {}
+        Event::Job { change: JobChange::Stuck(_) | JobChange::Idle, .. } | Event::Withdrawn { .. } => {}
         Event::Approval { state, .. } => {
             metrics::counter!("ringfence_approval_states_total", "state" => state.as_str()).increment(times);
         }
@@ -131,6 +131,9 @@ fn log(term: u64, event: &Event) {
         }
         Event::Job { tenant, assignment, change: JobChange::Stuck(attention) } => {
             tracing::warn!(%tenant, %assignment, cause = attention.cause.as_str(), term, "a job needs a person; see `ringfence job show`");
+        }
+        Event::Job { tenant, assignment, change: JobChange::Idle } => {
+            tracing::warn!(%tenant, %assignment, cause = "no_progress", term, "a job needs a person; see `ringfence job show`");
         }
         Event::Job { tenant, assignment, change } => {
             tracing::debug!(%tenant, %assignment, ?change, term, "job");

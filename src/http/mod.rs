@@ -66,6 +66,7 @@ const PATHS: &[fn() -> UtoipaMethodRouter<Arc<App>>] = &[
     || routes!(assignments::take),
     || routes!(assignments::finish),
     || routes!(assignments::pause),
+    || routes!(assignments::continue_job),
     || routes!(assignments::resolve),
     || routes!(renewals::renew),
     || routes!(renewals::renew_many),

@@ -97,6 +97,7 @@ pub(crate) fn sign_grant(
         jti: ids::hex_id(""),
     };
     let mut claims = GrantPayload::from(claims);
+    claims.denials = !wanted.is_empty();
     let rules = |select: fn(&Policies, &[WriteSetEntry]) -> Vec<GrantRule>| {
         app.consensus.read(|state, _| state.policies(tenant).map(|it| select(it, &lease.write_set)))
     };
@@ -133,9 +134,9 @@ pub(crate) async fn with_statement(call: &Call, mut approval: Approval) -> Resul
         return Ok(approval);
     }
     let read = call.read(Consistency::Linearizable, |state, subject, now| {
-        Ok(state.signable(approval.id, subject.run, now.log_ms))
+        Ok((state.signable(approval.id, subject.run, now.log_ms), state.approved_extent(operation)))
     });
-    let (Some(signable), _) = read.await? else { return Ok(approval) };
+    let ((Some(signable), extent), _) = read.await? else { return Ok(approval) };
     let claims =
         |key: &str, resource: &ResourceId, action: &Action, version: Option<&Version>, fingerprint| {
             let claims = ApprovalClaims {
@@ -153,6 +154,7 @@ pub(crate) async fn with_statement(call: &Call, mut approval: Approval) -> Resul
             };
             let mut claims = StatementPayload::from(claims);
             (claims.approval, claims.run) = (Some(approval.id), signable.run);
+            (claims.further_actions, claims.covers) = extent.clone();
             sign(&call.app, APPROVAL_TYPE, &claims)
         };
     let mut steps = Vec::with_capacity(2 * approval.steps.len());

@@ -24,6 +24,7 @@ fn expected() -> BTreeMap<String, &'static str> {
         ("POST /v1/assignments/{assignment}/history", "orchestrator run"),
         ("POST /v1/assignments", "orchestrator"),
         ("POST /v1/assignments/{assignment}/take", "orchestrator"),
+        ("POST /v1/assignments/{assignment}/continue", "orchestrator"),
         ("POST /v1/assignments/{assignment}/finish", "admin orchestrator run"),
         ("POST /v1/assignments/{assignment}/pause", "admin orchestrator run"),
         ("POST /v1/assignments/{assignment}/resolve", "orchestrator approver"),

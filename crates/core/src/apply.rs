@@ -148,7 +148,7 @@ impl State {
             self.job_index.renew_all();
             self.link_earlier_assignments();
         }
-        if (self.level + 1..=level).contains(&crate::level::EXPIRED_APPROVALS) {
+        if (self.level + 1..=level).contains(&crate::level::CONTINUATION) {
             self.index_unapproved();
         }
         self.level = self.level.max(level);

@@ -6,7 +6,7 @@
 use ringfence_protocol::planted;
 
 /// The highest level that this build implements.
-const MAX_SUPPORTED: u32 = EXPIRED_APPROVALS;
+const MAX_SUPPORTED: u32 = CONTINUATION;
 
 /// Returns the highest level that this build advertises. Tests can raise it with [`planted::levels_ahead`].
 #[must_use]
@@ -59,5 +59,6 @@ pub const JOBS: u32 = 12;
 /// scopes, approvals of a job's guarded writes, and optimistic leases on a collection. The level of release 0.1.6.
 pub const JOB_IDENTITY: u32 = 13;
 
-/// Jobs that continue an operation whose approval expired, after that operation has left the archive.
-pub const EXPIRED_APPROVALS: u32 = 14;
+/// Jobs that are ready after an approval, keep their options, count their attempts without a write, and continue an
+/// operation whose approval expired. Operations with further actions and covered scopes.
+pub const CONTINUATION: u32 = 14;

@@ -227,3 +227,12 @@ pub fn cached_operations() -> usize {
 pub fn recent_jobs() -> usize {
     if ringfence_protocol::planted::has_small_archive_cache() { 0 } else { MAX_RECENT_JOBS }
 }
+
+/// Number of attempts in a row without an applied write after which a job counts as stuck.
+pub const MAX_IDLE_ATTEMPTS: u64 = 3;
+/// Maximum number of approvals that a pause names.
+pub const MAX_AWAITED_APPROVALS: usize = 100;
+/// Maximum number of an operation's further actions.
+pub const MAX_FURTHER_ACTIONS: usize = 16;
+/// Maximum number of further scopes that an approval covers.
+pub const MAX_COVERED_SCOPES: usize = 64;

@@ -34,7 +34,12 @@ pub(super) fn record(at: Timestamp, request: &AssignmentRequest) -> AuditRecord 
             let record = post(event, "/v1/assignments/{assignment}/history", Some(*id));
             AuditRecord { reason: name.map(ToString::to_string), ..record }
         }
-        AssignmentRequest::Pause(id) => {
+        AssignmentRequest::Continue(continuation) => post(
+            "assignment.continue",
+            "/v1/assignments/{assignment}/continue",
+            Some(continuation.assignment),
+        ),
+        AssignmentRequest::Pause(id) | AssignmentRequest::PauseFor(id, _) => {
             post("assignment.pause", "/v1/assignments/{assignment}/pause", Some(*id))
         }
         AssignmentRequest::Resolve(id, resolution) => {
@@ -50,7 +55,7 @@ pub(super) fn record(at: Timestamp, request: &AssignmentRequest) -> AuditRecord 
             }
         }
         AssignmentRequest::Load { .. } => blank(at, Stage::Accepted, "assignment.load"),
-        AssignmentRequest::Finish(id) => {
+        AssignmentRequest::Finish(id) | AssignmentRequest::FinishAndWithdraw(id) => {
             post("assignment.finish", "/v1/assignments/{assignment}/finish", Some(*id))
         }
     }
@@ -59,5 +64,9 @@ pub(super) fn record(at: Timestamp, request: &AssignmentRequest) -> AuditRecord 
 pub(super) fn stuck(at: Timestamp, assignment: RunId, attention: &JobAttention) -> AuditRecord {
     let cause = attention.cause.as_str();
     let reason = attention.step.as_ref().map_or_else(|| cause.to_owned(), |step| format!("{cause}: {step}"));
+    stuck_because(at, assignment, reason)
+}
+
+pub(super) fn stuck_because(at: Timestamp, assignment: RunId, reason: String) -> AuditRecord {
     AuditRecord { run: Some(assignment), reason: Some(reason), ..blank(at, Stage::Completed, "job.stuck") }
 }

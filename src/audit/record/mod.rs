@@ -745,6 +745,9 @@ fn event_record(at: Timestamp, event: &Event) -> AuditRecord {
         Event::Job { assignment, change: JobChange::Stuck(attention), .. } => {
             assignment::stuck(at, *assignment, attention)
         }
+        Event::Job { assignment, change: JobChange::Idle, .. } => {
+            assignment::stuck_because(at, *assignment, "no_progress".to_owned())
+        }
         Event::Withdrawn { .. } | Event::Job { .. } => unreachable!("these events are not recorded"),
         Event::Approval { approval, operation, run, resources, state, .. } => {
             let record =

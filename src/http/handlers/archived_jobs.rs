@@ -83,7 +83,8 @@ impl JobReader<'_> {
             return Ok(None);
         }
         // An earlier ID leads to the latest assignment, which is listed under its own.
-        Ok(self.archive.read_job(location.numbers.end - 1).await?.0.filter(|job| job.id == id))
+        let job = self.archive.read_job(location.numbers.end - 1).await?.0.filter(|job| job.id == id);
+        Ok(job.map(|job| self.state.with_readiness(&self.tenant, job)))
     }
 
     async fn candidates(

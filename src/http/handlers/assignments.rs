@@ -19,13 +19,14 @@ use crate::{
     raft::WaiterHandle,
 };
 use ringfence_core::{
-    AssignmentRequest, JobQuery, NewAssignment, OperationRefusal, Reply, RequestKind, Takeover, Terms, level,
+    AssignmentRequest, Continuation, JobQuery, NewAssignment, OperationRefusal, Reply, RequestKind, Takeover,
+    Terms, level,
 };
 use ringfence_protocol::{
     ApprovalId, LeaseId, Problem, Reason, RunId,
     api::{
-        AssignedJob, Assignment, CreateAssignment, HistoryUpdate, Nothing, Page, ResolveStep, Run,
-        TakeAssignment, UpdateHistory,
+        AssignedJob, Assignment, ContinueAssignment, CreateAssignment, FinishAssignment, HistoryUpdate, Page,
+        PauseAssignment, ResolveStep, Run, TakeAssignment, UpdateHistory,
     },
 };
 
@@ -41,15 +42,13 @@ const DEFAULT_LIFETIME_MS: u64 = 86_400_000;
     request_body = CreateAssignment,
     responses((status = 200, body = Assignment, description = "The write set is reserved.")))]
 pub(crate) async fn create(
-    mut call: Call,
+    call: Call,
     Json(body): Json<CreateAssignment>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
     if body.redo && !body.strict {
         return Err(Problem::invalid_field("redo", "only a strict job can be redone; set `strict`").into());
     }
-    call.wants_grant = false;
     let (reservation, wait_ms) = (LeaseId::from_bits(ids::ulid_bits()), body.wait_ms.unwrap_or(0));
-    let mut attachment = (wait_ms > 0).then(|| call.app.consensus.register_waiter(reservation));
     let new = NewAssignment {
         id: RunId::from_bits(ids::ulid_bits()),
         reservation,
@@ -66,6 +65,37 @@ pub(crate) async fn create(
     } else {
         AssignmentRequest::Create(new)
     };
+    reserve(call, request, (wait_ms > 0).then_some(reservation), Some(body.job)).await
+}
+
+/// Continue a strict job with its stored write set and options.
+///
+/// The job's assigner or a listed worker can call this with any of its IDs, and can repeat the call. It returns the ID
+/// of an open job, and assigns a paused or expired one again.
+#[utoipa::path(post, path = "/v1/assignments/{assignment}/continue", operation_id = "continue_assignment", tag = "leases",
+    params(("assignment" = RunId, Path, description = "Assignment ID.")),
+    request_body = Option<ContinueAssignment>,
+    responses((status = 200, body = Assignment, description = "The write set is reserved.")))]
+pub(crate) async fn continue_job(
+    call: Call,
+    path::Id(assignment): path::Id<RunId>,
+    OptionalJson(body): OptionalJson<ContinueAssignment>,
+) -> Result<ApiResponse<Assignment>, ApiError> {
+    let (reservation, wait_ms) = (LeaseId::from_bits(ids::ulid_bits()), body.wait_ms.unwrap_or(0));
+    let continuation =
+        Continuation { assignment, id: RunId::from_bits(ids::ulid_bits()), reservation, wait_ms };
+    reserve(call, AssignmentRequest::Continue(continuation), (wait_ms > 0).then_some(reservation), None).await
+}
+
+/// Proposes a request that assigns a job, and waits for its write set. `waiter` is the reservation, if that may wait.
+async fn reserve(
+    mut call: Call,
+    request: AssignmentRequest,
+    waiter: Option<LeaseId>,
+    name: Option<Reason>,
+) -> Result<ApiResponse<Assignment>, ApiError> {
+    call.wants_grant = false;
+    let mut attachment = waiter.map(|reservation| call.app.consensus.register_waiter(reservation));
     let written = write(&call, request).await;
     attachment.iter_mut().for_each(WaiterHandle::mark_responded);
     let written = written?;
@@ -74,7 +104,9 @@ pub(crate) async fn create(
         let wait_ms = waiting.lease.expires_in_ms;
         let granted =
             Box::pin(waiting::for_grant(&call, *waiting, written.index, wait_ms, attachment)).await?;
-        return Ok(ApiResponse::ok(Assignment::new(granted.lease.run, body.job), granted.index));
+        let (id, index) = (granted.lease.run, granted.index);
+        let name = if let Some(name) = name { name } else { applied_run(&call, id, index).await?.name };
+        return Ok(ApiResponse::ok(Assignment::new(id, name), index));
     }
     let (run, index, _) = run_of(written)?;
     if run.leases.is_none() {
@@ -123,9 +155,7 @@ pub(crate) async fn take(
 
     let (grantable, index, replayed) = granted_of(write(&call, request).await?)?;
     let lease = signing::with_grant(&call, grantable)?;
-    call.app.consensus.wait_applied(index).await.map_err(|_| crate::raft::Unavailable::Uncertain)?;
-    let (mut run, _) =
-        call.read(Consistency::Stale, |state, subject, now| state.read_run(subject, lease.run, now)).await?;
+    let mut run = applied_run(&call, lease.run, index).await?;
     run.leases = Some(vec![lease]);
     Ok(ApiResponse::ok(signing::with_credential(&call, run)?, index).replayed(replayed))
 }
@@ -135,31 +165,41 @@ pub(crate) async fn take(
 /// Only the run of the current worker can call this, and it can repeat the call. End that run afterwards.
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/finish", operation_id = "finish_assignment", tag = "leases",
     params(("assignment" = RunId, Path, description = "Assignment ID.")),
-    request_body = Option<Nothing>,
+    request_body = Option<FinishAssignment>,
     responses((status = 200, body = Assignment, description = "The assignment cannot be taken again.")))]
 pub(crate) async fn finish(
     call: Call,
     path::Id(assignment): path::Id<RunId>,
-    OptionalJson(Nothing {}): OptionalJson<Nothing>,
+    OptionalJson(body): OptionalJson<FinishAssignment>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
-    let (run, index, _) = run_of(write(&call, AssignmentRequest::Finish(assignment)).await?)?;
+    let request = if body.withdraw {
+        AssignmentRequest::FinishAndWithdraw(assignment)
+    } else {
+        AssignmentRequest::Finish(assignment)
+    };
+    let (run, index, _) = run_of(write(&call, request).await?)?;
     Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index))
 }
 
 /// Pause a strict job, and release its write set.
 ///
-/// Only the run of the current worker can call this, and it can repeat the call. The job keeps its history, and continues
-/// when it is assigned again.
+/// Only the run of the current worker can call this, and it can repeat the call. The job keeps its history until it
+/// is continued or assigned again.
 #[utoipa::path(post, path = "/v1/assignments/{assignment}/pause", operation_id = "pause_assignment", tag = "leases",
     params(("assignment" = RunId, Path, description = "Assignment ID.")),
-    request_body = Option<Nothing>,
+    request_body = Option<PauseAssignment>,
     responses((status = 200, body = Assignment, description = "The job is paused.")))]
 pub(crate) async fn pause(
     call: Call,
     path::Id(assignment): path::Id<RunId>,
-    OptionalJson(Nothing {}): OptionalJson<Nothing>,
+    OptionalJson(body): OptionalJson<PauseAssignment>,
 ) -> Result<ApiResponse<Assignment>, ApiError> {
-    let (run, index, _) = run_of(write(&call, AssignmentRequest::Pause(assignment)).await?)?;
+    let request = if body.approvals.is_empty() {
+        AssignmentRequest::Pause(assignment)
+    } else {
+        AssignmentRequest::PauseFor(assignment, body.approvals)
+    };
+    let (run, index, _) = run_of(write(&call, request).await?)?;
     Ok(ApiResponse::ok(Assignment::new(run.id, run.name), index))
 }
 
@@ -222,7 +262,8 @@ impl utoipa::ToSchema for StateFilter {}
 
 impl utoipa::PartialSchema for StateFilter {
     fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
-        let states = ["waiting", "reserved", "taken", "paused", "stuck", "finished", "canceled", "expired"];
+        let states =
+            ["waiting", "reserved", "taken", "paused", "ready", "stuck", "finished", "canceled", "expired"];
         utoipa::openapi::ObjectBuilder::new()
             .schema_type(utoipa::openapi::Type::String)
             .enum_values(Some(states))
@@ -232,7 +273,7 @@ impl utoipa::PartialSchema for StateFilter {
 
 /// List the latest assignment of each job, oldest first.
 #[utoipa::path(get, path = "/v1/assignments", operation_id = "list_assignments", tag = "leases", params(
-    ("state" = inline(Option<StateFilter>), Query, description = "Filter by state. `stuck` selects the jobs that need a person."),
+    ("state" = inline(Option<StateFilter>), Query, description = "Filter by state. `ready` selects the jobs that can continue after an approval, and `stuck` those that need a person."),
     ("job" = Option<Reason>, Query, description = "Filter by the job's exact name."),
     ("order" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Set to `desc` to list the newest first. Default: `asc`."),
     ("limit" = Option<u16>, Query, minimum = 1, maximum = 1000, description = "Maximum number of items to return. Default: 100."),
@@ -249,6 +290,12 @@ pub(crate) async fn list(call: Call) -> Result<EncodedResponse, ApiError> {
 
     let (found, index) = archived_jobs::list(&call, &query, &page).await?;
     EncodedResponse::page(page, found, |job| job.id, index).await
+}
+
+/// Reads a run once this node has applied the entry that created it.
+async fn applied_run(call: &Call, id: RunId, index: u64) -> Result<Run, ApiError> {
+    call.app.consensus.wait_applied(index).await.map_err(|_| crate::raft::Unavailable::Uncertain)?;
+    Ok(call.read(Consistency::Stale, |state, subject, now| state.read_run(subject, id, now)).await?.0)
 }
 
 async fn write(call: &Call, request: AssignmentRequest) -> Result<WriteOutcome, ApiError> {

@@ -1,4 +1,4 @@
-//! `ringfence job`: assigns, inspects, resolves and cancels jobs.
+//! `ringfence job`: assigns, continues, inspects, resolves and cancels jobs.
 use crate::shared::{
     connection::ConnectionArgs,
     failure::Failure,
@@ -12,11 +12,11 @@ use ringfence_client::Client;
 use ringfence_protocol::{
     ErrorCode, Problem, Reason, Role, RunId, Scope,
     api::{
-        AssignedJob, AttentionCause, CreateAssignment, HistoryEntry, JobAttempt, JobFilter, JobState,
-        ResolveStep, StepResolution, WriteSetEntry,
+        AssignedJob, AttentionCause, CreateAssignment, HistoryEntry, HistoryOutcome, JobAttempt, JobFilter,
+        JobState, ResolveStep, StepResolution, WriteSetEntry,
     },
 };
-use std::process::ExitCode;
+use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
 /// Manage assigned jobs, which keep their write set while they pass between workers.
 #[derive(Debug, Subcommand)]
@@ -50,10 +50,20 @@ pub(crate) enum JobCommand {
         #[arg(long)]
         redo: bool,
     },
+    /// Continue a paused or expired job with its stored write set and options, and print the ID to pass to a worker.
+    ///
+    /// For a job that is open, this prints its ID and changes nothing.
+    Continue {
+        /// Name or ID of the job.
+        job: Reason,
+        /// Time to wait for the write set, in milliseconds. Default: 0 (do not wait).
+        #[arg(long)]
+        wait_ms: Option<u64>,
+    },
     /// List jobs. A table has the open ones first, and then the newest.
     List {
-        /// Filter by state: waiting, reserved, taken, paused, finished, canceled or expired. `stuck` selects the jobs
-        /// that need a person.
+        /// Filter by state: waiting, reserved, taken, paused, finished, canceled or expired. `ready` selects the jobs
+        /// that can continue after an approval, and `stuck` those that need a person.
         #[arg(long)]
         state: Option<JobFilter>,
         #[command(flatten)]
@@ -115,6 +125,11 @@ pub(crate) async fn run(
             request.redo = redo;
 
             let assignment = client.assign_job(&request).await?.body;
+            print_result(how, &assignment, || assignment.id.to_string()).map(|()| ExitCode::SUCCESS)
+        }
+        JobCommand::Continue { job, wait_ms } => {
+            let wait = Duration::from_millis(wait_ms.unwrap_or(0));
+            let assignment = client.continue_job(find(&client, &job).await?, wait).await?.body;
             print_result(how, &assignment, || assignment.id.to_string()).map(|()| ExitCode::SUCCESS)
         }
         JobCommand::List { state, paging } => {
@@ -206,7 +221,12 @@ impl Rows for AssignedJob {
         vec![vec![
             self.id.to_string(),
             self.job.to_string(),
-            format!("{}{}", self.status().as_str(), if self.attention.is_some() { " (stuck)" } else { "" }),
+            format!(
+                "{}{}{}",
+                self.status().as_str(),
+                if self.is_ready { " (ready)" } else { "" },
+                if self.is_stuck() { " (stuck)" } else { "" }
+            ),
             if self.strict { "yes" } else { "no" }.to_owned(),
             self.attempts.last().map_or(0, |attempt| attempt.number).to_string(),
             self.created_by.to_string(),
@@ -226,7 +246,8 @@ impl Rows for AssignedJob {
             "The job is not strict, so it has no history.".to_owned()
         };
         let (steps, calls) = (steps_without_writes(&self.history), tool_calls(&self.history));
-        let sections = [Some(attempts), Some(history), steps, calls, advice(self)];
+        let unapplied = unapplied_calls(&self.history);
+        let sections = [Some(attempts), Some(history), steps, calls, unapplied, awaited(self), advice(self)];
         let text = sections.into_iter().flatten().collect::<Vec<_>>().join("\n\n");
         (!self.attempts.is_empty()).then(|| format!("\n{text}"))
     }
@@ -254,8 +275,40 @@ fn tool_calls(history: &[HistoryEntry]) -> Option<String> {
     (!lines.is_empty()).then(|| format!("Tool calls:\n{}", lines.join("\n")))
 }
 
+/// A job can finish without some of its calls, which must not look like a full success.
+fn unapplied_calls(history: &[HistoryEntry]) -> Option<String> {
+    // A step gets a further entry when a rejection has spent its key.
+    let latest: BTreeMap<_, _> = history.iter().map(|entry| (&entry.name, entry.number)).collect();
+    let line = |entry: &HistoryEntry| {
+        let tool = entry.tool.as_ref().filter(|_| latest[&entry.name] == entry.number)?;
+        let status = entry.status.map(|status| format!(" (status {status})")).unwrap_or_default();
+        Some(format!("{}. {}{status}", entry.number, tool.name.replace('\n', " ")))
+    };
+    let unapplied =
+        history.iter().filter(|entry| entry.outcome == HistoryOutcome::NotDone && !entry.is_finished);
+    let lines: Vec<_> = unapplied.filter_map(line).collect();
+    (!lines.is_empty()).then(|| format!("Tool calls that were not applied:\n{}", lines.join("\n")))
+}
+
+fn awaited(job: &AssignedJob) -> Option<String> {
+    let approvals = job.waits_for.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    if job.is_ready {
+        return Some(format!(
+            "The job has paused for {approvals}, and is ready. Run `ringfence job continue`, and send the ID to a worker."
+        ));
+    }
+    (job.state == JobState::Expired && !approvals.is_empty())
+        .then(|| format!("The job waits for {approvals}."))
+}
+
 fn advice(job: &AssignedJob) -> Option<String> {
-    let attention = job.attention.as_ref()?;
+    let Some(attention) = &job.attention else {
+        return Some(format!(
+            "The last {} attempts have applied no write. Check the worker's log and the job's requests for approval. The \
+             runbook lists this as `no_progress`.",
+            job.idle_attempts?
+        ));
+    };
     let problem = match attention.cause {
         AttentionCause::Expired => {
             return Some(

@@ -52,6 +52,17 @@ impl Client {
         self.assign(&request).await
     }
 
+    /// Continues a job by any of its IDs, with its stored write set and options, waiting up to `wait` for the write set.
+    ///
+    /// Repeating the call is safe: it returns the ID of an open job, and assigns a paused or expired one again.
+    ///
+    /// # Errors
+    /// Returns `foreign_assignment` unless the caller is the assigner or a listed worker. See also [`Client::assign_job`].
+    pub async fn continue_job(&self, id: RunId, wait: Duration) -> Result<ApiResponse<Assignment>, Error> {
+        let body = serde_json::json!({"wait_ms": u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)});
+        self.ask(Call::renewal(format!("/v1/assignments/{id}/continue"), &body).waiting(wait)).await
+    }
+
     /// Superseded by [`Client::assign_job`]. Unless `request.strict` is set, a retry can skip or repeat a write.
     ///
     /// # Errors
@@ -180,12 +191,12 @@ impl TakenAssignment {
     /// # Errors
     /// Returns `run_ended` if this worker has lost the assignment. See also [`Client::send`].
     pub async fn finish(self) -> Result<(), Error> {
-        self.end_with("finish").await
+        self.end_with("finish", serde_json::json!({})).await
     }
 
-    pub(crate) async fn end_with(self, action: &str) -> Result<(), Error> {
+    pub(crate) async fn end_with(self, action: &str, body: serde_json::Value) -> Result<(), Error> {
         self.lease.end(Lost::Released);
-        let call = Call::renewal(format!("/v1/assignments/{}/{action}", self.id), &serde_json::json!({}));
+        let call = Call::renewal(format!("/v1/assignments/{}/{action}", self.id), &body);
         let finished = self.client.send(call).await;
         if finished.is_ok() {
             self.client.failed_takes.remove(self.id);

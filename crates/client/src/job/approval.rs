@@ -40,12 +40,17 @@ pub(super) fn claim_for(request: &Request<Bytes>, response: &Response<Bytes>) ->
     let version = condition
         .map(|tag| tag.trim_start_matches("W/").trim_matches('"'))
         .filter(|it| !it.contains([',', '*']));
-    let claim = json!({
+    let mut claim = json!({
         "resource": problem["resource"],
         "action": problem["action"],
         "command": problem["command"],
         "expected_version": version,
     });
+    for name in ["further_actions", "covers"] {
+        if let Some(value) = problem.get(name) {
+            claim[name] = value.clone();
+        }
+    }
     serde_json::from_str(&claim.to_string()).ok()
 }
 

@@ -415,11 +415,25 @@ impl StrictJob {
     /// # Errors
     /// See [`Self::finish`]. The attempt ends even then.
     pub async fn pause(self) -> Result<(), JobError> {
+        self.pause_for(&[]).await
+    }
+
+    /// Like [`Self::pause`]. The job is ready for [`Client::continue_job`](crate::Client::continue_job) once any of these
+    /// approvals is no longer pending.
+    ///
+    /// # Errors
+    /// See [`Self::pause`].
+    pub async fn pause_for(self, approvals: &[ApprovalId]) -> Result<(), JobError> {
+        if !(approvals.is_empty() || self.has_label("job_readiness")) {
+            return Err(invalid("pausing for approvals needs feature level 14; upgrade the cluster"));
+        }
         if !self.has_level_12() {
             return Err(invalid("pausing a job needs feature level 12; upgrade the cluster"));
         }
         self.settle().await?;
-        Ok(self.taken.end_with("pause").await?)
+        let mut body = ringfence_protocol::api::PauseAssignment::default();
+        body.approvals = approvals.to_vec();
+        Ok(self.taken.end_with("pause", serde_json::json!(body)).await?)
     }
 
     fn name(&self) -> &str {

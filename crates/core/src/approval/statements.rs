@@ -10,7 +10,7 @@ use crate::{
 use alloc::vec::Vec;
 use core::ops::Bound;
 use ringfence_protocol::{
-    ApprovalId, OperationState, RunId, Tenant,
+    Action, ApprovalId, OperationId, OperationState, RunId, Scope, Tenant,
     api::{ApprovalState, RunState, StatementRule, Withdrawal},
 };
 
@@ -60,6 +60,13 @@ impl State {
         let is_active = |run| self.runs.get(&run).is_some_and(|run| run.state == RunState::Active);
         (run.is_none_or(is_active) && reader.is_none_or(|reader| run == Some(reader)))
             .then_some(Signable { run })
+    }
+
+    /// Returns the further actions and the covered scopes of an operation that has not ended.
+    #[must_use]
+    pub fn approved_extent(&self, id: OperationId) -> (Vec<Action>, Vec<Scope>) {
+        let operation = self.tables.operation(id);
+        operation.map(|it| (it.further_actions.clone(), it.covers.clone())).unwrap_or_default()
     }
 
     /// Publishes the withdrawal of an approval, if a statement can have been signed for it.

@@ -227,8 +227,11 @@ impl State {
                 of_id(&takeover.assignment)
             }
             AssignmentRequest::Finish(id)
+            | AssignmentRequest::FinishAndWithdraw(id)
             | AssignmentRequest::Pause(id)
+            | AssignmentRequest::PauseFor(id, _)
             | AssignmentRequest::Resolve(id, _) => of_id(id),
+            AssignmentRequest::Continue(continuation) => of_id(&continuation.assignment),
             AssignmentRequest::Load { job, .. } => Some(*job),
             AssignmentRequest::Update(..) => None,
         }

@@ -38,12 +38,17 @@ impl State {
     pub(super) fn index_job(&mut self, id: RunId, until_ms: Option<u64>) {
         self.job_index.paused.remove(id);
         self.job_index.stuck.remove(id);
-        let Some((record, history)) = self.jobs.get(id).zip(self.jobs.history(id)) else { return };
+        let Some((record, history)) = self.jobs.get(id).zip(self.jobs.history(id)) else {
+            self.job_waits.remove(&id);
+            return;
+        };
 
-        if self.is_paused(id) {
+        let is_paused = self.is_paused(id) || self.awaits_continuation(id);
+        if is_paused {
             self.job_index.paused.insert(id, record.tenant.clone(), until_ms);
         }
-        if history.attention.is_some() {
+        // An abandoned job that has done nothing must not be kept for ever.
+        if history.attention.is_some() || (history.is_idle() && (is_paused || until_ms.is_none())) {
             self.job_index.stuck.insert(id, record.tenant.clone(), until_ms);
         }
     }
@@ -90,6 +95,7 @@ impl State {
         let change = if self.is_paused(id) { JobChange::Paused } else { JobChange::Ended(state) };
         if state != JobState::Expired {
             self.clear_attention(id, |_| true);
+            self.close_job(id);
         } else if change != JobChange::Paused && self.jobs.history(id).is_some_and(History::is_half_done) {
             self.raise_attention(id, AttentionCause::Expired, None, apply);
         }

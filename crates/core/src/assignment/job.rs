@@ -122,6 +122,9 @@ impl State {
         if let Some(bases) = bases.filter(|bases| bases.last_serial() > 0) {
             self.bases.insert_run(&tenant, run, bases);
         }
+        if let Some(wait) = self.job_waits.get_mut(&id) {
+            wait.is_taken = true;
+        }
         self.emit_job_change(id, JobChange::Attempted, apply);
     }
 
@@ -191,6 +194,7 @@ impl State {
         {
             (run.state, run.reason) = (RunState::Ended, Some(Reason::shortened(text::RESTORED)));
             self.clear_attention(id, |_| true);
+            self.close_job(id);
             self.index_job(id, None);
         }
     }

@@ -5,10 +5,12 @@
 //! because targets keep idempotency keys per principal.
 pub(crate) mod archive;
 mod attention;
+mod continuation;
 mod history;
 pub(crate) mod identity;
 mod job;
 mod kept;
+mod progress;
 pub(crate) mod read;
 mod takeover;
 
@@ -29,7 +31,7 @@ use crate::{
 };
 use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec::Vec};
 use ringfence_protocol::{
-    LeaseId, RunId, Tenant,
+    ApprovalId, LeaseId, RunId, Tenant,
     api::{Authority, RunState, WriteSetEntry},
     name::Reason,
     problem::EndReason,
@@ -42,6 +44,13 @@ enum Strictness {
     Lenient,
     Strict,
     Redo,
+}
+
+/// The way in which a worker gives up a job's write set.
+#[derive(Clone, Copy)]
+enum Release<'a> {
+    Finish { withdraws: bool },
+    Pause(&'a [ApprovalId]),
 }
 
 /// Identifies a job among those of all principals.
@@ -100,10 +109,17 @@ impl State {
             }
             AssignmentRequest::Update(id, update) => self.update_history(context, id, &update, apply),
             AssignmentRequest::Finish(id) => {
-                self.release_assignment(context, id, |by| Phase::Finished { by }, apply)
+                self.release_assignment(context, id, Release::Finish { withdraws: false }, apply)
             }
-            AssignmentRequest::Pause(id) => {
-                self.release_assignment(context, id, |by| Phase::Paused { by }, apply)
+            AssignmentRequest::FinishAndWithdraw(id) => {
+                self.release_assignment(context, id, Release::Finish { withdraws: true }, apply)
+            }
+            AssignmentRequest::Pause(id) => self.release_assignment(context, id, Release::Pause(&[]), apply),
+            AssignmentRequest::PauseFor(id, approvals) => {
+                self.release_assignment(context, id, Release::Pause(&approvals), apply)
+            }
+            AssignmentRequest::Continue(continuation) => {
+                self.continue_assignment(context, continuation, apply)
             }
             AssignmentRequest::Resolve(id, resolution) => self.resolve_step(context, id, resolution, apply),
             AssignmentRequest::Load { job, number, bytes } => {
@@ -152,7 +168,9 @@ impl State {
                 }
                 self.check_reservation(tenant, new)?;
                 self.create_assignment(context, job, new, apply)?;
+                self.move_wait(earlier.filter(|_| strictness != Strictness::Redo), new.id);
                 self.open_job(tenant, earlier, new.id, is_strict);
+                self.store_options(new);
                 if self.level >= crate::level::JOB_IDENTITY
                     && let Some(earlier) = earlier
                 {
@@ -247,7 +265,7 @@ impl State {
         &mut self,
         context: &RequestContext,
         id: RunId,
-        ending: fn(RunId) -> Phase,
+        release: Release<'_>,
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let not_taken = || Refusal::Assignment(id, AssignmentRefusal::NotTaken);
@@ -258,8 +276,11 @@ impl State {
             .ok_or_else(not_taken)?;
         self.check_job_loaded(context.subject.tenant()?, id)?;
 
-        let (phase, ending) =
-            (self.assignments.records.get(&id).ok_or_else(not_taken)?.phase, ending(worker));
+        let phase = self.assignments.records.get(&id).ok_or_else(not_taken)?.phase;
+        let ending = match release {
+            Release::Finish { .. } => Phase::Finished { by: worker },
+            Release::Pause(_) => Phase::Paused { by: worker },
+        };
         let replayed = phase == ending;
         if !replayed {
             let Phase::Taken { run, lease, .. } = phase else { return Err(not_taken()) };
@@ -274,6 +295,14 @@ impl State {
             }
             self.check_history_complete(run, pauses)?;
 
+            match release {
+                Release::Finish { withdraws: true } => self.cancel_operations(id, apply),
+                Release::Finish { withdraws: false } => {}
+                Release::Pause(approvals) => {
+                    self.count_attempt(run, apply);
+                    self.wait_for(id, approvals);
+                }
+            }
             self.end_attempt(run, apply);
             if let Some(record) = self.assignments.records.get_mut(&id) {
                 (record.phase, record.writes) = (ending, Vec::new());

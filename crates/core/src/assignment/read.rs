@@ -3,7 +3,12 @@ use crate::{
     auth::Subject,
     outcome::Refusal,
     permission::Permission,
-    state::{State, assignments::Phase, private_scopes::requested_entries},
+    state::{
+        State,
+        assignments::Phase,
+        jobs::{Entry, History},
+        private_scopes::requested_entries,
+    },
 };
 use alloc::{boxed::Box, vec::Vec};
 use ringfence_protocol::{
@@ -59,14 +64,15 @@ impl State {
     #[must_use]
     pub fn indexed_jobs(&self, tenant: &Tenant, filter: JobFilter) -> Option<Vec<RunId>> {
         let set = match filter {
-            JobFilter::Paused => &self.job_index.paused,
+            JobFilter::Paused | JobFilter::Ready => &self.job_index.paused,
             JobFilter::Stuck => &self.job_index.stuck,
             JobFilter::State(JobState::Waiting | JobState::Reserved | JobState::Taken) => {
                 return Some(Vec::new());
             }
             JobFilter::State(_) | _ => return None,
         };
-        Some(set.of(tenant).filter(|id| !self.runs.contains_key(id)).collect())
+        let may_match = |id: &RunId| filter != JobFilter::Ready || self.is_ready(tenant, *id);
+        Some(set.of(tenant).filter(|id| !self.runs.contains_key(id) && may_match(id)).collect())
     }
 
     /// Returns an assignment with its history.
@@ -87,7 +93,12 @@ impl State {
         let is_other_run = subject.run.is_some_and(|run| self.assignments.of_run(run) != Some(id));
         job.may_be_incomplete |= is_other_run;
         if let Some(history) = self.jobs.history(id).filter(|_| !is_other_run) {
-            job.history = history.entries.values().map(|entry| history.view(entry, self.log_ms)).collect();
+            let view = |entry: &Entry| {
+                let mut view = history.view(entry, self.log_ms);
+                view.approval_operation = entry.approval_operation;
+                view
+            };
+            job.history = history.entries.values().map(|entry| view(entry)).collect();
             let is_listed = |run: &RunId| job.attempts.iter().any(|attempt| attempt.run == *run);
             job.earlier_runs = history.writers.iter().copied().filter(|run| !is_listed(run)).collect();
         }
@@ -134,7 +145,9 @@ impl State {
 
     fn passes_filter(&self, tenant: &Tenant, id: RunId, filter: JobFilter) -> bool {
         if filter == JobFilter::Stuck {
-            self.jobs.history(id).is_some_and(|history| history.attention.is_some())
+            self.jobs.history(id).is_some_and(History::is_stuck)
+        } else if filter == JobFilter::Ready {
+            self.is_ready(tenant, id)
         } else if self.is_paused(id) {
             filter == JobFilter::Paused
         } else {
@@ -160,6 +173,7 @@ impl State {
         job.continued_by = self.assignments.of_run(id).filter(|latest| *latest != id);
         job.is_paused = self.is_paused(id);
         job.attention = self.jobs.history(id).and_then(|history| history.attention.clone());
+        job.idle_attempts = self.jobs.history(id).filter(|it| it.is_idle()).map(|it| it.idle_attempts);
         job.strict = self.jobs.history(job.continued_by.unwrap_or(id)).is_some();
         job.may_be_incomplete = self.jobs.history(id).is_some_and(|it| it.incomplete_since.is_some());
 
@@ -174,6 +188,6 @@ impl State {
             attempt.reason =
                 self.runs.get(&attempt.run).and_then(|run| run.reason.clone()).or(attempt.reason.take());
         }
-        Some(job)
+        Some(self.with_readiness(tenant, job))
     }
 }

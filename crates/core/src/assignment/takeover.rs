@@ -131,6 +131,9 @@ impl State {
                         .chain(
                             (self.level >= crate::level::JOB_IDENTITY).then_some(text::GUARD_APPROVALS_LABEL),
                         )
+                        .chain(
+                            (self.level >= crate::level::CONTINUATION).then_some(text::JOB_READINESS_LABEL),
+                        )
                         .map(|(key, value)| (key, value.into())),
                 );
             }

@@ -6,7 +6,7 @@ use super::{
 use crate::{level, limits, outcome::Refusal, permission::Permission, stored::archive_entry::LookupKey};
 use alloc::{format, string::String, vec::Vec};
 use ringfence_protocol::{
-    LeaseId, RunId, Scope,
+    ApprovalId, LeaseId, RunId, Scope,
     api::{BeginStep, HistoryEvent, ResolveStep, SendWrite, StepResolution, UpdateHistory, WriteSetEntry},
     format::record::Record,
     idempotency::IdempotencyKey,
@@ -47,6 +47,25 @@ pub enum AssignmentRequest {
         /// Its content.
         bytes: Vec<u8>,
     },
+    /// Like `Finish`, and withdraws every request for approval that the job has made.
+    FinishAndWithdraw(RunId),
+    /// Like `Pause`. The job is ready once any of these approvals is no longer pending.
+    PauseFor(RunId, Vec<ApprovalId>),
+    /// Assigns a paused or expired job again with its stored options, or returns its open assignment.
+    Continue(Continuation),
+}
+
+/// A request to continue a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Continuation {
+    /// Any of the job's IDs.
+    pub assignment: RunId,
+    /// ID of the new assignment, if the job needs one.
+    pub id: RunId,
+    /// ID of the lease that then reserves the write set.
+    pub reservation: LeaseId,
+    /// Maximum time to wait for the write set.
+    pub wait_ms: u64,
 }
 
 /// A [`CreateAssignment`](ringfence_protocol::api::CreateAssignment) with its defaults and generated IDs.
@@ -82,10 +101,14 @@ pub struct Takeover {
 impl AssignmentRequest {
     pub(crate) const fn required_permission(&self) -> Permission {
         match self {
-            Self::Create(_) | Self::Take(_) | Self::CreateStrict { .. } | Self::TakeStrict(..) => {
-                Permission::CreateRun
+            Self::Create(_)
+            | Self::Take(_)
+            | Self::CreateStrict { .. }
+            | Self::TakeStrict(..)
+            | Self::Continue(_) => Permission::CreateRun,
+            Self::Finish(_) | Self::FinishAndWithdraw(_) | Self::Pause(_) | Self::PauseFor(..) => {
+                Permission::HoldLease
             }
-            Self::Finish(_) | Self::Pause(_) => Permission::HoldLease,
             Self::Resolve(..) => Permission::Resolve,
             Self::Load { .. } => Permission::ReadTenant,
             Self::Update(..) => Permission::Operate,
@@ -97,6 +120,7 @@ impl AssignmentRequest {
             Self::Create(_) | Self::Take(_) | Self::Finish(_) => level::CAUSES,
             Self::CreateStrict { .. } | Self::TakeStrict(..) => level::HISTORY,
             Self::Pause(_) | Self::Resolve(..) | Self::Load { .. } => level::JOBS,
+            Self::FinishAndWithdraw(_) | Self::PauseFor(..) | Self::Continue(_) => level::CONTINUATION,
             Self::Update(_, update) => {
                 let of_event = match &update.event {
                     HistoryEvent::Begin(begin) => begin.level(),
@@ -114,7 +138,9 @@ impl AssignmentRequest {
         !matches!(
             self,
             Self::Finish(_)
+                | Self::FinishAndWithdraw(_)
                 | Self::Pause(_)
+                | Self::PauseFor(..)
                 | Self::Update(
                     _,
                     UpdateHistory { event: HistoryEvent::End(_) | HistoryEvent::Report(_), begin: None, .. }
@@ -143,7 +169,13 @@ impl AssignmentRequest {
             }
             Self::Take(takeover) | Self::TakeStrict(takeover, _) => check_terms(&takeover.terms),
             Self::Resolve(_, resolution) => check_resolution(resolution),
-            Self::Finish(_) | Self::Pause(_) | Self::Load { .. } => Ok(()),
+            Self::PauseFor(_, approvals) => {
+                check_count("approvals", approvals.len(), 1..=limits::MAX_AWAITED_APPROVALS)
+            }
+            Self::Continue(continuation) => {
+                check_range("wait_ms", continuation.wait_ms, &(0..=limits::MAX_WAIT_MS))
+            }
+            Self::Finish(_) | Self::FinishAndWithdraw(_) | Self::Pause(_) | Self::Load { .. } => Ok(()),
         }
     }
 }

@@ -59,6 +59,23 @@ pub(crate) fn check_claim(request: &CreateOperation) -> Result<(), Refusal> {
     if steps.chain([&request.action]).any(ringfence_protocol::Action::is_any) {
         return Err(invalid("action", "`*` is only valid in write sets; name a single action".to_string()));
     }
+    check_extent(request)
+}
+
+fn check_extent(request: &CreateOperation) -> Result<(), Refusal> {
+    let CreateOperation { further_actions, covers, steps, .. } = request;
+    check_count("further_actions", further_actions.len(), 0..=limits::MAX_FURTHER_ACTIONS)?;
+    check_count("covers", covers.len(), 0..=limits::MAX_COVERED_SCOPES)?;
+
+    if further_actions.iter().any(|it| it.is_any() || it.as_str().eq_ignore_ascii_case("create")) {
+        return Err(invalid("further_actions", "a further action cannot be `*` or `create`; name another"));
+    }
+    if !(steps.is_empty() || (further_actions.is_empty() && covers.is_empty())) {
+        return Err(invalid(
+            "steps",
+            "`steps` cannot be combined with `further_actions` or `covers`; remove those",
+        ));
+    }
     Ok(())
 }
 

@@ -62,6 +62,9 @@ record_layout!(binary History {
         7 => writers since 13,
         8 => budgets since 13,
         9 => unfinished since 13,
+        10 => options since 14,
+        11 => idle_attempts since 14,
+        12 => applied_writes since 14,
     }
 });
 
@@ -116,4 +119,5 @@ tagged_tables! {
     31 => earlier_job_ids,
     32 => private_scopes,
     33 => unapproved,
+    34 => job_waits,
 }

@@ -103,8 +103,10 @@ impl State {
         apply: &mut ApplyContext,
     ) -> Result<Success, Refusal> {
         let operation = self.tables.operation(known).expect("every key maps to an operation").as_ref();
-        let is_other =
-            operation.business_key != claim.spec.business_key || operation.undoes != claim.spec.undoes;
+        let is_other = operation.business_key != claim.spec.business_key
+            || operation.undoes != claim.spec.undoes
+            || operation.further_actions != claim.spec.further_actions
+            || operation.covers != claim.spec.covers;
         if operation.fingerprint != claim.fingerprint || (self.is_strict() && is_other) {
             return Err(OperationRefusal::OtherMeaning { operation: known, state: operation.state }.into());
         }

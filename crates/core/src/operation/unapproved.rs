@@ -17,7 +17,7 @@ use ringfence_protocol::{
 
 impl State {
     pub(crate) fn note_unapproved(&mut self, operation: &Operation) {
-        if self.level >= level::EXPIRED_APPROVALS
+        if self.level >= level::CONTINUATION
             && !self.is_gateway_call(operation.id)
             && self.unapproved.len() < limits::MAX_RETIRED_KEYS
         {

@@ -278,6 +278,8 @@ pub enum JobChange {
     Ended(JobState),
     /// The job needs a person.
     Stuck(JobAttention),
+    /// Several attempts in a row have ended without an applied write.
+    Idle,
 }
 
 /// Maximum number of conflicts listed in an error.

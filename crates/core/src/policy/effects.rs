@@ -1,6 +1,7 @@
 //! Rules follow the effect: a write gets the strictest requirement across everything that it can change.
 use super::{
     PolicyInput, Requirements,
+    grant_rules::check_spelling,
     matching::{self, DELETE},
     stricter,
 };
@@ -124,6 +125,32 @@ impl Requirements {
             hold.regions.push(region);
         }
         Ok(hold)
+    }
+
+    /// Adds the rules that require approval in the further scopes that an approval covers. A guard enforces a denial there
+    /// only if the write changes such a row. An allowance names its own scopes, so it cannot stand in for this approval.
+    pub(super) fn add_covered_scopes(
+        &mut self,
+        policies: &Policies,
+        input: &PolicyInput<'_>,
+    ) -> Result<(), Refusal> {
+        for scope in input.covers {
+            for part in &input.parts {
+                check_spelling(policies, scope, part.action)?;
+                for found in matching::of_guarded_action(policies, scope, part.action) {
+                    let rule = &policies.rules[found.index];
+                    if rule.deny || !rule.holds_writes() {
+                        continue;
+                    }
+                    self.approval = ApprovalRule::PerOperation;
+                    if !self.rules.contains(&found.index) {
+                        self.rules.push(found.index);
+                    }
+                }
+            }
+        }
+        text::append_covered_scopes(&mut self.effect, input.covers);
+        Ok(())
     }
 
     /// Adds the rules of the further objects. Their other requirements concern a command that this write does not have.

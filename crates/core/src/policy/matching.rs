@@ -77,6 +77,12 @@ pub(super) fn guarding_rules<'a>(
     found.into_iter().map(|found| (&policies.rules[found.index], found.actions))
 }
 
+/// Returns the rules that bind a guard on one action anywhere in a scope.
+pub(super) fn of_guarded_action(policies: &Policies, scope: &Scope, action: &Action) -> Vec<Match> {
+    let actions = Actions::new(Vec::from([action.clone()])).unwrap_or_default();
+    matches(policies, (scope, &actions), |rule| Some((guarded_actions(rule)?, true)))
+}
+
 /// Returns every rule that a gateway write could meet at one of its targets. `general` holds for all of them.
 pub(super) fn of_target(policies: &Policies, target: &WriteTarget, general: &[RuleCondition]) -> Vec<Match> {
     let is_meant = |rule: &PolicyRule| rule.scope.segments() >= target.min_rule_segments.into();

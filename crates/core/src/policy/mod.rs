@@ -78,6 +78,8 @@ pub(crate) struct Part<'a> {
     pub(crate) is_versioned: bool,
     /// Whether this is a compensation, which runs only if a later part fails.
     takes_back: bool,
+    /// Whether this is a further action of the first part's write.
+    is_further: bool,
     /// The path of the command in the request.
     field: String,
 }
@@ -94,6 +96,19 @@ fn parts<'a>(whole: Part<'a>, steps: &'a [Step], others: &'a [ResourceId]) -> Ve
     let others: Vec<_> =
         others.iter().map(|resource| Part { resource, field: whole.field.clone(), ..whole }).collect();
     is_done.then_some(whole).into_iter().chain(steps).chain(others).collect()
+}
+
+fn with_further_actions<'a>(mut parts: Vec<Part<'a>>, actions: &'a [Action]) -> Vec<Part<'a>> {
+    for action in actions {
+        let further = parts.first().map(|whole| Part {
+            action,
+            is_further: true,
+            field: whole.field.clone(),
+            ..*whole
+        });
+        parts.extend(further);
+    }
+    parts
 }
 
 /// Adds the other names of a gateway write, so that the rules on either match.
@@ -114,6 +129,7 @@ fn parts_of_step(at: usize, step: &Step) -> [Part<'_>; 2] {
         command: Some(command),
         is_versioned: expected_version.is_some(),
         takes_back: false,
+        is_further: false,
         field: format!("steps[{at}].command"),
     };
     let back = Part {
@@ -122,6 +138,7 @@ fn parts_of_step(at: usize, step: &Step) -> [Part<'_>; 2] {
         command: Some(&compensation.command),
         is_versioned: true,
         takes_back: true,
+        is_further: false,
         field: format!("steps[{at}].compensation.command"),
     };
     [forth, back]
@@ -133,6 +150,7 @@ struct PolicyInput<'a> {
     /// The top-level resource and action, if the operation has steps.
     top_level: Option<(&'a ResourceId, &'a Action)>,
     aliases: &'a [ResourceId],
+    covers: &'a [Scope],
     has_business_key: bool,
     is_rollback: bool,
 }
@@ -145,10 +163,13 @@ impl<'a> From<&'a CreateOperation> for PolicyInput<'a> {
             command: request.command.as_ref(),
             is_versioned: request.expected_version.is_some(),
             takes_back: false,
+            is_further: false,
             field: "command".to_string(),
         };
+        let parts = parts(whole, &request.steps, &request.other_resources);
         Self {
-            parts: with_aliases(parts(whole, &request.steps, &request.other_resources), &request.aliases),
+            parts: with_aliases(with_further_actions(parts, &request.further_actions), &request.aliases),
+            covers: &request.covers,
             top_level: (!request.steps.is_empty()).then_some((&request.resource, &request.action)),
             aliases: &request.aliases,
             has_business_key: request.business_key.is_some(),
@@ -163,6 +184,7 @@ impl<'a> From<&'a Operation> for PolicyInput<'a> {
             parts: with_aliases(parts_of_operation(operation), &operation.aliases),
             top_level: (!operation.steps.is_empty()).then_some((&operation.resource, &operation.action)),
             aliases: &operation.aliases,
+            covers: &operation.covers,
             has_business_key: operation.business_key.is_some(),
             is_rollback: operation.undoes.is_some(),
         }
@@ -176,9 +198,13 @@ pub(crate) fn parts_of_operation(operation: &Operation) -> Vec<Part<'_>> {
         command: operation.command.as_ref(),
         is_versioned: operation.expected_version.is_some(),
         takes_back: false,
+        is_further: false,
         field: "command".to_string(),
     };
-    parts(whole, &operation.steps, &operation.other_resources)
+    with_further_actions(
+        parts(whole, &operation.steps, &operation.other_resources),
+        &operation.further_actions,
+    )
 }
 
 /// An offline policy evaluator, which needs no cluster.
@@ -421,8 +447,9 @@ fn demand(
             .transpose()?
             .unwrap_or_default();
         within_ms.extend(rule.and_then(|rule| rule.approve_within_ms));
-        if !part.takes_back {
-            reversible.push(rule.and_then(|rule| rule.reversible));
+        let is_reversible = rule.and_then(|rule| rule.reversible);
+        if !part.takes_back && (!part.is_further || is_reversible.is_some()) {
+            reversible.push(is_reversible);
         }
         let wanted = rule.and_then(PolicyRule::required_approval);
         // A budget does not waive the approval of an undo.
@@ -434,6 +461,7 @@ fn demand(
     }
     let own = demand.rules.len();
     demand.add_targets(policies, input, (reach, &conditions))?;
+    demand.add_covered_scopes(policies, input)?;
     for rule in demand.rules[own..].iter().map(|index| &policies.rules[*index]) {
         within_ms.extend(rule.approve_within_ms);
         reversible.push(rule.reversible);
@@ -501,7 +529,11 @@ const fn stricter(a: ApprovalRule, b: ApprovalRule) -> ApprovalRule {
 
 fn describe(effect: &mut String, part: &Part<'_>, shown: &[ShownValue]) {
     let shown = shown.iter().map(|shown| (shown.name.as_str(), shown.value.as_str()));
-    text::append_effect(effect, part.action, (!part.takes_back).then_some(part.resource), shown);
+    if part.is_further {
+        text::append_further_action(effect, part.action, shown);
+    } else {
+        text::append_effect(effect, part.action, (!part.takes_back).then_some(part.resource), shown);
+    }
 }
 
 fn check_entry(

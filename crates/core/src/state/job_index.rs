@@ -2,7 +2,7 @@
 use super::digest::Digest;
 use crate::collections::{OrdMap, OrdSet};
 use alloc::{sync::Arc, vec::Vec};
-use ringfence_protocol::{OperationId, RunId, Tenant, api::HistoryOutcome};
+use ringfence_protocol::{ApprovalId, OperationId, RunId, Tenant, api::HistoryOutcome};
 use serde::{Deserialize, Serialize};
 
 /// Stands for an unknown time of archiving, which stops all expiry until the job has been archived again.
@@ -15,6 +15,14 @@ pub(crate) struct FollowedOutcome {
     pub(crate) status: Option<u16>,
     /// Whether the operation has ended, and another may take its place if it had no effect.
     pub(crate) is_replaceable: bool,
+}
+
+/// The approvals that a job's last pause has named.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobWait {
+    pub(crate) approvals: Arc<[ApprovalId]>,
+    /// Whether a worker has taken the job's latest assignment since.
+    pub(crate) is_taken: bool,
 }
 
 /// The parts of an archived job that have arrived so far.
@@ -61,6 +69,7 @@ impl JobSet {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JobIndex {
     pub(crate) open: OrdSet<RunId>,
+    /// Includes the jobs that have expired after a pause for approvals.
     pub(crate) paused: JobSet,
     pub(crate) stuck: JobSet,
     /// The ended runs of strict jobs, by eviction time. Their volume must not displace other runs.

@@ -6,13 +6,15 @@ use crate::{
 };
 use alloc::{boxed::Box, string::String, sync::Arc, vec::Vec};
 use ringfence_protocol::{
-    Fingerprint, OperationId, Reason, RunId, Tenant,
-    api::{HistoryEntry, HistoryOutcome, JobAttempt, JobAttention, StepResolution},
+    Fingerprint, OperationId, Reason, RunId, Scope, Tenant,
+    api::{HistoryEntry, HistoryOutcome, JobAttempt, JobAttention, StepResolution, WriteSetEntry},
 };
 use serde::{Deserialize, Serialize};
 
 /// The memory that a run's ID takes in a history and its indexes.
 const RUN_ID_BYTES: u64 = 64;
+/// The memory that a scope of a job's options takes besides its text.
+const SCOPE_BYTES: usize = 64;
 
 /// An entry of a history, with the parts that only the cluster needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -124,6 +126,27 @@ pub(crate) struct History {
     pub(crate) budgets: OrdMap<Digest, u64>,
     /// The steps that were unfinished when an attempt used a name twice, and that have not been called since.
     pub(crate) unfinished: OrdSet<Reason>,
+    /// The options of the latest assignment, until the job is finished or canceled.
+    pub(crate) options: Option<Arc<JobOptions>>,
+    /// The number of attempts in a row that have ended without an applied write.
+    pub(crate) idle_attempts: u64,
+    /// The number of writes that were done when the last attempt ended.
+    pub(crate) applied_writes: u64,
+}
+
+/// The options with which a job continues, besides those in its assignment's record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobOptions {
+    pub(crate) write_set: Vec<WriteSetEntry>,
+    pub(crate) lifetime_ms: u64,
+    bytes: u64,
+}
+
+impl JobOptions {
+    pub(crate) fn new(write_set: Vec<WriteSetEntry>, lifetime_ms: u64) -> Self {
+        let size = |scope: &Scope| (SCOPE_BYTES + scope.as_str().len()) as u64;
+        Self { bytes: write_set.iter().map(|entry| size(&entry.scope)).sum(), write_set, lifetime_ms }
+    }
 }
 
 /// An assignment that has paused or expired, and that a later one continues.
@@ -195,8 +218,9 @@ impl History {
     }
 
     /// Counts the job's own records as two entries.
-    pub(crate) const fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         (self.keys.len() as u64 + 2) * limits::HISTORY_ENTRY_BYTES
+            + self.options.as_ref().map_or(0, |options| options.bytes)
             + self.result_bytes
             + self.reads.bytes()
             + (self.earlier_ids.len() + self.writers.len()) as u64 * RUN_ID_BYTES

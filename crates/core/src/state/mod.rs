@@ -163,6 +163,9 @@ pub struct State {
     /// The jobs that are open, paused or stuck, and those on their way back from the archive.
     #[serde(skip)]
     pub(crate) job_index: job_index::JobIndex,
+    /// The approvals for which jobs have paused, by the latest assignment. They stay here while a job is archived.
+    #[serde(skip)]
+    pub(crate) job_waits: OrdMap<RunId, job_index::JobWait>,
     /// The job of each earlier ID in the histories that are in memory.
     #[serde(skip)]
     pub(crate) earlier_job_ids: OrdMap<RunId, Digest>,

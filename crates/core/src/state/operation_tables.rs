@@ -144,7 +144,11 @@ pub(crate) fn weight(operation: &Operation) -> u64 {
         .map(|step| STEP_BYTES + step.command.as_str().len() + step.compensation.command.as_str().len());
     let result = operation.result.as_ref().map_or(0, |result| text(&result.body));
     let texts = text(&operation.command) + text(&operation.evidence) + result + operation.recorded_bytes();
-    let others = (operation.other_resources.len() + operation.sources.len()) * STEP_BYTES;
+    let others = (operation.other_resources.len()
+        + operation.sources.len()
+        + operation.further_actions.len()
+        + operation.covers.len())
+        * STEP_BYTES;
     (OPERATION_BYTES + texts + others + steps.sum::<usize>()) as u64
 }
 

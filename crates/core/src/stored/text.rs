@@ -18,6 +18,7 @@ pub(crate) const WORKER_LABELS: [&str; 2] = ["assignment", "worker"];
 pub(crate) const STRICT_ATTEMPT_LABEL: &str = "strict_attempt";
 pub(crate) const HISTORY_VERSION_LABEL: (&str, &str) = ("history_version", "2");
 pub(crate) const GUARD_APPROVALS_LABEL: (&str, &str) = ("guard_approvals", "true");
+pub(crate) const JOB_READINESS_LABEL: (&str, &str) = ("job_readiness", "true");
 pub(crate) const PRIVATE_SCOPE_PREFIX: &str = "ringfence-job/";
 pub(crate) const HISTORY_INCOMPLETE_LABEL: (&str, &str) = ("history_incomplete", "true");
 
@@ -44,6 +45,24 @@ pub(crate) fn preemption_note(lease: LeaseId) -> String {
 
 pub(crate) fn admission_effect(name: &Reason, creator: &Principal) -> String {
     format!("admit the run \"{name}\" of {creator}")
+}
+
+/// Appends a further action to the effect of an approval, such as `, as large_refund (cents: 20000)`.
+pub(crate) fn append_further_action<'a>(
+    effect: &mut String,
+    action: &Action,
+    shown: impl Iterator<Item = (&'a str, &'a str)>,
+) {
+    effect.extend([", as ", action.as_str()]);
+    let values = shown.map(|(name, value)| format!("{name}: {value}"));
+    effect.extend(values.reduce(|all, next| format!("{all}, {next}")).map(|all| format!(" ({all})")));
+}
+
+/// Appends the further scopes that an approval covers, such as `; also covers account/2, port/**`.
+pub(crate) fn append_covered_scopes(effect: &mut String, scopes: &[Scope]) {
+    for (index, scope) in scopes.iter().enumerate() {
+        effect.extend([if index == 0 { "; also covers " } else { ", " }, scope.as_str()]);
+    }
 }
 
 /// Appends a part to the effect of an approval, such as `deploy release/prod-eu (environment: "prod-eu")`. A

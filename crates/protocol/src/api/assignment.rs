@@ -1,6 +1,6 @@
 //! Request and response bodies for assignments.
 use super::WriteSetEntry;
-use crate::{RunId, Scope, name::Reason};
+use crate::{ApprovalId, RunId, Scope, name::Reason};
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
@@ -83,6 +83,39 @@ pub struct TakeAssignment {
     /// lower number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue_attempt: Option<u64>,
+}
+
+/// Request body of `POST /v1/assignments/{assignment}/finish`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct FinishAssignment {
+    /// Whether to withdraw all of the job's requests for approval. Those of its gateway writes and run-once functions
+    /// otherwise stay, so that a later call can continue them. Default: `false`.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub withdraw: bool,
+}
+
+/// Request body of `POST /v1/assignments/{assignment}/pause`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct PauseAssignment {
+    /// The requests that the job waits for. It is ready once any of them is no longer pending. At most 100.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub approvals: Vec<ApprovalId>,
+}
+
+/// Request body of `POST /v1/assignments/{assignment}/continue`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ContinueAssignment {
+    /// Maximum time to wait for the write set, in milliseconds, up to 300,000. Default: 0.
+    pub wait_ms: Option<u64>,
 }
 
 /// A job whose write set is reserved for a worker.

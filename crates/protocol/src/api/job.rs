@@ -1,6 +1,8 @@
 //! The attempts and the history of an assigned job.
 use super::{ToolCall, WriteRoute, WriteSetEntry};
-use crate::{Fence, Fingerprint, Name, OperationId, Principal, Reason, ResourceId, RunId, Timestamp};
+use crate::{
+    ApprovalId, Fence, Fingerprint, Name, OperationId, Principal, Reason, ResourceId, RunId, Timestamp,
+};
 use alloc::{boxed::Box, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
@@ -87,6 +89,15 @@ pub struct AssignedJob {
     /// The runs of the attempts that have written, and that `attempts` no longer lists. Empty in a list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier_runs: Vec<RunId>,
+    /// The number of attempts in a row without an applied write, once that is 3 or more. The job then counts as stuck.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle_attempts: Option<u64>,
+    /// The requests for approval that the job's last pause has named.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waits_for: Vec<ApprovalId>,
+    /// Whether one of those is no longer pending, and the job has to be continued and sent to a worker.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_ready: bool,
 }
 
 impl AssignedJob {
@@ -108,7 +119,16 @@ impl AssignedJob {
             is_paused: false,
             attention: None,
             earlier_runs: Vec::new(),
+            idle_attempts: None,
+            waits_for: Vec::new(),
+            is_ready: false,
         }
+    }
+
+    /// Returns whether the job needs a person, or makes no progress.
+    #[must_use]
+    pub const fn is_stuck(&self) -> bool {
+        self.attention.is_some() || self.idle_attempts.is_some()
     }
 
     /// Returns the state as a list of jobs shows it, which tells a paused job from an expired one.
@@ -232,6 +252,9 @@ pub struct HistoryEntry {
     /// A number that rises each time that a tool call of the job starts to run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<u64>,
+    /// The operation that carries the approval of a direct request to a guarded service. Only a read of the job has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approval_operation: Option<OperationId>,
 }
 
 /// The `state` parameter of `GET /v1/assignments`.
@@ -244,6 +267,8 @@ pub enum JobFilter {
     Paused,
     /// The jobs that need a person.
     Stuck,
+    /// The jobs that have paused for an approval, and can continue.
+    Ready,
 }
 
 impl JobFilter {
@@ -254,13 +279,18 @@ impl JobFilter {
             Self::State(state) => state.as_str(),
             Self::Paused => "paused",
             Self::Stuck => "stuck",
+            Self::Ready => "ready",
         }
     }
 
     /// Whether a job passes the filter.
     #[must_use]
     pub fn matches(self, job: &AssignedJob) -> bool {
-        self == job.status() || (self == Self::Stuck && job.attention.is_some())
+        match self {
+            Self::Stuck => job.is_stuck(),
+            Self::Ready => job.is_ready,
+            Self::State(_) | Self::Paused => self == job.status(),
+        }
     }
 }
 
@@ -271,8 +301,9 @@ impl core::str::FromStr for JobFilter {
         match text {
             "paused" => Ok(Self::Paused),
             "stuck" => Ok(Self::Stuck),
+            "ready" => Ok(Self::Ready),
             state => state.parse().map(Self::State).map_err(
-                |_| "expected waiting, reserved, taken, paused, stuck, finished, canceled or expired",
+                |_| "expected waiting, reserved, taken, paused, ready, stuck, finished, canceled or expired",
             ),
         }
     }

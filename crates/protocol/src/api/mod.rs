@@ -40,7 +40,9 @@ pub use approval::{
     Approval, ApprovalState, ApproveOperation, ApproveRun, DenyApproval, LastWrite, RunAllowance,
     StepStatement,
 };
-pub use assignment::{Assignment, CreateAssignment, TakeAssignment};
+pub use assignment::{
+    Assignment, ContinueAssignment, CreateAssignment, FinishAssignment, PauseAssignment, TakeAssignment,
+};
 pub use audit::{AuditHead, AuditReceipt, AuditRecord, MAX_CHANGED_FIELDS, Stage};
 pub use cluster::{AddMember, ClusterStatus, MoveLeader, NodeState, NodeStatus};
 pub use health::{

@@ -2,7 +2,7 @@
 use super::{Json, WriteCheck};
 use crate::{
     Action, ApprovalId, Fingerprint, LeaseId, OperationId, OperationState, Principal, Reason, ResourceId,
-    RunId, Tenant, Timestamp,
+    RunId, Scope, Tenant, Timestamp,
     name::{BusinessKey, Version},
     refusal::Cause,
 };
@@ -42,6 +42,12 @@ pub struct CreateOperation {
     /// The operation that this one rolls back.
     #[serde(default)]
     pub undoes: Option<OperationId>,
+    /// Actions that the write performs on its resource besides `action`. The strictest rule applies. At most 16.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further_actions: Vec<Action>,
+    /// Further scopes that the approval covers. A rule that requires approval in any of them applies. At most 64.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub covers: Vec<Scope>,
     /// Further resources that a gateway request writes. Only the cluster sets them.
     #[doc(hidden)]
     #[serde(skip)]
@@ -69,6 +75,8 @@ impl CreateOperation {
             lease: None,
             steps: Vec::new(),
             undoes: None,
+            further_actions: Vec::new(),
+            covers: Vec::new(),
             other_resources: Vec::new(),
             sources: Vec::new(),
             aliases: Vec::new(),
@@ -439,6 +447,12 @@ pub struct Operation {
     #[doc(hidden)]
     #[serde(skip)]
     pub changes: Vec<crate::gateway::StoredChange>,
+    /// Actions that the write performs on its resource besides `action`. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further_actions: Vec<Action>,
+    /// Further scopes that the approval covers. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub covers: Vec<Scope>,
 }
 
 impl Operation {
@@ -490,6 +504,8 @@ impl Operation {
             upstream_key: None,
             changes: Vec::new(),
             aliases: request.aliases,
+            further_actions: request.further_actions,
+            covers: request.covers,
         }
     }
 

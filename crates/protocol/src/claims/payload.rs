@@ -17,11 +17,17 @@ pub struct StatementPayload {
     /// The only run that may use the statement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<RunId>,
+    /// The approved actions besides `action`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further_actions: Vec<Action>,
+    /// The further scopes that the approval covers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub covers: Vec<Scope>,
 }
 
 impl From<ApprovalClaims> for StatementPayload {
     fn from(base: ApprovalClaims) -> Self {
-        Self { base, approval: None, run: None }
+        Self { base, approval: None, run: None, further_actions: Vec::new(), covers: Vec::new() }
     }
 }
 
@@ -64,6 +70,9 @@ pub struct GrantPayload {
     /// The policy rules, in order, that narrow `apr` to parts of a scope or deny a write. Empty if `apr` says it all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<GrantRule>,
+    /// Whether `rules` marks the denials, which `apr` does not tell from approvals. Unset if no entry has `apr`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub denials: bool,
     /// Further scopes of a compact grant.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     groups: Vec<ScopeGroup>,
@@ -126,12 +135,28 @@ impl GrantRule {
     }
 
     fn first_match<'r>(rules: &'r [Self], resource: &ResourceId, action: &Action) -> Option<&'r Self> {
-        let matches = |rule: &&Self| {
-            rule.p.as_ref().unwrap_or(&rule.s).includes(&resource.scope())
-                && (rule.a.allows(action)
-                    || (rule.apr && rule.a.list().is_some_and(|list| includes(list, action))))
-        };
-        rules.iter().find(matches)
+        rules.iter().find(|rule| rule.pattern().includes(&resource.scope()) && rule.names(action))
+    }
+
+    fn pattern(&self) -> &Scope {
+        self.p.as_ref().unwrap_or(&self.s)
+    }
+
+    fn names(&self, action: &Action) -> bool {
+        self.a.allows(action) || (self.apr && self.a.list().is_some_and(|list| includes(list, action)))
+    }
+
+    /// Returns whether a denial, or else a rule that only requires approval, is the first to match any part of a region.
+    fn decide_within(rules: &[Self], region: &Scope, action: &Action, is_denial: bool) -> bool {
+        let mut decided: Vec<Scope> = Vec::new();
+        for rule in rules.iter().filter(|rule| rule.names(action)) {
+            let Some(part) = rule.pattern().intersection(region) else { continue };
+            if rule.apr && rule.deny == is_denial && !decided.iter().any(|earlier| earlier.includes(&part)) {
+                return true;
+            }
+            decided.push(part);
+        }
+        false
     }
 }
 
@@ -149,7 +174,7 @@ impl GrantScope {
 
 impl From<GrantClaims> for GrantPayload {
     fn from(base: GrantClaims) -> Self {
-        Self { base, rules: Vec::new(), groups: Vec::new() }
+        Self { base, rules: Vec::new(), denials: false, groups: Vec::new() }
     }
 }
 
@@ -158,6 +183,29 @@ impl GrantPayload {
     #[must_use]
     pub fn exempts(&self, resource: &ResourceId, action: &Action) -> bool {
         !self.rules.is_empty() && !GrantRule::require_approval(&self.rules, resource, action)
+    }
+
+    /// Whether an action needs approval anywhere in the granted part of a scope. A denial does not count.
+    #[must_use]
+    pub fn needs_approval_within(&self, scope: &Scope, action: &Action) -> bool {
+        self.has_rule_within(scope, action, false)
+    }
+
+    /// Whether an action is denied anywhere in the granted part of a scope.
+    #[must_use]
+    pub fn denies_within(&self, scope: &Scope, action: &Action) -> bool {
+        self.has_rule_within(scope, action, true)
+    }
+
+    fn has_rule_within(&self, scope: &Scope, action: &Action, is_denial: bool) -> bool {
+        let entries = self.base.scopes.iter().filter(|entry| entry.needs_approval(action));
+        entries.filter_map(|entry| entry.s.intersection(scope)).any(|region| {
+            if self.rules.is_empty() {
+                !is_denial
+            } else {
+                GrantRule::decide_within(&self.rules, &region, action, is_denial)
+            }
+        })
     }
 
     /// Groups the scopes by parent. `scopes` is left empty, so a guard that does not know groups rejects every write.

@@ -152,6 +152,8 @@ impl State {
             HistoryEvent::Begin(_) | HistoryEvent::Send(_) | HistoryEvent::Adopt(_) => {}
         }
 
+        self.note_applied_writes(id);
+
         let history = self.history_of(&worker);
         if let Some(entry) = number.map(|number| history.entry(number)) {
             update.entry = Some(history.view(entry, self.log_ms));

@@ -260,6 +260,7 @@ impl State {
                     entry.view.attempt = sender.unwrap_or(entry.view.attempt);
                 }
             });
+            self.note_applied_writes(id);
         }
         if operation.state.is_terminal() {
             self.jobs.followers.remove(&operation.id);
@@ -313,6 +314,13 @@ impl State {
     pub(super) fn cancel_spent_operation(&mut self, id: RunId, number: u64, apply: &mut ApplyContext) {
         let entry = self.jobs.history(id).and_then(|history| history.entries.get(&number));
         if entry.is_some_and(|entry| entry.is_spent) {
+            self.cancel_operation_of(id, number, apply);
+        }
+    }
+
+    /// Cancels the operations of a job that have not begun.
+    pub(in crate::assignment) fn cancel_operations(&mut self, id: RunId, apply: &mut ApplyContext) {
+        for number in 1..=self.jobs.history(id).map_or(0, |history| history.entries.len() as u64) {
             self.cancel_operation_of(id, number, apply);
         }
     }

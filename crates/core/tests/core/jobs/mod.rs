@@ -37,8 +37,10 @@ macro_rules! assert_refused {
 }
 
 mod archive;
+mod continuation;
 mod history;
 mod identity;
+mod progress;
 mod recovery;
 mod scopes;
 

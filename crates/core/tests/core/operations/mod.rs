@@ -2,6 +2,7 @@
 mod agreement;
 mod approvals;
 mod archive;
+mod extent;
 mod lifecycle;
 mod policies;
 mod recovery;

@@ -8,7 +8,8 @@ record_layout!(with_json AssignedJob {
     released {
         id, job, state, strict, created_by, created_at, write_set, attempts, may_be_incomplete, history, [continued_by]
     }
-    tagged { 1 => is_paused since 12, 2 => attention since 12, 3 => earlier_runs since 13 }
+    tagged { 1 => is_paused since 12, 2 => attention since 12, 3 => earlier_runs since 13, 4 => idle_attempts since 14 }
+    omitted { waits_for, is_ready }
 });
 
 record_layout!(with_json HistoryEntry {
@@ -25,6 +26,7 @@ record_layout!(with_json HistoryEntry {
         6 => arguments since 12,
         7 => order since 12,
     }
+    omitted { approval_operation }
 });
 
 record_layout!(with_json BeginStep {

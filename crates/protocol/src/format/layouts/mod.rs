@@ -36,7 +36,7 @@ record_layout!(with_json Token {
 #[cfg(feature = "json")]
 record_layout!(with_json CreateOperation {
     released { resource, action, command, expected_version, business_key, lease, steps, [undoes] }
-    tagged {}
+    tagged { 1 => further_actions since 14, 2 => covers since 14 }
     omitted { other_resources, sources, aliases }
 });
 
@@ -59,6 +59,8 @@ record_layout!(with_json Operation {
         9 => aliases since 10,
         10 => upstream_key since 10,
         11 => changes since 11,
+        12 => further_actions since 14,
+        13 => covers since 14,
     }
     after_read { with_typed_reason }
 });

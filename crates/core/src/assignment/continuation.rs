@@ -1,0 +1,141 @@
+//! Jobs that pause for approvals, become ready, and continue with their stored options, from feature level 14.
+//!
+//! Readiness is derived from the approvals whenever it is read, so a decision that precedes the pause is not missed.
+use super::Strictness;
+use crate::{
+    auth::{RequestContext, Subject},
+    command::assignment::{Continuation, NewAssignment},
+    level,
+    outcome::{Refusal, Success},
+    permission::Caller,
+    state::{ApplyContext, State, job_index::JobWait, jobs::JobOptions},
+};
+use alloc::{format, sync::Arc};
+use ringfence_protocol::{
+    ApprovalId, Role, RunId, Tenant,
+    api::{ApprovalState, AssignedJob, RunState},
+    refusal::AssignmentRefusal,
+};
+
+impl State {
+    pub(super) fn store_options(&mut self, new: &NewAssignment) {
+        if self.level >= level::CONTINUATION && self.jobs.history(new.id).is_some() {
+            let options = JobOptions::new(new.write_set.clone(), new.lifetime_ms);
+            self.jobs.update_history(new.id, |history| history.options = Some(Arc::new(options)));
+        }
+    }
+
+    /// Replaces the approvals of the job's last pause.
+    pub(super) fn wait_for(&mut self, id: RunId, approvals: &[ApprovalId]) {
+        if approvals.is_empty() {
+            self.job_waits.remove(&id);
+        } else {
+            self.job_waits.insert(id, JobWait { approvals: approvals.into(), is_taken: false });
+        }
+    }
+
+    /// Keeps a job ready under its new ID, because its orchestrator can die before it has queued the job.
+    pub(super) fn move_wait(&mut self, earlier: Option<RunId>, id: RunId) {
+        if let Some(wait) = earlier.and_then(|earlier| self.job_waits.remove(&earlier)) {
+            self.job_waits.insert(id, JobWait { is_taken: false, ..wait });
+        }
+    }
+
+    /// Drops what only a job that can continue needs.
+    pub(super) fn close_job(&mut self, id: RunId) {
+        if self.level >= level::CONTINUATION {
+            self.job_waits.remove(&id);
+            self.jobs.update_history(id, |history| (history.options, history.idle_attempts) = (None, 0));
+        }
+    }
+
+    /// Whether a job has paused for approvals, and no worker will get it unless it is continued.
+    pub(super) fn awaits_continuation(&self, id: RunId) -> bool {
+        // A job that is archived with a wait has paused or expired.
+        self.job_waits.contains_key(&id)
+            && self.runs.get(&id).is_none_or(|run| run.state == RunState::Expired)
+    }
+
+    pub(super) fn is_ready(&self, tenant: &Tenant, id: RunId) -> bool {
+        let is_pending = |approval: &ApprovalId| {
+            let record = self.tables.approvals.get(approval);
+            record.is_some_and(|record| record.tenant == *tenant && record.state == ApprovalState::Pending)
+        };
+        self.job_waits.get(&id).is_some_and(|wait| {
+            (!wait.is_taken || self.awaits_continuation(id)) && !wait.approvals.iter().all(is_pending)
+        })
+    }
+
+    /// Adds what a job waits for to its view. The archive does not store that, because it changes meanwhile.
+    #[must_use]
+    pub fn with_readiness(&self, tenant: &Tenant, mut job: AssignedJob) -> AssignedJob {
+        job.waits_for = self.job_waits.get(&job.id).map(|wait| wait.approvals.to_vec()).unwrap_or_default();
+        job.is_ready = self.is_ready(tenant, job.id);
+        job
+    }
+
+    pub(super) fn continue_assignment(
+        &mut self,
+        context: &RequestContext,
+        continuation: Continuation,
+        apply: &mut ApplyContext,
+    ) -> Result<Success, Refusal> {
+        let tenant = context.subject.tenant()?;
+        self.check_job_loaded(tenant, continuation.assignment)?;
+        let latest = self.latest_id(tenant, continuation.assignment);
+        match self.open_assignment(tenant, latest) {
+            Ok(_) | Err(AssignmentRefusal::Paused | AssignmentRefusal::Expired) => {}
+            Err(refusal) => return Err(Refusal::Assignment(latest, refusal)),
+        }
+
+        let assigner = self.assigner_of(&context.subject, latest)?;
+        let new = self.next_assignment(latest, continuation)?;
+        self.assign(&RequestContext::new(assigner, context.wall, None), &new, Strictness::Strict, apply)
+    }
+
+    /// Returns the subject for which the caller continues a job. A listed worker acts for the assigner, as in its attempts.
+    fn assigner_of(&self, caller: &Subject, id: RunId) -> Result<Subject, Refusal> {
+        let (tenant, principal) =
+            (caller.tenant()?, caller.principal.as_ref().ok_or(Refusal::Unauthenticated)?);
+        let run = self.runs.get(&id).ok_or(Refusal::Assignment(id, AssignmentRefusal::Unknown))?;
+        if run.created_by == *principal {
+            return Ok(caller.clone());
+        }
+
+        if self.assigned_run(caller, id).is_none() {
+            return Err(Refusal::Assignment(id, AssignmentRefusal::NotWorker(principal.clone())));
+        }
+        if !self.has_valid_token(tenant, &run.created_by) {
+            let detail = format!("{} assigned {id}, and has no valid token; cancel the job", run.created_by);
+            return Err(Refusal::Forbidden(detail.into()));
+        }
+        // A worker that is an admin must not exempt the job from admission.
+        let principal = Some(run.created_by.clone());
+        Ok(Subject { caller: Caller::Role(Role::Orchestrator), principal, ..caller.clone() })
+    }
+
+    fn next_assignment(&self, latest: RunId, continuation: Continuation) -> Result<NewAssignment, Refusal> {
+        let options = self.jobs.history(latest).and_then(|history| history.options.as_ref());
+        let (Some(options), Some(record), Some(run)) =
+            (options, self.assignments.records.get(&latest), self.runs.get(&latest))
+        else {
+            let detail = format!(
+                "{latest} has no stored write set, because it was redone, is not strict, or was assigned below feature \
+                 level 14; assign the job again with its write set and options"
+            );
+            return Err(Refusal::InvalidTransition(detail.into()));
+        };
+
+        Ok(NewAssignment {
+            id: continuation.id,
+            reservation: continuation.reservation,
+            job: run.name.clone(),
+            write_set: options.write_set.clone(),
+            workers: record.workers.clone(),
+            allow: run.allow.as_ref().map(|scopes| scopes.to_vec()),
+            expires_in_ms: record.expires_in_ms,
+            wait_ms: continuation.wait_ms,
+            lifetime_ms: options.lifetime_ms,
+        })
+    }
+}

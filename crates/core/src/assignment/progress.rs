@@ -1,0 +1,60 @@
+//! Jobs whose attempts apply no write, from feature level 14.
+//!
+//! Such a job is only reported. It has no `attention`, whose causes released clients decode strictly, and of which it
+//! must not hide a more specific one.
+use crate::{
+    level, limits,
+    outcome::JobChange,
+    state::{ApplyContext, State, jobs::History},
+};
+use ringfence_protocol::{
+    RunId,
+    api::{HistoryOutcome, RunState},
+};
+
+impl History {
+    pub(super) const fn is_idle(&self) -> bool {
+        self.idle_attempts >= limits::MAX_IDLE_ATTEMPTS
+    }
+
+    pub(super) const fn is_stuck(&self) -> bool {
+        self.attention.is_some() || self.is_idle()
+    }
+
+    /// The replay of a write is no progress, so this counts entries and not responses.
+    fn done_writes(&self) -> u64 {
+        self.entries.values().filter(|entry| entry.view.outcome == HistoryOutcome::Done).count() as u64
+    }
+}
+
+impl State {
+    /// Counts the attempt of a run that stops without finishing its job.
+    pub(crate) fn count_attempt(&mut self, run: RunId, apply: &mut ApplyContext) {
+        let Some((worker, history)) = self.job_of(run).filter(|_| self.level >= level::CONTINUATION) else {
+            return;
+        };
+        let id = worker.assignment;
+        let is_canceled =
+            self.runs.get(&id).is_none_or(|own| matches!(own.state, RunState::Ended | RunState::Revoked));
+        if is_canceled {
+            return;
+        }
+
+        let done = history.done_writes();
+        let idle = if done > history.applied_writes { 0 } else { history.idle_attempts + 1 };
+        self.jobs
+            .update_history(id, |history| (history.idle_attempts, history.applied_writes) = (idle, done));
+        self.index_job(id, None);
+        if idle == limits::MAX_IDLE_ATTEMPTS {
+            self.emit_job_change(id, JobChange::Idle, apply);
+        }
+    }
+
+    /// Stops reporting an idle job if it has applied a write since its last attempt ended.
+    pub(super) fn note_applied_writes(&mut self, id: RunId) {
+        if self.jobs.history(id).is_some_and(|it| it.is_idle() && it.done_writes() > it.applied_writes) {
+            self.jobs.update_history(id, |history| history.idle_attempts = 0);
+            self.index_job(id, None);
+        }
+    }
+}

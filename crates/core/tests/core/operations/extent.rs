@@ -1,0 +1,78 @@
+//! The further actions of an operation, and the further scopes that its approval covers.
+use super::*;
+use ringfence_core::{PolicyEvaluator, Request, level};
+use ringfence_protocol::api::ApprovalRule;
+
+fn request(extent: &Value) -> api::CreateOperation {
+    let mut body = json!({"resource": "order/1", "action": "refund", "command": {"cents": 200}});
+    body.as_object_mut().unwrap().extend(extent.as_object().unwrap().clone());
+    serde_json::from_value(body).unwrap()
+}
+
+fn policies() -> Value {
+    json!({"rules": [
+        {"scope": "order/**", "actions": ["large_refund"], "approval": "per_operation", "show": ["/cents"]},
+        {"scope": "order/**", "actions": ["waive"], "deny": true},
+        {"scope": "account/fees", "approval": "none"},
+        {"scope": "account/**", "actions": ["refund"], "approval": "per_run", "approve_within_ms": 5000},
+        {"scope": "ledger/closed", "deny": true},
+    ]})
+}
+
+#[test]
+fn the_strictest_rule_of_the_actions_and_the_covered_scopes_applies() {
+    let policies = serde_json::from_value(policies()).unwrap();
+    let evaluate = |extent: Value| PolicyEvaluator(&policies).operation(&request(&extent));
+    for (extent, approval) in [
+        (json!({}), ApprovalRule::None),
+        (json!({"further_actions": ["note"]}), ApprovalRule::None),
+        (json!({"further_actions": ["note", "large_refund"]}), ApprovalRule::PerOperation),
+        (json!({"covers": ["account/2"]}), ApprovalRule::PerOperation),
+        (json!({"covers": ["account/**"]}), ApprovalRule::PerOperation),
+        (json!({"covers": ["account/fees"]}), ApprovalRule::None),
+        // The guard enforces this denial if the write changes that row.
+        (json!({"covers": ["ledger/**"]}), ApprovalRule::None),
+    ] {
+        assert_eq!(evaluate(extent.clone()).unwrap().approval, approval, "{extent}");
+    }
+
+    let both =
+        evaluate(json!({"further_actions": ["large_refund"], "covers": ["account/2", "ledger/**"]})).unwrap();
+    assert_eq!(both.effect, "refund order/1, as large_refund (cents: 200); also covers account/2, ledger/**");
+    assert_eq!(both.approve_within_ms, 5000);
+
+    assert!(matches!(evaluate(json!({"further_actions": ["waive"]})), Err(Refusal::Forbidden(_))));
+    for action in ["Create", "*", "Large_Refund"] {
+        assert!(
+            matches!(evaluate(json!({"further_actions": [action]})), Err(Refusal::InvalidField { .. })),
+            "{action}"
+        );
+    }
+}
+
+#[test]
+fn a_key_is_bound_to_its_extent_also_after_a_snapshot() {
+    let mut stage = Stage::new();
+    stage.world.apply(Request::RaiseLevel(level::CONTINUATION));
+    stage.put(0, &policies()).unwrap();
+    let claim = |stage: &mut Stage, extent: Value| {
+        let id = stage.world.id();
+        let (id, approval) = (OperationId::from_bits(id), ApprovalId::from_bits(id));
+        let claim = OperationRequest::Claim {
+            id,
+            approval,
+            fingerprint: fingerprint(0),
+            spec: Box::new(request(&extent)),
+        };
+        stage.ask(stage.planner, Some("refund"), claim).map(operation)
+    };
+
+    let first = claim(&mut stage, json!({"covers": ["account/2"]})).unwrap();
+    stage.world.state = ringfence_core::State::from_bytes(&stage.world.state.to_bytes()).unwrap();
+    assert_eq!(claim(&mut stage, json!({"covers": ["account/2"]})).unwrap().id, first.id);
+    for other in
+        [json!({"covers": ["account/**"]}), json!({"covers": ["account/2"], "further_actions": ["note"]})]
+    {
+        assert!(matches!(intent_refusal(claim(&mut stage, other)), OperationRefusal::OtherMeaning { .. }));
+    }
+}
