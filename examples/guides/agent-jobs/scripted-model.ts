@@ -4,7 +4,7 @@ import { simulateStreamingMiddleware, wrapLanguageModel } from "ai";
 import { MockLanguageModelV3 } from "ai/test";
 
 async function plan(last: string) {
-  if (last.includes("Read ")) return { toolName: "getPrice", input: JSON.stringify({ id: 1 }) };
+  if (/Read |Not sent/.test(last)) return { toolName: "getPrice", input: JSON.stringify({ id: 1 }) };
   const cents = Number(/costs (\d+)/.exec(last)?.[1]);
   if (!cents) return undefined;
 
@@ -18,7 +18,8 @@ async function plan(last: string) {
 
 const scripted = new MockLanguageModelV3({
   async doGenerate({ prompt }) {
-    const call = await plan(JSON.stringify(prompt.filter(({ role }) => role === "tool").at(-1) ?? "Read "));
+    const last = prompt.at(-1);
+    const call = await plan(last?.role === "tool" ? JSON.stringify(last) : "Read ");
     return {
       content: call ? [{ type: "tool-call", toolCallId: `call-${prompt.length}`, ...call }] : [],
       finishReason: { unified: call ? "tool-calls" : "stop", raw: undefined },

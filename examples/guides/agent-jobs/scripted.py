@@ -9,10 +9,10 @@ import httpx
 
 def plan(results: Sequence[object]) -> list[tuple[str, dict[str, int]]]:
     """Return the calls of the next reply."""
-    last = str(results[-1]).splitlines()[-1] if results else "Read "
+    last = re.sub(r"^\[receipt .*\n", "", str(results[-1])) if results else "Read "
     if results:
         print(last)
-    if "Read " in last:
+    if "Read " in last or last.startswith("Not sent."):
         return [("get_price", {"id": 1})]
     if not (price := re.search(r"costs (\d+)", last)):
         return []

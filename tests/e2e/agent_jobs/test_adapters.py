@@ -325,6 +325,54 @@ def test_pydantic_ais_retry_is_a_refusal_only_before_a_write(lease, shop, order,
     assert order.is_finished == (job.dismissed == [ToolCall("pay", "{}", "")]) == (cause == "arguments")
 
 
+def test_pydantic_ais_retry_for_an_mcp_error_is_no_refusal(lease):
+    from pydantic_ai import Agent, ModelRetry
+    from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
+    from pydantic_ai.models.function import FunctionModel
+    from ringfence.agents.pydantic_ai import AgentJob
+
+    def pay():
+        # This stands for `MCPToolset`, which needs a package that the tests do not install.
+        exec("raise ModelRetry('down')", {"__name__": "pydantic_ai.mcp", "ModelRetry": ModelRetry})
+
+    replies = iter([ToolCallPart("pay"), TextPart("done")])
+    agent = Agent(FunctionModel(lambda *_: ModelResponse([next(replies)])), tools=[pay])
+    job = AgentJob(lease, guarded=True)
+    with pytest.raises(Unfinished):
+        job.finish(asyncio.run(agent.run("Pay.", capabilities=[job.capability])), dismiss=is_refusal)
+
+
+@pytest.mark.parametrize("framework", ["langgraph", "openai"])
+@pytest.mark.parametrize("has_replied", [False, True])
+def test_a_model_is_told_only_if_it_replies_to_the_notice(shop, order, framework, has_replied):
+    from agents import Agent, Runner, function_tool
+    from langchain_core.messages import AIMessage
+
+    def pay():
+        """Pay."""
+        raise RuntimeError("try later")
+
+    def attempt():
+        with shop.client.take(order.assignment, ttl=60) as lease:
+            module = importlib.import_module(f"ringfence.agents.{framework}")
+            job = module.AgentJob(lease, guarded=True, allow_unapplied=True)
+            if framework == "openai":
+                behavior = "run_llm_again" if has_replied else "stop_on_first_tool"
+                model, tools = openai_model("pay", ""), [function_tool(pay)]
+                agent = job.wrap(Agent("shop", model=model, tools=tools, tool_use_behavior=behavior))
+                return job.finish(asyncio.run(Runner.run(agent, "Pay.")))
+
+            state = reply_with("pay")
+            state["messages"][0].id = uuid4().hex
+            state = graph_of(job.tool_node([pay], handle_tool_errors=True)).invoke(state)
+            return job.finish({"messages": state["messages"] + [AIMessage("No.")] * has_replied})
+
+    for _ in range(2):
+        with suppress(Unfinished):
+            assert attempt() == [ToolCall("pay", "{}", "")]
+    assert order.is_finished == has_replied
+
+
 def test_the_ai_sdk_does_not_finish_with_the_original_tools(shop, order):
     replies = iter([[{"name": "sql", "args": {}}], []])
     with Workers(shop, "ai") as workers:

@@ -17,9 +17,10 @@ export interface Failure {
   /**
    * After `unread`, the gateway requires a read that the conversation has not made in this job. After `unrouted`, the guard
    * or the gateway has no such route for agents. Without `allowUnapplied`, these two count as `other`, so that no program
-   * finishes a job that it left open.
+   * finishes a job that it left open. After `slot_used`, the call has finished without a write, because another has used
+   * its run-once slot.
    */
-  kind: "refused" | "denied" | "pending" | "stale" | "unread" | "unrouted" | "other";
+  kind: "refused" | "denied" | "pending" | "stale" | "unread" | "unrouted" | "slot_used" | "other";
   status?: number;
   /** Digests of the resource and the target of the write. */
   subjects: string[];

@@ -297,7 +297,10 @@ export class Rule {
     const notice = new Notice(`${texts.SLOT_USED}\n- ${texts.describe(first)}`);
     this.#held.set(call.digest, call);
     const writing = this.#steps.writing(call, undefined, new Versions());
-    return this.#steps.run(call, ledger.recordOf(call), () => notice, true, writing);
+    return this.#steps.run(call, ledger.recordOf(call), () => notice, true, writing, {
+      kind: "slot_used",
+      subjects: [],
+    });
   }
 
   /** The outcome of a recorded write does not show what else an unguarded tool has done, or omitted. */
@@ -433,6 +436,8 @@ export class Rule {
     const calls = new Map([...this.#held].map(([digest, call]) => [digest, unsentCall(call)]));
     for (const call of this.#unrecorded) calls.set(call.digest, unsentCall(call, "failed"));
     for (const { entry } of ledger.records) calls.delete(entry.arguments!);
-    return [...calls.values()];
+
+    const ended = ledger.records.filter((each) => each.hasSucceeded && each.failure.kind === "slot_used");
+    return [...ended.map((each) => unsentCall(each)), ...calls.values()];
   }
 }

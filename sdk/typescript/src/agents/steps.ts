@@ -99,8 +99,9 @@ export class Steps {
     work: () => unknown,
     isGuarded: boolean,
     writing: Writing,
+    failure?: Failure,
   ): Promise<Outcome> {
-    const reply = formatLabel({ callId: call.id, pin: writing.pin });
+    const reply = formatLabel({ callId: call.id, pin: writing.pin, failure });
     const begin = {
       step: record?.step ?? `${shorten(call.tool, 64)}-${shortHash(call.id, call.digest)}`,
       arguments: call.digest,

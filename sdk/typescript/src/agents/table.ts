@@ -89,7 +89,10 @@ function stateOf(record: CallRecord, requests: Set<string>): State {
 }
 
 export function isShown(row: Row, receipts: ReadonlySet<string>): boolean {
-  return receipts.has(row.receipt) || (row.state === "conflict" && receipts.has(rereadReceipt(row.record)));
+  if (receipts.has(row.receipt)) return true;
+  // A model that has left an approval unused has given its call up, even if another write then voids it.
+  if (row.state === "expired") return receipts.has(toldReceipt(row.record, "approved"));
+  return row.state === "conflict" && receipts.has(rereadReceipt(row.record));
 }
 
 /** `receipts` are those of the results to which a model has replied. */

@@ -1,9 +1,11 @@
 """The programs in docs/guides/agent-jobs.md."""
 
+import json
+
 import pytest
 
 from agent_jobs.shop import OFFLINE
-from harness import REPOSITORY
+from harness import REPOSITORY, wait_until
 from harness.api import HTTP
 
 from ..pages import blocks
@@ -28,10 +30,21 @@ def prices(guide):
 
 @runs("on_pydantic.py", "tools.py", "scripted.py")
 def test_an_agent_redoes_its_change_after_an_edit_and_is_approved(guide, prices):
-    version = guide.cluster.role("admin").send("GET", "/v1/policies").headers["etag"]
+    admin = guide.cluster.role("admin")
+    version = admin.send("GET", "/v1/policies").headers["etag"]
     script = "".join(blocks(PAGE, "sh")).replace("--if-match 0", f"--if-match {version}")
-    guide.run("on_pydantic.py", command=script, output="".join(blocks(PAGE, "text")[:2]))
+    worker = guide.start("on_pydantic.py", command=script)
+
+    def has_paused():
+        assert worker.running, worker.stderr
+        return any(each["job"] == "discount-1" for each in admin.items("/v1/assignments", state="paused"))
+
+    # The console sends this same request.
+    wait_until("the job pauses", has_paused, 180)
+    approval = guide.cluster.approve()
+    guide.finish("on_pydantic.py", worker, "".join(blocks(PAGE, "text")[:2]))
     assert prices() == ["180"] and len(guide.cluster.role("approver").items("/v1/approvals")) == 1
+    assert approval["expires_in_ms"] > 2 * 86_400_000
 
 
 @pytest.mark.matrix
@@ -45,22 +58,44 @@ def test_an_agent_redoes_its_change_after_an_edit_and_is_approved(guide, prices)
 def test_another_framework_keeps_the_edit(guide, prices, name):
     job = guide.shell(f"ringfence job assign {name} --scope 'product/**:optimistic'").strip()
     first, second, *_ = blocks(PAGE, "text")
-    guide.run(name, job, output="".join(first.splitlines(keepends=True)[:2]) + second)
+    lines = first.splitlines(keepends=True)[:2] + second.splitlines(keepends=True)[-4:]
+    guide.run(name, job, output="".join(lines))
     assert prices() == ["180"]
+
+
+def send(guide, chat, text):
+    """Add a message and its reply to a chat, as the AI SDK's client does. Return the reply's parts."""
+    chat.append({"id": str(len(chat)), "role": "user", "parts": [{"type": "text", "text": text}]})
+    lines = HTTP.post(guide.url(3000), json={"id": "a", "messages": chat}, timeout=120).text.splitlines()
+
+    parts = []
+    for chunk in (json.loads(line[6:]) for line in lines if line.startswith("data: {")):
+        kind = chunk.pop("type")
+        assert kind != "error", chunk
+        if kind == "start-step":
+            parts.append({"type": "step-start"})
+        elif kind == "tool-input-available":
+            parts.append({"type": f"tool-{chunk.pop('toolName')}", **chunk})
+        elif kind.startswith("tool-output-"):
+            parts[-1] |= {"state": kind.removeprefix("tool-"), **chunk}
+        elif kind.startswith("data-"):
+            parts.append({"type": kind, **chunk})
+    chat.append({"id": str(len(chat)), "role": "assistant", "parts": parts})
+    return {part["type"]: part for part in parts}
 
 
 @pytest.mark.matrix
 @runs("chat.ts", "scripted-model.ts")
-def test_a_chat_route_streams_and_pauses(guide, prices):
+def test_the_next_message_of_a_chat_continues_its_paused_job(guide, prices):
     guide.cluster.set_rules({"scope": "product/**", "lease": "forbidden", "approval": "per_operation"})
     guide.serve("chat.ts", port=3000)
-    chat = {"id": "a", "messages": [{"id": "1", "role": "user", "parts": [{"type": "text", "text": "Go."}]}]}
+    chat = []
+    assert "data-unfinished" in send(guide, chat, "Go.") and prices() == ["200"]
 
-    paused = HTTP.post(guide.url(3000), json=chat).text
-    assert "It costs 200" in paused and prices() == ["200"]
     guide.cluster.approve()
-    finished = HTTP.post(guide.url(3000), json=chat).text
-    assert '"type":"error"' not in paused + finished and prices() == ["180"]
+    unapplied = send(guide, chat, "It is approved, go on.")["data-unapplied"]["data"]
+    assert [call["state"] for call in unapplied] == ["conflict"] and prices() == ["180"]
+    assert not guide.cluster.role("approver").items("/v1/approvals", state="pending")
     guide.unchecked.clear()
 
 
@@ -73,7 +108,7 @@ def test_a_tool_makes_two_writes(guide, prices):
 
 
 @pytest.mark.matrix
-@runs("pay_once.py", "scripted.py")
+@runs("pay_once.py", "tools.py", "scripted.py")
 def test_a_slot_stops_a_second_payment(guide):
     guide.env |= OFFLINE
     guide.run("pay_once.py", guide.shell("ringfence job assign pay-7 --scope orders/7").strip())

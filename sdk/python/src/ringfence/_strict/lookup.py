@@ -177,7 +177,7 @@ def _is_async(http: Any) -> bool:
     return inspect.iscoroutinefunction(http.request)
 
 
-def is_http_error(error: Exception) -> bool:
+def is_http_error(error: BaseException) -> bool:
     return isinstance(error, OSError) or any(name.endswith(".HTTPError") for name in lineage(type(error)))
 
 

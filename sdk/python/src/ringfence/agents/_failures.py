@@ -11,6 +11,8 @@ UNREAD = "unread"
 """The gateway requires a read, which the conversation has not made in this job."""
 UNROUTED = "unrouted"
 """The guard or the gateway has no such route for agents."""
+SLOT_USED = "slot_used"
+"""The call has finished without a write, because another has used its run-once slot."""
 REFUSING_STATUSES = (400, 404, 410, 422)
 _INVALID_COMMANDS = (
     "duplicate_field",

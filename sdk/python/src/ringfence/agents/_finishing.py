@@ -1,10 +1,10 @@
 """The results of `finish`: the error for the calls that block it, or the calls that were not applied."""
 
 from collections.abc import Iterable, Sequence
-from dataclasses import astuple, replace
+from dataclasses import replace
 
 from .._session import Session
-from ._calls import FailedCall, ToolCall, UnappliedCall, Unfinished
+from ._calls import FailedCall, State, ToolCall, UnappliedCall, Unfinished
 from ._ledger import Ledger
 from ._steps import Steps
 from ._table import Row, awaited_approvals
@@ -64,13 +64,16 @@ async def unapplied_calls(
     for row in rows:
         record = row.record
         later = (each for each in writes if each.order > record.order and subjects[each] & record.subjects)
+        call = unapplied(record.call, row.state)
         calls.append(
-            UnappliedCall(
-                *astuple(record.call), row.state, record.failure.status, tuple(each.call for each in later)
-            )
+            replace(call, status=record.failure.status, later_writes=tuple(each.call for each in later))
         )
     return calls
 
 
+def unapplied(call: ToolCall, state: State = "held") -> UnappliedCall:
+    return UnappliedCall(call.tool, call.arguments, call.conversation, state)
+
+
 def as_held(calls: Iterable[ToolCall]) -> list[UnappliedCall]:
-    return [each if isinstance(each, UnappliedCall) else UnappliedCall(*astuple(each)) for each in calls]
+    return [each if isinstance(each, UnappliedCall) else unapplied(each) for each in calls]

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from .._strict.records import Entry
 from ._calls import Call, FailedCall, ToolCall, short_hash
-from ._failures import DENIED, PENDING, STALE, UNREAD, Failure
+from ._failures import DENIED, PENDING, SLOT_USED, STALE, UNREAD, Failure
 from ._label import Label
 from ._versions import tag
 
@@ -70,6 +70,10 @@ class Record:
     @property
     def is_refused(self) -> bool:
         return self.failure.is_final and all(each.outcome == "not_done" for each in self.entries)
+
+    @property
+    def has_found_slot_used(self) -> bool:
+        return self.has_succeeded and self.failure.kind == SLOT_USED
 
     @property
     def may_continue(self) -> bool:

@@ -23,10 +23,10 @@ from ._calls import (
     Framework,
     Outcome,
     ToolCall,
-    UnappliedCall,
     Unfinished,
     short_hash,
 )
+from ._failures import SLOT_USED, Failure
 from ._holds import Holds
 from ._ledger import Ledger, Record, latest
 from ._reads import Reads
@@ -292,8 +292,8 @@ class Rule:
             return None
         text = f"{_texts.SLOT_USED}\n- {_texts.describe(first.call)}"
         self._held[call.digest] = call.summary
-        writing = self._steps.writing(call, None, Versions())
-        return await self._steps.run(session, call, ledger.record_of(call), lambda: text, True, writing)
+        record, writing = ledger.record_of(call), self._steps.writing(call, None, Versions())
+        return await self._steps.run(session, call, record, lambda: text, True, writing, Failure(SLOT_USED))
 
     def _unguarded_failure(self, ledger: Ledger) -> OutcomeUnknown | None:
         """The outcome of a recorded write does not show what else an unguarded tool has done, or omitted."""
@@ -427,10 +427,12 @@ class Rule:
     def _unsent(self, ledger: Ledger) -> list[ToolCall]:
         """A held call with the arguments of a recorded one is that call, and shares its state."""
         recorded = {each.entry.arguments for each in ledger.records}
-        calls = {digest: UnappliedCall(*astuple(each)) for digest, each in self._held.items()}
+        calls = {digest: _finishing.unapplied(each) for digest, each in self._held.items()}
         for call in self._unrecorded.values():
-            calls[call.digest] = UnappliedCall(*astuple(call.summary), state="failed")
-        return [each for digest, each in calls.items() if digest not in recorded]
+            calls[call.digest] = _finishing.unapplied(call.summary, "failed")
+
+        ended = [_finishing.unapplied(each.call) for each in ledger.records if each.has_found_slot_used]
+        return [*ended, *(each for digest, each in calls.items() if digest not in recorded)]
 
 
 def _told(receipts: Iterable[str]) -> list[str]:

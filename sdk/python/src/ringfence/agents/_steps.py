@@ -86,13 +86,17 @@ class Steps:
         function: Callable[[], Any],
         guarded: bool,
         writing: Writing,
+        failure: Failure | None = None,
     ) -> Outcome:
         job, returned = self._job.lease.job, []
         begin = records.Begin(
             record.step if record else f"{shorten(call.tool, 64)}-{short_hash(call.id, call.digest)}",
             arguments=call.digest,
             tool=records.ToolCall(
-                call.tool, call.conversation, str(Label(call.id, writing.pin)), call.summary.arguments
+                call.tool,
+                call.conversation,
+                str(Label(call.id, writing.pin, failure)),
+                call.summary.arguments,
             ),
             reads=read_windows(job, call)[-MAX_WINDOWS:],
             unguarded=not guarded,

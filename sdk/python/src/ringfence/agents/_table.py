@@ -116,7 +116,12 @@ def _state_of(record: Record, requests: Collection[str]) -> State:
 
 
 def is_shown(row: Row, receipts: Collection[str]) -> bool:
-    return row.receipt in receipts or (row.state == "conflict" and reread_receipt(row.record) in receipts)
+    if row.receipt in receipts:
+        return True
+    # A model that has left an approval unused has given its call up, even if another write then voids it.
+    if row.state == "expired":
+        return Row(row.record, "approved").receipt in receipts
+    return row.state == "conflict" and reread_receipt(row.record) in receipts
 
 
 def blocks(row: Row, ledger: Ledger, receipts: Collection[str]) -> bool:
