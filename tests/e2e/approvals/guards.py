@@ -34,7 +34,9 @@ def rust_guards(binaries: Binaries, tenant: Tenant, directory: Path) -> Iterator
 
 
 @contextmanager
-def sdk_guards(language: str, source: Path, tenant: Tenant, directory: Path, dsn: str) -> Iterator[Guards]:
+def sdk_guards(
+    language: str, source: Path, tenant: Tenant, directory: Path, dsn: str, name: str = "service"
+) -> Iterator[Guards]:
     service = Service(language, directory, Binaries.from_environment(), tenant.cluster.urls)
     env = {
         "DATABASE_URL": database_url(dsn),
@@ -44,7 +46,7 @@ def sdk_guards(language: str, source: Path, tenant: Tenant, directory: Path, dsn
         "SOURCE": str(source),
         "TENANT": tenant.name,
     }
-    program, file = (sys.executable, "service.py") if language == "python" else ("node", "service.mjs")
+    program, file = (sys.executable, f"{name}.py") if language == "python" else ("node", f"{name}.mjs")
     process = Process([program, SERVICES / file], directory / language, env)
     try:
         wait_until("the service responds", lambda: not process.running or service.get("/"), 120)
