@@ -4,7 +4,7 @@ use ringfence_protocol::{Action, ErrorCode, Problem, Scope};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Returns those of a route's further actions that a command performs.
+/// Returns those of a route's further actions that a command performs. The client gets the text of an error.
 pub type AddActions = fn(&Value) -> Result<Vec<&'static str>, String>;
 
 #[derive(Debug, Clone)]
@@ -69,18 +69,19 @@ impl Declarations {
     }
 
     fn actions(&self, input: &Value) -> Result<Vec<Action>, Problem> {
-        let reject = |cause: String| {
-            tracing::error!(cause, "the function of a route's further actions has failed");
-            Problem::new(
-                ErrorCode::Internal,
-                "the service could not determine the write's actions; check its log",
-            )
-        };
-        let added = self.add_actions.map_or(Ok(Vec::new()), |add| add(input)).map_err(reject)?;
+        let added = self.add_actions.map_or(Ok(Vec::new()), |add| add(input)).map_err(|cause| {
+            let detail =
+                format!("the actions of this command cannot be determined: {cause}; correct the command");
+            Problem::new(ErrorCode::InvalidField, detail)
+        })?;
         if let Some(name) =
             added.iter().find(|name| self.further_actions.iter().all(|it| it.as_str() != **name))
         {
-            return Err(reject(format!("it returned `{name}`, which the route does not declare")));
+            let detail = format!(
+                "the command has the action `{name}`, which its route does not declare; the service's owner must add it to \
+                 `further_actions`"
+            );
+            return Err(Problem::new(ErrorCode::Forbidden, detail));
         }
 
         // The declared order makes the claim of a retry equal to the first.
@@ -150,8 +151,8 @@ mod tests {
 
     #[test]
     fn a_failed_function_or_a_value_that_could_widen_a_scope_rejects_the_write() {
-        assert_eq!(extent(&json!({"to": 2})), Err(ErrorCode::Internal));
-        assert_eq!(extent(&json!({"cents": 0, "to": 2})), Err(ErrorCode::Internal));
+        assert_eq!(extent(&json!({"to": 2})), Err(ErrorCode::InvalidField));
+        assert_eq!(extent(&json!({"cents": 0, "to": 2})), Err(ErrorCode::Forbidden));
         for to in [json!("**"), json!("2/**"), json!(""), json!(null), json!([2])] {
             assert_eq!(extent(&json!({"cents": 1, "to": to})), Err(ErrorCode::InvalidField), "{to}");
         }

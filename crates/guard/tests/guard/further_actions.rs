@@ -81,7 +81,7 @@ fn each_further_action_is_granted_and_approved<S: Bench>() {
     let (small, large) = (json!({"cents": 100, "to": 2}), json!({"cents": 101, "to": 2}));
     let limited = json!({"scopes": [{"s": "account/**", "m": "o", "a": ["transfer"]}]});
     assert_eq!(stage.transfer(&limited, &large, None), Err(ErrorCode::ActionNotPermitted));
-    assert_eq!(stage.transfer(&json!({}), &json!({"to": 2}), None), Err(ErrorCode::Internal));
+    assert_eq!(stage.transfer(&json!({}), &json!({"to": 2}), None), Err(ErrorCode::InvalidField));
 
     let grant = json!({"scopes": [{"s": "account/**", "m": "o", "apr": ["large"]}], "denials": true});
     assert_eq!(stage.transfer(&grant, &small, None), Ok(Outcome::Created));
