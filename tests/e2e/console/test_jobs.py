@@ -3,11 +3,12 @@
 import pytest
 from playwright.sync_api import expect
 
-from approvals.tenant import Run
+from approvals.tenant import GATED, RELEASE, Run
 from jobs.plain_worker import TARGET, Worker, assign, change_arguments, end, expire_half_done
 
 from .browser import check_appearance
 from .history import HOSTILE, HOSTILE_SHOWN, ORDER
+from .scenarios import definition
 from .tab import navigate
 
 
@@ -111,6 +112,40 @@ def test_paused_and_stuck_jobs_are_listed_with_their_cause(tenant, open_console)
         page.get_by_role("link", name=name).click()
         expect(notice).to_contain_text(text)
         expect(page.get_by_role("button", name="Resolve")).to_have_count(0)
+
+
+def test_a_job_shows_what_it_waits_for_and_what_it_has_not_applied(tenant, open_console):
+    tenant.set_rules(GATED)
+    job = assign(tenant, "roll-out", f"{RELEASE}/**")
+    for _ in range(2):
+        Worker(tenant, job).fail()
+    worker = Worker(tenant, job)
+    extent = {"further_actions": ["restart"], "covers": [f"{RELEASE}/**"]}
+    operation = worker.request_approval("deploy", RELEASE, **extent)
+    worker.begin("refund-1", tool={"name": "refund", "conversation": "", "reply": "1", "arguments": "{}"})
+    worker.record(end={"step": "refund-1"})
+    worker.release("pause", approvals=[operation["approval"]])
+
+    page = open_console(f"/ui/jobs/{job}", "approver")
+    requests = page.get_by_role("region", name="Waits for").get_by_role("listitem")
+    expect(requests).to_have_text([f"deploy {RELEASE} Pending"])
+    expect(page.locator("#content .notice")).to_contain_text(["last 3 attempts", "waits for an approver"])
+    requests.get_by_role("link").click()
+    expect(definition(page, "Further actions")).to_have_text("restart")
+    expect(definition(page, "Also covers")).to_have_text(f"{RELEASE}/**")
+
+    tenant.approve(operation)
+    navigate(page, "/ui/jobs")
+    page.get_by_role("link", name="Ready").click()
+    expect(rows(page, "Jobs").locator('[data-label="State"]')).to_have_text(
+        ["Paused Ready Stuck: no progress"]
+    )
+
+    job = tenant.orchestrator.call("POST", f"/v1/assignments/{job}/continue", {})["id"]
+    Worker(tenant, job).release("finish")
+    navigate(page, f"/ui/jobs/{job}")
+    expect(page.locator(".page-title .badge")).to_have_text(["Finished", "1 not applied"])
+    expect(rows(page, "Tool calls that were not applied")).to_contain_text(["Call of refund"])
 
 
 @pytest.mark.matrix

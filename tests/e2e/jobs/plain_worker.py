@@ -58,7 +58,7 @@ class Worker:
         self.confirm(self.send(step, **fields))
 
     def request_approval(self, step: str, resource: str, **fields: Any) -> Any:
-        """Return the operation of a run-once step that deploys a resource, for which a rule needs approval."""
+        """Return the operation of a run-once step whose deployment a rule holds for approval."""
         key = f"{step}-{self.id}"
         self.begin(step)
         self.record(send={"step": step, "key": key})

@@ -10,6 +10,7 @@ from celery.exceptions import Ignore
 from ringfence.celery import assigned_task
 
 from . import strict_job
+from .approvals import deploy
 from .celery_app import connect
 from .job import TTL_S, Job, events, work
 
@@ -55,6 +56,17 @@ retries: dict[str, Any] = {"autoretry_for": [Exception], "max_retries": 1, "defa
 assigned_task(app, client, name="retrying", ttl=30, **retries)(follow_script)
 assigned_task(app, client, name="plain", ttl=5)(follow_script)
 assigned_task(app, client, name="unstored", ttl=2, ignore_result=True)(follow_script)
+
+
+@assigned_task(app, client, name="waiting", wait_for_approval=True, max_retries=0)
+def deploy_when_approved(lease: ringfence.TakenLease, dies: bool = False) -> Any:
+    try:
+        return deploy(lease)
+    except ringfence.ApprovalPending as error:
+        if dies:
+            lease.pause(approvals=error.approvals)
+            os.kill(os.getpid(), signal.SIGKILL)
+        raise
 
 
 @app.task(name="follow")

@@ -8,6 +8,7 @@ import ringfence
 
 from harness import Binaries, Cluster
 
+from .approvals import Approver
 from .servers import redis_server, temporal_server
 
 
@@ -33,3 +34,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory, binaries: Binaries) -> Ite
 def orchestrator(cluster: Cluster) -> Iterator[ringfence.Client]:
     with ringfence.Client(cluster.urls, cluster.role("orchestrator").token) as client:
         yield client
+
+
+@pytest.fixture(scope="package")
+def approver(cluster: Cluster) -> Iterator[Approver]:
+    approver = Approver(cluster)
+    with approver.client:
+        yield approver

@@ -1,4 +1,4 @@
-"""Strict TypeScript jobs whose retries shuffle, reword, omit, add and undo writes.
+"""TypeScript jobs whose retries shuffle, reword, omit, add and undo writes, or that await approval.
 
 Run with `-s` to see the figures.
 """

@@ -12,6 +12,7 @@ from ringfence.celery import assigned_task
 
 from harness import wait_until
 
+from .approvals import gated_name
 from .celery_app import connect
 from .events import Events
 from .restored_service import HTTP, write
@@ -72,6 +73,21 @@ def test_paused_job_is_neither_retried_nor_canceled(app, orchestrator, assignmen
             app.send_task("retrying", [assignment, "pause"]).get(90)
     continued = orchestrator.assign(job, f"jobs/{job}", workers=["worker"], strict=True)
     assert app.send_task("retrying", [continued, "pause", "finish"]).get(90) == 2
+
+
+@pytest.mark.parametrize("dies", [False, pytest.param(True, marks=pytest.mark.matrix)])
+def test_task_waits_for_its_approver_and_continues_its_chain(
+    app, worker, orchestrator, approver, events, dies
+):
+    name = gated_name()
+    assignment = orchestrator.assign_job(name, name, workers=["worker"])
+    result = (app.signature("waiting", [assignment, dies]) | app.signature("follow", [name])).apply_async()
+    wait_until("the job is checked", lambda: worker.stderr.count(f"{assignment}: it waits for an") > 1)
+    approver.approve(name)
+
+    result.get(90)
+    assert [event["result"] for event in events.of("followed", name)] == ["deployed"]
+    assert len(approver.requests(name)) == 1 and len(orchestrator.get_job(assignment)["attempts"]) == 2
 
 
 def test_late_message_does_not_cancel_the_continuation(app, worker, orchestrator, assignment, job):

@@ -21,6 +21,7 @@ from temporalio.worker import Replayer, Worker
 
 from harness import wait_until
 
+from .approvals import deploy, gated_name
 from .restored_service import HTTP, write
 from .workflows import Request, RunJob
 
@@ -91,6 +92,69 @@ async def test_paused_job_is_neither_retried_nor_canceled(serve):
     start = await serve(pause_once)
     assert (await failure(await start(strict=True))).cause.type == "AssignmentPaused"
     assert await (await start(strict=True)).result() == 2
+
+
+async def deploy_async(lease, _):
+    return await deploy(lease)
+
+
+async def start_waiting(start, approver):
+    job = gated_name()
+    handle = await start(job, job, strict=True, waits=True, max_attempts=1, heartbeat_s=60)
+    await asyncio.to_thread(approver.paused, job)
+    return job, handle
+
+
+async def checks_of(handle, count):
+    """Wait until the assigner has checked the job this often, and return the length of the history."""
+    while True:
+        described = await handle.describe()
+        if any(each.attempt >= count for each in described.raw_description.pending_activities):
+            return described.history_length
+        assert described.close_time is None
+        await asyncio.sleep(0.2)
+
+
+async def test_workflow_waits_for_its_approver_without_a_retry_or_a_longer_history(serve, approver):
+    job, handle = await start_waiting(await serve(deploy_async), approver)
+    assert await checks_of(handle, 2) == await checks_of(handle, 3)
+    approver.approve(job)
+
+    assert await handle.result() == "deployed"
+    assert len(approver.requests(job)) == 1
+    await Replayer(workflows=[RunJob]).replay_workflow(await handle.fetch_history())
+
+
+async def test_canceling_a_waiting_workflow_cancels_its_job(serve, approver, orchestrator):
+    job, handle = await start_waiting(await serve(lambda lease, _: deploy(lease), orchestrator, ()), approver)
+    await checks_of(handle, 2)
+    await handle.cancel()
+    assert isinstance(await failure(handle), CancelledError)
+    assert [each["state"] for each in orchestrator.jobs(job=job)] == ["canceled"]
+
+
+async def test_workflow_without_the_option_does_not_wait_and_replays_with_it(serve, approver):
+    job = gated_name()
+    handle = await (await serve(deploy_async))(job, job, strict=True, max_attempts=1, heartbeat_s=60)
+    assert (await failure(handle)).cause.type == "ApprovalPending"
+
+    history = await handle.fetch_history()
+    [request] = history.events[0].workflow_execution_started_event_attributes.input.payloads
+    request.data = json.dumps(json.loads(request.data) | {"waits": True}).encode()
+    await Replayer(workflows=[RunJob]).replay_workflow(history)
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("cause", ["no request", "full history"])
+async def test_job_that_cannot_be_awaited_stays_paused(serve, approver, orchestrator, monkeypatch, cause):
+    async def pause(lease, _):
+        await lease.pause()
+
+    if cause == "full history":
+        monkeypatch.setattr("ringfence.temporal._workflow.MAX_HISTORY_EVENTS", 1)
+    start, job = await serve(pause if cause == "no request" else deploy_async), gated_name()
+    assert (await failure(await start(job, job, strict=True, waits=True))).cause.type == "AssignmentPaused"
+    assert [each["job"] for each in orchestrator.jobs(job=job, state="paused")] == [job]
 
 
 async def test_retry_takes_over_and_a_finished_job_does_not_run_again(serve):

@@ -21,6 +21,7 @@ class Request:
     timeout_s: int = 3600
     strict: bool = False
     redo: bool = False
+    waits: bool = False
 
 
 @workflow.defn
@@ -38,4 +39,5 @@ class RunJob:
             retry_policy=RetryPolicy(timedelta(seconds=0.1), maximum_attempts=request.max_attempts),
             **{"name" if request.strict else "job": request.job},
             **beats,
+            **({"wait_for_approval": True} if request.waits else {}),
         )

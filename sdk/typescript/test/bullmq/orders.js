@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { join } from "node:path";
 import { Queue } from "bullmq";
+import { checkApprovals } from "./approvals.js";
 import { randomOf, violations } from "./order.js";
 import { Shop } from "./shop.js";
 import { Cluster } from "../support/cluster.js";
@@ -79,6 +80,8 @@ try {
   for (let seed = 0; seed < count; seed++) jobs.push(await submit(client, seed));
   await supervise();
   for (const job of jobs) await check(client, job);
+  // These share the servers, whose start takes most of the time.
+  if (nodes === 1) await checkApprovals(cluster, shop, connection);
   console.log(JSON.stringify(figures));
 } finally {
   await Promise.all(workers.map((worker) => worker.kill()));

@@ -32,9 +32,10 @@ def test_worker_has_at_most_15_lines(page_programs):
 
 
 @runs("shop.py", "worker.py", "undo.py", "review.py", "reword.py", "fallback.py", "redraft.py")
+@runs("refund.py", "ready.py")
 def test_retries_and_redo(guide):
-    _first_job, _setup, *scripts, redo = blocks(PAGE, "sh")
-    _first_job, worker, _fallback, undo, _redraft, *reviews = blocks(PAGE, "text")
+    _first_job, _setup, *scripts, approval, redo = blocks(PAGE, "sh")
+    _first_job, worker, _fallback, undo, _redraft, *reviews, refunded = blocks(PAGE, "text")
     guide.serve("shop.py")
     for name, script, output in zip(
         ("worker.py", "undo.py", "review.py", "review.py"), scripts, [worker, undo, *reviews], strict=True
@@ -44,6 +45,12 @@ def test_retries_and_redo(guide):
     guide.run("reword.py")
     guide.run("fallback.py")
     guide.run("redraft.py")
+
+    # An earlier test may have replaced the policy.
+    version = guide.cluster.role("admin").send("GET", "/v1/policies").headers["etag"].strip('"')
+    script = approval.replace("--if-match 0", f"--if-match {version}")
+    guide.run("refund.py", command=script, output=refunded.rstrip())
+    guide.run("ready.py", output="")
 
     # A restore removes a write together with the guard's record of it.
     key = json.loads(guide.shell("ringfence job show ship-7 --output json"))["history"][-1]["key"]

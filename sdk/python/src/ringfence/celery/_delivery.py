@@ -9,14 +9,19 @@ from typing import Any, NoReturn
 from celery import states
 from celery.exceptions import Ignore, Reject, Retry
 
+from .._approval_waits import MAX_POLL_S, MIN_POLL_S, pause_if_pending
 from .._client import Client
+from .._dual import block
 from .._handles import TakenLease
 from .._log import log
 from .._strictness import is_strict
 from .._time import now
+from .._types import Json
 from ..errors import (
     AssignmentError,
+    AssignmentExpired,
     AssignmentFinished,
+    AssignmentPaused,
     Busy,
     Error,
     Forbidden,
@@ -28,6 +33,7 @@ from ..errors import (
 )
 
 AWAITED_RESULT = "ringfence_awaited_result"
+READINESS_CHECKS = "ringfence_readiness_checks"
 # The time for which a worker asks an unavailable cluster whether it has finished its job.
 CONFIRM_S = 300
 POLL_S = 1
@@ -35,6 +41,10 @@ POLL_S = 1
 
 def is_held_error(error: BaseException) -> bool:
     return isinstance(error, Error) and error.code == "write_set_conflict"
+
+
+def _is_temporary(error: Error) -> bool:
+    return is_held_error(error) or isinstance(error, Busy | LeaseLost | OutcomeUnknown | Unavailable)
 
 
 @dataclass
@@ -45,12 +55,15 @@ class Delivery:
     ttl_s: float
     http: Any
     routing: Sequence[str] | None
+    waits_for_approval: bool = False
     # An exception of the job's own code, which says nothing about this assignment whatever its type.
     _job_error: Exception | None = None
 
     def run(self, job: Callable[[TakenLease], Any]) -> Any:
         has_returned = False
         try:
+            if self.waits_for_approval:
+                self._continue_if_ready()
             with self._take() as lease:
                 result = self._call(job, lease)
                 has_returned = True
@@ -62,8 +75,26 @@ class Delivery:
                 return self._recover(error)
         if isinstance(result, Ignore):
             raise result
+        if self.waits_for_approval and lease._state.waits_for:
+            self._wait(lease.job, checks=0)
         lease._state.raise_if_paused()
         return result
+
+    def follow_continuation(self) -> Json | None:
+        """Switch to the latest ID of a job that has waited for an approver or has ended, and return that job.
+
+        The message keeps its first ID, so nothing is lost if a worker dies just after continuing the job.
+        """
+        if not self.waits_for_approval:
+            return None
+        try:
+            job = self.client.get_job(self.assignment)
+        except (AssignmentError, NotFound):
+            return None
+        if not (job.get("waits_for") or job["state"] in ("finished", "canceled")):
+            return None
+        self.assignment = job["continued_by"] or job["id"]
+        return job
 
     def has_worker(self) -> bool:
         """Return whether a worker holds the write set. At all other times, the assignment's own run does."""
@@ -80,6 +111,29 @@ class Delivery:
     @property
     def _is_queued(self) -> bool:
         return not (self.task.request.called_directly or self.task.request.is_eager)
+
+    def _continue_if_ready(self) -> None:
+        job = self.follow_continuation()
+        if not job or job["state"] != "expired":
+            return
+        if not job.get("is_ready"):
+            self._wait(job["job"], (self.task.request.headers or {}).get(READINESS_CHECKS, 0) + 1)
+
+        try:
+            self.assignment = self.client.continue_job(self.assignment)
+        except Error as error:
+            if isinstance(error, AssignmentError) or (self._is_queued and _is_temporary(error)):
+                raise
+            # Any other failure of the task would cancel a job that a person can still continue.
+            raise AssignmentPaused(f"job {job['job']!r} is ready, but was not continued: {error}") from error
+
+    def _wait(self, name: str, checks: int) -> NoReturn:
+        if not self._is_queued:
+            raise AssignmentPaused(
+                f"job {name!r} waits for an approver; call the task again after the decision"
+            )
+        delay_s = min(MIN_POLL_S * (checks + 1), MAX_POLL_S)
+        self._postpone("it waits for an approver", delay_s, **{READINESS_CHECKS: checks})
 
     def _take(self) -> TakenLease:
         if not self._is_queued:
@@ -109,7 +163,7 @@ class Delivery:
 
     def _call(self, job: Callable[[TakenLease], Any], lease: TakenLease) -> Any:
         try:
-            return job(lease)
+            return self._call_or_pause(job, lease)
         except Ignore as ending:
             # The task has stored its own result or replaced itself, so the job must finish.
             return ending
@@ -126,16 +180,36 @@ class Delivery:
             self._job_error = error
             raise
 
+    def _call_or_pause(self, job: Callable[[TakenLease], Any], lease: TakenLease) -> Any:
+        try:
+            return job(lease)
+        except Exception as error:
+            if not (self.waits_for_approval and block(pause_if_pending(lease._state, error))):
+                raise
+        return None
+
     def _recover(self, error: Error) -> Any:
         if self._is_queued:
+            if self._has_just_begun_to_wait(error):
+                self._postpone(error, MIN_POLL_S)
             if isinstance(error, AssignmentError):
                 self._keep_stored_result(error)
             if isinstance(error, AssignmentFinished):
                 self._skip_continuation()
-            if is_held_error(error) or isinstance(error, Busy | LeaseLost | OutcomeUnknown | Unavailable):
+            if _is_temporary(error):
                 self._postpone(error)
         if not isinstance(error, AssignmentFinished):
             raise error
+
+    def _has_just_begun_to_wait(self, error: Error) -> bool:
+        """Return whether the job has paused for approvals, or expired again, since it was read."""
+        is_stopped = error.status is not None and type(error) in (AssignmentExpired, AssignmentPaused)
+        if not (self.waits_for_approval and is_stopped):
+            return False
+        try:
+            return bool(self.client.get_job(self.assignment).get("waits_for"))
+        except Error as unread:
+            return _is_temporary(unread)
 
     def _keep_stored_result(self, error: AssignmentError) -> None:
         try:
@@ -163,14 +237,20 @@ class Delivery:
             self.task.backend.store_result(request.id, None, states.SUCCESS, request=request)
         raise Ignore
 
-    def _postpone(self, cause: object, **headers: bool) -> NoReturn:
+    def _postpone(self, cause: object, delay_s: float | None = None, /, **headers: int) -> NoReturn:
         """Replace the message with a later one.
 
         Redis gives all deliveries of a message one tag. If this one were only acknowledged, nothing would
         redeliver the job after the death of the worker that now has it.
         """
         log.info("postponing assignment %s: %s", self.assignment, cause)
-        message = self.task.signature_from_request(countdown=self.ttl_s)
+        delay_s = delay_s or self.ttl_s
+        # Redis redelivers a message that is delayed for longer than this, so a long wait would multiply it.
+        timeout_s = self.task.app.conf.broker_transport_options.get("visibility_timeout")
+        if self.waits_for_approval and timeout_s:
+            delay_s = min(delay_s, timeout_s / 2)
+
+        message = self.task.signature_from_request(countdown=delay_s)
         try:
             message.apply_async(headers={**(message.options["headers"] or {}), **headers})
         except Exception as error:

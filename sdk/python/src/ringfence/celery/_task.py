@@ -29,6 +29,7 @@ def assigned_task(
     ttl: Duration = 10,
     http: Any = None,
     routing: Sequence[str] | None = None,
+    wait_for_approval: bool = False,
     **options: Any,
 ) -> "Callable[[Callable[Concatenate[TakenLease, P], T]], Task[Concatenate[str, P], T | None]]":
     """Define a task like `app.task`. Callers pass a job's ID first, and the function gets the job.
@@ -53,6 +54,10 @@ def assigned_task(
         ttl: As for `Client.take`. Also the delay of a message that returns to the queue.
         http: As for `Client.take`.
         routing: As for `Client.take`.
+        wait_for_approval: Whether to wait for an approver in the queue, and then run again. The job pauses if
+            the function raises `ApprovalPending` or `Unfinished` with `approvals`, or an error whose
+            `response` is a gateway's `approval_pending`. The function can also pause with approvals itself.
+            A delayed message checks the job at least every 15 s, which counts as no retry.
         options: The options of `app.task`, except `bind`. The task is `celery.current_task`.
     """
     if not isinstance(client, Client):
@@ -73,6 +78,7 @@ def assigned_task(
         # Options become class attributes, so a function would turn into a method.
         "ringfence_http": staticmethod(http) if callable(http) else http,
         "ringfence_routing": routing,
+        "ringfence_waits": wait_for_approval,
     }
 
     def define(function: Callable[..., Any]) -> Any:
@@ -98,6 +104,7 @@ class AssignedTask:
     ringfence_ttl_s: float
     ringfence_http: Any
     ringfence_routing: Sequence[str] | None
+    ringfence_waits: bool
 
     @classmethod
     def on_bound(cls, app: Celery) -> None:
@@ -112,6 +119,7 @@ class AssignedTask:
             self.ringfence_ttl_s,
             self.ringfence_http,
             self.ringfence_routing,
+            self.ringfence_waits,
         )
 
 
@@ -132,6 +140,7 @@ def _check_visibility_timeout(conf: Any) -> None:
 def _cancel_failed(sender: object, args: Sequence[Any], exception: BaseException, **_: Any) -> None:
     if isinstance(sender, AssignedTask) and args and not isinstance(exception, AssignmentPaused):
         delivery = sender.delivery_of(args[0])
+        delivery.follow_continuation()
         # An eager call cannot return to the queue, so it fails if its wait for another worker times out.
         if not (is_held_error(exception) and delivery.has_worker()):
             delivery.cancel()
@@ -141,6 +150,7 @@ def _cancel_failed(sender: object, args: Sequence[Any], exception: BaseException
 def _cancel_revoked(sender: object, request: Any, terminated: bool, **_: Any) -> None:
     if isinstance(sender, AssignedTask) and request.args:
         delivery = sender.delivery_of(request.args[0])
+        delivery.follow_continuation()
         # Only `terminate` stops a job that has started, even if a copy of its message is revoked.
         if terminated or not delivery.has_worker():
             delivery.cancel()

@@ -8,11 +8,14 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, get_type_hints, overloa
 
 from temporalio import activity
 
+from .._approval_waits import pause_if_pending
 from .._client import AsyncClient, Client
+from .._dual import block
 from .._handles import AsyncTakenLease, TakenLease
 from .._strictness import is_strict, is_strict_async
 from .._time import Duration
 from ..errors import AssignmentCanceled, ConfigurationError
+from ._assigner import WAITS_SUFFIX
 from ._failures import cancellation, classified_errors, classified_job_errors
 from ._heartbeats import heartbeats_in_task, heartbeats_in_thread
 
@@ -99,7 +102,16 @@ def _awaiting(function: Function, client: AsyncClient, **options: Any) -> Functi
                     lease = await stack.enter_async_context(takeover)
                 except AssignmentCanceled as error:
                     raise cancellation(error, await is_strict_async(client, assignment)) from error
-            return _unless_paused(lease, await function(lease, *args, **kwargs)) if lease else None
+            if not lease:
+                return None
+
+            result = None
+            try:
+                result = await function(lease, *args, **kwargs)
+            except Exception as error:
+                if not await _pause_for_approval(lease, error):
+                    raise
+            return _unless_paused(lease, result)
 
     return run
 
@@ -113,9 +125,22 @@ def _blocking(function: Function, client: Client, **options: Any) -> Function:
                     lease = stack.enter_context(client.take(assignment, **options, **_delivery_options()))
                 except AssignmentCanceled as error:
                     raise cancellation(error, is_strict(client, assignment)) from error
-            return _unless_paused(lease, function(lease, *args, **kwargs)) if lease else None
+            if not lease:
+                return None
+
+            result = None
+            try:
+                result = function(lease, *args, **kwargs)
+            except Exception as error:
+                if not block(_pause_for_approval(lease, error)):
+                    raise
+            return _unless_paused(lease, result)
 
     return run
+
+
+async def _pause_for_approval(lease: TakenLease | AsyncTakenLease, error: Exception) -> bool:
+    return activity.info().activity_id.endswith(WAITS_SUFFIX) and await pause_if_pending(lease._state, error)
 
 
 def _unless_paused(lease: TakenLease | AsyncTakenLease, result: Any) -> Any:

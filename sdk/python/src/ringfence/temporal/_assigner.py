@@ -1,4 +1,4 @@
-"""The orchestrator's side: activities that create and cancel assignments."""
+"""The orchestrator's side: activities that create, continue and cancel assignments."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -7,20 +7,24 @@ from typing import Any
 
 import temporalio.client
 from temporalio import activity
+from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 from temporalio.worker import Worker
 
 from .._assignment import raise_if_canceled
 from .._client import AsyncClient
 from .._time import Duration
 from .._types import Scope
-from ..errors import AssignmentFinished, ConfigurationError, Conflict
+from ..errors import ApprovalPending, AssignmentFinished, AssignmentPaused, ConfigurationError, Conflict
 from ._failures import classified_errors
 from ._heartbeats import heartbeats_in_task
 
 # Workflow histories record these names.
 ASSIGN = "ringfence.assign"
 CANCEL = "ringfence.cancel_assignment"
+CONTINUE = "ringfence.continue_job"
 QUEUE_SUFFIX = "-ringfence"
+# Marks the ID of an activity that pauses for approvals. Unlike a further argument, older workers ignore it.
+WAITS_SUFFIX = "-waits-for-approval"
 
 ATTEMPT_WAIT_S = 3600
 # The cluster's limit on waiters. With fewer slots, waiting jobs would hold up independent ones, and the
@@ -37,7 +41,7 @@ def assigner(
     expires_in: Duration | None = None,
     lifetime: Duration | None = None,
 ) -> Worker:
-    """Return the Temporal worker that creates and cancels jobs for `execute_job`.
+    """Return the Temporal worker that creates, continues and cancels jobs for `execute_job`.
 
     It polls its own task queue, so a job that waits for its write set occupies no slot of your workers.
 
@@ -78,16 +82,38 @@ def assigner(
         return None
 
     @activity.defn(name=CANCEL)
-    async def cancel(assignment: str) -> None:
+    async def cancel(assignment: str, only_this_id: bool = True) -> None:
         with heartbeats_in_task(), classified_errors():
-            await client.cancel_assignment(assignment, only_this_id=True)
+            await client.cancel_assignment(assignment, only_this_id=only_this_id)
+
+    @activity.defn(name=CONTINUE)
+    async def continue_if_ready(assignment: str) -> str | None:
+        with heartbeats_in_task(), classified_errors():
+            return await _continue_if_ready(client, assignment)
+        return None
 
     return Worker(
         temporal,
         task_queue=task_queue + QUEUE_SUFFIX,
-        activities=[assign, cancel],
+        activities=[assign, cancel, continue_if_ready],
         max_concurrent_activities=MAX_ACTIVITIES,
     )
+
+
+async def _continue_if_ready(client: AsyncClient, assignment: str) -> str:
+    try:
+        await client.wait_until_ready(assignment, timeout=0)
+    except ApprovalPending as error:
+        # Temporal's retries are the timer, because they add no events to the workflow's history.
+        benign = ApplicationErrorCategory.BENIGN
+        raise ApplicationError(str(error), type="ApprovalPending", category=benign) from None
+
+    try:
+        return await client.continue_job(assignment, wait=ATTEMPT_WAIT_S)
+    except Conflict as error:
+        if error.code != "invalid_transition":
+            raise
+        raise AssignmentPaused(f"the job is ready, but was not continued: {error}") from error
 
 
 async def _assign(client: AsyncClient, job: str, scopes: list[Scope], **options: Any) -> str:

@@ -7,14 +7,20 @@ from datetime import timedelta
 from typing import Any, TypeVar, overload
 
 from temporalio import workflow
+from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 
+from .._approval_waits import MAX_POLL_S, MIN_POLL_S
 from .._types import WriteSet, entries
-from ._assigner import ASSIGN, ATTEMPT_WAIT_S, CANCEL, QUEUE_SUFFIX
+from ._assigner import ASSIGN, ATTEMPT_WAIT_S, CANCEL, CONTINUE, QUEUE_SUFFIX, WAITS_SUFFIX
 from ._heartbeats import DEFAULT_TIMEOUT_S
 
 T = TypeVar("T")
 HEARTBEAT_TIMEOUT = timedelta(seconds=DEFAULT_TIMEOUT_S)
+POLLING = RetryPolicy(timedelta(seconds=MIN_POLL_S), 1.5, timedelta(seconds=MAX_POLL_S))
+# By default, Temporal terminates a workflow at 51,200 events or 50 MB.
+MAX_HISTORY_EVENTS = 40_000
+MAX_HISTORY_BYTES = 40_000_000
 
 
 @overload
@@ -24,6 +30,7 @@ async def execute_job(
     name: str,
     write_set: WriteSet,
     redo: bool = False,
+    wait_for_approval: bool = False,
     **options: Any,
 ) -> T | None: ...
 
@@ -35,6 +42,7 @@ async def execute_job(
     name: str,
     write_set: WriteSet,
     redo: bool = False,
+    wait_for_approval: bool = False,
     **options: Any,
 ) -> T | None: ...
 
@@ -45,6 +53,7 @@ async def execute_job(
     name: str,
     write_set: WriteSet,
     redo: bool = False,
+    wait_for_approval: bool = False,
     **options: Any,
 ) -> Any:
     """In a workflow, wait for a job's write set and execute an `assigned` activity under it.
@@ -60,14 +69,32 @@ async def execute_job(
         name: As for `Client.assign_job`.
         write_set: As for `Client.assign_job`.
         redo: As for `Client.assign_job`.
+        wait_for_approval: Whether to wait for an approver, and then execute the activity again with all of
+            its retries. The job pauses if the activity raises `ApprovalPending` or `Unfinished` with
+            `approvals`, or an error whose `response` is a gateway's `approval_pending`. The activity can also
+            pause with approvals itself, and its ID gets a suffix. The assigner checks the job at least every
+            15 s, which adds nothing to the history. If that has 40,000 events or 40 MB, the job just pauses.
         options: The options of `workflow.execute_activity`. `heartbeat_timeout` defaults to 10 s.
 
     Returns:
         The activity's result, or `None` if the job had already finished.
     """
-    return await execute_assigned(
-        activity, *args, job=name, write_set=write_set, strict=True, redo=redo, **options
-    )
+    # The patch lets a running workflow replay after its code has gained the option.
+    if not (wait_for_approval and workflow.patched("ringfence.wait_for_approval")):
+        return await execute_assigned(
+            activity, *args, job=name, write_set=write_set, strict=True, redo=redo, **options
+        )
+
+    options["activity_id"] = f"{options.get('activity_id') or workflow.uuid4()}{WAITS_SUFFIX}"
+    assignment = await _assign(name, write_set, True, redo)
+    while assignment:
+        try:
+            return await _execute(activity, assignment, args, options)
+        except ActivityError as error:
+            if not _may_become_ready(error) or _is_history_full():
+                raise
+        assignment = await _continue_when_ready(assignment)
+    return None
 
 
 @overload
@@ -109,6 +136,10 @@ async def execute_assigned(
     """
     if not (assignment := await _assign(job, write_set, strict, redo)):
         return None
+    return await _execute(activity, assignment, args, options)
+
+
+async def _execute(activity: Any, assignment: str, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
     options.setdefault("heartbeat_timeout", HEARTBEAT_TIMEOUT)
     try:
         return await workflow.execute_activity(activity, args=[assignment, *args], **options)
@@ -116,6 +147,35 @@ async def execute_assigned(
         cause = error.__cause__
         if not (isinstance(cause, ApplicationError) and cause.type == "AssignmentPaused"):
             await _cancel(assignment)
+        raise
+
+
+def _may_become_ready(error: ActivityError) -> bool:
+    """A continued job is ready again if it expires before a worker takes it."""
+    cause = error.__cause__
+    # A retryable error comes from the activity's own code, and is about another job.
+    is_own = isinstance(cause, ApplicationError) and cause.non_retryable
+    return is_own and getattr(cause, "type", None) in ("AssignmentPaused", "AssignmentExpired")
+
+
+def _is_history_full() -> bool:
+    info = workflow.info()
+    return (
+        info.get_current_history_length() >= MAX_HISTORY_EVENTS
+        or info.get_current_history_size() >= MAX_HISTORY_BYTES
+    )
+
+
+async def _continue_when_ready(assignment: str) -> str | None:
+    continuing = _start(CONTINUE, assignment, retry_policy=POLLING)
+    try:
+        return await asyncio.shield(continuing)
+    except asyncio.CancelledError:
+        continuing.cancel()
+        with suppress(ActivityError, asyncio.CancelledError):
+            await continuing
+        # The assigner may have continued the job under an ID that this workflow has not seen.
+        await _cancel(assignment, only_this_id=False)
         raise
 
 
@@ -134,18 +194,23 @@ async def _assign(job: str, write_set: WriteSet, strict: bool, redo: bool) -> st
         raise
 
 
-async def _cancel(assignment: str) -> None:
+async def _cancel(assignment: str, only_this_id: bool = True) -> None:
+    # An older assigner takes one argument.
+    flags = () if only_this_id else (False,)
     # If this fails, the assignment expires. The caller needs the job's own error.
     with suppress(ActivityError):
-        await asyncio.shield(_start(CANCEL, assignment))
+        await asyncio.shield(_start(CANCEL, assignment, *flags))
 
 
-def _start(name: str, *args: object) -> "workflow.ActivityHandle[str | None]":
+def _start(
+    name: str, *args: object, retry_policy: RetryPolicy | None = None
+) -> "workflow.ActivityHandle[str | None]":
     return workflow.start_activity(
         name,
         args=args,
         task_queue=workflow.info().task_queue + QUEUE_SUFFIX,
         start_to_close_timeout=timedelta(seconds=2 * ATTEMPT_WAIT_S),
         heartbeat_timeout=HEARTBEAT_TIMEOUT,
+        retry_policy=retry_policy,
         cancellation_type=workflow.ActivityCancellationType.WAIT_CANCELLATION_COMPLETED,
     )
