@@ -135,7 +135,8 @@ class Result:
         """The state of each call that a successful `finish` has returned, and the number of later writes."""
         assert not self.error, self.text
         return [
-            (each["state"], len(each.get("later_writes", each.get("laterWrites", ())))) for each in self.calls
+            (each["state"], len(each.get("later_writes") or each.get("laterWrites") or ()))
+            for each in self.calls
         ]
 
     @property

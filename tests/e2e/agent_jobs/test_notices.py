@@ -12,7 +12,7 @@ from harness.gateway import Gateway, Reply
 from harness.selection import first_in_ci
 
 from .drivers import Result
-from .shop import Order, no_fault, throttle, time_out
+from .shop import Order, lose_request, no_fault, throttle, time_out
 
 python_in_ci = pytest.mark.parametrize("driver", first_in_ci("python", "typescript"), indirect=True)
 
@@ -96,6 +96,21 @@ def test_a_call_that_has_found_its_slot_used_is_returned(take):
         body = [{"once": words, "effect": worker.sql()}]
         result = worker.run(worker.command("add", {"words": words}, body, result))
     assert take().finish().unapplied == [("held", 0)]
+
+
+@pytest.mark.matrix
+def test_the_write_of_an_unguarded_tool_is_not_sent_again(take, order):
+    worker, order.service_faults = take(), [time_out]
+    assert worker.call("sql", [worker.sql() | {"via": "guard"}]).error and order.rows == ["sql"]
+
+
+@pytest.mark.matrix
+def test_a_person_is_needed_once_a_new_attempt_has_not_settled_a_write(take, order):
+    order.service_faults = [lose_request] * 8
+    for advice in ("retry the job", "job resolve"):
+        worker = take()
+        worker.call("add", [worker.sql() | {"via": "guard"}], worker.read())
+        assert advice in worker.finish().text
 
 
 @python_in_ci

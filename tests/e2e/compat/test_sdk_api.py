@@ -61,6 +61,7 @@ ACCEPTED_0_1_5: dict[str, str] = {
 ACCEPTED_0_1_6 = {
     "Client: removed or changed: cancelAssignment(*": "The options have a further optional member.",
     "TakenLease: removed or changed: pause()*": "It has a new optional parameter.",
+    "AgentJob: removed or changed: *Promise<ToolCall*": "An UnappliedCall is a ToolCall with more members.",
     "GatewayOptions: *: interface GatewayOptions *": "It omits only a new option of `guardFetch`.",
 } | {
     f"*.{name}: Parameter default was changed": "`routing` is `None`, so that `()` can turn probes off."

@@ -86,6 +86,7 @@ export class Reading implements Observer {
 export class Writing implements Observer {
   hasMadeRequest = false;
   hasMetOutage = false;
+  isGuarded = false;
   /** The resources that were at another version when the call's arguments were first chosen. */
   readonly outdated: string[];
   readonly advances: string[] = [];

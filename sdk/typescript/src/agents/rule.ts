@@ -88,6 +88,8 @@ export class Rule {
   /** The writing calls without an outcome. One that is aborted while it waits is in no history. */
   readonly #unrecorded = new Set<Call>();
   readonly #withoutEffect = new Set<string>();
+  /** The writes of earlier attempts that this one's lookups have not settled. */
+  readonly #leftUnknown = new Set<number>();
   #fatal?: Error;
 
   constructor(
@@ -352,12 +354,15 @@ export class Rule {
   async #ledger({ settle = true } = {}): Promise<Ledger> {
     let job = await this.#worker.read();
     if (settle && job.history.some((entry) => entry.outcome === "unknown")) job = await this.#worker.settle();
-    return new Ledger(this.#lease.job, this.#worker.attempt, job.history, this.#allowsUnapplied);
+    const ledger = new Ledger(this.#lease.job, this.#worker.attempt, job.history, this.#allowsUnapplied);
+    for (const entry of ledger.unknown)
+      if (entry.attempt < ledger.attempt) this.#leftUnknown.add(entry.number);
+    return ledger;
   }
 
   #unknown(entry: HistoryEntry): OutcomeUnknown {
     // A guard can rule out a late copy only once a takeover has fenced the attempt that sent it.
-    if (!entry.target || entry.operation || entry.attempt !== this.#worker.attempt)
+    if (!entry.target || entry.operation || this.#leftUnknown.has(entry.number))
       return this.#needsPerson(entry);
     return new OutcomeUnknown(
       `the call "${entry.name}" may have taken effect, so this attempt cannot write or finish; ` +

@@ -109,6 +109,7 @@ export class Steps {
       reads: readWindows(this.lease.job, call).slice(-MAX_WINDOWS),
       unguarded: !isGuarded,
     };
+    writing.isGuarded = isGuarded;
     const parts = new Parts(this.worker, begin, writing, record);
 
     let returned: Result | undefined;

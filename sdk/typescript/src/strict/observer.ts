@@ -7,6 +7,8 @@ export type Resend = (response: Response) => Promise<boolean>;
 
 export interface Observer {
   hasMadeRequest: boolean;
+  /** Whether the program has declared that the call's writes are guarded, so that a resend is safe. */
+  isGuarded?: boolean;
   /** Whether the last request has got no response, or one that asks for a retry. */
   hasMetOutage?: boolean;
   /** Takes note of a response, without reading its body. */

@@ -28,6 +28,7 @@ export class StepWrite {
   hasEnded = false;
   /** Lets a tool call give the current request its version. */
   resend?: Resend;
+  resendsLostWrites = false;
   /** Whether a request may have spent the key since the cluster returned the entry. */
   #isKeyUsed = false;
   /** Whether the last request to a guard may have taken effect, although no response has shown it. */
@@ -70,7 +71,7 @@ export class StepWrite {
   /** Resends the write of a tool call, which has no retries of its own, and whose failure costs a reply of the model. */
   async #sendUntilAnswered(adapter: Adapter, request: Prepared): Promise<Response> {
     const { signal } = request.init;
-    for (let resendsLeft = this.resend ? MAX_RESENDS : 0; resendsLeft > 0; resendsLeft--) {
+    for (let resendsLeft = this.resendsLostWrites ? MAX_RESENDS : 0; resendsLeft > 0; resendsLeft--) {
       try {
         const response = await this.#sendToGuard(adapter, request);
         if (!this.#isUnanswered || !LOST_STATUSES.includes(response.status)) return response;

@@ -280,7 +280,7 @@ class StepExchange(_RecordedExchange):
         if observer := OBSERVER.get():
             self._resend = observer.on_write(request, self._is_gateway)
             # A tool has no retries of its own, and its failure costs a reply of the model.
-            self._resends_left = 0 if self._is_gateway else MAX_RESENDS
+            self._resends_left = MAX_RESENDS if observer.is_guarded and not self._is_gateway else 0
         try:
             if has_own_key:
                 raise StepError(

@@ -16,6 +16,8 @@ StepRunner = Callable[["Begin", Callable[[], Any], Callable[[Any], str]], Awaita
 
 class Observer:
     has_made_request = False
+    is_guarded = False
+    """Whether the program has declared that the call's writes are guarded, so that a resend is safe."""
     has_met_outage = False
     """Whether the last request has got no response, or one that asks for a retry."""
 

@@ -21,7 +21,7 @@ _SET_AGAIN = (KEY.lower(), "content-length", "transfer-encoding")
 async def resend_lost_write(session: Session, step: Step, writing: Writing) -> bool:
     """Return whether a resend has confirmed the step's write."""
     write = writing.latest
-    if not write or write.is_gateway or (body := _body_of(write.request)) is None:
+    if not (write and writing.is_guarded) or write.is_gateway or (body := _body_of(write.request)) is None:
         return False
 
     request = write.request

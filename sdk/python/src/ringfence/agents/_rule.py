@@ -98,6 +98,8 @@ class Rule:
         self._frames: set[_Frame] = set()
         self._fatal: Error | None = None
         self._without_effect: set[str] = set()
+        self._left_unknown: set[int] = set()
+        """The writes of earlier attempts that this one's lookups have not settled."""
         self._held: dict[str, ToolCall] = {}
         self._unrecorded: dict[tuple[str, str], Call] = {}
         """The writing calls without an outcome. One that is canceled while it waits is in no history."""
@@ -343,11 +345,13 @@ class Rule:
         job = await self._job.read(session)
         if settle and any(entry.outcome == "unknown" for entry in job.history):
             job = await self._job.settle(session)
-        return Ledger(self._name, self._job.attempt, job.history, self._allows_unapplied)
+        ledger = Ledger(self._name, self._job.attempt, job.history, self._allows_unapplied)
+        self._left_unknown.update(each.number for each in ledger.unknown if each.attempt < ledger.attempt)
+        return ledger
 
     def _unknown(self, entry: Entry) -> OutcomeUnknown:
         # A guard can rule out a late copy only once a takeover has fenced the attempt that sent it.
-        if entry.target and not entry.operation and entry.attempt == self._job.attempt:
+        if entry.target and not entry.operation and entry.number not in self._left_unknown:
             return OutcomeUnknown(
                 f"the call {entry.name!r} may have taken effect, so this attempt cannot write or finish; "
                 "retry the job, whose next attempt finds that out"

@@ -101,6 +101,7 @@ class Steps:
             reads=read_windows(job, call)[-MAX_WINDOWS:],
             unguarded=not guarded,
         )
+        writing.is_guarded = guarded
         parts = Parts(begin, record, writing)
 
         async def run_tool(step: Step) -> bool:
@@ -108,7 +109,7 @@ class Steps:
             try:
                 returned.append(await session.io.call(function))
             except Exception as error:
-                is_lost = guarded and any(map(is_http_error, causes(error)))
+                is_lost = any(map(is_http_error, causes(error)))
                 if not (is_lost and await resend_lost_write(session, step, writing)):
                     raise
                 returned.append(None)
