@@ -102,6 +102,18 @@ impl Shared {
         last_contact.is_some_and(|last_contact| !self.exceeds_silence_limit(clock::since(last_contact)))
     }
 
+    /// Reads Raft's state, or returns `None` once Raft has stopped.
+    ///
+    /// `with_raft_state` would log an error if Raft stops meanwhile, as at a shutdown, or if the caller stops waiting.
+    pub(crate) async fn read_raft_state<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&openraft::RaftState<TypeConfig>) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        self.raft.external_request(move |state| drop(sender.send(read(state)))).await.ok()?;
+        receiver.await.ok()
+    }
+
     /// Whether a leader that has had no contact for this long counts as lost.
     pub(crate) fn exceeds_silence_limit(&self, silence: Duration) -> bool {
         // The first comparison spares each batch a lock.

@@ -178,10 +178,10 @@ impl DiskMonitor {
         if self.disk().is_stuck() {
             return false;
         }
-        let last_contact = self.shared.raft.with_raft_state(|state| state.vote_last_modified());
+        let last_contact = self.shared.read_raft_state(|state| state.vote_last_modified());
         match timeout(STATE_QUERY_TIMEOUT, last_contact).await {
-            Ok(Ok(Some(last_contact))) => self.shared.exceeds_silence_limit(last_contact.elapsed()),
-            Ok(Ok(None) | Err(_)) | Err(_) => false,
+            Ok(Some(Some(last_contact))) => self.shared.exceeds_silence_limit(last_contact.elapsed()),
+            Ok(Some(None) | None) | Err(_) => false,
         }
     }
 

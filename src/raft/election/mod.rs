@@ -46,11 +46,11 @@ struct VoteState {
 impl VoteState {
     /// Returns `None` once Raft has stopped.
     async fn of(shared: &Shared) -> Option<Self> {
-        let state = shared.raft.with_raft_state(|state| Self {
+        let state = shared.read_raft_state(|state| Self {
             vote: *state.vote_ref(),
             silence: state.vote_last_modified().map_or(Duration::MAX, |at| at.elapsed()),
         });
-        let state = state.await.ok()?;
+        let state = state.await?;
         Some(if abandon::is_abandoned(shared, state.vote) {
             Self { silence: Duration::MAX, ..state }
         } else {
