@@ -66,6 +66,7 @@ class Catalog(ExitStack):
         faults = self.faults.get(request.path.split("/")[2])
         # A write's first request only learns that it needs a version.
         is_write = "If-Match" in request.headers and "Want-Ringfence-Resource" not in request.headers
+        is_write |= request.method == "POST" and request.path.endswith("/undeclared")
         return (faults.pop(0) if faults and is_write else no_fault)(lambda: forward(request, self.url))
 
 
