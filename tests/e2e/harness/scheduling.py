@@ -30,6 +30,7 @@ LONGEST_FIRST = [
     "gateway/faults",
     "gateway/tools",
     "queues",
+    "soak",
     "together",
     "docs/guides",
     "guard",

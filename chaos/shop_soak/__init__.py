@@ -1,0 +1,1 @@
+"""A soak test in which agents' jobs and people share a protected shop. See docs/internals/chaos.md."""

@@ -1,0 +1,214 @@
+"""Judges the history of a run. It imports nothing of ringfence, and reads none of a job's own records."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import combinations
+from typing import Any
+
+from .journal import Event
+from .plan import DELIVERY_UNITS, DISCOUNT_CENTS, NEEDS_APPROVAL, SALE, Plan, Task
+
+Row = dict[str, Any]
+Finding = tuple[str, str]
+"""The name of a check, and what has violated it."""
+
+SPARE_ATTEMPTS = 3
+# On a busy machine, a stall or a redelivered message can still end an attempt after the last injected fault.
+MAX_LOST_LEASES = 3
+ALWAYS_NEEDED = ("agents' writes", "people's writes", "retried jobs", "lost messages", "faults", "decisions")
+# A run with this many jobs must have exercised everything that `activity` counts.
+LONG_RUN_JOBS = 100
+
+
+@dataclass(frozen=True)
+class Change:
+    """An entry of the trigger's log. A person's change has no reference."""
+
+    product: int
+    reference: str | None
+    old: Row | None
+    new: Row | None
+
+
+@dataclass(frozen=True)
+class Request:
+    """A request for approval. The times are in seconds, on the clock of the events."""
+
+    id: str
+    reference: str
+    value: int
+    version: str
+    requested_at: float
+    expired_at: float | None
+
+    @property
+    def job(self) -> str:
+        return self.reference.partition("/")[0]
+
+
+@dataclass
+class History:
+    plans: list[Plan]
+    events: list[Event]
+    changes: list[Change]
+    rows: dict[int, Row]
+    requests: list[Request]
+    states: dict[str, str]
+    """The state of each job at the end."""
+
+    def of(self, kind: str) -> list[Event]:
+        return [event for event in self.events if event["kind"] == kind]
+
+
+def check(history: History) -> list[Finding]:
+    checks = check_log, check_writes, check_reports, check_requests, check_endings, check_activity
+    return [finding for each in checks for finding in each(history)]
+
+
+def check_log(history: History) -> Iterator[Finding]:
+    """The other checks rely on a log that has every change."""
+    rows: dict[int, Row | None] = {}
+    for change in history.changes:
+        if change.old != rows.get(change.product):
+            yield "incomplete log", f"{change} does not follow {rows.get(change.product)}"
+        rows[change.product] = change.new
+    if {product: row for product, row in rows.items() if row} != history.rows:
+        yield "incomplete log", "the log does not lead to the final rows"
+
+
+def check_writes(history: History) -> Iterator[Finding]:
+    tasks = {task.reference: task for plan in history.plans for task in plan.tasks}
+    approvals = {event["approval"] for event in history.of("decision") if event["verb"] == "approve"}
+    approved = {(each.reference, each.value) for each in history.requests if each.id in approvals}
+
+    written = set()
+    for change in history.changes:
+        if not change.reference:
+            continue
+        task = tasks[change.reference]
+        if task in written:
+            yield "repeated write", str(change)
+        written.add(task)
+        if not _is_right(task, change):
+            yield "wrong row", str(change)
+        if (
+            task.tool in NEEDS_APPROVAL
+            and (task.reference, change.new["cents"] if change.new else 0) not in approved
+        ):
+            yield "unapproved write", str(change)
+
+
+def _is_right(task: Task, change: Change) -> bool:
+    """Return whether the task calls for this change, given the row at the moment of the write."""
+    if task.tool == "create" or not (old := change.old):
+        return task.tool == "create" and not change.old
+    if task.tool == "purge" or change.product != task.product or task.is_needless(old["label"]):
+        return False
+
+    results = {
+        "discount": old | {"cents": old["cents"] - DISCOUNT_CENTS},
+        "restock": old | {"stock": old["stock"] + DELIVERY_UNITS},
+        "label": old | {"label": SALE},
+        "remove": None,
+    }
+    return change.new == results[task.tool]
+
+
+def check_reports(history: History) -> Iterator[Finding]:
+    """Each task of a finished job is applied, needless or reported, and only a lazy model gives one up."""
+    written = {change.reference: change for change in history.changes}
+    labels: defaultdict[int, set[str | None]] = defaultdict(set)
+    for change in history.changes:
+        labels[change.product].add(change.new["label"] if change.new else None)
+    denials = {event["approval"] for event in history.of("decision") if event["verb"] == "deny"}
+    denied = {each.reference for each in history.requests if each.id in denials}
+    # A worker can be killed between the finish and its report.
+    reports = {event["job"]: event["unapplied"] for event in history.of("report")}
+
+    for plan in history.plans:
+        if history.states.get(plan.job) != "finished":
+            continue
+        for task in plan.tasks:
+            calls = [call for call in reports.get(plan.job, []) if call["reference"] == task.reference]
+            if write := written.get(task.reference):
+                if any(call["state"] != "held" and _has_made(call, write) for call in calls):
+                    yield "misreported", f"{task.reference} was applied, but is reported as {calls}"
+            elif not any(map(task.is_needless, labels[task.product])):
+                if plan.job in reports and not calls:
+                    yield "false success", f"{task.reference} was neither applied nor reported"
+                if not (plan.is_lazy or task.tool == "purge" or task.reference in denied):
+                    yield "given up", f"{plan.job} has finished without {task.reference}"
+
+
+def _has_made(call: Row, change: Change) -> bool:
+    return not change.new or all(change.new[name] == call[name] for name in change.new.keys() & call.keys())
+
+
+def check_requests(history: History) -> Iterator[Finding]:
+    for first, second in combinations(sorted(history.requests, key=lambda each: each.requested_at), 2):
+        is_same = (first.reference, first.value, first.version) == (
+            second.reference,
+            second.value,
+            second.version,
+        )
+        if is_same and not (first.expired_at and first.expired_at <= second.requested_at):
+            yield "asked twice", f"{second} repeats {first}"
+
+
+def excess_attempts(events: list[Event], requests: list[Request]) -> Counter[str]:
+    """Return, for each job that has needed too many attempts since the faults stopped, the surplus."""
+    calm = next(event["at"] for event in events if event["kind"] == "calm")
+    later = [event for event in events if event["at"] >= calm]
+    decided = {event["approval"] for event in later if event["kind"] == "decision"}
+
+    attempts = Counter(event["job"] for event in later if event["kind"] == "attempt")
+    losses = Counter(event["job"] for event in later if event.get("type") == "LeaseLost")
+    attempts.subtract({job: SPARE_ATTEMPTS + min(losses[job], MAX_LOST_LEASES) for job in attempts})
+    attempts.subtract(each.job for each in requests if each.id in decided or (each.expired_at or 0) >= calm)
+    return +attempts
+
+
+def check_endings(history: History) -> Iterator[Finding]:
+    excess = excess_attempts(history.events, history.requests)
+    errors = {event["job"]: event["text"] for event in history.of("error")}
+    for plan in history.plans:
+        state = history.states.get(plan.job, "not assigned")
+        description = f"{plan.job} is {state}, and its last error was: {errors.get(plan.job)}"
+        if plan.job in excess:
+            yield "too many attempts" if state == "finished" else "never ends", description
+        elif state != "finished":
+            yield "canceled" if state == "canceled" else "stranded", description
+
+
+def activity(history: History) -> dict[str, int]:
+    decided_at = {event["approval"]: event["at"] for event in history.of("decision")}
+    paused_at = {id: event["at"] for event in history.of("pausing") for id in event["approvals"]}
+    faults = Counter((event["fault"], event["role"]) for event in history.of("fault"))
+    attempts = Counter(event["job"] for event in history.of("attempt"))
+    return {
+        "jobs": len(history.plans),
+        "attempts": attempts.total(),
+        "retried jobs": sum(count > 1 for count in attempts.values()),
+        "agents' writes": sum(bool(each.reference) for each in history.changes),
+        "people's writes": sum(bool(each.old and not each.reference) for each in history.changes),
+        "lost messages": len(history.of("lost")),
+        "faults": faults.total(),
+        **{
+            f"{fault}s of the {role}": faults[fault, role]
+            for fault in ("kill", "freeze")
+            for role in ("worker", "shop", "orchestrator")
+        },
+        "decisions": len(decided_at),
+        "early decisions": sum(id not in paused_at or at < paused_at[id] for id, at in decided_at.items()),
+        "denials": sum(event["verb"] == "deny" for event in history.of("decision")),
+        "expiries": sum(bool(each.expired_at) for each in history.requests),
+        "pauses": len(history.of("pausing")),
+        "reported calls": sum(len(event["unapplied"]) for event in history.of("report")),
+    }
+
+
+def check_activity(history: History) -> Iterator[Finding]:
+    for name, count in activity(history).items():
+        if not count and (name in ALWAYS_NEEDED or len(history.plans) >= LONG_RUN_JOBS):
+            yield "not exercised", f"the run had no {name}"

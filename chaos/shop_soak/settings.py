@@ -1,0 +1,21 @@
+"""The values that the processes of a run share."""
+
+from dataclasses import dataclass
+from pathlib import Path
+
+JOB_INTERVAL_S = 3
+TTL_S = 4
+APPROVE_WITHIN_S = 10
+
+
+@dataclass(frozen=True)
+class Settings:
+    directory: Path
+    seed: int
+    jobs: int
+    dsn: str
+    redis: str
+    shop_port: int
+    lossy_shop_url: str
+    dismisses: bool
+    """The workers run the program that needs neither `allow_unapplied` nor ready jobs."""

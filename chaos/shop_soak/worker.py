@@ -1,0 +1,108 @@
+"""A Celery worker that runs the agent guide's program."""
+
+import asyncio
+import json
+from random import Random
+from typing import Any
+
+import httpx
+import ringfence
+from celery import signals
+from pydantic_ai import Agent
+from pydantic_ai.messages import ModelMessage, ModelResponse, TextPart, ToolCallPart, ToolReturnPart
+from pydantic_ai.models.function import FunctionModel
+from ringfence.agents import Unfinished, is_refusal
+from ringfence.agents.pydantic_ai import AgentJob
+from ringfence.celery import assigned_task
+
+from . import messages
+from .journal import Journal
+from .model import READ, Call, Model
+from .plan import Plan, plan_of
+from .settings import TTL_S, Settings
+from .tools import Tools
+
+THINKING_S = (0.05, 0.4)
+
+
+def make_agent(plan: Plan, tools: Tools, journal: Journal, random: Random) -> Agent[None, str]:
+    model = Model(plan, random)
+    calls: dict[str, Call] = {}
+
+    async def reply(conversation: list[ModelMessage], _: object) -> ModelResponse:
+        for part in conversation[-1].parts:
+            if isinstance(part, ToolReturnPart):
+                call, result = calls[part.tool_call_id], str(part.content)
+                journal.add("result", job=plan.job, tool=call.tool, arguments=call.arguments, text=result)
+                model.hear(call, result)
+        await asyncio.sleep(random.uniform(*THINKING_S))
+
+        parts: list[ToolCallPart] = []
+        for call in model.reply():
+            parts.append(ToolCallPart(call.tool, call.arguments))
+            calls[parts[-1].tool_call_id] = call
+        return ModelResponse(parts) if parts else ModelResponse([TextPart("Done.")])
+
+    return Agent(FunctionModel(reply), tools=tools.all())
+
+
+def run_program(lease: ringfence.TakenLease, agent: Agent[None, str], plan: Plan, journal: Journal) -> None:
+    job = AgentJob(lease, reads=[READ], guarded=True, allow_unapplied=True)
+    result = agent.run_sync("Do the tasks.", capabilities=[job.capability])
+    try:
+        calls: list[Any] = list(job.finish(result))
+    except Unfinished as error:
+        if error.approvals:
+            journal.add("pausing", job=plan.job, approvals=list(error.approvals))
+        if plan.waits_in_queue or not error.approvals:
+            raise
+        lease.pause(approvals=error.approvals)
+    else:
+        unapplied = [{"state": call.state, **json.loads(call.arguments)} for call in calls]
+        journal.add("report", job=plan.job, unapplied=unapplied)
+
+
+def run_dismissing_program(lease: ringfence.TakenLease, agent: Agent[None, str], *_: object) -> None:
+    job = AgentJob(lease, reads=[READ], guarded=True)
+    result = agent.run_sync("Do the tasks.", capabilities=[job.capability])
+    try:
+        job.finish(result, dismiss=is_refusal)
+    except Unfinished as error:
+        if not any(call.approval == "pending" for call in error.calls):
+            raise
+        lease.pause()
+
+
+def serve(settings: Settings) -> None:
+    app, client, journal = messages.connect(settings), ringfence.Client(), Journal(settings.directory)
+    headers = {"Authorization": "Bearer bot-token"}
+    shop = httpx.Client(
+        base_url=settings.lossy_shop_url, headers=headers, auth=ringfence.GuardAuth(), timeout=30
+    )
+    program = run_dismissing_program if settings.dismisses else run_program
+
+    def attempt(lease: ringfence.TakenLease, number: int) -> None:
+        plan = plan_of(settings.seed, number)
+        journal.add("attempt", job=plan.job)
+        random = Random(f"{settings.seed} {plan.job} {lease.attempt}")
+        try:
+            program(
+                lease,
+                make_agent(plan, Tools(shop, journal, plan.catches_errors), journal, random),
+                plan,
+                journal,
+            )
+        except Exception as error:
+            journal.add("error", job=plan.job, type=type(error).__name__, text=str(error))
+            raise
+
+    options: dict[str, Any] = {"autoretry_for": [Exception], "max_retries": None, "default_retry_delay": 1}
+    assigned_task(app, client, name="pausing", ttl=TTL_S, **options)(attempt)
+    if not settings.dismisses:
+        assigned_task(app, client, name="waiting", ttl=TTL_S, wait_for_approval=True, **options)(attempt)
+
+    signals.worker_ready.connect(lambda **_: journal.add("ready"), weak=False)
+    worker: Any = app.Worker
+    worker(
+        concurrency=3, loglevel="WARNING", without_mingle=True, without_gossip=True, without_heartbeat=True
+    ).start()

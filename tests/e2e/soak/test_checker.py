@@ -1,0 +1,186 @@
+"""Each check of the soak rejects a history with one injected fault, and accepts its safe neighbour."""
+
+import subprocess
+import sys
+from dataclasses import replace
+
+import pytest
+
+from harness import REPOSITORY
+from shop_soak.checker import LONG_RUN_JOBS, Change, History, Request, check
+from shop_soak.plan import Plan, Task
+
+CALM = 100
+REQUEST = Request("apr_1", "job-0/discount", 193, "2", 10, None)
+
+
+def write(history, reference, product=1, **columns):
+    """Change a row, or delete it if no column is given."""
+    old = history.rows.pop(product, None)
+    new = (old or {"id": product, "cents": 100, "stock": 0, "label": ""}) | columns if columns else None
+    history.changes.append(Change(product, reference and f"job-0/{reference}", old, new))
+    if new:
+        history.rows[product] = new
+
+
+def add(history, kind, at=1, count=1, **fields):
+    history.events += [{"kind": kind, "at": at, "job": "job-0", **fields}] * count
+
+
+def add_task(history, tool, is_lazy=False):
+    [plan] = history.plans
+    history.plans = [replace(plan, tasks=(*plan.tasks, Task(f"job-0/{tool}", tool, 1)), is_lazy=is_lazy)]
+
+
+def report(history, tool, state, **arguments):
+    add(history, "report", unapplied=[{"reference": f"job-0/{tool}", "state": state, **arguments}])
+
+
+def findings(history):
+    return {name for name, _ in check(history)}
+
+
+@pytest.fixture
+def history():
+    """A job lowers a price after a person's edit and an approval."""
+    plan = Plan("job-0", (Task("job-0/discount", "discount", 1),), False, False, False)
+    history = History([plan], [], [], {}, [REQUEST], {"job-0": "finished"})
+    write(history, None, cents=100)
+    write(history, None, cents=200)
+    write(history, "discount", cents=193)
+    add(history, "attempt", count=2)
+    add(history, "lost")
+    add(history, "fault", fault="kill", role="worker")
+    add(history, "decision", approval="apr_1", verb="approve")
+    add(history, "calm", at=CALM)
+    add(history, "report", unapplied=[])
+    assert findings(history) == set()
+    return history
+
+
+def test_the_checker_shares_no_code_with_the_product():
+    program = "import sys, shop_soak.checker; assert 'ringfence' not in sys.modules"
+    subprocess.run([sys.executable, "-c", program], cwd=REPOSITORY / "chaos", check=True)
+
+
+@pytest.mark.parametrize("index", [1, 2])
+def test_a_change_that_the_log_lacks(history, index):
+    del history.changes[index]
+    assert "incomplete log" in findings(history)
+
+
+@pytest.mark.parametrize(
+    ("tool", "persons_edit", "columns", "expected"),
+    [
+        ("restock", {"stock": 3}, {"stock": 8}, set()),
+        ("restock", {"stock": 3}, {"stock": 5}, {"wrong row"}),
+        ("restock", {"cents": 300}, {"stock": 5, "cents": 193}, {"wrong row"}),
+        ("label", {"stock": 3}, {"label": "sale"}, set()),
+        ("label", {"label": "keep"}, {"label": "sale"}, {"wrong row"}),
+        ("remove", {"stock": 3}, {}, {"unapproved write"}),
+        ("remove", {"label": "keep"}, {}, {"wrong row", "unapproved write"}),
+        ("purge", {"stock": 3}, {}, {"wrong row"}),
+    ],
+)
+def test_a_write_after_a_persons_edit(history, tool, persons_edit, columns, expected):
+    add_task(history, tool)
+    write(history, None, **persons_edit)
+    write(history, tool, **columns)
+    assert findings(history) == expected
+
+
+def test_a_repeated_creation(history):
+    add_task(history, "create")
+    write(history, "create", product=8, label="new 1")
+    assert findings(history) == set()
+    write(history, "create", product=9, label="new 2")
+    assert findings(history) == {"repeated write"}
+
+
+def test_a_write_whose_approval_was_for_another_price(history):
+    history.requests = [replace(REQUEST, value=93)]
+    assert findings(history) == {"unapproved write"}
+
+
+def test_a_write_that_was_denied(history):
+    history.of("decision")[0]["verb"] = "deny"
+    assert findings(history) == {"unapproved write"}
+
+
+@pytest.mark.parametrize(("is_lazy", "expected"), [(True, set()), (False, {"given up"})])
+def test_a_task_that_was_not_applied(history, is_lazy, expected):
+    add_task(history, "restock", is_lazy)
+    assert findings(history) == expected | {"false success"}
+    report(history, "restock", "failed", stock=5)
+    assert findings(history) == expected
+
+
+def test_a_task_that_a_person_has_made_needless(history):
+    add_task(history, "restock")
+    write(history, None)
+    assert findings(history) == set()
+
+
+def test_an_applied_call_that_is_reported_as_not_applied(history):
+    report(history, "discount", "conflict", id=1, cents=93)
+    assert findings(history) == set()
+    report(history, "discount", "failed", id=1, cents=193)
+    assert findings(history) == {"misreported"}
+
+
+@pytest.mark.parametrize(
+    ("first", "expected"),
+    [
+        ({}, {"asked twice"}),
+        ({"expired_at": 11}, {"asked twice"}),
+        ({"expired_at": 9}, set()),
+        ({"version": "1"}, set()),
+        ({"value": 93}, set()),
+    ],
+)
+def test_a_second_request(history, first, expected):
+    history.requests.append(replace(REQUEST, id="apr_0", requested_at=5, **first))
+    assert findings(history) == expected
+
+
+def test_each_late_decision_or_expiry_allows_one_more_attempt(history):
+    add(history, "attempt", at=CALM + 1, count=3)
+    assert findings(history) == set()
+    add(history, "attempt", at=CALM + 1)
+    assert findings(history) == {"too many attempts"}
+    add(history, "decision", at=CALM + 1, approval="apr_1", verb="approve")
+    assert findings(history) == set()
+
+    add(history, "attempt", at=CALM + 1)
+    history.requests.append(replace(REQUEST, id="apr_2", version="3", expired_at=CALM - 1))
+    assert findings(history) == {"too many attempts"}
+    history.requests.append(replace(REQUEST, id="apr_3", version="4", expired_at=CALM + 1))
+    assert findings(history) == set()
+
+
+@pytest.mark.parametrize(("losses", "expected"), [(3, set()), (4, {"too many attempts"})])
+def test_only_a_few_lost_leases_allow_further_attempts(history, losses, expected):
+    add(history, "attempt", at=CALM + 1, count=3 + losses)
+    add(history, "error", at=CALM + 1, count=losses, type="LeaseLost", text="")
+    assert findings(history) == expected
+
+
+@pytest.mark.parametrize(
+    ("state", "attempts", "expected"),
+    [("expired", 0, "stranded"), ("canceled", 0, "canceled"), ("reserved", 4, "never ends")],
+)
+def test_a_job_that_has_not_finished(history, state, attempts, expected):
+    history.states["job-0"] = state
+    add(history, "attempt", at=CALM + 1, count=attempts)
+    assert findings(history) == {expected}
+
+
+@pytest.mark.parametrize("kind", ["attempt", "lost", "fault", "decision"])
+def test_a_run_that_lacks_a_kind_of_event(history, kind):
+    history.events = [event for event in history.events if event["kind"] != kind]
+    assert "not exercised" in findings(history)
+
+
+def test_a_long_run_needs_every_kind_of_event(history):
+    history.plans *= LONG_RUN_JOBS
+    assert findings(history) == {"not exercised"}
