@@ -282,7 +282,11 @@ fn unapplied_calls(history: &[HistoryEntry]) -> Option<String> {
     let line = |entry: &HistoryEntry| {
         let tool = entry.tool.as_ref().filter(|_| latest[&entry.name] == entry.number)?;
         let status = entry.status.map(|status| format!(" (status {status})")).unwrap_or_default();
-        Some(format!("{}. {}{status}", entry.number, tool.name.replace('\n', " ")))
+        // The status of a call that has needed approval is the same whatever became of its request.
+        let request = entry.approval_operation.or(entry.operation);
+        let advice =
+            request.map(|id| format!("; for the reason, see `ringfence op show {id}`")).unwrap_or_default();
+        Some(format!("{}. {}{status}{advice}", entry.number, tool.name.replace('\n', " ")))
     };
     let unapplied =
         history.iter().filter(|entry| entry.outcome == HistoryOutcome::NotDone && !entry.is_finished);
