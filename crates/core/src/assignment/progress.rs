@@ -40,12 +40,12 @@ impl State {
             return;
         }
 
-        let done = history.done_writes();
+        let (done, is_reported) = (history.done_writes(), history.attention.is_some());
         let idle = if done > history.applied_writes { 0 } else { history.idle_attempts + 1 };
         self.jobs
             .update_history(id, |history| (history.idle_attempts, history.applied_writes) = (idle, done));
         self.index_job(id, None);
-        if idle == limits::MAX_IDLE_ATTEMPTS {
+        if idle == limits::MAX_IDLE_ATTEMPTS && !is_reported {
             self.emit_job_change(id, JobChange::Idle, apply);
         }
     }

@@ -303,7 +303,7 @@ impl core::str::FromStr for JobFilter {
             "stuck" => Ok(Self::Stuck),
             "ready" => Ok(Self::Ready),
             state => state.parse().map(Self::State).map_err(
-                |_| "expected waiting, reserved, taken, paused, ready, stuck, finished, canceled or expired",
+                |_| "expected waiting, reserved, taken, paused, stuck, ready, finished, canceled or expired",
             ),
         }
     }
