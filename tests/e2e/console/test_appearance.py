@@ -22,8 +22,9 @@ STEPS = [
 
 
 def test_inbox(open_console, tenant):
-    Run(tenant, name="hotfix").acquire(purpose="patch the config")
-    _, closed = pending(tenant, command={"artifact": "1.4.2", "replicas": 12, "canary": False})
+    run, closed = pending(tenant, command={"artifact": "1.4.2", "replicas": 12, "canary": False})
+    run.api.call("DELETE", f"/v1/leases/{run.lease['id']}")
+    Run(tenant, name="hotfix").api.acquire(closed["resource"], purpose="patch the config")
     saga = Run(tenant, name="rollout").acquire("release/eu/**").claim(resource="release/eu/api", steps=STEPS)
     tenant.set_rules(ADMISSION, RULE)
     Run(tenant, name="triage", allow=["tickets/ops/**"])
