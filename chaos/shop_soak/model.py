@@ -10,7 +10,7 @@ from .plan import DELIVERY_UNITS, DISCOUNT_CENTS, SALE, Plan, Task
 
 READ = "get_product"
 SAVED, MISSING = "Saved", "There is no such product."
-FINAL_OR_PENDING = ("succeeded", "denied", "Error 403", "awaits a person's approval")
+FINAL_OR_PENDING = ("succeeded", "denied", "Error 410", "awaits a person's approval")
 MAX_REPLIES = 25
 MAX_FAILURES = 2
 
@@ -113,7 +113,7 @@ class Model:
             reference = call.arguments["reference"]
             if "may have taken effect" in heading or "is unknown" in heading:
                 self._unknown = call
-            elif "already made" in heading or "denied" in heading or "status 403" in heading:
+            elif "already made" in heading or "denied" in heading or "status 410" in heading:
                 self._open.pop(reference, None)
             elif "status 422" in heading:
                 self._has_learned_label_limit = True

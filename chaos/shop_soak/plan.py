@@ -17,7 +17,7 @@ class Task:
 
     `discount` and `restock` add to what the model has read, so a repeated or stale write shows in the row.
     `label` puts a product on sale, and `remove` deletes it, unless a person has labelled it `keep`.
-    `create` adds a product in any wording. The shop does not let agents `purge`.
+    `create` adds a product in any wording. The shop refuses every `purge`.
     """
 
     reference: str

@@ -91,7 +91,8 @@ def serve(settings: Settings) -> None:
         return write(db, "INSERT INTO products (label) VALUES (:value)", change)
 
     @app.post("/products/{id}/purge")
+    @guarded(guard, "product/{id}", "edit", protected=True, commits=True)
     def purge(id: int, change: Change, db: Session = session) -> dict[str, int]:
-        return write(db, "DELETE FROM products WHERE id = :id", change, id)
+        raise HTTPException(410, "products can no longer be purged")
 
     uvicorn.run(app, port=settings.shop_port, access_log=False, timeout_keep_alive=600)

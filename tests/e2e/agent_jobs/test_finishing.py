@@ -132,21 +132,15 @@ def test_an_undeclared_route_is_a_refusal_only_with_the_option(take, order, prod
 
 
 @both_sdks
-@pytest.mark.parametrize("losses", first_in_ci(4, 1))
-@pytest.mark.parametrize("allows_unapplied", first_in_ci(True, False))
-def test_a_lost_write_to_an_undeclared_route_is_settled_by_its_refusal(
-    take, guarded, allows_unapplied, losses
-):
-    """No lookup can settle it, because a guard answers those only on its own routes."""
-    guarded.fail(*[lose_response] * losses)
+def test_the_refusal_of_an_undeclared_route_does_not_settle_a_lost_write(take, guarded):
+    """During a deploy that declares the route, another replica may have applied the first copy."""
+    guarded.fail(lose_response)
     guarded.save(take(), 90, action="undeclared")
 
     worker = take()
-    notice = guarded.read(worker)
-    if "may have taken effect" in notice.text or not allows_unapplied:
-        guarded.save(worker, 90, notice, action="undeclared")
+    guarded.save(worker, 90, guarded.read(worker), action="undeclared")
     finished = worker.finish()
-    assert finished.unapplied == [("refused", 0)] if allows_unapplied else finished.error == "OutcomeUnknown"
+    assert finished.error == "OutcomeUnknown" and "job resolve" in finished.text
 
 
 @python_in_ci

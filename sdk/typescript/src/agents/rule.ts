@@ -116,7 +116,6 @@ export class Rule {
     this.#worker.finishRefusal =
       "the job has an agent, so only its AgentJob can finish it; call `job.finish(result)`, or " +
       "`lease.pause()` if the agent waits for a person";
-    if (allowUnapplied) this.#worker.trustRouteRefusals();
   }
 
   /** Whether the agent must end, although its framework would pass the error to the model. */

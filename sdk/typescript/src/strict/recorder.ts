@@ -36,8 +36,6 @@ export class Recorder {
   readonly hasReadiness: boolean;
   readonly known: KnownEntries;
   readonly routing: Routing;
-  /** Whether a guard's refusal of an undeclared route also settles the earlier copies of that write. */
-  trustsRouteRefusals = false;
   #sequence = 0;
 
   constructor(

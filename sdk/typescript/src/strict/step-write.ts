@@ -1,7 +1,7 @@
 import { ApprovalDenied, ApprovalPending, hasCode, OutcomeUnknown, StepError } from "../errors.js";
 import { debugJob } from "../log.js";
 import { findByKey } from "../once/claims.js";
-import { evidenceOf, evidenceOfError, isSuccess, markUnsent, problemOf } from "../request/evidence.js";
+import { evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
 import { now, sleep } from "../time.js";
@@ -109,8 +109,7 @@ export class StepWrite {
       throw error;
     });
     const evidence = await evidenceOf(response);
-    const isFinal = evidence === "rejected" && (await this.#refusesEveryCopy(response));
-    this.finding = findingOf(this.entry!, isFinal ? "spent" : evidence, response);
+    this.finding = findingOf(this.entry!, evidence, response);
     this.#isUnanswered = !this.finding;
     warnIfUnguarded(request, response);
     if (this.finding) this.entry = await this.recorder.correctRoute(this.entry!, this.finding);
@@ -119,14 +118,6 @@ export class StepWrite {
     if (evidence === "done" || this.entry!.outcome === "done")
       throw await this.recorder.alreadyWritten(this.entry!);
     return evidence === "spent" && mayResend ? this.#sendToGuard(adapter, request, false) : response;
-  }
-
-  /** Returns whether the route is undeclared. That depends on no state, and no lookup can show it. */
-  async #refusesEveryCopy(response: Response): Promise<boolean> {
-    // After a redirect, the refusal is that of another route.
-    if (!this.recorder.trustsRouteRefusals || this.entry!.sends < 2 || response.redirected) return false;
-    const { error, field } = await problemOf(response);
-    return error === "forbidden" && field === "route";
   }
 
   /** The cluster records a gateway's write itself, so that needs an event only to get a key. */

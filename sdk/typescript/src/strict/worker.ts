@@ -56,11 +56,6 @@ export class Worker {
     return this.#recorder.hasReadiness;
   }
 
-  /** Lets a guard's refusal of an undeclared route also settle the earlier copies of that write. */
-  trustRouteRefusals(): void {
-    this.#recorder.trustsRouteRefusals = true;
-  }
-
   /** The job's run-once function that the caller is inside. Its operation stands for its write in the history. */
   get runOnceAttempt(): Attempt | undefined {
     return enclosingAttempts().find(({ lease }) => lease === this.#recorder.lease);

@@ -371,9 +371,7 @@ class StepExchange(_RecordedExchange):
         if is_success(response):
             step.has_written, self._is_redirect_after_success = True, response.is_redirect
         if kind and not self._is_gateway:
-            is_final = self._refuses_every_copy(response)
-            send.has_earlier_copy &= not is_final
-            step.finding = self._finding_in(response, "spent" if is_final else kind)
+            step.finding = self._finding_in(response, kind)
             await self._correct_route(step.finding)
         if is_success(response):
             return False
@@ -393,14 +391,6 @@ class StepExchange(_RecordedExchange):
         await self._announce()
         self._authorize(request)
         return True
-
-    def _refuses_every_copy(self, response: Any) -> bool:
-        """Return whether the route is undeclared. That depends on no state, and no lookup can show it."""
-        if not (self._job.trusts_route_refusals and self._entry.sends > 1 and response.status_code == 403):
-            return False
-        is_undeclared = field_of(response, "error") == "forbidden" and field_of(response, "field") == "route"
-        # After a redirect, the refusal is that of another route.
-        return bool(is_undeclared and not response.history)
 
     async def _prepare_resend(self, request: Any, response: Any, send: Send) -> None:
         """Continue a write to which a tool call has added its version."""

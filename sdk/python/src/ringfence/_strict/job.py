@@ -42,8 +42,6 @@ class StrictJob:
         self.has_readiness = "job_readiness" in labels
         self.should_withdraw = False
         """Whether finishing also withdraws the job's gateway, MCP and run-once requests for approval."""
-        self.trusts_route_refusals = False
-        """Whether a guard's refusal of an undeclared route also settles the earlier copies of that write."""
         self.lookups = lookups
         self.routing = Routing(lease.job, lookups, self.has_level_12)
         self.is_resumed = self.is_adopting = False

@@ -88,7 +88,7 @@ class Rule:
         """The names of the tools that the program has given to the wrapper."""
         self.dismissed: list[FailedCall] = []
         self._job, self._name = job, job.lease.job
-        self._allows_unapplied = job.trusts_route_refusals = allows_unapplied
+        self._allows_unapplied = allows_unapplied
         self._steps, self._turns = Steps(job, framework, allows_unapplied), Turns()
         self._reads = Reads(job, self._turns, roles.reads)
         self._holds = Holds(job, self._steps, self._reads)
