@@ -208,3 +208,54 @@ def test_a_hold_does_not_advise_outdated_arguments(take, guarded):
     fresh = guarded.read(worker, "price", guarded.read(worker))
     notice = guarded.read(take(), "price", fresh).text
     assert "do not copy them" in notice and "same arguments" not in notice
+
+
+FORBIDDING = {
+    "approval_required": 409,
+    "approval_mismatch": 409,
+    "out_of_scope": 403,
+    "action_not_permitted": 403,
+}
+
+
+def guard_rejects(code):
+    problem = {"error": code, "category": "conflict", "resolver": "human", "resource": "stock/1"}
+    headers = {"Content-Type": "application/problem+json"}
+    return lambda _: Reply(FORBIDDING[code], problem | {"detail": "stock/1 is not covered"}, headers)
+
+
+@both_sdks
+@pytest.mark.parametrize("allows_unapplied", first_in_ci(True, False))
+@pytest.mark.parametrize("code", first_in_ci(*FORBIDDING))
+def test_an_approved_write_that_the_guard_forbids_is_a_refusal(take, guarded, allows_unapplied, code):
+    worker = take()
+    guarded.fail()
+    read = guarded.read(worker)
+    guarded.save(worker, 90, read, action="discount")
+    guarded.decide("approve")
+    guarded.fail(*[guard_rejects(code)] * 2)
+    saved = guarded.save(worker, 90, read, action="discount")
+    if not allows_unapplied:
+        assert worker.finish("refusals").error == "Unfinished"
+        return
+
+    assert saved.error and saved.text.endswith("Do not repeat it. The reason: stock/1 is not covered")
+    worker = take()
+    assert f"they were refused (status {FORBIDDING[code]}). Do not send" in guarded.read(worker).text
+    assert worker.finish().unapplied == [("refused", 0)] and guarded.price == 100
+
+
+@both_sdks
+def test_the_services_own_403_is_not_urged_again_and_its_tool_can_declare_it_final(take, guarded):
+    worker = take()
+    guarded.fail(*[lambda _: Reply(403, b"Insufficient funds")] * 2)
+    guarded.save(worker, 90, guarded.read(worker))
+    assert worker.finish().error == "Unfinished"
+
+    worker = take()
+    notice = guarded.read(worker)
+    assert "the service rejected them (status 403). Repeat one only if the cause has gone" in notice.text
+    ops = [guarded.post(90) | {"unchecked": True}, {"refuse": "no funds"}]
+    read = guarded.read(worker, "price", notice)
+    assert worker.run(worker.command("save", {"edit": 90}, ops, notice, read)).text.endswith("no funds")
+    assert worker.finish().unapplied == [("refused", 0)]

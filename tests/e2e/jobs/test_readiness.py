@@ -78,6 +78,41 @@ def test_listed_worker_continues_a_ready_job_with_its_options(team, connect):
             call(first)
 
 
+def test_duplicate_messages_neither_replace_a_worker_nor_strand_its_job(team, connect):
+    """The handler is the one that the reference describes under "Use any queue"."""
+    client = connect()
+    first = client.assign_job("roll-out", RELEASE)
+    deploy_or_pause(client, first)
+    approve(team)
+    client.wait_until_ready(first)
+    queue = [first, *(client.continue_job(job["id"]) for _ in range(3) for job in client.jobs(state="ready"))]
+    attempts = []
+
+    def deliver():
+        job_id = queue.pop(0)
+        try:
+            with connect().take(job_id, wait=0) as lease:
+                attempts.append(lease.attempt)
+                once = lease.once(RELEASE, "deploy", slot="7", approval_wait=0)
+                lease.step("deploy", once(lambda: "deployed"))
+        except (ringfence.AssignmentFinished, ringfence.AssignmentPaused, ringfence.AssignmentCanceled):
+            pass
+        except ringfence.Conflict:
+            queue.append(job_id)
+
+    # This worker's own message is lost with it, so only the duplicates can finish the job.
+    with pytest.raises(TimeoutError), client.take(queue.pop(), wait=0) as healthy:
+        for _ in range(6):
+            deliver()
+        assert healthy.step("draft", lambda: "kept") == "kept"
+        assert len(queue) == 2 and not attempts
+        raise TimeoutError
+
+    while queue:
+        deliver()
+    assert attempts == [3] and client.get_job(first)["state"] == "finished"
+
+
 def test_commands_show_and_continue_a_ready_job(team):
     worker = Worker(team, assign(team, "roll-out", RELEASE))
     operation = worker.request_approval("deploy", RELEASE)

@@ -31,8 +31,8 @@ export interface FailedCall extends ToolCall {
 export interface UnappliedCall extends ToolCall {
   /**
    * The reason. It is `refused`, `denied`, `conflict`, `failed` (throttled, lost or crashed), `expired` (its request for
-   * approval), `approved` (but not sent again) or `held` (never sent). A call that `dismiss` has accepted can also be
-   * `pending` or `half_done`.
+   * approval, also if superseded), `approved` (but not sent again) or `held` (never sent). A call that `dismiss` has
+   * accepted can also be `pending` or `half_done`.
    */
   readonly state:
     | "refused"

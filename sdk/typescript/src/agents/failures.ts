@@ -15,12 +15,14 @@ const INVALID_COMMANDS = [
 
 export interface Failure {
   /**
-   * After `unread`, the gateway requires a read that the conversation has not made in this job. After `unrouted`, the guard
-   * or the gateway has no such route for agents. Without `allowUnapplied`, these two count as `other`, so that no program
-   * finishes a job that it left open. After `slot_used`, the call has finished without a write, because another has used
-   * its run-once slot.
+   * After `unread`, the gateway requires a read that the conversation has not made in this job. After `forbidden`, the guard
+   * or the gateway has no such route for agents, or will never admit this write of the job. Without `allowUnapplied`, these
+   * two count as `other`, so that no program finishes a job that it left open. After `rejected`, the service has rejected
+   * the write for a cause that may pass, such as an expired credential. After `slot_used`, the call has finished without a
+   * write, because another has used its run-once slot.
    */
-  kind: "refused" | "denied" | "pending" | "stale" | "unread" | "unrouted" | "slot_used" | "other";
+  kind:
+    "refused" | "denied" | "pending" | "stale" | "unread" | "forbidden" | "rejected" | "slot_used" | "other";
   status?: number;
   /** Digests of the resource and the target of the write. */
   subjects: string[];
@@ -34,6 +36,10 @@ export function isOutage(status: number): boolean {
   return status === 408 || status === 429 || status >= 499;
 }
 
+export function isRejection(status: number): boolean {
+  return status >= 400 && !isOutage(status);
+}
+
 export async function kindOf(response: Response, isGateway: boolean): Promise<Failure["kind"]> {
   const { status, headers } = response;
   const problem = await problemOf(response).catch(() => undefined);
@@ -44,7 +50,11 @@ export async function kindOf(response: Response, isGateway: boolean): Promise<Fa
   if (status === 412 || code === "stale_version" || (status === 428 && headers.has("Ringfence-Resource")))
     return "stale";
   if (gatewayCode === "precondition_required") return "unread";
-  if (gatewayCode === "not_found" || (code === "forbidden" && problem.field === "route")) return "unrouted";
+  if (gatewayCode === "not_found" || (code === "forbidden" && problem.field === "route")) return "forbidden";
+  // The SDK can request an approval only if the guard names the action to approve.
+  if (code === "approval_required" && !gatewayCode && !problem.action) return "forbidden";
+  if (code && ["action_not_permitted", "approval_mismatch", "out_of_scope"].includes(code))
+    return "forbidden";
   if (code === "approval_pending") return "pending";
   if (code === "approval_denied" || (code === "forbidden" && problem.field === "policy")) return "denied";
   if (code && INVALID_COMMANDS.includes(code)) return "refused";
@@ -52,5 +62,6 @@ export async function kindOf(response: Response, isGateway: boolean): Promise<Fa
   // Behind a guard, `not_found` comes from the handler.
   const isFromService = !gatewayCode && (!code || code === "not_found");
   const isWrite = !isGateway || headers.has("Ringfence-Operation");
-  return isFromService && isWrite && REFUSING_STATUSES.includes(status) ? "refused" : "other";
+  if (!(isFromService && isWrite && isRejection(status))) return "other";
+  return REFUSING_STATUSES.includes(status) ? "refused" : "rejected";
 }

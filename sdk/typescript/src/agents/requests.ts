@@ -107,7 +107,7 @@ export class Writing implements Observer {
   get failed(): Write | undefined {
     const failed = [...this.#writes.values()].filter((write) => !write.hasSucceeded);
     const open = failed.filter((write) => !isFinal(write.failure));
-    return open.findLast((write) => write.failure.kind !== "unrouted") ?? open.at(-1) ?? failed.at(-1);
+    return open.findLast((write) => write.failure.kind !== "forbidden") ?? open.at(-1) ?? failed.at(-1);
   }
 
   get latest(): Write | undefined {
@@ -158,6 +158,8 @@ class Write {
   failure: Failure = { kind: "other", subjects: [] };
   /** After a rejection of the conversation's version, the text that tells the model what to read. */
   advice?: string;
+  /** Why the guard or the gateway has forbidden the write. */
+  reason?: string;
   /** The resource, once the target has named it. */
   resource?: string;
   readonly #headers: Headers;
@@ -237,6 +239,7 @@ class Write {
       const paths = versions.of(resource).map(({ path }) => path);
       this.advice = texts.stale(resource, paths, versions.toolsOf(resource), namesPaths);
     }
+    this.reason = kind === "forbidden" ? (await problemOf(response)).detail : undefined;
     this.failure = { kind, status, subjects: this.subjects };
     return false;
   }

@@ -23,7 +23,17 @@ import { type CallRecord, Ledger, readWindows, writeReceipt } from "./ledger.js"
 import { Incomplete, Parts } from "./parts.js";
 import { Writing } from "./requests.js";
 import { MAX_EXCERPT_BYTES, parseStored, type Stored } from "./stored.js";
-import { DENIED, incomplete, lookedUp, NO_RESULT, PENDING, REFUSED, REJECTED, UNCONFIRMED } from "./texts.js";
+import {
+  DENIED,
+  FORBIDDEN,
+  incomplete,
+  lookedUp,
+  NO_RESULT,
+  PENDING,
+  REFUSED,
+  REJECTED,
+  UNCONFIRMED,
+} from "./texts.js";
 import { subjectsAt, type Versions } from "./versions.js";
 
 const MAX_ERROR_BYTES = 4000;
@@ -55,7 +65,7 @@ function refusalIn(error: unknown): Refused | undefined {
 
 function failureOf(error: unknown, writing: Writing): Failure | undefined {
   const failure = writing.failed?.failure;
-  if ((failure?.kind === "other" || failure?.kind === "unrouted") && refusalIn(error))
+  if (failure && ["other", "rejected", "forbidden"].includes(failure.kind) && refusalIn(error))
     return failure.status && !isOutage(failure.status) ? { ...failure, kind: "refused" } : failure;
   const cause = causes(error).find(
     (each) => each instanceof ApprovalPending || each instanceof ApprovalDenied,
@@ -128,8 +138,11 @@ export class Steps {
         if (error instanceof StepError) throw error;
         const refusal = refusalIn(error);
         const isRefused = (isGuarded || refusal) && (await this.#labelFailure(call, record, error, writing));
-        const text =
-          refusal && isRefused ? REFUSED + refusal.message : this.#explain(error, writing, returned);
+        if (isRefused && refusal) throw new Error(REFUSED + refusal.message, { cause: error });
+        const reason = isRefused && writing.failed?.reason;
+        const text = reason
+          ? FORBIDDEN + shorten(reason, MAX_ERROR_BYTES)
+          : this.#explain(error, writing, returned);
         throw text ? new Error(text, { cause: error }) : error;
       });
 
@@ -175,7 +188,9 @@ export class Steps {
     if (!failure) return false;
 
     // Beginning the step again clears the cluster's own record of the rejection.
-    const kind = record.isStale && failure.kind === "other" ? "stale" : failure.kind;
+    let kind = record.isStale && ["other", "rejected"].includes(failure.kind) ? "stale" : failure.kind;
+    // Without the option, only a repetition can finish the job, so the model must not be told to give up.
+    if (kind === "forbidden" && !this.allowsUnapplied) kind = "other";
     const subjects = [...new Set([...failure.subjects, ...record.subjects])].slice(0, MAX_SUBJECTS);
     const reply = formatLabel({ ...record.label, failure: { ...failure, kind, subjects } });
     debugJob(this.lease, "the call %s has failed (%s, status %s)", record.step, kind, failure.status);
@@ -184,7 +199,7 @@ export class Steps {
       arguments: call.digest,
       tool: { ...record.entry.tool!, reply },
     });
-    return kind === "refused" && !record.hasWritten;
+    return (kind === "refused" || kind === "forbidden") && !record.hasWritten;
   }
 
   /** Adds a failed step for the rest of a call. It belongs to no reply, and no call has its digest. */

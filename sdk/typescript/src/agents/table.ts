@@ -57,7 +57,7 @@ export function failedCallOfRow({ record, state }: Row): FailedCall {
 
 /** Returns the operations that decide a call's state. A later rejection overrules its request. */
 export function operationsOf({ isConflict, failure, entries }: CallRecord): string[] {
-  if (isConflict || ["refused", "unrouted", "denied"].includes(failure.kind)) return [];
+  if (isConflict || ["refused", "forbidden", "denied"].includes(failure.kind)) return [];
   return entries
     .filter(({ outcome }) => outcome === "not_done")
     .flatMap((each) => each.approval_operation ?? each.operation ?? []);
@@ -82,7 +82,7 @@ function stateOf(record: CallRecord, requests: Set<string>): State {
   if (record.isConflict) return "conflict";
   // A write that a restore has lost is still owed, whatever became of the call's other steps.
   if (record.entries.some(({ outcome }) => outcome === "lost")) return "failed";
-  if (kind === "refused" || kind === "unrouted") return "refused";
+  if (kind === "refused" || kind === "forbidden") return "refused";
   if (requests.has("approved")) return "approved";
   if (requests.has("expired")) return "expired";
   return kind === "denied" || (requests.has("denied") && requests.size === 1) ? "denied" : "failed";

@@ -1,5 +1,6 @@
 /** The texts that a model reads. The Python SDK has the same ones. */
 import { shorten, type ToolCall } from "./calls.js";
+import { isRejection } from "./failures.js";
 import { type CallRecord, hasWritten } from "./ledger.js";
 import type { Row, State } from "./table.js";
 import { tag, type Versions } from "./versions.js";
@@ -13,6 +14,8 @@ export const REJECTED = "The write of this call was rejected. The tool returned:
 export const UNCONFIRMED =
   "The write of this call may have taken effect. To find out, call the tool again with the same arguments.";
 export const REFUSED = "Not written. The tool has refused this call: ";
+export const FORBIDDEN =
+  "Not written. This job is not permitted to make this call. Do not repeat it. The reason: ";
 export const PENDING =
   "Not written yet. This call awaits a person's approval. Report that and stop. When you are asked to " +
   "continue, repeat it with exactly the same arguments.";
@@ -35,13 +38,14 @@ const REASONS: Partial<Record<State, string>> = {
   denied: `${NOT_APPLIED} they were denied`,
   conflict: `${NOT_APPLIED} they were not based on the current data`,
   failed: `${NOT_APPLIED} they failed or were interrupted`,
-  expired: `${NOT_APPLIED} their requests for approval have expired`,
+  expired: `${NOT_APPLIED} their requests for approval have expired or been superseded`,
   approved: `${NOT_APPLIED} they were approved only later, and must be sent again to take effect`,
   pending: `${NOT_APPLIED} they await a person's approval`,
 };
 const DECIDE =
   "For each one that is still needed, read what it depends on, and decide again. If you arrive at the same " +
   "change, send it with exactly the same arguments.";
+const IF_CAUSE_GONE = "Repeat one only if the cause has gone, and otherwise report it.";
 const OUTDATED =
   "Their arguments are based on an outdated read, so do not copy them. Read the current data, and decide " +
   "again. If it already has such a change, another writer has made it.";
@@ -146,11 +150,22 @@ function headingOf(row: Row, versions: Versions): string {
   }
 
   const { status } = record.failure;
+  if (isRejectedByService(row)) {
+    const advice = isOutdated(record, versions) ? OUTDATED : IF_CAUSE_GONE;
+    return `${NOT_APPLIED} the service rejected them (status ${status}). ${advice}`;
+  }
   const hasStatus = status && (state === "refused" || state === "failed");
   const reason = REASONS[state]! + (hasStatus ? ` (status ${status})` : "");
   if (state === "refused") return `${reason}. Do not send the same arguments again.`;
   if (state === "denied") return `${reason}, and that is final. Do not repeat them or work around it.`;
   return `${reason}. ${state === "conflict" || isOutdated(record, versions) ? OUTDATED : DECIDE}`;
+}
+
+function isRejectedByService({ record, state }: Row): boolean {
+  const { failure } = record.label;
+  if (failure) return failure.kind === "rejected" && (state === "failed" || state === "approved");
+  // Of a write that the worker has not seen, as through MCP, only the status is known.
+  return state === "failed" && isRejection(record.failure.status ?? 0);
 }
 
 /** Returns whether the conversation has read another version of what the call has tried to write. */

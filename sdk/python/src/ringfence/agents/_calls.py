@@ -66,8 +66,8 @@ class UnappliedCall(ToolCall):
 
     Attributes:
         state: The reason. It is `refused`, `denied`, `conflict`, `failed` (throttled, lost or crashed),
-            `expired` (its request for approval), `approved` (but not sent again) or `held` (never sent).
-            A call that `dismiss` has accepted can also be `pending` or `half_done`.
+            `expired` (its request for approval, also if superseded), `approved` (but not sent again) or
+            `held` (never sent). A call that `dismiss` has accepted can also be `pending` or `half_done`.
         status: The HTTP status with which its write was rejected, if it has one.
         later_writes: The job's later calls that have written the same resource, and may have replaced this
             one. Empty if the call has sent no write, because its resource is then not known.

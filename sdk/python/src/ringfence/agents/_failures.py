@@ -9,8 +9,10 @@ REFUSED, DENIED, PENDING, STALE, OTHER = "refused", "denied", "pending", "stale"
 # Without `allow_unapplied`, these two count as `OTHER`, so that no program finishes a job that it left open.
 UNREAD = "unread"
 """The gateway requires a read, which the conversation has not made in this job."""
-UNROUTED = "unrouted"
-"""The guard or the gateway has no such route for agents."""
+FORBIDDEN = "forbidden"
+"""The guard or the gateway has no such route for agents, or will never admit this write of the job."""
+REJECTED = "rejected"
+"""The service has rejected the write for a cause that may pass, such as an expired credential."""
 SLOT_USED = "slot_used"
 """The call has finished without a write, because another has used its run-once slot."""
 REFUSING_STATUSES = (400, 404, 410, 422)
@@ -42,6 +44,10 @@ def is_outage(status: int) -> bool:
     return status in (408, 429) or status >= 499
 
 
+def is_rejection(status: int) -> bool:
+    return status >= 400 and not is_outage(status)
+
+
 def kind_of(response: Any, is_gateway: bool) -> str:
     status, headers = response.status_code, response.headers
     gateway_code = headers.get("Ringfence-Error")
@@ -53,7 +59,12 @@ def kind_of(response: Any, is_gateway: bool) -> str:
     if gateway_code == "precondition_required":
         return UNREAD
     if gateway_code == "not_found" or (code == "forbidden" and field_of(response, "field") == "route"):
-        return UNROUTED
+        return FORBIDDEN
+    # The SDK can request an approval only if the guard names the action to approve.
+    if code == "approval_required" and not gateway_code and not field_of(response, "action"):
+        return FORBIDDEN
+    if code in ("action_not_permitted", "approval_mismatch", "out_of_scope"):
+        return FORBIDDEN
     if code == "approval_pending":
         return PENDING
     if code == "approval_denied" or (code == "forbidden" and field_of(response, "field") == "policy"):
@@ -64,4 +75,6 @@ def kind_of(response: Any, is_gateway: bool) -> str:
     # Behind a guard, `not_found` comes from the handler.
     is_from_service = not gateway_code and (not code or code == "not_found")
     is_write = not is_gateway or "Ringfence-Operation" in headers
-    return REFUSED if is_from_service and is_write and status in REFUSING_STATUSES else OTHER
+    if not (is_from_service and is_write and is_rejection(status)):
+        return OTHER
+    return REFUSED if status in REFUSING_STATUSES else REJECTED

@@ -10,7 +10,7 @@ from .._strict.lookup import origin_of
 from .._strict.observer import Observer, Resend
 from ..errors import Stale
 from . import _receipts, _texts
-from ._failures import STALE, UNREAD, UNROUTED, Failure, is_outage, kind_of
+from ._failures import FORBIDDEN, STALE, UNREAD, Failure, is_outage, kind_of
 from ._receipts import receipt_of
 from ._versions import Versions, oldest, subjects_at, tag
 
@@ -106,7 +106,7 @@ class Writing(Observer):
         """The write that explains the call's failure. A refusal does not hide one that may yet succeed."""
         failed = [each for each in reversed(self._writes.values()) if not each.has_succeeded]
         return min(
-            failed, key=lambda each: (each.failure.is_final, each.failure.kind == UNROUTED), default=None
+            failed, key=lambda each: (each.failure.is_final, each.failure.kind == FORBIDDEN), default=None
         )
 
     @property
@@ -159,6 +159,8 @@ class Write:
         self.failure = Failure()
         self.advice: str | None = None
         """After a rejection of the conversation's version, the text that tells the model what to read."""
+        self.reason = ""
+        """Why the guard or the gateway has forbidden the write."""
 
         self._call = call
         self._header = "Ringfence-If-Version" if "Ringfence-If-Version" in request.headers else "If-Match"
@@ -228,5 +230,6 @@ class Write:
         elif kind == STALE and resource and (self._version or status == 428):
             paths = [each.path for each in call.versions.of(resource)]
             self.advice = _texts.stale(resource, paths, call.versions.tools_of(resource), call.names_paths)
+        self.reason = str(field_of(response, "detail") or "") if kind == FORBIDDEN else ""
         self.failure = Failure(kind, status, self.subjects)
         return False

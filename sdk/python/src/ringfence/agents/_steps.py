@@ -27,7 +27,18 @@ from ..errors import (
 )
 from . import _texts
 from ._calls import Call, Framework, Outcome, Refused, digest_of, short_hash, shorten
-from ._failures import DENIED, OTHER, PENDING, REFUSED, REFUSING_STATUSES, STALE, UNROUTED, Failure, is_outage
+from ._failures import (
+    DENIED,
+    FORBIDDEN,
+    OTHER,
+    PENDING,
+    REFUSED,
+    REFUSING_STATUSES,
+    REJECTED,
+    STALE,
+    Failure,
+    is_outage,
+)
 from ._label import Label
 from ._ledger import Ledger, Record, read_windows, write_receipt
 from ._parts import Incomplete, Parts
@@ -57,7 +68,7 @@ def _refusal_in(error: Exception) -> Refused | None:
 
 def _failure_of(error: Exception, writing: Writing) -> Failure | None:
     failure = writing.failed.failure if writing.failed else None
-    if failure and failure.kind in (OTHER, UNROUTED) and _refusal_in(error):
+    if failure and failure.kind in (OTHER, REJECTED, FORBIDDEN) and _refusal_in(error):
         is_rejected = failure.status and not is_outage(failure.status)
         return replace(failure, kind=REFUSED) if is_rejected else failure
     for cause in causes(error):
@@ -148,6 +159,8 @@ class Steps:
                 is_refused = await self._label_failure(session, call, record, error, writing)
                 if refusal and is_refused:
                     return Outcome(f"{_texts.REFUSED}{refusal}", is_error=True)
+                if is_refused and writing.failed and (reason := writing.failed.reason):
+                    return Outcome(_texts.FORBIDDEN + shorten(reason, MAX_ERROR_BYTES), is_error=True)
             if text := self._explain(error, writing, returned):
                 return Outcome(text, is_error=True)
             raise
@@ -201,13 +214,16 @@ class Steps:
             return False
 
         # Beginning the step again clears the cluster's own record of the rejection.
-        kind = STALE if record.is_stale and failure.kind == OTHER else failure.kind
+        kind = STALE if record.is_stale and failure.kind in (OTHER, REJECTED) else failure.kind
+        # Without the option, only a repetition can finish the job, so the model must not be told to give up.
+        if kind == FORBIDDEN and not self._allows_unapplied:
+            kind = OTHER
         subjects = tuple(dict.fromkeys([*failure.subjects, *sorted(record.subjects)]))[:MAX_SUBJECTS]
         label = replace(record.label, failure=Failure(kind, failure.status, subjects))
         self._job.debug("the call %s has failed (%s, status %s)", record.step, kind, failure.status)
         tool = replace(record.entry.tool, reply=str(label))
         await self._record_open(session, records.Begin(record.step, call.digest, tool=tool))
-        return kind == REFUSED and not record.has_written
+        return kind in (REFUSED, FORBIDDEN) and not record.has_written
 
     def _unobserved_failure(
         self, record: Record, earlier: Record | None, error: Exception, writing: Writing

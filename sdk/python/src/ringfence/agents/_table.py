@@ -10,7 +10,7 @@ from typing import Literal
 
 from . import _receipts
 from ._calls import FailedCall, State, short_hash
-from ._failures import DENIED, PENDING, REFUSED, UNROUTED
+from ._failures import DENIED, FORBIDDEN, PENDING, REFUSED
 from ._ledger import Ledger, Record
 
 
@@ -77,7 +77,7 @@ def reread_receipt(record: Record) -> str:
 
 def operations_of(record: Record) -> list[str]:
     """Return the operations that decide a call's state. A later rejection overrules its request."""
-    if record.is_conflict or record.failure.kind in (REFUSED, UNROUTED, DENIED):
+    if record.is_conflict or record.failure.kind in (REFUSED, FORBIDDEN, DENIED):
         return []
     unwritten = (each for each in record.entries if each.outcome == "not_done")
     return list(filter(None, (each.approval_operation or each.operation for each in unwritten)))
@@ -106,7 +106,7 @@ def _state_of(record: Record, requests: Collection[str]) -> State:
     # A write that a restore has lost is still owed, whatever became of the call's other steps.
     if any(each.outcome == "lost" for each in record.entries):
         return "failed"
-    if kind in (REFUSED, UNROUTED):
+    if kind in (REFUSED, FORBIDDEN):
         return "refused"
     if "approved" in requests:
         return "approved"

@@ -4,6 +4,7 @@ import json
 from collections.abc import Mapping, Sequence
 from urllib.parse import urlsplit
 
+from . import _failures
 from ._calls import State, ToolCall, shorten
 from ._ledger import Record, has_written
 from ._table import Row
@@ -19,6 +20,7 @@ UNCONFIRMED = (
     "The write of this call may have taken effect. To find out, call the tool again with the same arguments."
 )
 REFUSED = "Not written. The tool has refused this call: "
+FORBIDDEN = "Not written. This job is not permitted to make this call. Do not repeat it. The reason: "
 PENDING = (
     "Not written yet. This call awaits a person's approval. Report that and stop. When you are asked to "
     "continue, repeat it with exactly the same arguments."
@@ -43,7 +45,7 @@ _REASONS: Mapping[State, str] = {
     "denied": f"{_NOT_APPLIED} they were denied",
     "conflict": f"{_NOT_APPLIED} they were not based on the current data",
     "failed": f"{_NOT_APPLIED} they failed or were interrupted",
-    "expired": f"{_NOT_APPLIED} their requests for approval have expired",
+    "expired": f"{_NOT_APPLIED} their requests for approval have expired or been superseded",
     "approved": f"{_NOT_APPLIED} they were approved only later, and must be sent again to take effect",
     "pending": f"{_NOT_APPLIED} they await a person's approval",
 }
@@ -51,6 +53,7 @@ _DECIDE = (
     "For each one that is still needed, read what it depends on, and decide again. If you arrive at the same "
     "change, send it with exactly the same arguments."
 )
+_IF_CAUSE_GONE = "Repeat one only if the cause has gone, and otherwise report it."
 _OUTDATED = (
     "Their arguments are based on an outdated read, so do not copy them. Read the current data, and decide "
     "again. If it already has such a change, another writer has made it."
@@ -155,6 +158,9 @@ def _heading(row: Row, versions: Versions) -> str:
         )
 
     reason, status = _REASONS[state], record.failure.status
+    if _is_rejected_by_service(row):
+        advice = _OUTDATED if _is_outdated(record, versions) else _IF_CAUSE_GONE
+        return f"{_NOT_APPLIED} the service rejected them (status {status}). {advice}"
     if status and state in ("refused", "failed"):
         reason += f" (status {status})"
     if state == "refused":
@@ -162,6 +168,13 @@ def _heading(row: Row, versions: Versions) -> str:
     if state == "denied":
         return f"{reason}, and that is final. Do not repeat them or work around it."
     return f"{reason}. {_OUTDATED if state == 'conflict' or _is_outdated(record, versions) else _DECIDE}"
+
+
+def _is_rejected_by_service(row: Row) -> bool:
+    if failure := row.record.label.failure:
+        return failure.kind == _failures.REJECTED and row.state in ("failed", "approved")
+    # Of a write that the worker has not seen, as through MCP, only the status is known.
+    return row.state == "failed" and _failures.is_rejection(row.record.failure.status or 0)
 
 
 def _is_outdated(record: Record, versions: Versions) -> bool:

@@ -58,7 +58,8 @@ def arrival_headers(request: Any, read: TaggedRead, params: Json) -> dict[str, s
         return dict(early[2])
     log.warning(
         "a read of %s has no ETag, because the guard did not see it arrive; "
-        "call `ringfence.guard.django.start`, and route the view through ROOT_URLCONF",
+        "call `ringfence.guard.django.start`, and route the view through ROOT_URLCONF; "
+        "a decorator around the view hides it unless it uses `functools.wraps`",
         read.resource,
     )
     return {}

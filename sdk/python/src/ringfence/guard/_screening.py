@@ -107,7 +107,8 @@ def require_screened(guard: Guard, request: Request, screening: Screening | None
     if not screening or guard not in screening.guards:
         raise ConfigurationError(
             "the guard has `unguarded`, but does not see the application's other routes; "
-            "call `install(app)`, or in Django, put `LookupMiddleware` last in MIDDLEWARE"
+            "call `install(app)`, or in Django, put `LookupMiddleware` last in MIDDLEWARE, "
+            "and add `functools.wraps` to each decorator around the view, which otherwise hides it"
         )
     if request.account is not None and screening.to_ask and not screening.has_found_agent:
         raise ConfigurationError(
