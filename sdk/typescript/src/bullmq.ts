@@ -16,11 +16,15 @@ import type { TakenLease } from "./lease/lease.js";
 const MIN_POLL_MS = 1000;
 const MAX_POLL_MS = 15_000;
 
-/** The parts of BullMQ's `Job` that a processor uses. Its data has the job's ID in `jobId`. */
+/** The parts of BullMQ's `Job` that a processor uses. */
 export interface JobMessage {
+  /** The payload, with the job's ID in `jobId`. */
   data: { jobId: string };
+  /** The number of times that a worker has started this message. */
   attemptsStarted: number;
+  /** Replaces the payload. */
   updateData(data: unknown): Promise<void>;
+  /** Delays the message until a Unix time in milliseconds. */
   moveToDelayed(timestamp: number, token?: string): Promise<void>;
 }
 
