@@ -83,7 +83,6 @@ def test_a_denied_call_need_not_be_repeated(take, order, product):
     assert worker.finish().unapplied == [("denied", 0)] and order.is_finished
 
 
-@pytest.mark.matrix
 @without_the_option
 def test_without_the_option_only_a_later_denial_changes_what_is_dismissed(take, order, product):
     worker = take()
@@ -94,7 +93,6 @@ def test_without_the_option_only_a_later_denial_changes_what_is_dismissed(take, 
     assert [each["approval"] for each in worker.finish("refusals").dismissed] == ["denied"]
 
 
-@pytest.mark.matrix
 def test_a_pending_call_blocks_until_it_is_dismissed_and_is_then_withdrawn(take, order, product):
     worker = take()
     product.save(worker, 90, product.read(worker), action="discount")
@@ -153,7 +151,6 @@ def test_a_tool_refuses_arguments_that_the_model_corrects(take, order, guarded):
     assert worker.finish().unapplied == [("refused", 0)] and order.is_finished
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize(("status", "is_refusal"), [(403, True), (429, False)])
 def test_a_tool_cannot_declare_an_outage_to_be_a_refusal(take, guarded, status, is_refusal):
     worker = take()
@@ -185,7 +182,6 @@ def test_other_python_clients_send_a_lost_write_again(take, guarded, client, fau
     assert not guarded.save(worker, 90, guarded.read(worker), client=client).error and guarded.price == 90
 
 
-@pytest.mark.matrix
 @without_the_option
 def test_the_model_gets_no_response_that_a_lookup_has_found(take, guarded):
     worker = take()

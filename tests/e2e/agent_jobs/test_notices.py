@@ -37,7 +37,6 @@ def test_the_first_reply_gets_one_notice_of_every_call(take, order):
     assert worker.finish().unapplied == [("refused", 0), *[("failed", 0)] * 11, ("held", 0)]
 
 
-@pytest.mark.matrix
 def test_a_stored_conversation_is_told_once(take, order):
     worker, order.service_faults = take(), [no_fault, throttle]
     paid = worker.add("pay", reply="a")
@@ -55,7 +54,6 @@ def test_a_stored_conversation_is_told_once(take, order):
     assert worker.finish().unapplied == [("failed", 1)]
 
 
-@pytest.mark.matrix
 def test_a_parent_and_its_sub_agent_are_both_told(take, order):
     worker, order.service_faults = take(), [throttle]
     worker.call("billing", [worker.adding("pay")])
@@ -68,7 +66,6 @@ def test_a_parent_and_its_sub_agent_are_both_told(take, order):
     assert worker.finish().unapplied == [("failed", 0), ("held", 0)] and not order.rows
 
 
-@pytest.mark.matrix
 def test_a_half_done_call_blocks_after_a_notice(take, order):
     worker, order.service_faults = take(), [no_fault, lambda _: Reply(422)]
     steps = [{"step": each, "effect": worker.post(each)} for each in ("close", "mail")]
@@ -98,7 +95,6 @@ def test_a_call_that_has_found_its_slot_used_is_returned(take):
     assert take().finish().unapplied == [("held", 0)]
 
 
-@pytest.mark.matrix
 def test_the_write_of_an_unguarded_tool_is_not_sent_again(take, order):
     worker, order.service_faults = take(), [time_out]
     assert worker.call("sql", [worker.sql() | {"via": "guard"}]).error and order.rows == ["sql"]
@@ -170,7 +166,6 @@ def test_an_mcp_upstream_declares_a_refusal(take, shop, notes):
     assert worker.finish().unapplied == [("refused", 1)]
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("allows_unapplied", [True, False])
 @pytest.mark.parametrize("upstream", ["notes", "down"])
 def test_another_mcp_failure_is_no_refusal(take, shop, notes, upstream):
@@ -181,7 +176,6 @@ def test_another_mcp_failure_is_no_refusal(take, shop, notes, upstream):
     assert worker.finish("refusals").error == "Unfinished"
 
 
-@pytest.mark.matrix
 @pytest.mark.parametrize("allows_unapplied", [True, False])
 def test_an_mcp_call_is_pending_according_to_the_cluster(take, shop, notes):
     worker = take(order := Order(shop, "signed/{}"))

@@ -149,7 +149,6 @@ def test_denial_of_a_covered_row_holds(bank):
     assert (bank.balances(), bank.ports()) == ({}, ["a", "b", "uplink"])
 
 
-@pytest.mark.matrix
 def test_gateway_makes_no_write_that_needs_a_wider_approval(bank, binaries, tmp_path, cleanup):
     tenant = bank.tenant
     draft = binaries.cli("gateway", "init", "--guarded", "--name=bank", "--upstream-url", bank.url).stdout
