@@ -1,5 +1,5 @@
 -- The first part of migration 19. `migrate` applies it ahead of all pending migrations, which it then runs through this function.
--- `../schema.sql` explains it.
+-- `../schema/` explains it.
 
 CREATE OR REPLACE FUNCTION ringfence.run_yielding(task text, scripts text[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE

@@ -1,5 +1,5 @@
 -- Honours the denials in a grant and an attempt's `further_actions` and `covers`, locks each scope of a grant in its own mode, makes
--- `protect` yield to people, and adds `retain_advisory_locks`. It locks no table. `../schema.sql` explains the functions.
+-- `protect` yield to people, and adds `retain_advisory_locks`. It locks no table. `../schema/` explains the functions.
 
 CREATE FUNCTION ringfence.matches_action(rule jsonb, action text) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
     SELECT coalesce(rule->'a', '["*"]') ?| ARRAY['*', action]

@@ -1,4 +1,4 @@
-"""crates/guard/schema.sql describes the same schema that the migrations produce."""
+"""crates/guard/schema describes the same schema that the migrations produce."""
 
 import re
 
@@ -10,7 +10,7 @@ from harness import REPOSITORY
 
 from .support import migrations
 
-SCHEMA = (REPOSITORY / "crates/guard/schema.sql").read_text()
+SCHEMA = "".join(path.read_text() for path in sorted((REPOSITORY / "crates/guard/schema").glob("*.sql")))
 
 RELATIONS = "(SELECT oid FROM pg_class WHERE relnamespace = 'ringfence'::regnamespace)"
 # Each query returns a name and the properties of that object. A null ACL stands for the default one.
@@ -104,8 +104,8 @@ def test_schema_file_defines_each_object_once():
         ("version REPLICA IDENTITY FULL", "version REPLICA IDENTITY DEFAULT", "relation schema_version"),
         ("2) = '00'", "2) = '01'", "trigger ringfence.fence_holders.prune"),
         ("VALUES (6), ", "VALUES ", "rows migrations"),
-        ("RESET check", "GRANT SELECT ON ringfence.marks TO PUBLIC; RESET check", "relation marks"),
-        ("RESET check", "CREATE TYPE ringfence.mode AS ENUM (); RESET check", "object type ringfence.mode"),
+        ("-- 8. Triggers", "GRANT SELECT ON ringfence.marks TO PUBLIC;", "relation marks"),
+        ("-- 8. Triggers", "CREATE TYPE ringfence.mode AS ENUM ();", "object type ringfence.mode"),
     ],
 )
 def test_comparison_finds_a_change(describe, migrated, old, new, difference):

@@ -1,0 +1,46 @@
+-- The guard's PostgreSQL schema, with each table, trigger and function in its current form.
+--
+-- These files are for reading. Databases are installed and upgraded by the migrations in `../sql/`. To change the schema, add a
+-- migration and make the same change here: tests/e2e/guard/test_schema.py fails if the two differ in more than comments and
+-- white space. docs/reference/guard-sql.md describes the functions that a service calls.
+--
+-- Contents, by the number of the file
+--   1. Tables
+--   2. Admitting a write
+--   3. Recording the outcome
+--   4. Fencing
+--   5. Events from the cluster
+--   6. The fast path of the Rust guard
+--   7. Restores, failovers and other clusters
+--   8. Triggers
+--   9. Versions of protected tables
+--  10. Guarded writes to protected tables
+--  11. Protecting a table
+--  12. Migration support
+--
+-- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
+-- the service changes its own rows, and `finish` stores the response in the record.
+--
+-- Terms
+--   grant     The signed token that proves a lease. `claims` is its payload; see docs/reference/grant.md.
+--   fence     A lease's fencing token. A lease that is granted later has a higher one.
+--   scope     A resource ID such as `a/b`, or a subtree such as `a/b/**`, which covers `a/b` and everything below it.
+--   entry     One scope of a grant, as JSON: `s` is the scope, `m` the mode, `a` the allowed actions and `apr` the actions that
+--             need approval.
+--   mode      `x` (exclusive), `s` (shared) or `o` (optimistic). Two modes conflict unless both are `s` or both are `o`.
+--   mark      A high-water mark: the highest fence that this database has seen for one scope and mode.
+--   attempt   A JSON object that describes one request: its grant, key, fingerprint, resource and action.
+--   verdict   The JSON result of checking an attempt: `permitted`, `done` (replay the stored response) or `refused`.
+--
+-- Conventions
+--   - The prefix `of_` keeps a parameter or variable distinct from the column of the same name.
+--   - `ignored := f() IS NULL` calls `f` for its side effect. PL/pgSQL evaluates a simple assignment without starting a query,
+--     as `PERFORM` would.
+--   - The functions that every write calls plan each query once per connection (`plan_cache_mode`). `enable_seqscan = off` keeps a
+--     plan that was made for a small table from scanning that table after it has grown.
+--   - Released guards call these functions, so the names of functions, parameters and columns cannot change.
+
+CREATE SCHEMA IF NOT EXISTS ringfence;
+
+-- Allows a function to appear before the functions that it calls.
+SET LOCAL check_function_bodies = off;

@@ -1,0 +1,153 @@
+-- 3. Recording the outcome
+
+-- Stores the state and response of an admitted write. `made` is the resource's new version, and `fields` is a JSON array of the
+-- fields that changed. A null `of_status` means that the response is too large to store, unless the state is `unknown`.
+--
+-- An external effect is finished in a later transaction, and a retry may have taken over its record by then. The caller therefore
+-- identifies its attempt by the verdict's `begun`, passed as `times`, and the verdict's `deadline_unix_ms`, added to `attempt`. The
+-- number alone is not enough, because it starts at 1 again after `free`. Returns false and changes nothing if the record belongs
+-- to another attempt or is already finished.
+CREATE FUNCTION ringfence.finish(
+    attempt jsonb, of_status integer, of_headers jsonb DEFAULT '[]', of_body bytea DEFAULT '',
+    of_state text DEFAULT 'succeeded', of_reference text DEFAULT NULL, times integer DEFAULT NULL,
+    made bigint DEFAULT NULL, fields jsonb DEFAULT NULL
+) RETURNS boolean LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+BEGIN
+    IF current_setting('ringfence.open_key', true) = attempt->>'key' THEN
+        PERFORM CASE of_state WHEN 'succeeded' THEN ringfence.settle(attempt) IS NULL ELSE ringfence.end_write() IS NULL END;
+    END IF;
+    -- `|| ''` keeps the planner from searching `operations_unresolved`, which has an entry for every recent write.
+    UPDATE ringfence.operations SET state = of_state, reference = coalesce(of_reference, reference),
+        changed_to = made, changed_fields = CASE WHEN made IS NOT NULL THEN fields END,
+        status = of_status, headers = CASE WHEN of_status IS NOT NULL THEN of_headers END,
+        body = CASE WHEN of_status IS NOT NULL THEN of_body END,
+        without_answer = CASE WHEN of_status IS NULL AND of_state <> 'unknown' THEN 'too_large' END,
+        ended_unix_ms = CASE WHEN of_state <> 'unknown' THEN ringfence.now_of(attempt) END
+    WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
+        AND key = attempt->>'key' AND state || '' IN ('running', 'unknown') AND begun = coalesce(times, begun)
+        AND deadline_unix_ms IS NOT DISTINCT FROM coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms);
+    RETURN FOUND;
+END $$;
+
+-- Deletes the record of an attempt that had no effect, so that its key can be used again. It identifies the attempt and returns
+-- false as `finish` does.
+CREATE FUNCTION ringfence.free(attempt jsonb, times integer DEFAULT NULL) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+BEGIN
+    IF current_setting('ringfence.open_key', true) = attempt->>'key' THEN
+        PERFORM ringfence.end_write();
+    END IF;
+    DELETE FROM ringfence.operations
+    WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal'
+        AND key = attempt->>'key' AND state IN ('running', 'unknown') AND begun = coalesce(times, begun)
+        AND deadline_unix_ms IS NOT DISTINCT FROM coalesce((attempt->>'deadline_unix_ms')::bigint, deadline_unix_ms);
+    RETURN FOUND;
+END $$;
+
+-- Inserts the finished record of a write that `enter` has deferred. The parameters are those of `finish`. Every failure is an error, so
+-- the caller can send `COMMIT` without waiting for the result.
+CREATE FUNCTION ringfence.complete(
+    attempt jsonb, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb
+) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.open_key', true) = attempt->>'key' THEN
+        PERFORM CASE of_state WHEN 'succeeded' THEN ringfence.settle(attempt) IS NULL ELSE ringfence.end_write() IS NULL END;
+    END IF;
+    ignored := ringfence.insert_record(attempt, of_status, of_headers, of_body, of_state, made, fields);
+    RETURN ringfence.abandon();
+END $$;
+
+-- Inserts the finished record of a write that has none yet, and returns true.
+CREATE FUNCTION ringfence.insert_record(
+    attempt jsonb, of_status integer, of_headers jsonb, of_body bytea, of_state text, made bigint, fields jsonb
+) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+BEGIN
+    INSERT INTO ringfence.operations (cluster, tenant, principal, key, fingerprint, resource, action, run, lease, fence, state, status,
+        headers, body, without_answer, ended_unix_ms, changed_to, changed_fields, account)
+    VALUES (claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key', attempt->>'fingerprint', attempt->>'resource',
+        attempt->>'action', claims->>'sub', claims->>'lease', (claims->>'fence')::bigint, of_state, of_status, of_headers, of_body,
+        CASE WHEN of_status IS NULL THEN 'too_large' END, ringfence.now_of(attempt), made, CASE WHEN made IS NOT NULL THEN fields END,
+        attempt->>'account');
+    RETURN true;
+END $$;
+
+-- Allows the transaction of a deferred write to commit. Raises an error if a rollback has undone `enter` and released its locks.
+CREATE FUNCTION ringfence.abandon() RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    unfinished refcursor := 'ringfence_unfinished';
+BEGIN
+    -- Either the cursor or the setting proves the admission, because a handler may run `CLOSE ALL` or `RESET ALL`.
+    BEGIN
+        CLOSE unfinished;
+    EXCEPTION WHEN invalid_cursor_name THEN
+        IF coalesce(current_setting('ringfence.deferred', true), '') = '' THEN
+            RAISE 'the transaction that admitted the write has ended' USING ERRCODE = 'RF500';
+        END IF;
+    END;
+    IF current_setting('ringfence.open_key', true) <> ''
+        AND current_setting('ringfence.subject', true) = split_part(current_setting('ringfence.deferred', true), ' ', 3)
+    THEN
+        PERFORM ringfence.end_write();
+    END IF;
+    RETURN set_config('ringfence.deferred', '', true) = '';
+END $$;
+
+-- Records that a write which was rolled back may have had an effect outside its transaction. It admits nothing, because the next holder
+-- needs the record most if the lease has been lost. Returns false if another attempt has taken the key or the business key since.
+-- Other keys can still write to the resource, because a correct handler that had nothing to change leaves the same record.
+CREATE FUNCTION ringfence.record_unknown(attempt jsonb) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    claims jsonb := attempt->'grant';
+BEGIN
+    -- After a rollback to a savepoint, the write is still open.
+    IF current_setting('ringfence.open_key', true) = attempt->>'key' THEN
+        PERFORM ringfence.end_write();
+    END IF;
+    IF current_setting('ringfence.deferred', true) = concat_ws(' ', claims->>'iss', claims->>'tenant', attempt->>'resource') THEN
+        PERFORM ringfence.abandon();
+    END IF;
+
+    PERFORM pg_advisory_xact_lock(ringfence.lock_of_key(claims->>'iss', claims->>'tenant', claims->>'principal', attempt->>'key'));
+    PERFORM ringfence.claim(attempt, 1, jsonb_build_object('approval', attempt #> '{approval,operation}'), ringfence.now_of(attempt));
+    IF NOT ringfence.finish(attempt, NULL, of_state => 'unknown') THEN
+        RETURN false;
+    END IF;
+
+    UPDATE ringfence.operations SET without_answer = 'rolled_back'
+    WHERE cluster = claims->>'iss' AND tenant = claims->>'tenant' AND principal = claims->>'principal' AND key = attempt->>'key';
+    RETURN true;
+END $$;
+
+-- Returns a JSON array of the fields that were changed after `version`, for the response to a write that expected that version.
+-- It reads the latest 100 writes that reported their fields.
+CREATE FUNCTION ringfence.changed_since(of_cluster text, of_tenant text, of_resource text, version bigint) RETURNS jsonb
+LANGUAGE sql STABLE AS $$
+    SELECT coalesce(jsonb_agg(DISTINCT field), '[]') FROM (
+        SELECT changed_fields FROM ringfence.operations
+        WHERE cluster = of_cluster AND tenant = of_tenant AND resource = of_resource
+            AND changed_fields IS NOT NULL AND changed_to > version
+        ORDER BY changed_to DESC LIMIT 100) AS latest, jsonb_array_elements_text(changed_fields) AS field
+$$;
+
+-- Evicts the responses of operations that ended before `then_unix_ms`, and returns their number. The records remain, so that a
+-- late retry is rejected instead of executed again. Guards call this periodically, so it also compacts the change records.
+CREATE FUNCTION ringfence.retire_before(of_cluster text, of_tenant text, then_unix_ms bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    retired bigint;
+BEGIN
+    UPDATE ringfence.operations SET status = NULL, headers = NULL, body = NULL, without_answer = 'retired'
+    WHERE tenant = of_tenant AND status IS NOT NULL AND ended_unix_ms < then_unix_ms
+        AND cluster = ANY (of_cluster || ARRAY(SELECT other FROM ringfence.other_clusters(of_cluster, of_tenant) WHERE is_adopted));
+    GET DIAGNOSTICS retired = ROW_COUNT;
+    PERFORM ringfence.compact_all() FROM ringfence.history WHERE has_protected_tables;
+    RETURN retired;
+END $$;
