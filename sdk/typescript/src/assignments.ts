@@ -1,14 +1,14 @@
 import { randomUUID } from "node:crypto";
 import type { Client } from "./client.js";
 import { ForeignAssignment, hasCode, InvalidRequest, LeaseLost, STOP_ATTEMPT, warnOnce } from "./errors.js";
+import { declare } from "./job/route.js";
+import { Worker } from "./job/worker.js";
 import type { LeaseOptions } from "./lease/holder.js";
 import { isRunOver } from "./lease/keeper.js";
 import type { TakenLease } from "./lease/lease.js";
 import { takeovers } from "./once/takeover.js";
 import { rejectUnknown, type Scopes, writeSet } from "./options.js";
 import type { Run, Work } from "./run.js";
-import { declare } from "./strict/route.js";
-import { Worker } from "./strict/worker.js";
 import { checkDuration, now, sleep } from "./time.js";
 import type { Reply } from "./transport/call.js";
 import type { RunInfo } from "./types.js";

@@ -10,11 +10,11 @@ import {
 } from "./assignments.js";
 import { cancel, type CancelOptions, FailedTakes } from "./cancel.js";
 import { ConfigurationError } from "./errors.js";
-import { type JobOptions, type JobResults, type PlannedJob, runJobs } from "./jobs.js";
 import { WriteKeys } from "./keys/writes.js";
 import type { TakenLease } from "./lease/lease.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
 import { rejectUnknown, type Scopes } from "./options.js";
+import { type JobOptions, type JobResults, type PlannedJob, runJobs } from "./planned-jobs.js";
 import { continueJob, type JobWaitOptions, waitUntilReady } from "./readiness.js";
 import { Run, type Work } from "./run.js";
 import { closedError, Nodes } from "./transport/nodes.js";

@@ -1,5 +1,8 @@
 import { randomUUID } from "node:crypto";
 import { ConfigurationError } from "./errors.js";
+import { observers } from "./job/observer.js";
+import { checkNotRefused } from "./job/refusals.js";
+import { checkStepRun, noteRequest } from "./job/step.js";
 import { replaceRejected } from "./keys/rejected.js";
 import { WAITABLE } from "./keys/usage.js";
 import { WriteKeys } from "./keys/writes.js";
@@ -20,9 +23,6 @@ import {
 } from "./request/prepare.js";
 import { type Adapter, send } from "./request/send.js";
 import type { Run } from "./run.js";
-import { observers } from "./strict/observer.js";
-import { checkNotRefused } from "./strict/refusals.js";
-import { checkStepRun, noteRequest } from "./strict/step.js";
 import { checkDuration, now, sleep } from "./time.js";
 
 /** The options of `guardFetch`. For a private CA, set `NODE_EXTRA_CA_CERTS`. */

@@ -43,7 +43,7 @@ export {
 } from "./errors.js";
 export { type FetchOptions, gatewayFetch, type GatewayOptions, guardFetch } from "./fetch.js";
 export { canonicalJson, fingerprint } from "./fingerprint.js";
-export type { Job, JobOptions, JobResults, PlannedJob } from "./jobs.js";
+export type { Job, JobOptions, JobResults, PlannedJob } from "./planned-jobs.js";
 export type { LeaseOptions } from "./lease/holder.js";
 export type { Lease, StepOptions, TakenLease } from "./lease/lease.js";
 export { isResourceId, resourceId, scopeFromName } from "./names.js";
@@ -53,7 +53,7 @@ export { IntentStore } from "./once/store.js";
 export type { Scope, Scopes } from "./options.js";
 export type { JobWaitOptions } from "./readiness.js";
 export type { Run } from "./run.js";
-export type { History, HistoryWrite } from "./strict/history.js";
+export type { History, HistoryWrite } from "./job/history.js";
 export type { CallOptions } from "./transport/session.js";
 export type { Batch } from "./transport/stream.js";
 export type * from "./types.js";

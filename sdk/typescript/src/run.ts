@@ -1,13 +1,13 @@
 import { Api } from "./api.js";
 import type { Client } from "./client.js";
 import { STOP_ATTEMPT, warn } from "./errors.js";
+import type { Worker } from "./job/worker.js";
 import type { WriteKeys } from "./keys/writes.js";
 import { Holder, type LeaseOptions } from "./lease/holder.js";
 import { isRunOver } from "./lease/keeper.js";
 import { Lease, TakenLease } from "./lease/lease.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
 import type { Scopes } from "./options.js";
-import type { Worker } from "./strict/worker.js";
 import type { Reply } from "./transport/call.js";
 import { Session } from "./transport/session.js";
 import type { LeaseInfo } from "./types.js";

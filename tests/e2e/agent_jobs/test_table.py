@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from ringfence._strict.records import Entry
+from ringfence._job.records import Entry
 from ringfence.agents._ledger import Ledger
 from ringfence.agents._table import Request, Row, awaited_approvals, blocks, reread_receipt, row_of
 

@@ -9,7 +9,7 @@ import pytest
 import requests
 import ringfence
 from ringfence import OutcomeUnknown, StepError, WriteRejected
-from ringfence._strict.route import Route, RoutingNames, parts_of
+from ringfence._job.route import Route, RoutingNames, parts_of
 from urllib3 import Retry
 
 from harness import REPOSITORY

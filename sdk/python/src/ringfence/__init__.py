@@ -10,10 +10,10 @@ from ._adapters import GatewayAuth, GuardAuth
 from ._attempt import Attempt, current_attempt
 from ._client import AsyncClient, Client
 from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, Lease, Run, TakenLease
-from ._jobs import Job, PlannedJob
+from ._job.history import History, HistoryWrite
+from ._planned_jobs import Job, PlannedJob
 from ._store import IntentStore
 from ._stream import AsyncStream, Batch, Stream
-from ._strict.history import History, HistoryWrite
 from ._types import Approval, Operation, Plan, Scope
 from ._view import LeaseView
 from .errors import (

@@ -25,11 +25,11 @@ from ._exchange import (
 from ._gateway import Gateway, PreparedProbe
 from ._handles import AsyncRun, BaseLease, Run
 from ._io import has_running_loop
+from ._job.context import RUNNING_STEPS, current_step, note_request, refuse_unnamed, step_of, unnamed
+from ._job.exchanges import JobExchange, exchange_for
+from ._job.observer import note_read
 from ._redirects import RedirectTrace, strip_on_redirect
 from ._resends import Resends
-from ._strict.context import RUNNING_STEPS, current_step, note_request, refuse_unnamed, step_of, unnamed
-from ._strict.exchanges import JobExchange, exchange_for
-from ._strict.observer import note_read
 from ._time import Duration, seconds
 from ._view import LeaseView
 

@@ -10,15 +10,15 @@ from . import _exit
 from ._assignment_ids import path_of
 from ._cancel import FailedTakes
 from ._directory import read_gateway_url
+from ._job.context import current_step
+from ._job.job import StrictJob
+from ._job.lookup import Lookups
+from ._job.route import RoutingNames
 from ._keeper import loss_reason
 from ._lease import MAX_WAIT_S, POLL_S, RETRY_S, LeaseState
 from ._log import log, warn_once
 from ._run import RunState
 from ._session import Call, Reply, Session, new_key
-from ._strict.context import current_step
-from ._strict.job import StrictJob
-from ._strict.lookup import Lookups
-from ._strict.route import RoutingNames
 from ._time import now
 from ._types import Json, present, strings
 from .errors import AssignmentCanceled, AssignmentPaused, Error, InvalidRequest, StepError

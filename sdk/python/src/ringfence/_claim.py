@@ -9,9 +9,9 @@ from dataclasses import dataclass
 
 from ._callers import has_caller
 from ._intent import Intent, derive_key
+from ._job.context import current_step
 from ._rejections import has_found_existing_object
 from ._session import Session
-from ._strict.context import current_step
 from ._types import Json
 from .errors import Conflict, Error
 

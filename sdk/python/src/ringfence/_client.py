@@ -18,11 +18,11 @@ from ._dual import Blocking, dual, dual_iterator
 from ._execution import Owner
 from ._exit import handle_sigterm
 from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, BaseRun, BaseTakenLease, Lease, Run, TakenLease
-from ._jobs import PlannedJob, Scheduler
+from ._job.route import RoutingNames
 from ._once import RunsOnce
+from ._planned_jobs import PlannedJob, Scheduler
 from ._run import RunState
 from ._session import Nodes, Session
-from ._strict.route import RoutingNames
 from ._time import Duration, millis, seconds
 from ._tls import TlsFiles, tls_context
 from ._types import Json, WriteSet, entries, grant_field, present, strings

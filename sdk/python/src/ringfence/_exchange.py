@@ -14,9 +14,9 @@ from ._bodies import body_digest
 from ._dual import block
 from ._evidence import Writes, count_write
 from ._green import has_green_threads
+from ._job.route import RoutingNames, headers_of
 from ._responses import evidence_in, field_of, is_gateway_read
 from ._session import key_header, new_key
-from ._strict.route import RoutingNames, headers_of
 from ._write_keys import Identity, Outcome, Write, WriteKeys
 
 KEY = "Idempotency-Key"

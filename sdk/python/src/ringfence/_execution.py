@@ -10,6 +10,7 @@ from ._api import wait_for_approval
 from ._claim import WITHOUT_EFFECT, Claim, business_key_holder, claim, continuation, follow
 from ._executor import Executor, report, warn_unreported
 from ._intent import Intent, derive_key, error_about, unknown
+from ._job.context import current_step
 from ._lease import RETRY_S, LeaseState
 from ._log import log
 from ._nesting import check_not_nested
@@ -18,7 +19,6 @@ from ._rejections import EXISTS, has_found_existing_object, rejection_error, rep
 from ._results import Unreadable, failure_of, value_of
 from ._run import RunState
 from ._session import Session, new_key
-from ._strict.context import current_step
 from ._time import now
 from ._types import Json, Scope, entries
 from .errors import Busy, Conflict, Error, Failed, Gone, OutcomeUnknown, Stale

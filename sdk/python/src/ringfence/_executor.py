@@ -12,6 +12,7 @@ from ._evidence import Evidence, count_write
 from ._frameworks import asks_for_another_call
 from ._hold import AsyncLostEvent
 from ._intent import Intent, unknown
+from ._job.context import current_step
 from ._lease import RETRY_S, LeaseState
 from ._log import log
 from ._nesting import enclosing
@@ -21,7 +22,6 @@ from ._responses import evidence_in
 from ._results import NOT_STORED, result_of
 from ._run import run_of
 from ._session import Call, Session, is_transient, new_key
-from ._strict.context import current_step
 from ._time import now
 from ._types import Json, Operation
 from ._uninterrupted import uninterrupted

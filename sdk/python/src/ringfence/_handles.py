@@ -11,12 +11,12 @@ from ._assignment import Takeover
 from ._dual import block, dual
 from ._execution import Owner
 from ._hold import AsyncLostEvent
+from ._job.call import run_step
+from ._job.history import History
 from ._lease import LeaseState
 from ._once import RunsOnce
 from ._run import RunState
 from ._session import Session
-from ._strict.call import run_step
-from ._strict.history import History
 from ._time import Duration, millis, seconds
 from ._types import WriteSet, entries, grant_field, present
 from ._view import LeaseView

@@ -6,10 +6,10 @@ from dataclasses import replace
 from . import _exit
 from ._evidence import count_write
 from ._hold import Hold, usable_until
+from ._job.context import current_step, refuse_unnamed, unnamed
 from ._keeper import loss_reason
 from ._run import RunState
 from ._session import Call, Reply, Session, key_header, new_key
-from ._strict.context import current_step, refuse_unnamed, unnamed
 from ._time import now
 from ._types import Json
 from .errors import Conflict, Error, InvalidRequest, LeaseLost

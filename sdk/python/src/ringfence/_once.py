@@ -19,9 +19,9 @@ from ._frameworks import asks_for_another_call
 from ._hints import is_record
 from ._instances import bind, note_change
 from ._intent import Intent, Options
+from ._job.context import refuse_unnamed, step_of, unnamed
 from ._signature import Signature
 from ._store import IntentStore
-from ._strict.context import refuse_unnamed, step_of, unnamed
 from ._time import Duration, millis, seconds
 from ._types import Approval, Json, present
 from .errors import InvalidRequest, NoEffect

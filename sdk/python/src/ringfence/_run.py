@@ -15,7 +15,7 @@ from ._write_keys import WriteKeys
 from .errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from ._strict.job import StrictJob
+    from ._job.job import StrictJob
 
 
 def run_of(token: str | None) -> str | None:

@@ -16,10 +16,10 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 
 from . import _fork
+from ._job.route import Parts
 from ._job_numbers import Position, Series
 from ._log import warn_once
 from ._session import new_key
-from ._strict.route import Parts
 from .errors import InvalidRequest
 
 MAX_UNSETTLED = 1024

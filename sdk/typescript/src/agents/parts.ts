@@ -1,8 +1,8 @@
 /** The steps that a tool names inside its call, each for one write. */
 import { StepError } from "../errors.js";
-import type { Begin } from "../strict/events.js";
-import { type StepCall, stepCalls, type StepRules } from "../strict/step.js";
-import type { Worker } from "../strict/worker.js";
+import type { Begin } from "../job/events.js";
+import { type StepCall, stepCalls, type StepRules } from "../job/step.js";
+import type { Worker } from "../job/worker.js";
 import { shortHash } from "./calls.js";
 import { formatLabel } from "./label.js";
 import type { CallRecord } from "./ledger.js";

@@ -1,6 +1,6 @@
 /** Runs reading calls, and finds what a conversation has read. */
-import { observers } from "../strict/observer.js";
-import type { Worker } from "../strict/worker.js";
+import { observers } from "../job/observer.js";
+import type { Worker } from "../job/worker.js";
 import { type Call, type Outcome, shortHash } from "./calls.js";
 import { readReceipt, readWindows } from "./ledger.js";
 import { fieldsOf, GONE, READ, receiptOf, TOOL, UNVERSIONED } from "./receipts.js";

@@ -1,9 +1,9 @@
 /** Follows the requests of a tool call: notes the versions of its reads, and gives its writes theirs. */
 import { Stale, warnOnce } from "../errors.js";
+import { targetOf } from "../job/events.js";
+import type { Observer, Resend } from "../job/observer.js";
 import { isSuccess, problemOf } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
-import { targetOf } from "../strict/events.js";
-import type { Observer, Resend } from "../strict/observer.js";
 import { type Failure, isFinal, isOutage, kindOf } from "./failures.js";
 import { ADVANCE, GONE, READ, receiptOf, TOOL } from "./receipts.js";
 import * as texts from "./texts.js";

@@ -8,13 +8,13 @@ import {
   StepError,
   WriteRejected,
 } from "../errors.js";
+import type { Begin } from "../job/events.js";
+import { observers } from "../job/observer.js";
+import { stepCalls } from "../job/step.js";
+import type { Worker } from "../job/worker.js";
 import type { TakenLease } from "../lease/lease.js";
 import { debugJob } from "../log.js";
 import { decodeResult, encodeResult } from "../once/values.js";
-import type { Begin } from "../strict/events.js";
-import { observers } from "../strict/observer.js";
-import { stepCalls } from "../strict/step.js";
-import type { Worker } from "../strict/worker.js";
 import type { HistoryEntry } from "../types.js";
 import { type Call, digestOf, type Outcome, Refused, shorten, shortHash } from "./calls.js";
 import { type Failure, isOutage, REFUSING_STATUSES } from "./failures.js";

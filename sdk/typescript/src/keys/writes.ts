@@ -1,10 +1,10 @@
 import { randomUUID } from "node:crypto";
 import { InvalidRequest, warnOnce } from "../errors.js";
+import { counted, type Declared, isShard, isTenant, partsOf } from "../job/route.js";
 import { invocations } from "../once/invocation.js";
 import { type Evidence, evidenceOf, evidenceOfError } from "../request/evidence.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
-import { counted, type Declared, isShard, isTenant, partsOf } from "../strict/route.js";
 import { type IssuedKey, JobKeys } from "./job.js";
 import { type Usage, usageOf } from "./usage.js";
 

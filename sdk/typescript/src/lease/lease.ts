@@ -1,12 +1,12 @@
 import { ConfigurationError, isError, StepError } from "../errors.js";
+import type { History } from "../job/history.js";
+import { unrecordedWrite } from "../job/refusals.js";
+import type { Worker } from "../job/worker.js";
 import { stepKey } from "../keys/job.js";
 import { noteWrite } from "../once/invocation.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "../once/once.js";
 import { rejectUnknown } from "../options.js";
 import type { Run, Work } from "../run.js";
-import type { History } from "../strict/history.js";
-import { unrecordedWrite } from "../strict/refusals.js";
-import type { Worker } from "../strict/worker.js";
 import { now } from "../time.js";
 import { readGatewayUrl } from "../transport/directory.js";
 import { quoteKey } from "../transport/wire.js";

@@ -1,7 +1,7 @@
 import type { Api } from "../api.js";
 import { ApprovalDenied, Conflict, hasCode, RingfenceError, Stale } from "../errors.js";
 import { fingerprint } from "../fingerprint.js";
-import type { BeforeClaim } from "../strict/step.js";
+import type { BeforeClaim } from "../job/step.js";
 import type { Operation } from "../types.js";
 import { hasCaller } from "./callers.js";
 import type { Intent } from "./intent.js";

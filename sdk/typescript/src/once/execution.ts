@@ -1,8 +1,8 @@
 import type { Api } from "../api.js";
 import { Busy, hasCode, Stale, warn } from "../errors.js";
+import { checkStepRun, type OnceHooks } from "../job/step.js";
 import type { Lease } from "../lease/lease.js";
 import type { Run } from "../run.js";
-import { checkStepRun, type OnceHooks } from "../strict/step.js";
 import { now, sleep } from "../time.js";
 import type { Operation } from "../types.js";
 import { enter, leave } from "./callers.js";

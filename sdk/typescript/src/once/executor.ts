@@ -1,9 +1,9 @@
 import { randomUUID } from "node:crypto";
 import { Failed, hasCode, messageOf, NoEffect, OutcomeUnknown, Unavailable, warn } from "../errors.js";
+import type { OnceHooks } from "../job/step.js";
 import type { Lease } from "../lease/lease.js";
 import type { Rejection } from "../request/send.js";
 import type { Run } from "../run.js";
-import type { OnceHooks } from "../strict/step.js";
 import type { Operation } from "../types.js";
 import { Attempt } from "./attempt.js";
 import { cancelAsReplaced } from "./claims.js";

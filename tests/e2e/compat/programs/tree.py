@@ -22,6 +22,12 @@ CURRENT = (
     "target",
     "tests/e2e/prisma/stack/node_modules",
 )
+# These tests reach into a private package that has moved. They follow it, so that their checks still run.
+MOVED = {
+    "tests/e2e/sdk_python/strict/test_*.py": ("ringfence._strict.", "ringfence._job."),
+    "tests/e2e/jobs/test_python_libraries.py": ("ringfence._strict.", "ringfence._job."),
+    "sdk/typescript/test/client/steps.js": ("/dist/strict/", "/dist/job/"),
+}
 
 
 def extract(release: Release, tree: Path) -> Path:
@@ -38,5 +44,8 @@ def extract(release: Release, tree: Path) -> Path:
     for path in CURRENT:
         (tree / path).parent.mkdir(parents=True, exist_ok=True)
         (tree / path).symlink_to(REPOSITORY / path)
+    for pattern, (old, new) in MOVED.items():
+        for file in tree.glob(pattern):
+            file.write_text(file.read_text().replace(old, new))
     shutil.copytree(Path(__file__).with_name("additions"), tree / "tests/e2e/additions")
     return tree

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
+from .._job.job import StrictJob
 from .._session import Session, route
-from .._strict.job import StrictJob
 from ..errors import Error, Gone, NotFound
 from ._failures import PENDING
 from ._ledger import Record

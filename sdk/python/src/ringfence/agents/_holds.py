@@ -3,8 +3,8 @@
 from collections.abc import Awaitable, Callable
 from itertools import dropwhile
 
+from .._job.job import StrictJob
 from .._session import Session
-from .._strict.job import StrictJob
 from . import _texts
 from ._approvals import rows_of
 from ._calls import Call, Outcome

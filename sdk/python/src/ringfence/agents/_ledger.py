@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from .._strict.records import Entry
+from .._job.records import Entry
 from ._calls import Call, FailedCall, ToolCall, short_hash
 from ._failures import DENIED, PENDING, SLOT_USED, STALE, UNREAD, Failure
 from ._label import Label

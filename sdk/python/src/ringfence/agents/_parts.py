@@ -5,12 +5,12 @@ from dataclasses import replace
 from typing import Any
 
 from .._dual import block
+from .._job.call import call_step
+from .._job.context import CURRENT_STEP, current_step
+from .._job.observer import setting
+from .._job.records import Begin, End
+from .._job.step import Step
 from .._session import Session
-from .._strict.call import call_step
-from .._strict.context import CURRENT_STEP, current_step
-from .._strict.observer import setting
-from .._strict.records import Begin, End
-from .._strict.step import Step
 from .._uninterrupted import uninterrupted
 from ..errors import StepError
 from ._calls import short_hash

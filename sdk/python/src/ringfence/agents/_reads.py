@@ -4,9 +4,9 @@ from collections.abc import Callable, Collection, Mapping
 from itertools import accumulate, pairwise
 from typing import Any
 
+from .._job.job import StrictJob
+from .._job.observer import OBSERVER, setting
 from .._session import Session
-from .._strict.job import StrictJob
-from .._strict.observer import OBSERVER, setting
 from . import _receipts
 from ._calls import Call, Outcome, short_hash
 from ._ledger import read_receipt, read_windows

@@ -4,10 +4,10 @@ import re
 from typing import Any
 from urllib.parse import urlsplit
 
+from .._job.lookup import origin_of
+from .._job.observer import Observer, Resend
 from .._log import log, warn_once
 from .._responses import field_of, is_success
-from .._strict.lookup import origin_of
-from .._strict.observer import Observer, Resend
 from ..errors import Stale
 from . import _receipts, _texts
 from ._failures import FORBIDDEN, STALE, UNREAD, Failure, is_outage, kind_of

@@ -8,11 +8,11 @@ from typing import Any
 
 from .._adapters import GuardAuth
 from .._exchange import KEY
+from .._job.exchanges import MAX_RESENDS
+from .._job.lookup import is_http_error
+from .._job.step import Step
 from .._lease import RETRY_S
 from .._session import Session
-from .._strict.exchanges import MAX_RESENDS
-from .._strict.lookup import is_http_error
-from .._strict.step import Step
 from ._requests import Writing
 
 _SET_AGAIN = (KEY.lower(), "content-length", "transfer-encoding")

@@ -8,14 +8,14 @@ from functools import partial
 from typing import Any
 
 from .._dual import block
+from .._job import records
+from .._job.call import call_step
+from .._job.context import current_step
+from .._job.job import StrictJob
+from .._job.lookup import is_http_error
+from .._job.observer import OBSERVER, setting
+from .._job.step import Step
 from .._session import Session
-from .._strict import records
-from .._strict.call import call_step
-from .._strict.context import current_step
-from .._strict.job import StrictJob
-from .._strict.lookup import is_http_error
-from .._strict.observer import OBSERVER, setting
-from .._strict.step import Step
 from ..errors import (
     AlreadyWritten,
     ApprovalDenied,
