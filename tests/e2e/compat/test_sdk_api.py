@@ -120,7 +120,7 @@ def test_the_typescript_api_is_compatible(release, baseline, tmp_path):
 @only("0.1.1")
 def test_changes_to_the_python_api_are_reported(baseline, tmp_path):
     edits = [
-        ("ringfence/__init__.py", "from ._planned_jobs import Job\n", "", "ringfence.Job: *removed"),
+        ("ringfence/__init__.py", "from ._jobs import Job\n", "", "ringfence.Job: *removed"),
         ("ringfence/_store.py", "def key(self, slot", "def key(self, name", "*IntentStore.key: Parameter*"),
         ("ringfence/_once.py", "idempotent: bool = False", "idempotent: bool", "*.once: *now required"),
         ("ringfence/_once.py", "ttl: Duration = 10", "ttl: Duration = 5", "*.once: *default*"),
