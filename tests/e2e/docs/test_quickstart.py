@@ -44,13 +44,17 @@ def assert_output(clone, page, script):
     assert re.fullmatch(".+".join(map(re.escape, shown.split("…"))), output), output
 
 
-@pytest.mark.parametrize("page", [README, QUICKSTART])
-def test_examples_print_what_the_page_shows(clone, page):
+@pytest.mark.parametrize(
+    ("page", "note"),
+    [(README, "Do not release."), (QUICKSTART, "Release on Monday.")],
+    ids=[README, QUICKSTART],
+)
+def test_examples_print_what_the_page_shows(clone, page, note):
     script = start(clone, page, "--nodes 1")
     assert INSTALL in script
     assert_output(clone, page, script.replace(f"{INSTALL}python", sys.executable))
 
-    assert clone.run("ringfence exec -- curl -s https://notes.test/plan") == "Release on Monday."
+    assert clone.run("ringfence exec -- curl -s https://notes.test/plan") == note
     assert "/ui/" in clone.run("ringfence ui")
 
 
