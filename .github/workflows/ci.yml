@@ -33,5 +33,7 @@ jobs:
       - run: .ci/run
         env:
           RINGFENCE_VECTORS: ${{ runner.temp }}/vectors
+          # A new ref has no earlier commit, and that of a forced push is not fetched.
+          RINGFENCE_SLICE_BASE: ${{ github.event.pull_request.base.sha || (!github.event.created && !github.event.forced && github.event.before) || '' }}
           # Ubuntu's chromium package only installs a snap.
           RINGFENCE_CHROMIUM: google-chrome

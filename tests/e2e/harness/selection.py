@@ -1,13 +1,12 @@
 """A pytest plugin for the `matrix` marker and the `--slice` option."""
 
-import hashlib
-from collections.abc import Collection, Iterable
+import os
+from collections.abc import Collection
 from typing import Any
 
 import pytest
 
-# About one minute. A case that needs more than a few seconds is marked `long` instead.
-SLICE_CASES = 30
+from .slices import SLICE_CASES, changed_paths, choose_slice
 
 
 def first_in_ci(first: object, *others: object) -> list[object]:
@@ -22,17 +21,12 @@ def in_ci(values: Collection[Any], *chosen: Any) -> list[Any]:
     return [value if value in chosen else pytest.param(value, marks=pytest.mark.matrix) for value in values]
 
 
-def choose_slice(commit: str, cases: Iterable[str]) -> set[str]:
-    """Return the cases for a commit. The choice does not depend on their order."""
-    ranked = sorted(cases, key=lambda case: hashlib.sha256(f"{commit} {case}".encode()).digest())
-    return set(ranked[:SLICE_CASES])
-
-
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--slice",
         metavar="COMMIT",
-        help=f"do not treat {SLICE_CASES} `matrix` cases as `long`; the commit hash chooses them",
+        help=f"do not treat {SLICE_CASES} `matrix` cases as `long`; the commit's hash and its changes "
+        "since RINGFENCE_SLICE_BASE choose them",
     )
 
 
@@ -42,8 +36,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     cases = [
         item for item in items if item.get_closest_marker("matrix") and not item.get_closest_marker("long")
     ]
-    commit = config.getoption("slice")
-    chosen = choose_slice(commit, (case.nodeid for case in cases)) if commit else set()
+    chosen: set[str] = set()
+    if commit := config.getoption("slice"):
+        changed = changed_paths(config.rootpath, commit, os.environ.get("RINGFENCE_SLICE_BASE"))
+        chosen = choose_slice(commit, changed, (case.nodeid for case in cases))
+
     for case in cases:
         if case.nodeid not in chosen:
             case.add_marker(pytest.mark.long)
