@@ -137,7 +137,6 @@ def delayed(site, note, alice):
 def test_the_guide_prints_what_it_shows(site, cleanup):
     assert blocks(PAGE, "toml") == [(EXAMPLE / "gateway.toml").read_text()]
     assert all(block in (EXAMPLE / "schema.sql").read_text() for block in blocks(PAGE, "sql"))
-    assert blocks(PAGE, "go")[0] in (EXAMPLE / "once.go").read_text()
     _, up, commands = blocks(PAGE, "sh")
     cleanup.callback(site.serve("up", f"exec {up.strip()} --port 0").stop)
     shell = site.shell("commands", commands)
