@@ -3,6 +3,7 @@
 import os
 from contextlib import suppress
 from dataclasses import replace
+from enum import Enum, auto
 from typing import Any, cast
 
 from ._attempt import CURRENT, Attempt
@@ -28,6 +29,37 @@ from ._uninterrupted import uninterrupted
 from ._view import LeaseView
 from .errors import Error, Failed, InvalidRequest, NoEffect
 
+_WAITING = ("queued", "awaiting_approval")
+
+
+class State(Enum):
+    """An attempt's knowledge of the operation's effect. It decides what an exception does to the operation.
+
+    An attempt at an unknown operation is `RESUMED` throughout. Any other begins as `STARTING`:
+
+        STARTING   -> NO_EFFECT   The cluster confirms the start.
+        NO_EFFECT  -> FIRST_CALL  The function is about to be called.
+        NO_EFFECT  -> RETRY       The same, but the store shows an earlier call without an ending.
+        FIRST_CALL -> NO_EFFECT   The function declares no effect, or guards have rejected all of its writes.
+        FIRST_CALL -> KEY_SPENT   The same rejection, because a guard has stored a failure under the key.
+
+    Nothing leads out of `RETRY` or `RESUMED`, because a call that has no effect says nothing about the
+    earlier one. Only a result can settle their operation.
+    """
+
+    STARTING = auto()
+    """The start is unconfirmed. The operation is requeued if the start turns out to have applied."""
+    NO_EFFECT = auto()
+    """This attempt has had no effect. The operation is requeued."""
+    KEY_SPENT = auto()
+    """No write can succeed under this key. The operation is requeued, and then canceled for a successor."""
+    FIRST_CALL = auto()
+    """This call, and no other, may have had an effect. The operation is marked unknown."""
+    RETRY = auto()
+    """A call that the cluster does not know of may have had an effect. The operation is marked unknown."""
+    RESUMED = auto()
+    """An earlier attempt may have had an effect. The operation stays unknown."""
+
 
 class Executor:
     """`session` has the credential of the lease's run, and `creator` that of the client."""
@@ -49,8 +81,7 @@ class Executor:
         self._operation, self._lease, self._session, self._creator = operation, lease, session, creator
         self._path = f"/v1/operations/{operation['id']}"
         self._key = new_key()
-        self._is_resumed = self._is_retry = operation["state"] == "unknown"
-        self._has_started = self._may_have_effect = self._is_key_spent = False
+        self._state = State.RESUMED if operation["state"] == "unknown" else State.STARTING
         self._existing_object: Any = None
         """The rejection of the function's write, if that was a creation whose object exists."""
 
@@ -59,7 +90,7 @@ class Executor:
         pid = os.getpid()
         self._lease.grant()
         try:
-            if not await (self._resume() if self._is_resumed else self._start(self._session)):
+            if not await (self._resume() if self._state is State.RESUMED else self._start(self._session)):
                 return None
             ending = await self._call()
         except BaseException as error:
@@ -84,16 +115,19 @@ class Executor:
                 and error.problem.get("operation") == self._operation["id"]
             ):
                 return False
-            if error.status == 409 and await self._state(session) not in ("queued", "awaiting_approval"):
+            if error.status == 409 and await self._read_operation_state(session) not in _WAITING:
                 return False
             raise
-        # The state is `unknown` if the lease ended before a lost response was replayed.
-        self._has_started = self._operation["state"] in ("running", "unknown")
+        if self._operation["state"] not in ("running", "unknown"):
+            return False
+
+        self._state = State.NO_EFFECT
+        # The operation is unknown if the lease ended before a lost response was replayed.
         if self._operation["state"] == "unknown":
             raise self._lease.lost(self._lease.hold.reason or "expired")
-        return self._has_started
+        return True
 
-    async def _state(self, session: Session) -> str:
+    async def _read_operation_state(self, session: Session) -> str:
         return str((await session.get(self._path))["state"])
 
     async def _resume(self) -> bool:
@@ -104,7 +138,7 @@ class Executor:
         except Error as error:
             if error.status not in (403, 404, 409) or error.code == "lease_ended":
                 raise
-            if await self._state(self._session) != "unknown":
+            if await self._read_operation_state(self._session) != "unknown":
                 return False
             # A cluster without this route leaves the executor unchanged, and the creator then resolves.
             if error.status != 404 and error.code != "invalid_transition":
@@ -117,15 +151,16 @@ class Executor:
         statement = (await session.get(f"/v1/approvals/{approval}")).get("statement") if approval else None
         if self._records:
             history = await uninterrupted(session, self._begin)
-            if not (history.is_bound or self._is_resumed):
+            if not (history.is_bound or self._state is State.RESUMED):
                 raise self._records.unbound()
-        # After a restore, or for another principal, the cluster does not know what the store does.
-        self._is_retry |= history.started
         if history.ending:
             return history.ending
-        if self._is_retry and not self._options.idempotent:
-            self._may_have_effect = True
+
+        calling = self._state_for_call(history)
+        if calling is not State.FIRST_CALL and not self._options.idempotent:
+            self._state = calling
             raise unknown(self._operation)
+
         lease.grant()
         lost = lease.hold.lost if session.blocking else AsyncLostEvent(lease.hold)
         attempt = Attempt(cast(Operation, self._operation), LeaseView(lease), lost, statement)
@@ -135,7 +170,7 @@ class Executor:
         token = CURRENT.set(attempt)
         called_at, evidence = now(), Evidence(lease.run.writes)
         try:
-            self._may_have_effect = True
+            self._state = calling
             with evidence, enclosing(self._operation, lease):
                 value = await session.io.call(self._intent.function)
         except BaseException as error:
@@ -154,18 +189,24 @@ class Executor:
             log.warning("the result of %s cannot be replayed: %s", self._operation["id"], result["body"])
         return {"state": "succeeded", "result": result}
 
+    def _state_for_call(self, history: History) -> State:
+        if self._state is State.RESUMED:
+            return State.RESUMED
+        # After a restore, or for another principal, the cluster does not know what the store does.
+        return State.RETRY if history.started else State.FIRST_CALL
+
     def _accept_rejection(self, attempt: Attempt, evidence: Evidence, error: Exception | None) -> bool:
         """Return whether guards have rejected all writes of a job's function, which can then run again."""
         job = self._lease.run.job
         if not (job and attempt._rejections) or attempt._rejections[-1].status_code in self._options.accept:
             return False
-        if self._is_retry or evidence.suggests_effect(error):
+        if self._state is not State.FIRST_CALL or evidence.suggests_effect(error):
             job.debug("a write of %s was rejected, but it may have had another effect", self._operation["id"])
             return False
 
         response = attempt._rejections[-1]
         job.debug("the write of %s was rejected with %d", self._operation["id"], response.status_code)
-        self._may_have_effect, self._is_key_spent = False, evidence_in(response) == "spent"
+        self._state = State.KEY_SPENT if evidence_in(response) == "spent" else State.NO_EFFECT
         if step := current_step():
             step.note_run_once_rejection(response)
         return True
@@ -196,13 +237,15 @@ class Executor:
                 error._seen_at >= called_at if isinstance(error, NoEffect) else "operation" in error.problem
             )
             # A rejected retry says nothing about the first attempt, nor a nested operation about this one.
-            if self._is_retry or is_nested:
+            if self._state in (State.RETRY, State.RESUMED) or is_nested:
                 raise unknown(self._operation) from error
             if isinstance(error, Failed):
                 return {"state": "failed", "result": {"body": str(error)}}
             error._seen_at = now()
-        if isinstance(error, self._options.no_effect) or self._infers_no_effect(error, evidence):
-            self._may_have_effect = self._is_retry
+
+        had_no_effect = isinstance(error, self._options.no_effect) or self._infers_no_effect(error, evidence)
+        if had_no_effect and self._state is State.FIRST_CALL:
+            self._state = State.NO_EFFECT
         raise error
 
     def _infers_no_effect(self, error: BaseException, evidence: Evidence) -> bool:
@@ -220,27 +263,30 @@ class Executor:
 
     async def _give_up(self, session: Session, detail: str) -> None:
         """Return the operation to the queue if this attempt had no effect, and otherwise mark it unknown."""
-        if self._is_resumed:
+        if self._state is State.RESUMED:
             return
-        if not self._may_have_effect:
+
+        if self._state in (State.STARTING, State.NO_EFFECT, State.KEY_SPENT):
             try:
                 return await self._requeue(session)
             except Error as error:
                 log.warning("%s had no effect, but could not be requeued: %s", self._operation["id"], error)
+
         # Callers can share a lease, so an operation that runs under it may be another caller's.
-        if self._has_started:
+        if self._state is not State.STARTING:
             await session.clean_up(Call("POST", f"{self._path}/unknown", {"detail": detail}))
 
     async def _requeue(self, session: Session) -> None:
-        if not self._has_started:
+        if self._state is State.STARTING:
             # The start may be on its way. Sending it again with its key settles whether it applied.
             try:
                 await self._start(session)
             except Error as error:
                 if error.in_doubt or is_transient(error):
                     raise
-            if not self._has_started:
+            if self._state is State.STARTING:
                 return
+
         # The next executor can start as soon as the operation is queued, so the record goes first.
         retracted = self._records and self._records.retract(self._key)
         try:
@@ -254,7 +300,7 @@ class Executor:
             raise
 
         # The guard has stored a failure under this key. The slot's next operation has another.
-        if self._is_key_spent:
+        if self._state is State.KEY_SPENT:
             with suppress(Error):
                 await cancel_as_replaced(session, self._path)
 
