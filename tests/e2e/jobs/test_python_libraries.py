@@ -1,18 +1,14 @@
 """The parts of a strict job that depend on Python's HTTP libraries."""
 
-import json
 from contextlib import suppress
 
-import httpx
 import httpx2
 import pytest
 import requests
 import ringfence
 from ringfence import OutcomeUnknown, StepError, WriteRejected
-from ringfence._job.route import Route, RoutingNames, parts_of
 from urllib3 import Retry
 
-from harness import REPOSITORY
 from harness.api import HTTP
 from harness.gateway import DROP, Reply
 from sdk_python.senders import LOST, NO_CERTIFICATES, SENDERS
@@ -176,11 +172,3 @@ def test_approved_write_is_resent_with_its_statement(tenant, approver, order, po
     with order.take() as lease:
         assert lease.step("ship", ship) == 201
     assert order.effects == ["ship now"]
-
-
-def test_routes_match_the_vectors():
-    for case in json.loads((REPOSITORY / "sdk/vectors/lookup-routes.json").read_text())["cases"]:
-        for request in (httpx.Request, lambda *args, **options: requests.Request(*args, **options).prepare()):
-            names = RoutingNames(case["routing"])
-            parts = parts_of(request("POST", case["url"], headers=case["headers"]), names)
-            assert names.route_of(case["job"], parts) == Route.parse(case["route"])

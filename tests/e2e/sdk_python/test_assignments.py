@@ -9,7 +9,7 @@ import requests
 import ringfence
 from ringfence._write_keys import job_key
 
-from harness import REPOSITORY, wait_until
+from harness import wait_until
 from harness.gateway import DROP, Gateway, Reply
 
 from .senders import SENDERS
@@ -33,11 +33,6 @@ def assignment(client):
 
 def sent_keys(upstream):
     return [json.loads(request.headers["Idempotency-Key"]) for request in upstream.requests]
-
-
-def test_keys_match_the_vectors():
-    for case in json.loads((REPOSITORY / "sdk/vectors/assignment-keys.json").read_bytes())["cases"]:
-        assert job_key(case["job"], case["step"]) == case["key"]
 
 
 def test_second_delivery_fences_out_the_first_and_finishes(client, run, workers, assignment):

@@ -1,39 +1,12 @@
 """The vectors shared with Rust and TypeScript, and the error reference."""
 
 import psycopg
-import pytest
-from ringfence.fingerprint import InexactNumberError, fingerprint
-from ringfence.guard import Guard, Rejection, Request, Route
+from ringfence.guard import Guard, Request, Route
 from ringfence.guard._rejection import CODES
-from ringfence.names import resource_id, scope
 
 from harness import REPOSITORY
 
-from .support import GRANTS, JWKS, outcome, vectors
-
-
-def test_fingerprints():
-    for case in vectors("fingerprints")["cases"]:
-        request = Request(
-            "PUT", "/", {"Content-Type": "application/json"}, body=case["command_json"].encode()
-        )
-        try:
-            result = fingerprint(case["tenant"], case["resource"], case["action"], request.json())
-        except InexactNumberError:
-            result = "inexact_number"
-        except Rejection as rejection:
-            result = rejection.code
-        assert result == case.get("fingerprint", case.get("error")), case["name"]
-
-
-def test_names():
-    for case in vectors("names")["cases"]:
-        if case["id"] is None:
-            with pytest.raises(ValueError, match="segments"):
-                resource_id(case["name"])
-        else:
-            assert resource_id(case["name"]) == case["id"]
-    assert scope("docs/a b/**") == "docs/a~20b/**"
+from .support import GRANTS, JWKS, outcome
 
 
 def test_grants(dsn):

@@ -1,15 +1,14 @@
-"""The table of `finish`, in process. sdk/typescript/test/client/finishing.js reads the same vectors."""
-
-import json
+"""The table of `finish`. sdk/typescript/test/client/finishing.js reads the same vectors."""
 
 import pytest
+
 from ringfence._job.records import Entry
 from ringfence.agents._ledger import Ledger
 from ringfence.agents._table import Request, Row, awaited_approvals, blocks, reread_receipt, row_of
 
-from harness import REPOSITORY
+from ..support import vectors
 
-CASES = json.loads((REPOSITORY / "sdk/vectors/finishing.json").read_text())["cases"]
+CASES = vectors("finishing")
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case["name"])

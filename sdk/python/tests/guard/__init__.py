@@ -1,0 +1,1 @@
+"""The decisions that the guard makes outside its database."""

@@ -1,0 +1,159 @@
+"""A retry with a new key repeats a write, and a new write with an old key is lost."""
+
+from dataclasses import replace
+
+import pytest
+
+from ringfence import InvalidRequest
+from ringfence._job.route import Part
+from ringfence._write_keys import Identity, Outcome, WriteKeys, job_key
+
+POST = Identity("POST", "/orders", "body", operation="", tenant=(), route=(), location=(), shard=())
+PUT = replace(POST, method="PUT")
+
+
+@pytest.fixture
+def keys():
+    return WriteKeys()
+
+
+@pytest.fixture
+def job(keys):
+    keys.job = "job"
+    return keys
+
+
+def begin(keys, identity=POST, lease="lease_1"):
+    return keys.begin(identity, lease)[0]
+
+
+def send(keys, outcome, identity=POST, lease="lease_1"):
+    write = begin(keys, identity, lease)
+    keys.renumber(write, outcome)
+    keys.settle(write, outcome)
+    return write
+
+
+def on_shard(name, identity=POST):
+    shard = (Part("x-shard", name),)
+    return replace(identity, location=shard, shard=shard)
+
+
+def numbered(number, method="POST"):
+    return job_key("job", f"{method} /orders {number}")
+
+
+def assert_ambiguous(keys, lost, identity=POST, lease="lease_1"):
+    with pytest.raises(InvalidRequest) as raised:
+        begin(keys, identity, lease)
+    error = raised.value
+    assert (error.code, error.key, error.in_doubt) == ("idempotency_key_missing", lost.key, True)
+
+
+@pytest.mark.parametrize("outcome", Outcome)
+def test_an_equal_request_keeps_the_key_until_a_response_settles_it(keys, outcome):
+    first = send(keys, outcome)
+    second, is_retry = keys.begin(POST, "lease_1")
+    is_unsettled = outcome in (Outcome.UNKNOWN, Outcome.PENDING)
+    assert (second.key == first.key, second.is_retry, is_retry) == (is_unsettled,) * 3
+
+
+def test_concurrent_equal_requests_are_separate_writes(keys):
+    assert begin(keys).key != begin(keys).key
+
+
+def test_a_settled_retry_frees_the_request(keys):
+    lost = send(keys, Outcome.UNKNOWN)
+    assert send(keys, Outcome.UNKNOWN).key == send(keys, Outcome.RECORDED).key == lost.key
+    assert begin(keys).key != lost.key
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"content": "other"}, {"target": "/mail"}, {"method": "PUT"}, {"tenant": (Part("x-tenant", "b"),)}],
+)
+def test_a_different_request_is_not_a_retry(keys, change):
+    lost = send(keys, Outcome.UNKNOWN)
+    assert send(keys, Outcome.RECORDED, replace(POST, **change)).key != lost.key
+    assert begin(keys).key == lost.key
+
+
+def test_an_equal_request_is_ambiguous_while_a_later_write_may_have_applied(keys):
+    lost = send(keys, Outcome.UNKNOWN)
+    for overtaken in [keys.overtake(), keys.overtake()]:
+        assert_ambiguous(keys, lost)
+        keys.retract(overtaken)
+    assert begin(keys).key == lost.key
+
+
+def test_an_equal_request_is_ambiguous_under_another_lease_or_route(keys):
+    lost = send(keys, Outcome.UNKNOWN)
+    assert_ambiguous(keys, lost, lease="lease_2")
+    assert_ambiguous(keys, lost, replace(POST, route=(Part("x-store", "b"),)))
+
+
+@pytest.mark.parametrize(
+    ("outcome", "identity"), [(Outcome.PENDING, POST), (Outcome.UNKNOWN, replace(POST, operation="once-1"))]
+)
+def test_a_pending_or_run_once_write_keeps_its_key_under_another_lease(keys, outcome, identity):
+    assert send(keys, outcome, identity).key == begin(keys, identity, "lease_2").key
+
+
+@pytest.mark.parametrize(("outcome", "is_retry"), [(Outcome.RECORDED, False), (Outcome.REJECTED, True)])
+def test_an_overwritten_update_is_sent_again_as_a_new_write(keys, outcome, is_retry):
+    lost = send(keys, Outcome.UNKNOWN, PUT)
+    send(keys, outcome, replace(PUT, content="other"))
+    assert (begin(keys, PUT).key == lost.key) is is_retry
+
+
+def test_a_write_stays_in_doubt_on_its_shard_until_another_shard_replays_it(keys):
+    lost = send(keys, Outcome.UNKNOWN, on_shard("a"))
+    moved = send(keys, Outcome.RECORDED, on_shard("b"))
+    assert moved.key == lost.key
+    assert begin(keys, on_shard("b")).key != lost.key
+    assert_ambiguous(keys, lost, on_shard("a"))
+
+    keys.note_replay(moved)
+    assert begin(keys, on_shard("a")).key != lost.key
+
+
+def test_a_request_that_still_has_its_key_continues_its_write(keys):
+    lost = send(keys, Outcome.UNKNOWN)
+    assert keys.resume("other") is None
+    keys.settle(keys.resume(lost.key), Outcome.RECORDED)
+    assert begin(keys).key != lost.key
+
+
+def test_a_job_numbers_its_writes_and_reuses_the_number_of_a_rejected_one(job):
+    sent = [send(job, each).key for each in (Outcome.RECORDED, Outcome.REJECTED, Outcome.RECORDED)]
+    assert sent == [numbered(1), numbered(2), numbered(2)]
+    assert begin(job, PUT).key == numbered(1, "PUT")
+
+
+@pytest.mark.parametrize("outcome", Outcome)
+def test_only_a_spent_key_moves_a_write_from_its_own_number(job, outcome):
+    write = begin(job)
+    is_spent = outcome is Outcome.SPENT
+    assert (job.renumber(write, outcome), write.key) == (is_spent, numbered(2 if is_spent else 1))
+
+
+def test_a_later_write_tries_an_unmatched_number_first(job):
+    send(job, Outcome.CONFLICT)
+    write = begin(job)
+    assert write.key == numbered(1)
+    assert job.renumber(write, Outcome.CONFLICT)
+    assert write.key == numbered(2)
+
+
+def test_only_one_of_two_equal_writes_claims_an_unmatched_number(job):
+    send(job, Outcome.CONFLICT)
+    first, second = begin(job), begin(job)
+    assert not job.renumber(first, Outcome.RECORDED)
+    assert job.renumber(second, Outcome.RECORDED)
+    assert (first.key, second.key) == (numbered(1), numbered(2))
+
+
+def test_a_rebuilt_update_keeps_its_key_and_leaves_it_to_no_later_write(job):
+    send(job, Outcome.UNKNOWN, PUT)
+    assert send(job, Outcome.CONFLICT, replace(PUT, content="rebuilt")).key == numbered(1, "PUT")
+    assert begin(job, PUT).key == numbered(2, "PUT")
