@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from first_use.project import Project
-from gateway.collisions.runner import finish, succeeded
+from gateway.collisions.runner import finish
 from harness import REPOSITORY
 
 from .pages import blocks, read
@@ -39,7 +39,11 @@ def start(clone, page, options=""):
 def assert_output(clone, page, script):
     # As in a terminal, a rejected write does not end the script.
     shell = clone.start(f"PATH={os.defpath} bash -c {shlex.quote(script)} 2>&1")
-    output = succeeded(finish(shell, 300)).strip()
+    finished = finish(shell, 300)
+    output = finished.stdout.strip()
+    # The README ends with a rejected write, for which `curl -f` exits with 22.
+    assert finished.returncode == (22 if page == README else 0), output
+
     shown = "".join(block for block in blocks(page, "text") if "┌" not in block).strip()
     assert re.fullmatch(".+".join(map(re.escape, shown.split("…"))), output), output
 
