@@ -17,6 +17,7 @@
 --  10. Guarded writes to protected tables
 --  11. Protecting a table
 --  12. Migration support
+--  13. Read positions
 --
 -- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
 -- the service changes its own rows, and `finish` stores the response in the record.

@@ -143,7 +143,9 @@ CREATE TABLE ringfence.history (
     has_several_clusters boolean NOT NULL DEFAULT false,
     has_protected_tables boolean NOT NULL DEFAULT false,
     -- The highest sum of change records that `unprotect` has deleted.
-    unprotected_weight bigint NOT NULL DEFAULT 0
+    unprotected_weight bigint NOT NULL DEFAULT 0,
+    -- The time of the last reseed or failover, which has begun a new `epoch`.
+    restored_unix_ms bigint
 );
 INSERT INTO ringfence.history (has_several_clusters) SELECT count(*) > 1 FROM ringfence.lives;
 

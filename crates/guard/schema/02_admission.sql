@@ -20,7 +20,7 @@ BEGIN
     RAISE '%', verdict->>'error' USING DETAIL = verdict::text, ERRCODE = 'RF' || CASE verdict->>'error'
         WHEN 'out_of_scope' THEN '403' WHEN 'action_not_permitted' THEN '403'
         WHEN 'stale_version' THEN '412' WHEN 'fingerprint_conflict' THEN '422' WHEN 'answer_too_large' THEN '422' WHEN 'key_retired' THEN '422'
-        WHEN 'busy' THEN '503' ELSE '409' END;
+        WHEN 'invalid_precondition' THEN '400' WHEN 'precondition_required' THEN '428' WHEN 'busy' THEN '503' ELSE '409' END;
 END $$;
 
 -- Decides whether an attempt may write, and returns a verdict. If the attempt is permitted, this inserts its `running` record and
@@ -148,8 +148,8 @@ BEGIN
             rejection := ringfence.lack_of_approval(attempt, now_unix_ms);
             -- A write that is already stale must not reach an approver.
             IF rejection->>'error' = 'approval_required' AND past.has_protected_tables AND attempt->'compare' = 'true' THEN
-                protection := ringfence.compare_version(attempt);
-                IF protection->>'error' = 'stale_version' THEN
+                protection := ringfence.compare_reads(attempt);
+                IF protection->>'error' IN ('stale_version', 'precondition_required', 'invalid_precondition') THEN
                     RETURN protection;
                 END IF;
             END IF;
@@ -165,11 +165,12 @@ BEGIN
 
         -- Is a resource of a protected table at the expected version?
         IF past.has_protected_tables THEN
-            protection := ringfence.compare_version(attempt);
+            protection := ringfence.compare_reads(attempt);
             IF protection->>'verdict' = 'refused' THEN
                 RETURN protection;
             END IF;
-            verdict := verdict || CASE WHEN attempt->'compare' = 'true' THEN protection ELSE '{"tracked": true}' END;
+            verdict := verdict || CASE WHEN attempt->'compare' = 'true' THEN protection
+                ELSE protection - '{protected, version, subject, families, sum}'::text[] END;
         END IF;
 
         verdict := verdict || jsonb_build_object('begun', coalesce(same_key.begun, 0) + 1,

@@ -160,7 +160,7 @@ END $$;
 -- `compare_version`, or null for a guard that does not send `compare`.
 CREATE FUNCTION ringfence.track_passed(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
-    protection jsonb := ringfence.compare_version(attempt);
+    protection jsonb := ringfence.compare_reads(attempt);
     ignored boolean;
 BEGIN
     IF protection->>'verdict' = 'refused' THEN

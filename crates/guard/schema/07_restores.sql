@@ -7,13 +7,14 @@ BEGIN
     RETURN greatest(current, (SELECT version_floor FROM ringfence.history WHERE is_only_row), 0) + 1;
 END $$;
 
--- Raises the version floor past the versions that may have been lost, and returns it.
+-- Raises the version floor past the versions that may have been lost, and returns it. It also outdates all read positions.
 --
 -- The fixed step covers 2^20 lost writes of each row. A restore can also lose an earlier call of this function, and the random step
 -- keeps the two from continuing at the same number. Very large versions are not counters, and would overflow a 32-bit column.
 CREATE FUNCTION ringfence.skip_versions() RETURNS bigint LANGUAGE sql SET enable_seqscan = on AS $$
     UPDATE ringfence.history SET version_floor = (1 << 20) + floor(random() * (1 << 22)) + greatest(version_floor,
-        (SELECT max(changed_to) FROM ringfence.operations WHERE changed_to < version_floor + (1 << 30)))
+        (SELECT max(changed_to) FROM ringfence.operations WHERE changed_to < version_floor + (1 << 30))),
+        restored_unix_ms = greatest(restored_unix_ms + 1, ringfence.now_of('{}'))
     WHERE is_only_row RETURNING version_floor
 $$;
 

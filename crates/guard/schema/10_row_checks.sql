@@ -11,25 +11,31 @@
 --   ringfence.subject         The resource that was admitted.
 --   ringfence.subject_state   Empty, `changed`, or `resized` if it has gained or lost a row.
 --   ringfence.subject_rows    JSON: for the number of each table in which the subject has changed, the rows gained minus the rows lost.
+--   ringfence.subject_kind    `independent` while only independent columns of the subject have changed.
 --   ringfence.last_insert     The start time of the client's last statement that has begun an INSERT.
 --   ringfence.open_key        The idempotency key, until the write has ended. Later changes are checked at the commit.
 --   ringfence.has_unchecked   `on` if the trigger `covered` is due.
 --   ringfence.lock_timeout    The timeout that `yield_to_people` applies.
 
--- The changes of a guarded transaction to resources other than its subject. No row is ever committed.
+-- The changes of a guarded transaction to resources other than its subject, and all rows that it has written if it checks read
+-- positions. No row is ever committed.
 CREATE UNLOGGED TABLE ringfence.unchecked_changes (
     transaction_id bigint NOT NULL,
     depth integer NOT NULL,
     table_number integer NOT NULL,
     -- Null if a key column is null, or if the change affects the whole table.
     resource text COLLATE "C",
-    -- The trigger's operation, or `ALTERED` if it could not read the key.
+    -- The trigger's operation, `UNCHANGED` for an update that has changed nothing, or `ALTERED` if the trigger could not read the key.
     operation text NOT NULL,
     -- 1 if the resource has gained the row, and -1 if it has lost it.
     added_rows integer NOT NULL,
     is_first boolean NOT NULL,
     -- Whether the resource has lost a row before the write gave it one.
-    removes_old_row boolean NOT NULL DEFAULT false
+    removes_old_row boolean NOT NULL DEFAULT false,
+    -- False if the row is noted only for `check_positions`.
+    needs_grant boolean NOT NULL DEFAULT true,
+    -- Whether the value of an independent column was replaced or deleted.
+    sets_independent boolean NOT NULL DEFAULT false
 );
 CREATE INDEX unchecked_changes_transaction ON ringfence.unchecked_changes (transaction_id, depth);
 CREATE INDEX unchecked_changes_added ON ringfence.unchecked_changes (resource, table_number) WHERE added_rows > 0;
@@ -90,8 +96,10 @@ BEGIN
         RETURN ringfence.stale_version(resource, version);
     END IF;
     subject := coalesce(subject, resource);
-    IF total.records > 16 THEN
-        PERFORM ringfence.compact(subject);
+    -- Compaction would drop the writer's ID from its earlier changes.
+    IF total.records > 16 AND attempt->>'positions' IS NULL AND coalesce(current_setting('ringfence.writer', true), '') = '' THEN
+        PERFORM ringfence.compact(subject, independent => is_independent) FROM ringfence.changes
+        WHERE changes.resource = subject GROUP BY is_independent HAVING count(*) > 8;
     END IF;
     RETURN jsonb_build_object('tracked', true, 'protected', true, 'version', version, 'subject', subject, 'families', tables.families,
         'sum', total.version);
@@ -109,13 +117,15 @@ CREATE FUNCTION ringfence.resume(attempt jsonb, verdict jsonb) RETURNS boolean L
 DECLARE
     state jsonb := jsonb_build_object('attempt', attempt, 'verdict', verdict);
     depth integer := 0;
+    writer text := verdict->>'writer';
     lock_timeout_ms text := set_config('ringfence.lock_timeout', ringfence.yield_timeout_ms(), true);
     ignored boolean;
 BEGIN
     IF current_setting('ringfence.open_key', true) NOT IN ('', attempt->>'key') THEN
         depth := current_setting('ringfence.depth')::integer + 1;
-        state := state || jsonb_build_object('outer', (SELECT jsonb_object_agg(name, current_setting('ringfence.' || name))
-            FROM unnest('{write, depth, subject, subject_state, subject_rows, open_key}'::text[]) AS name));
+        state := state || jsonb_build_object('outer', (SELECT jsonb_object_agg(name, current_setting('ringfence.' || name, true))
+            FROM unnest('{write, depth, subject, subject_state, subject_rows, subject_kind, open_key, writer, checks_positions}'::text[]) AS name));
+        writer := coalesce(nullif(current_setting('ringfence.writer', true), ''), writer);
     ELSIF current_setting('ringfence.has_unchecked', true) = 'on' THEN
         PERFORM ringfence.check_changes();
     END IF;
@@ -123,10 +133,11 @@ BEGIN
     ignored := concat(set_config('ringfence.write', state::text, true), set_config('ringfence.depth', depth::text, true),
         set_config('ringfence.subject', coalesce(verdict->>'subject', attempt->>'resource'), true),
         set_config('ringfence.subject_state', '', true), set_config('ringfence.subject_rows', '{}', true),
-        set_config('ringfence.open_key', attempt->>'key', true)) IS NULL;
+        set_config('ringfence.open_key', attempt->>'key', true), set_config('ringfence.writer', coalesce(writer, ''), true),
+        set_config('ringfence.checks_positions', CASE WHEN ringfence.checks_positions(attempt) THEN 'on' ELSE '' END, true)) IS NULL;
 
     -- A handler may lock its rows before it changes one. Other routes keep their timeout until they change a protected table.
-    IF verdict->'protected' = 'true' THEN
+    IF verdict->'protected' = 'true' OR ringfence.checks_positions(attempt) THEN
         ignored := set_config('lock_timeout', lock_timeout_ms, true) IS NULL;
     END IF;
     RETURN true;
@@ -181,17 +192,18 @@ BEGIN
 END $$;
 
 -- Records the change of a row for a table's trigger. A resource is null if the row belongs to none before or after the change.
-CREATE FUNCTION ringfence.record_row(table_number integer, operation text, old_resource text, new_resource text) RETURNS void
-LANGUAGE plpgsql AS $$
+-- `independent` is `only` if nothing but independent columns has changed, `also` if more has, and null if they have not.
+CREATE FUNCTION ringfence.record_row(table_number integer, operation text, old_resource text, new_resource text, independent text DEFAULT NULL)
+RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     ignored boolean;
 BEGIN
     IF old_resource IS NOT DISTINCT FROM new_resource THEN
-        ignored := ringfence.record_change(table_number, operation, new_resource, 0) IS NULL;
+        ignored := ringfence.record_change(table_number, operation, new_resource, 0, independent) IS NULL;
         RETURN;
     END IF;
     IF old_resource IS NOT NULL THEN
-        ignored := ringfence.record_change(table_number, operation, old_resource, -1) IS NULL;
+        ignored := ringfence.record_change(table_number, operation, old_resource, -1, independent) IS NULL;
     END IF;
     IF new_resource IS NOT NULL THEN
         ignored := ringfence.record_change(table_number, operation, new_resource, 1) IS NULL;
@@ -199,36 +211,34 @@ BEGIN
 END $$;
 
 -- Advances a resource's version and, in a guarded transaction, notes the change for `check_changes`.
-CREATE FUNCTION ringfence.record_change(table_number integer, operation text, resource text, added_rows integer) RETURNS void
-LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.record_change(table_number integer, operation text, resource text, added_rows integer, independent text DEFAULT NULL)
+RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
+    writer uuid;
+    needs_grant boolean;
     is_first boolean;
     removes_old_row boolean;
-    subject_rows jsonb;
     ignored boolean;
 BEGIN
-    -- The subject advances by one however many rows change, because `settle` and `lack_of_step` count on that.
-    IF resource = nullif(current_setting('ringfence.subject', true), '') THEN
-        IF current_setting('ringfence.subject_state') = '' THEN
-            INSERT INTO ringfence.changes VALUES (resource, 1, txid_current());
-            ignored := set_config('ringfence.subject_state', 'changed', true) IS NULL;
+    IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+        IF resource IS NOT NULL THEN
+            ignored := ringfence.append_change(resource) IS NULL;
         END IF;
-        IF added_rows <> 0 THEN
-            ignored := set_config('ringfence.subject_state', 'resized', true) IS NULL;
-        END IF;
-        -- The second transaction of an external effect can have begun before the migration that added this setting.
-        subject_rows := coalesce(current_setting('ringfence.subject_rows', true), '{}');
-        subject_rows := subject_rows || jsonb_build_object(table_number, coalesce((subject_rows->>table_number::text)::bigint, 0) + added_rows);
-        ignored := set_config('ringfence.subject_rows', subject_rows::text, true) IS NULL;
         RETURN;
     END IF;
 
-    IF resource IS NOT NULL THEN
-        ignored := ringfence.append_change(resource) IS NULL;
+    writer := nullif(current_setting('ringfence.writer', true), '');
+    needs_grant := operation <> 'UNCHANGED';
+    IF needs_grant AND resource = current_setting('ringfence.subject') THEN
+        ignored := ringfence.record_subject(table_number, resource, added_rows, nullif(independent = 'only', false), writer) IS NULL;
+        IF current_setting('ringfence.checks_positions', true) IS DISTINCT FROM 'on' THEN
+            RETURN;
+        END IF;
+        needs_grant := false;
+    ELSIF needs_grant AND resource IS NOT NULL THEN
+        ignored := ringfence.append_change(resource, nullif(independent = 'only', false), writer) IS NULL;
     END IF;
-    IF coalesce(current_setting('ringfence.depth', true), '') = '' THEN
-        RETURN;
-    END IF;
+
     -- A new row without a resource takes nothing from anyone.
     IF resource IS NULL AND operation = 'INSERT' THEN
         PERFORM ringfence.reject_virtual_key(protected) FROM ringfence.protected_tables AS protected
@@ -245,11 +255,36 @@ BEGIN
     -- The application's own trigger can change the key of a new row before that row is noted.
     removes_old_row := added_rows < 0 AND pg_trigger_depth() = 1 AND NOT ringfence.has_added_row(resource, ARRAY[table_number]);
     INSERT INTO ringfence.unchecked_changes
-    VALUES (txid_current(), current_setting('ringfence.depth')::integer, table_number, resource, operation, added_rows, is_first, removes_old_row);
+    VALUES (txid_current(), current_setting('ringfence.depth')::integer, table_number, resource, operation, added_rows, is_first, removes_old_row,
+        needs_grant, independent IS NOT NULL);
 
-    IF operation <> 'INSERT' THEN
+    IF needs_grant AND operation <> 'INSERT' THEN
         ignored := ringfence.check_row(table_number, operation, resource) IS NULL;
     END IF;
+END $$;
+
+-- Records a change of the subject, which advances by one however many rows change, because `settle` and `lack_of_step` count on that.
+CREATE FUNCTION ringfence.record_subject(table_number integer, subject text, added_rows integer, independent boolean, of_writer uuid)
+RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    -- The second transaction of an external effect can have begun before the migration that added this setting.
+    subject_rows jsonb := coalesce(current_setting('ringfence.subject_rows', true), '{}');
+    ignored boolean;
+BEGIN
+    IF current_setting('ringfence.subject_state') = '' THEN
+        INSERT INTO ringfence.changes VALUES (subject, 1, txid_current(), DEFAULT, of_writer, independent);
+        ignored := concat(set_config('ringfence.subject_state', 'changed', true),
+            set_config('ringfence.subject_kind', CASE WHEN independent THEN 'independent' ELSE '' END, true)) IS NULL;
+    ELSIF independent IS NULL AND current_setting('ringfence.subject_kind', true) = 'independent' THEN
+        UPDATE ringfence.changes SET is_independent = NULL WHERE resource = subject AND transaction_id = txid_current() AND newest_merged_id IS NULL;
+        ignored := set_config('ringfence.subject_kind', '', true) IS NULL;
+    END IF;
+
+    IF added_rows <> 0 THEN
+        ignored := set_config('ringfence.subject_state', 'resized', true) IS NULL;
+    END IF;
+    subject_rows := subject_rows || jsonb_build_object(table_number, coalesce((subject_rows->>table_number::text)::bigint, 0) + added_rows);
+    ignored := set_config('ringfence.subject_rows', subject_rows::text, true) IS NULL;
 END $$;
 
 -- Returns whether the transaction has an unchecked change that gave a resource a row in one of these tables.
@@ -387,6 +422,8 @@ END $$;
 CREATE FUNCTION ringfence.check_changes() RETURNS void
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE
+    -- This reads the notes before the loop deletes them. It is raised last, because reading again does not help a write outside its grant.
+    conflict jsonb := CASE WHEN current_setting('ringfence.checks_positions', true) = 'on' THEN ringfence.check_positions() END;
     state jsonb := ringfence.current_write();
     attempt jsonb := jsonb_set(state->'attempt', '{grant}', ringfence.expand_grant(state #> '{attempt,grant}'));
     of_depth integer := current_setting('ringfence.depth');
@@ -402,7 +439,7 @@ BEGIN
         WITH taken AS (DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth RETURNING *)
         SELECT resource, array_agg(table_number) AS table_numbers, array_agg(added_rows) AS added_rows, array_agg(operation) AS operations,
             array_agg(removes_old_row) AS removes_old_rows
-        FROM taken GROUP BY resource ORDER BY resource NULLS FIRST
+        FROM taken WHERE needs_grant GROUP BY resource ORDER BY resource NULLS FIRST
     LOOP
         CONTINUE WHEN created_earlier ? change.resource;
         IF change.resource IS NULL THEN
@@ -417,6 +454,7 @@ BEGIN
             uses_grant := true;
         END IF;
     END LOOP;
+    PERFORM ringfence.reject(conflict);
 
     -- The locks of an external effect ended with its claim, which blocks only its own resource.
     IF uses_grant AND attempt->>'deadline_ms' IS NOT NULL THEN
@@ -560,9 +598,11 @@ DECLARE
     is_present boolean := verdict->>'version' IS NOT NULL;
     present record;
     added bigint;
+    -- `check_positions` has already judged the changes since the admission, and may have disregarded them.
+    is_checked boolean := own_weight = 1 AND attempt->>'expected_versions' IS NULL AND ringfence.checks_positions(attempt);
 BEGIN
     -- An external effect has happened by now, so it is rejected only if it may have overwritten something.
-    IF committed <> admitted AND (own_weight = 1 OR attempt->>'deadline_ms' IS NULL) THEN
+    IF committed <> admitted AND NOT is_checked AND (own_weight = 1 OR attempt->>'deadline_ms' IS NULL) THEN
         IF attempt->>'expected_versions' IS NULL THEN
             PERFORM ringfence.reject(ringfence.refusal('busy', jsonb_build_object('resource', subject,
                 'detail', format('%s changed during the request; retry with the same key', subject))));
@@ -640,5 +680,5 @@ BEGIN
     IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
         PERFORM ringfence.check_changes();
     END IF;
-    PERFORM set_config('ringfence.' || name, '', true) FROM unnest('{write, depth, subject, subject_state, open_key}'::text[]) AS name;
+    PERFORM set_config('ringfence.' || name, '', true) FROM unnest('{write, depth, subject, subject_state, open_key, writer, checks_positions}'::text[]) AS name;
 END $$;

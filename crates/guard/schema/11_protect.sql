@@ -4,8 +4,9 @@
 -- with the privileges of their owner, whom `transfer_functions` chooses, so a table's writers need none on this schema.
 
 -- Makes every change to a table advance the version of the resource that `template` names, such as `note/{id}`. An update of only the
--- columns in `ignore` does not count. A second call replaces the first, and advances all versions of the family.
-CREATE FUNCTION ringfence.protect(relation regclass, template text, ignore text[] DEFAULT '{}') RETURNS void
+-- columns in `ignore` does not count. One of only the columns in `independent` does, but a write that checks read positions can disregard it.
+-- A second call replaces the first, and advances all versions of the family.
+CREATE FUNCTION ringfence.protect(relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}') RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
     of_family text := regexp_replace(template, '[{][^{}]+[}]', '{}', 'g');
@@ -14,7 +15,7 @@ DECLARE
     earlier ringfence.protected_tables;
     table_number integer;
 BEGIN
-    PERFORM ringfence.check_protectable(relation, template, ignore);
+    PERFORM ringfence.check_protectable(relation, template, ignore, independent);
     key := ringfence.key_of(relation, of_family, columns);
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
     -- The writes in progress already track a known family. They may be waiting for a table that this transaction has altered.
@@ -53,7 +54,7 @@ BEGIN
             table_number := table_number + 1;
         END LOOP;
     END IF;
-    PERFORM ringfence.create_recorder(relation, table_number, of_family, key.old_name, key.new_name, ignore);
+    PERFORM ringfence.create_recorder(relation, table_number, of_family, key.old_name, key.new_name, ignore, independent);
     PERFORM ringfence.create_finder(relation, table_number, of_family, columns);
     PERFORM ringfence.create_triggers(relation, table_number);
     PERFORM ringfence.transfer_functions(relation, table_number);
@@ -158,11 +159,12 @@ CREATE FUNCTION ringfence.is_parent(relation regclass, columns text[]) RETURNS b
 $$;
 
 -- Fails unless the arguments of `protect` are valid.
-CREATE FUNCTION ringfence.check_protectable(relation regclass, template text, ignore text[]) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.check_protectable(relation regclass, template text, ignore text[], independent text[] DEFAULT '{}') RETURNS void
+LANGUAGE plpgsql AS $$
 DECLARE
     segment constant text := '(?![.][.]?(/|$))([A-Za-z0-9._:@+-]+|[A-Za-z0-9._:@+-]*[{][^{}]+[}][A-Za-z0-9._:@+-]*)';
     columns text[] := ringfence.template_columns(template);
-    unknown text[] := ARRAY(SELECT unnest(columns || ignore) EXCEPT SELECT unnest(ringfence.columns_of(relation)));
+    unknown text[] := ARRAY(SELECT unnest(columns || ignore || independent) EXCEPT SELECT unnest(ringfence.columns_of(relation)));
     class pg_class;
     problem text;
 BEGIN
@@ -179,6 +181,7 @@ BEGIN
         WHEN unknown <> '{}'
             THEN format('there is no column %L; use one of %s', unknown[1], array_to_string(ringfence.columns_of(relation), ', '))
         WHEN columns && ignore THEN 'a column of the template cannot be ignored; remove it from ignore'
+        WHEN (columns || ignore) && independent THEN 'an ignored column, or one of the template, cannot be independent; remove it from independent'
         -- Otherwise the trigger would reject every writer.
         WHEN NOT (SELECT bool_and(has_table_privilege('ringfence.changes', needed)) FROM unnest('{SELECT, INSERT, UPDATE, DELETE}'::text[]) AS needed)
             OR NOT has_schema_privilege('ringfence', 'CREATE') OR NOT pg_has_role(class.relowner, 'USAGE')
@@ -260,16 +263,30 @@ END $$;
 -- Creates the trigger function `record_N`. Its blocks write nothing, so they use no transaction ID. They keep a later migration from
 -- rejecting people: an ignored column that is gone is skipped, and a row whose key cannot be read advances the whole family.
 -- `*=` compares the stored bytes, which also works for types without equality, such as `json`. `installed_recorders` reads the
--- arguments back from this source.
+-- arguments back from this source, and tells the two lists of columns apart by their assignment operators.
 CREATE FUNCTION ringfence.create_recorder(
-    relation regclass, table_number integer, family text, old_name text, new_name text, ignore text[]
+    relation regclass, table_number integer, family text, old_name text, new_name text, ignore text[], independent text[] DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
         FROM unnest(ignore) AS name);
+    -- `rest` is the new row with the old values of the independent columns.
+    classify text := (SELECT format($classify$
+            IF operation = 'UPDATE' THEN
+                DECLARE
+                    rest record := NEW;
+                BEGIN
+                    %s
+                    independent := CASE WHEN rest *= OLD THEN 'only' WHEN rest *<> NEW THEN 'also' END;
+                END;
+            ELSIF operation = 'DELETE' THEN
+                independent := 'also';
+            END IF;$classify$, string_agg(format('BEGIN rest.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' '))
+        FROM unnest(independent) AS name HAVING count(*) > 0);
     body text := format($body$
         DECLARE
             operation text := TG_OP;
+            independent text;
             old_resource text;
             new_resource text;
             ignored boolean;
@@ -277,9 +294,13 @@ DECLARE
             IF operation = 'UPDATE' THEN
                 %5$s
                 IF NEW *= OLD THEN
-                    RETURN NULL;
+                    IF current_setting('ringfence.checks_positions', true) IS DISTINCT FROM 'on' THEN
+                        RETURN NULL;
+                    END IF;
+                    operation := 'UNCHANGED';
                 END IF;
             END IF;
+            %6$s
             BEGIN
                 old_resource := %3$s;
                 new_resource := %4$s;
@@ -287,16 +308,17 @@ DECLARE
                 operation := 'ALTERED';
             END;
             IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
-                ignored := ringfence.append_change(new_resource) IS NULL;
+                ignored := ringfence.append_change(new_resource%7$s) IS NULL;
             ELSIF operation IN ('TRUNCATE', 'ALTERED') THEN
                 PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
             ELSE
-                ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource) IS NULL;
+                ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent) IS NULL;
             END IF;
             RETURN NULL;
-        END $body$, table_number, family, old_name, new_name, hide_ignored);
+        END $body$, table_number, family, old_name, new_name, hide_ignored, classify,
+        CASE WHEN classify IS NOT NULL THEN ', nullif(independent = ''only'', false)' END);
 BEGIN
-    EXECUTE format('CREATE FUNCTION ringfence.record_%s() RETURNS trigger '
+    EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
         'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);
     -- The table's owner needs the privilege to add a partition.
     EXECUTE format('REVOKE EXECUTE ON FUNCTION ringfence.record_%1$s FROM PUBLIC; GRANT EXECUTE ON FUNCTION ringfence.record_%1$s TO %2$s',

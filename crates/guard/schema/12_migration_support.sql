@@ -8,10 +8,10 @@ INSERT INTO ringfence.schema_version VALUES (5);
 
 -- The migrations that were applied after that version. Older guards can still use the schema after these.
 CREATE TABLE ringfence.migrations (step integer PRIMARY KEY);
-INSERT INTO ringfence.migrations VALUES (6), (7), (8), (9), (10), (11), (12), (13), (14), (15), (16), (17), (18), (19);
+INSERT INTO ringfence.migrations VALUES (6), (7), (8), (9), (10), (11), (12), (13), (14), (15), (16), (17), (18), (19), (20);
 
 -- Returns the number of the last migration, from which `sql/0000_after_schema_dump.sql` refills that table. Each migration replaces it.
-CREATE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 19 $$;
+CREATE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 20 $$;
 
 -- Runs scripts that lock tables which people use. `task` completes the words "cannot …" in the error.
 --
@@ -53,10 +53,12 @@ END $$;
 
 -- Returns the arguments with which the recorder of each table was generated. Unlike `protected_tables`, its source is in a dump without data.
 CREATE FUNCTION ringfence.installed_recorders()
-RETURNS TABLE (number integer, relation regclass, owner oid, family text, columns text[], ignore text[]) LANGUAGE sql STABLE AS $$
+RETURNS TABLE (number integer, relation regclass, owner oid, family text, columns text[], ignore text[], independent text[])
+LANGUAGE sql STABLE AS $$
     SELECT substring(proname FROM '[0-9]+$')::integer, tgrelid::regclass, proowner, substring(prosrc FROM 'append_change[(]''([^'']+)'),
         ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, '[ (]OLD[.]((?:"[^"]*")+|[a-z0-9_]+)[:)]', 'g') AS name),
-        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ':= OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name)
+        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ':= OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
+        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name)
     FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid
     WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
 $$;
@@ -66,6 +68,7 @@ $$;
 CREATE FUNCTION ringfence.refresh_protections() RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     recorder record;
+    key record;
     protected ringfence.protected_tables;
 BEGIN
     -- The loop corrects `pattern`. A table that it skips still needs an entry, so that writes are checked.
@@ -87,8 +90,10 @@ BEGIN
             PERFORM ringfence.check_protectable(recorder.relation, protected.template, '{}');
 
             IF pg_has_role(recorder.owner, 'USAGE') THEN
-                UPDATE ringfence.protected_tables SET pattern = (ringfence.key_of(recorder.relation, family, recorder.columns)).pattern
-                WHERE number = recorder.number;
+                key := ringfence.key_of(recorder.relation, recorder.family, recorder.columns);
+                UPDATE ringfence.protected_tables SET pattern = key.pattern WHERE number = recorder.number;
+                PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, key.old_name, key.new_name,
+                    recorder.ignore, recorder.independent);
                 EXECUTE format('DROP FUNCTION ringfence.find_%s', recorder.number);
                 PERFORM ringfence.create_finder(recorder.relation, recorder.number, recorder.family, recorder.columns);
                 PERFORM ringfence.transfer_functions(recorder.relation, recorder.number);
@@ -96,7 +101,8 @@ BEGIN
             ELSE
                 -- The owner of a schema can drop another role's function, but cannot take it over.
                 PERFORM ringfence.protect(recorder.relation, protected.template,
-                    ARRAY(SELECT unnest(recorder.ignore) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))));
+                    ARRAY(SELECT unnest(recorder.ignore) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT unnest(recorder.independent) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))));
             END IF;
         EXCEPTION WHEN insufficient_privilege OR SQLSTATE 'RF400' OR SQLSTATE 'RF500' THEN
             RAISE WARNING 'the protection of % was not updated; call ringfence.protect for it again', recorder.relation USING DETAIL = SQLERRM;

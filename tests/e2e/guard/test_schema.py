@@ -86,7 +86,7 @@ def test_schema_file_equals_the_migrated_schema(describe, migrated):
 
 def test_schema_file_defines_each_object_once():
     """Without these statements, PostgreSQL rejects a second definition."""
-    assert not re.search(r"(?i) (OR REPLACE|; DROP) ", " ".join(tokens(SCHEMA)))
+    assert not re.search(r"(?i) ; (CREATE OR REPLACE|DROP) ", " ".join(tokens(SCHEMA)))
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,309 @@
+-- 13. Read positions
+--
+-- A position is a snapshot from before a read. A write conflicts on a resource if another writer's change record is not visible in the
+-- position from which the caller knows that resource. The check runs after the handler, which then holds its row locks. So a person has
+-- either committed, which the check sees, or writes after the agent. Nothing is stored for a read.
+--
+-- A position is `EPOCH.ENDED-AGE-AGE…` in hexadecimal. ENDED counts the transactions that it sees, which only rises within an epoch, so
+-- positions sort by age. Each AGE is the distance from the snapshot's `xmax` to a transaction that was in progress.
+--
+-- The header `Ringfence-Read-Position` is a list of these items:
+--   POSITION            Applies to every resource that has none of its own.
+--   RESOURCE=POSITION   From a direct read, which has shown all of the resource.
+--   writer=ID           The writer whose own changes do not conflict.
+--
+-- A write adds these to the settings of section 10:
+--   ringfence.writer             The ID for its change records. While it is set, nothing is compacted, which would drop that ID.
+--   ringfence.checks_positions   `on` if the triggers must note every row, also one of the subject or one that keeps its values.
+
+-- Names the period in which the transaction IDs of this database can be compared. A restore or a crash can reuse IDs, so a reseed and
+-- each start of the server begin a new epoch. The time comes first, so that epochs rise.
+CREATE FUNCTION ringfence.epoch() RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    started_unix_ms bigint := 1000 * date_part('epoch', pg_postmaster_start_time());
+    restored_unix_ms bigint := (SELECT history.restored_unix_ms FROM ringfence.history WHERE is_only_row);
+    database text := concat_ws(' ', started_unix_ms, restored_unix_ms, 'ringfence.changes'::regclass::oid,
+        (SELECT oid FROM pg_database WHERE datname = current_database()));
+BEGIN
+    RETURN lpad(to_hex(greatest(started_unix_ms, restored_unix_ms)), 11, '0') || left(encode(sha256(database::bytea), 'hex'), 9);
+END $$;
+
+-- Returns the position for a read that starts now. It lists at most 8 transactions in progress, and sees nothing from the ninth on.
+CREATE FUNCTION ringfence.read_position() RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    snapshot txid_snapshot := txid_current_snapshot();
+    first_unseen bigint := txid_snapshot_xmax(snapshot);
+    -- A snapshot omits its own transaction, whose later changes the read does not show.
+    running bigint[] := ARRAY(
+        SELECT id FROM (SELECT txid_snapshot_xip(snapshot) UNION SELECT txid_current_if_assigned()) AS listed (id)
+        WHERE id < first_unseen ORDER BY id LIMIT 9);
+BEGIN
+    -- A standby's snapshot does not list the transactions in progress.
+    IF pg_is_in_recovery() THEN
+        RAISE 'a standby has no read positions; send the reads of agents to the primary' USING ERRCODE = 'RF500';
+    END IF;
+
+    first_unseen := coalesce(running[9], first_unseen);
+    running := running[:8];
+    RETURN concat(ringfence.epoch(), '.', lpad(to_hex(first_unseen - cardinality(running)), 13, '0'),
+        (SELECT string_agg('-' || to_hex(first_unseen - id), '' ORDER BY id) FROM unnest(running) AS id));
+END $$;
+
+-- Returns the snapshot of a position, or null if the position is not from the past of this epoch.
+CREATE FUNCTION ringfence.snapshot_of(read_position text, epoch text) RETURNS txid_snapshot LANGUAGE plpgsql STABLE STRICT AS $$
+DECLARE
+    numbers bigint[] := ARRAY(SELECT ('x' || lpad(digits, 16, '0'))::bit(64)::bigint
+        FROM unnest(string_to_array(split_part(read_position, '.', 2), '-')) AS digits);
+    first_unseen bigint := numbers[1] + cardinality(numbers) - 1;
+    running bigint[] := ARRAY(SELECT first_unseen - age FROM unnest(numbers[2:]) AS age ORDER BY 1);
+    first_running bigint := coalesce(running[1], first_unseen);
+BEGIN
+    IF NOT starts_with(read_position, epoch) OR first_unseen > txid_snapshot_xmax(txid_current_snapshot())
+        OR first_running < 1 OR 0 = ANY (numbers)
+    THEN
+        RETURN NULL;
+    END IF;
+    RETURN format('%s:%s:%s', first_running, first_unseen, array_to_string(running, ','));
+END $$;
+
+-- Splits a header into its items. `kind` is `general`, `direct`, `writer`, or null for an invalid item.
+CREATE FUNCTION ringfence.position_items(header text) RETURNS TABLE (kind text, resource text, value text, ordinal bigint)
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE
+            WHEN item ~ '^writer=[0-9a-f]{32}$' THEN 'writer'
+            WHEN item !~ '^([A-Za-z0-9._:@+~/-]+=)?[0-9a-f]{20}[.][0-9a-f]{13}(-[0-9a-f]{1,8}){0,8}$' THEN NULL
+            WHEN strpos(item, '=') > 0 THEN 'direct'
+            ELSE 'general' END,
+        split_part(item, '=', 1), substr(item, strpos(item, '=') + 1), ordinal
+    FROM unnest(string_to_array(header, ',')) WITH ORDINALITY AS items (padded, ordinal), btrim(padded COLLATE "C", E' \t') AS item
+    WHERE item <> ''
+$$;
+
+-- Parses a header. `general` has the oldest position of each epoch, of which two are enough to show that one is foreign. `direct` maps
+-- resources to their positions. Direct reads are general too if the header has no others, so a caller can pass any response's header on.
+CREATE FUNCTION ringfence.parse_positions(header text, OUT general text[], OUT direct jsonb, OUT writer text, OUT is_valid boolean)
+LANGUAGE plpgsql IMMUTABLE SET jit = off AS $$
+BEGIN
+    IF octet_length(header) > 8192 THEN
+        is_valid := false;
+        RETURN;
+    END IF;
+
+    WITH items AS (SELECT kind, resource, value COLLATE "C" AS value, ordinal FROM ringfence.position_items(header))
+    SELECT
+        ARRAY(SELECT min(value) FROM items WHERE kind = (SELECT max(kind) FROM items WHERE kind <> 'writer')
+            GROUP BY split_part(value, '.', 1) ORDER BY 1 LIMIT 2),
+        (SELECT jsonb_object_agg(resource, value ORDER BY value DESC) FROM items WHERE kind = 'direct'),
+        (SELECT value FROM items WHERE kind = 'writer' ORDER BY ordinal LIMIT 1),
+        (SELECT count(*) = count(kind) AND count(*) FILTER (WHERE kind = 'direct') <= 64 FROM items)
+    INTO general, direct, writer, is_valid;
+END $$;
+
+-- Returns whether an attempt's route checks positions. A missing member counts as false.
+CREATE FUNCTION ringfence.checks_positions(attempt jsonb) RETURNS boolean LANGUAGE sql IMMUTABLE AS $$
+    SELECT coalesce(attempt->>'check_positions', 'false') <> 'false'
+$$;
+
+-- Calls `compare_version`, and checks the attempt's positions for its own resource. That keeps a stale write from its handler and its
+-- approver, and covers an ORM that skips the UPDATE because a person has set the same value. Returns a rejection, or the members to
+-- add to the verdict.
+CREATE FUNCTION ringfence.compare_reads(attempt jsonb) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    verdict jsonb := ringfence.compare_version(attempt);
+    subject text := verdict->>'subject';
+    sent record;
+    rejection jsonb;
+BEGIN
+    IF verdict->>'verdict' = 'refused' OR (attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt)) THEN
+        RETURN verdict;
+    END IF;
+    sent := ringfence.parse_positions(attempt->>'positions');
+
+    IF ringfence.checks_positions(attempt) THEN
+        IF attempt->>'deadline_ms' IS NOT NULL OR attempt->'compare' IS DISTINCT FROM 'true' THEN
+            RAISE 'check_positions needs compare, and cannot undo an external effect; use versions on such a route' USING ERRCODE = 'RF500';
+        END IF;
+        IF NOT sent.is_valid THEN
+            RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
+                '`Ringfence-Read-Position` is invalid; send the values from the service''s responses, with at most 64 direct reads and 8,192 bytes'));
+        END IF;
+        IF subject IS NULL AND attempt #>> '{expected_versions,0}' IS NOT NULL THEN
+            RETURN ringfence.refusal('invalid_precondition', jsonb_build_object('detail',
+                format('%s has no version; remove `If-Match`, and send `Ringfence-Read-Position`', attempt->>'resource')));
+        END IF;
+
+        IF verdict->>'version' IS NOT NULL AND attempt->>'check_positions' = 'direct' AND sent.direct->>subject IS NULL THEN
+            RETURN ringfence.conflict_rejection('precondition_required', ARRAY[subject], 'this route needs a direct read of %s');
+        END IF;
+        IF verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' THEN
+            rejection := ringfence.lack_of_read(attempt, (
+                SELECT array_agg((subject, family, false, false)::ringfence.written_resource)
+                FROM jsonb_array_elements_text(verdict->'families') AS family));
+        END IF;
+    END IF;
+
+    -- The response must not advance the caller's position, because it shows nothing of the other resources that the caller has read.
+    sent.writer := coalesce(sent.writer, replace(gen_random_uuid()::text, '-', ''));
+    RETURN coalesce(rejection, verdict || jsonb_build_object('writer', sent.writer, 'snapshot', txid_current_snapshot()::text,
+        'position', concat_ws(',', coalesce(nullif(array_to_string(sent.general, ','), ''), ringfence.read_position()),
+            subject || '=' || (sent.direct->>subject), 'writer=' || sent.writer)));
+END $$;
+
+-- A resource in which a write has inserted, updated or deleted a row. `is_new` means that it had no row before.
+CREATE TYPE ringfence.written_resource AS (resource text COLLATE "C", family text COLLATE "C", is_new boolean, sets_independent boolean);
+
+-- Checks the rows that the triggers have noted for the current write. Returns a rejection, or null.
+CREATE FUNCTION ringfence.check_positions() RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    state jsonb := ringfence.current_write();
+    own_id bigint := txid_current();
+    of_depth integer := current_setting('ringfence.depth');
+    -- A deferred trigger can change a new resource again, after the note of its insertion is gone.
+    inserted jsonb := coalesce(state->'inserted', '{}');
+    written ringfence.written_resource[];
+BEGIN
+    written := ARRAY(
+        SELECT (resource, family, CASE
+                WHEN inserted ? resource THEN true
+                WHEN bool_or(operation = 'INSERT')
+                    THEN ringfence.is_new_resource(resource, array_agg(table_number), array_agg(added_rows), array_agg(removes_old_row))
+                ELSE false END,
+            bool_or(sets_independent))::ringfence.written_resource
+        FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
+        WHERE transaction_id = own_id AND depth = of_depth AND resource IS NOT NULL GROUP BY resource, family);
+    PERFORM set_config('ringfence.write', jsonb_set(state, '{inserted}', inserted || jsonb_object_agg(resource, true))::text, true)
+    FROM unnest(written) WHERE is_new HAVING count(*) > 0;
+
+    PERFORM ringfence.lock_resources(ARRAY(SELECT resource FROM unnest(written) WHERE NOT is_new ORDER BY resource));
+    IF (SELECT bool_or((ringfence.tables_of(example)).has_new_layout)
+        FROM (SELECT min(resource) AS example FROM unnest(written) GROUP BY family) AS families)
+    THEN
+        PERFORM ringfence.notice_layouts();
+    END IF;
+
+    IF state #> '{attempt,disregards_independent}' = 'true' THEN
+        RETURN ringfence.check_independent(state, written);
+    END IF;
+    RETURN ringfence.lack_of_read(state->'attempt', written);
+END $$;
+
+-- Makes two agents that change different rows of one resource take turns, so that the second sees the record of the first. PostgreSQL
+-- has room for few locks, so a large write takes one that excludes all other checked writes.
+CREATE FUNCTION ringfence.lock_resources(resources text[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF cardinality(resources) > 64 THEN
+        PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subjects', 0));
+    ELSIF cardinality(resources) > 0 THEN
+        PERFORM pg_advisory_xact_lock_shared(hashtextextended('ringfence.subjects', 0));
+        PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || resource, 0)) FROM unnest(resources) AS resource;
+    END IF;
+END $$;
+
+-- Does the work of `lack_of_read` for a write that is declared to leave the independent columns alone, and rejects it if it has not.
+CREATE FUNCTION ringfence.check_independent(state jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    changed text := (SELECT min(resource) FROM unnest(written) WHERE sets_independent AND NOT is_new);
+BEGIN
+    IF changed IS NULL THEN
+        RETURN ringfence.lack_of_read(state->'attempt', written);
+    END IF;
+
+    -- A handler that saves whole rows puts back the quantity that it has loaded. A retry loads it again, and keeps its approval.
+    IF ringfence.has_unseen_change(changed, (state #>> '{verdict,snapshot}')::txid_snapshot, NULL, false) THEN
+        RETURN ringfence.refusal('busy', jsonb_build_object('resource', changed,
+            'detail', format('%s changed during the request; retry with the same key', changed)));
+    END IF;
+
+    -- Middleware can have loaded the row before the admission. Only without any conflict is the declaration certainly wrong.
+    RETURN coalesce(ringfence.lack_of_read(state->'attempt', written), ringfence.refusal('action_not_permitted', jsonb_build_object(
+        'resource', changed, 'detail', format('the write changes an independent column of %s, but its route declares that this command '
+            'does not; change that column in another write, or ask the service''s owner to correct the route', changed))));
+END $$;
+
+-- Returns a rejection unless the caller has seen the present state of these resources, and had seen it when it requested its approval.
+CREATE FUNCTION ringfence.lack_of_read(attempt jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    disregards boolean := coalesce(attempt->'disregards_independent' = 'true', false);
+    result record := ringfence.find_conflicts(attempt->>'positions', written, disregards);
+BEGIN
+    IF result.resources <> '{}' AND NOT result.has_position THEN
+        RETURN ringfence.conflict_rejection('precondition_required', result.resources,
+            'the write changes %s, but has no `Ringfence-Read-Position` from a read');
+    ELSIF result.resources <> '{}' THEN
+        RETURN ringfence.conflict_rejection('stale_version', result.resources, '%s changed after the read on which this write is based');
+    ELSIF attempt->>'approval' IS NULL THEN
+        RETURN NULL;
+    END IF;
+
+    result := ringfence.find_conflicts(attempt #>> '{approval,read_positions}', written, disregards);
+    IF result.resources = '{}' THEN
+        RETURN NULL;
+    ELSIF result.has_position THEN
+        RETURN ringfence.conflict_rejection('stale_version', result.resources,
+            '%s changed after the read on which the approval is based, so the write needs a new approval');
+    END IF;
+    RETURN ringfence.refusal('approval_mismatch', jsonb_build_object('what', 'the version', 'detail',
+        'the approval has no read positions; request a new one with the write''s `Ringfence-Read-Position` in `read_positions`'));
+END $$;
+
+-- Returns the resources that conflict with the positions in a header. It stops at 65, which is more than a caller can read directly.
+CREATE FUNCTION ringfence.find_conflicts(
+    header text, written ringfence.written_resource[], disregards_independent boolean, OUT resources text[], OUT has_position boolean
+) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    sent record := ringfence.parse_positions(header);
+    epoch text := ringfence.epoch();
+    general txid_snapshot := CASE WHEN cardinality(sent.general) = 1 THEN ringfence.snapshot_of(sent.general[1], epoch) END;
+    snapshot txid_snapshot;
+    item ringfence.written_resource;
+    conflicts boolean;
+BEGIN
+    resources := '{}';
+    has_position := coalesce(sent.general <> '{}', false);
+    FOR item IN SELECT DISTINCT * FROM unnest(written) ORDER BY resource LOOP
+        snapshot := CASE WHEN sent.direct ? item.resource THEN ringfence.snapshot_of(sent.direct->>item.resource, epoch) ELSE general END;
+
+        IF NOT has_position THEN
+            conflicts := NOT item.is_new;
+        ELSIF snapshot IS NULL THEN
+            -- The position is foreign, so the caller may have read anything that has ever existed.
+            conflicts := NOT item.is_new OR EXISTS (
+                SELECT FROM ringfence.changes WHERE resource = item.resource AND transaction_id IS DISTINCT FROM txid_current_if_assigned());
+        ELSE
+            -- A record of the whole family spares a new resource, because the caller cannot read an ID that the server has yet to choose.
+            conflicts := ringfence.has_unseen_change(item.resource, snapshot, sent.writer::uuid, disregards_independent AND NOT item.sets_independent)
+                OR (NOT item.is_new AND ringfence.has_unseen_change(item.family, snapshot, NULL, false));
+        END IF;
+
+        IF conflicts AND item.resource <> ALL (resources) THEN
+            resources := resources || item.resource;
+            EXIT WHEN cardinality(resources) > 64;
+        END IF;
+    END LOOP;
+END $$;
+
+-- Returns whether another writer has made a change to a resource, or to a family, that a snapshot does not see.
+CREATE FUNCTION ringfence.has_unseen_change(of_resource text, snapshot txid_snapshot, of_writer uuid, disregards_independent boolean)
+RETURNS boolean LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+DECLARE
+    own_id bigint := txid_current_if_assigned();
+    first_running bigint := txid_snapshot_xmin(snapshot);
+    present txid_snapshot := txid_current_snapshot();
+BEGIN
+    RETURN EXISTS (SELECT FROM ringfence.changes WHERE resource = of_resource AND transaction_id >= first_running AND CASE
+        WHEN txid_visible_in_snapshot(transaction_id, snapshot) OR newest_merged_id < first_running THEN false
+        WHEN writer = of_writer OR (is_independent AND disregards_independent) THEN false
+        -- This transaction can stand for others, if it has compacted their records before its admission or has noticed a new layout.
+        WHEN transaction_id = own_id THEN newest_merged_id IS NOT NULL OR strpos(resource, '{') > 0
+        -- A record that was restored from another server can have an ID that this one has not reached.
+        ELSE txid_visible_in_snapshot(transaction_id, present) END);
+END $$;
+
+-- Builds a rejection that names the resources to read. They replace `%s` in `problem`.
+CREATE FUNCTION ringfence.conflict_rejection(error text, resources text[], problem text) RETURNS jsonb LANGUAGE sql STABLE AS $$
+    SELECT ringfence.refusal(error, jsonb_build_object('resource', resources[1], 'resources', resources[:64], 'detail', CASE
+        WHEN cardinality(resources) > 64 THEN format(problem, 'more than 64 resources')
+            || '; split the write into parts of at most 64, and read the resources of each part'
+        ELSE format(problem, array_to_string(resources, ', '))
+            || '; read each resource at its own URL, without a query, and check whether your change is still needed' END))
+$$;
