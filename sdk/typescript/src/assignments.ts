@@ -6,6 +6,7 @@ import { Worker } from "./job/worker.js";
 import type { LeaseOptions } from "./lease/holder.js";
 import { isRunOver } from "./lease/keeper.js";
 import type { TakenLease } from "./lease/lease.js";
+import { Revocations } from "./lease/revocations.js";
 import { takeovers } from "./once/takeover.js";
 import { rejectUnknown, type Scopes, writeSet } from "./options.js";
 import type { Run, Work } from "./run.js";
@@ -157,7 +158,9 @@ export async function take<T>(
   if (!attempt) warnNotStrict();
 
   // Only a job that is not strict derives its keys by counting its writes.
-  return client.track(body.id, body.token, attempt ? undefined : body.name).endAfter(async (run) => {
+  const countingJob = attempt ? undefined : body.name;
+  const run = client.track(body.id, body.token, countingJob, Revocations.sharedBy(client.session));
+  return run.endAfter(async () => {
     const lease = run.adopt({ body: { ...info, waited_ms: 0 }, sentAt }, body.name, options);
     const takeover = { client, run, lease, writeSet: info.write_set, isFinished: false };
     const job = () => takeovers.run(takeover, () => lease.during(() => work(lease)));

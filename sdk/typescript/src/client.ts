@@ -12,6 +12,7 @@ import { cancel, type CancelOptions, FailedTakes } from "./cancel.js";
 import { ConfigurationError } from "./errors.js";
 import { WriteKeys } from "./keys/writes.js";
 import type { TakenLease } from "./lease/lease.js";
+import type { Revocations } from "./lease/revocations.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
 import { rejectUnknown, type Scopes } from "./options.js";
 import { type JobOptions, type JobResults, type PlannedJob, runJobs } from "./planned-jobs.js";
@@ -212,11 +213,11 @@ export class Client extends Api {
   }
 
   /** Returns a handle for a run, which ends when the client closes. @internal */
-  track(id: string, token: string, job?: string): Run {
+  track(id: string, token: string, job?: string, shared?: Revocations): Run {
     if (this.#closed) throw closedError();
     const keys = joinedKeys.get(id) ?? new WriteKeys(job);
     if (job && id === this.joinedRun) joinedKeys.set(id, keys);
-    const run = new Run(this, id, token, keys);
+    const run = new Run(this, id, token, keys, shared);
     this.#runs.add(run);
     return run;
   }

@@ -6,6 +6,7 @@ import type { WriteKeys } from "./keys/writes.js";
 import { Holder, type LeaseOptions } from "./lease/holder.js";
 import { isRunOver } from "./lease/keeper.js";
 import { Lease, TakenLease } from "./lease/lease.js";
+import type { Revocations } from "./lease/revocations.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
 import type { Scopes } from "./options.js";
 import type { Reply } from "./transport/call.js";
@@ -26,12 +27,12 @@ export class Run extends Api {
   #ended?: Promise<void>;
 
   /** @internal */
-  constructor(client: Client, id: string, token: string, keys: WriteKeys) {
+  constructor(client: Client, id: string, token: string, keys: WriteKeys, shared?: Revocations) {
     super(new Session(client.session.nodes, token));
     this.id = id;
     this.#client = client;
     this.#keys = keys;
-    this.#holder = new Holder(this.session);
+    this.#holder = new Holder(this.session, shared);
   }
 
   /** The run's credential, for a gateway or a child process. */

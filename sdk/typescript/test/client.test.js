@@ -13,6 +13,7 @@ import "./client/uploads.js";
 import "./client/jobs.js";
 import "./client/assignments.js";
 import "./client/redeliveries.js";
+import "./client/revocations.js";
 import "./client/steps.js";
 import "./client/finishing.js";
 import "./client/failover.js";

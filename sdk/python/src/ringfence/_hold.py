@@ -30,7 +30,7 @@ class Hold:
         self.deadline = self.renew_at = self.interval_s = math.inf
         self.listeners: set[Callable[[], None]] = set()
         self.lost = LostEvent(self)
-        self._sent = -math.inf
+        self.sent = -math.inf
         self._reason: str | None = None
         self._lock = threading.RLock()
 
@@ -43,9 +43,9 @@ class Hold:
 
     def extend(self, lease: Json, sent: float) -> None:
         with self._lock:
-            if self.reason or sent < self._sent:
+            if self.reason or sent < self.sent:
                 return
-            self._sent, self.deadline = sent, usable_until(lease, sent)
+            self.sent, self.deadline = sent, usable_until(lease, sent)
             self.grant = lease["grant"] if self.has_grant else ""
             self.interval_s = max(lease["expires_in_ms"] / 3000, MIN_INTERVAL_S)
             self.renew_at = sent + self.interval_s

@@ -6,15 +6,14 @@ I/O, so a hung node cannot delay `lost`.
 
 import threading
 import time
-from collections import OrderedDict
 from dataclasses import replace
 
 from . import _fork
 from ._hold import MIN_INTERVAL_S, Hold
 from ._io import background
 from ._log import log
+from ._revocations import Revocations
 from ._session import ATTEMPT_TIMEOUT_S, Call, Session, backoff_s
-from ._stream import REVOCATIONS, Subscription
 from ._time import now
 from ._types import present
 from .errors import Error, Forbidden, Unauthorized
@@ -22,7 +21,6 @@ from .errors import Error, Forbidden, Unauthorized
 # Shorter than the shortest renewal interval, so new leases need not wake the scheduler. A lease that is
 # released sooner opens no stream.
 MAX_SLEEP_S = 0.25
-MAX_RECENT_REVOCATIONS = 1024
 
 
 def loss_reason(error: Error) -> str | None:
@@ -31,11 +29,13 @@ def loss_reason(error: Error) -> str | None:
 
 
 class Keeper:
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, shared: Revocations | None = None) -> None:
+        """Without `shared`, the run follows revocations with its own credential."""
         self._session = replace(session, blocking=True)
         self._holds: dict[str, Hold] = {}
-        # A revocation can overtake the response that grants its lease.
-        self._revoked: OrderedDict[str, str] = OrderedDict()
+        self._shared = shared
+        self._revocations = shared or Revocations(session)
+        self._may_have_missed_revocation = False
         self.after_fork()
         _fork.register(self)
 
@@ -50,24 +50,38 @@ class Keeper:
     def add(self, hold: Hold) -> None:
         with self._lock:
             self._holds[hold.id] = hold
-            if reason := self._revoked.get(hold.id):
-                hold.end(reason)
             if not self._scheduling:
                 background("keeper", self._schedule())
                 self._scheduling = True
+            self._revocations.watch(hold, self)
 
     def end_all(self, reason: str) -> None:
         for hold in self._holds.copy().values():
             hold.end(reason)
 
+    def on_gap(self) -> None:
+        # The run's own stream would have been rejected if the run had ended.
+        self._may_have_missed_revocation = self._revocations is self._shared
+
+    def on_rejection(self, stream: Revocations, error: Error) -> None:
+        if stream is not self._shared:
+            self._end_if_run_is_over(error)
+            return
+
+        # A job outlives the token that has taken it, so it continues with a stream of its own.
+        with self._lock:
+            if self._revocations is stream:
+                self._revocations = Revocations(self._session)
+                for hold in self._holds.values():
+                    stream.unwatch(hold)
+                    self._revocations.watch(hold, self)
+
     async def _schedule(self) -> None:
-        subscription: Subscription | None = None
         subscribe_at = now() + MAX_SLEEP_S
         try:
             while holds := self._live_holds():
-                if not subscription and now() >= subscribe_at:
-                    subscription = Subscription(self._session, REVOCATIONS)
-                    background("revocations", self._follow(subscription))
+                if now() >= subscribe_at:
+                    self._follow_revocations(holds[0])
                 self._tick(holds)
                 wake_at = min(min(hold.renew_at, hold.deadline) for hold in holds)
                 time.sleep(min(max(wake_at - now(), 0.001), MAX_SLEEP_S))
@@ -76,17 +90,21 @@ class Keeper:
             with self._lock:
                 self._scheduling = False
                 self.end_all("internal")
-        finally:
-            if subscription:
-                subscription.close()
+                self._drop_ended()
 
     def _live_holds(self) -> list[Hold]:
         if self._session.nodes.closed:
             self.end_all("client_closed")
         with self._lock:
-            self._holds = {id_: hold for id_, hold in self._holds.items() if not hold.reason}
+            self._drop_ended()
             self._scheduling = bool(self._holds)
             return list(self._holds.values())
+
+    def _drop_ended(self) -> None:
+        for hold in list(self._holds.values()):
+            if hold.reason:
+                del self._holds[hold.id]
+                self._revocations.unwatch(hold)
 
     def _tick(self, holds: list[Hold]) -> None:
         """If a lease is due, renew it with all others that would be due before its next renewal."""
@@ -137,20 +155,20 @@ class Keeper:
         # Last, because the application's handler may block.
         log.info("failed to renew %d leases; retrying until their deadline: %s", len(batch), error)
 
-    async def _follow(self, subscription: Subscription) -> None:
-        try:
-            while batch := await subscription.read():
-                for event in batch.events:
-                    self._revoke(event["lease"], event["reason"])
-        except Error as error:
-            # Other errors, such as the 404 of a 0.1.0 node, say nothing about the leases.
-            if isinstance(error, Unauthorized) or error.code == "run_ended":
-                self.end_all(error.code)
+    def _follow_revocations(self, hold: Hold) -> None:
+        self._revocations.open()
+        if self._may_have_missed_revocation:
+            self._may_have_missed_revocation = False
+            background("run-check", self._check_run(hold))
 
-    def _revoke(self, lease: str, reason: str) -> None:
-        with self._lock:
-            self._revoked[lease] = reason
-            if len(self._revoked) > MAX_RECENT_REVOCATIONS:
-                self._revoked.popitem(last=False)
-            if hold := self._holds.get(lease):
-                hold.end(reason)
+    async def _check_run(self, hold: Hold) -> None:
+        # A job's run ends with its lease, and the cluster then rejects any read with its credential.
+        try:
+            await self._session.get(f"/v1/leases/{hold.id}")
+        except Error as error:
+            self._end_if_run_is_over(error)
+
+    def _end_if_run_is_over(self, error: Error) -> None:
+        # Other errors, such as the 404 of a 0.1.0 node, say nothing about the leases.
+        if isinstance(error, Unauthorized) or error.code == "run_ended":
+            self.end_all(error.code)

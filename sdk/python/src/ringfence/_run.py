@@ -9,6 +9,7 @@ from ._config import variable
 from ._evidence import Writes
 from ._exit import handle_sigterm
 from ._keeper import Keeper
+from ._revocations import shared_by
 from ._session import Call, Session, new_key
 from ._types import Json
 from ._write_keys import WriteKeys
@@ -76,7 +77,7 @@ class RunState:
         """Become the run that the cluster created for the takeover of an assignment."""
         self.id, self._owner_pid = run["id"], os.getpid()
         self._session = self.creator.with_token(run["token"])
-        self.keeper = Keeper(self._session)
+        self.keeper = Keeper(self._session, shared_by(self.creator))
 
     def ending(self, reason: str) -> Call:
         return Call("POST", f"/v1/runs/{self.id}/end", {"reason": reason}, new_key())

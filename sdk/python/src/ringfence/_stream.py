@@ -52,8 +52,15 @@ class Batch:
 class Subscription:
     """Reads whole revisions, so that a reconnect neither skips nor repeats an event."""
 
-    def __init__(self, session: Session, path: str, after: str | None = None) -> None:
+    def __init__(
+        self,
+        session: Session,
+        path: str,
+        after: str | None = None,
+        on_connect: Callable[[], None] = lambda: None,
+    ) -> None:
         self._session, self._path, self._after = session, path, after
+        self._on_connect = on_connect
         self._node = session.nodes.preferred
         self._response: httpx.Response | None = None
         self._chunks: AsyncIterator[bytes]
@@ -140,6 +147,7 @@ class Subscription:
         # httpcore reads this again when the body starts.
         request.extensions["timeout"]["read"] = _idle_timeout_s(response)
         self._response, self._chunks, self._buffer = response, session.io.chunks(response), bytearray()
+        self._on_connect()
 
     async def _read_message(self) -> tuple[list[Json], str | None]:
         # Not `iter_lines`, which also splits at the Unicode line separators that JSON strings can contain.

@@ -5,6 +5,7 @@ import type { Reply } from "../transport/call.js";
 import type { Session } from "../transport/session.js";
 import type { LeaseInfo } from "../types.js";
 import { isRunOver, Keeper } from "./keeper.js";
+import type { Revocations } from "./revocations.js";
 import { LeaseState } from "./state.js";
 
 /** The options of a lease. */
@@ -34,8 +35,11 @@ export class Holder {
   readonly #releases = new Set<Promise<unknown>>();
   #stopped = false;
 
-  constructor(private readonly session: Session) {
-    this.#keeper = new Keeper(session);
+  constructor(
+    private readonly session: Session,
+    shared?: Revocations,
+  ) {
+    this.#keeper = new Keeper(session, shared);
   }
 
   async acquire(scopes: Scopes, options: LeaseOptions): Promise<[LeaseState, LeaseInfo]> {

@@ -1,14 +1,13 @@
 import { hasCode, Unauthorized } from "../errors.js";
 import { now, timerMs } from "../time.js";
 import type { Session } from "../transport/session.js";
-import { follow } from "../transport/stream.js";
+import { type RevocationListener, Revocations } from "./revocations.js";
 import type { LeaseState } from "./state.js";
 
 /** The longest sleep, since timers stop during suspend. Shorter leases open no revocation stream. */
 const MAX_SLEEP_MS = 250;
 const RETRY_MS = 100;
 const MAX_BATCH = 10_000;
-const MAX_RECENT_REVOCATIONS = 1024;
 const FINAL_ERRORS = ["lease_ended", "run_ended", "not_found", "forbidden"];
 
 interface Renewal {
@@ -21,40 +20,63 @@ interface Renewal {
 }
 
 /** Renews the leases of one run in batches, and reports their loss. Idle while there are none. */
-export class Keeper {
+export class Keeper implements RevocationListener {
   readonly #leases = new Map<string, LeaseState>();
-  /** A revocation can overtake the response that grants its lease. */
-  readonly #recentRevocations = new Map<string, string>();
   readonly #requests = new Set<AbortController>();
-  #stream?: AbortController;
+  #revocations: Revocations;
+  #mayHaveMissedRevocation = false;
   #timer?: NodeJS.Timeout;
   #wakeAt = Infinity;
 
-  constructor(private readonly session: Session) {}
+  /** Without `shared`, the run follows revocations with its own credential. */
+  constructor(
+    private readonly session: Session,
+    private readonly shared?: Revocations,
+  ) {
+    this.#revocations = shared ?? new Revocations(session);
+  }
 
   get leases(): LeaseState[] {
     return [...this.#leases.values()];
   }
 
   add(lease: LeaseState): void {
-    const revoked = this.#recentRevocations.get(lease.id);
-    if (revoked) return lease.lose(revoked);
     this.#leases.set(lease.id, lease);
+    this.#revocations.watch(lease, this);
     this.#wakeBy(Math.min(lease.renewAt, lease.deadline));
   }
 
   remove(lease: LeaseState, reason: string): void {
     if (!lease.reason()) lease.lose(reason);
+    this.#revocations.unwatch(lease);
     if (!this.#leases.delete(lease.id) || this.#leases.size > 0) return;
     clearTimeout(this.#timer);
     this.#wakeAt = Infinity;
     for (const request of this.#requests) request.abort();
-    this.#stream?.abort();
-    this.#stream = undefined;
   }
 
   removeAll(reason: string): void {
     for (const lease of this.leases) this.remove(lease, reason);
+  }
+
+  onRevocation(id: string, reason: string): void {
+    this.remove(this.#leases.get(id)!, reason);
+  }
+
+  onGap(): void {
+    // The run's own stream would have been rejected if the run had ended.
+    this.#mayHaveMissedRevocation = this.#revocations === this.shared;
+  }
+
+  onRejection(error: unknown): void {
+    if (this.#revocations !== this.shared) return this.#onError(error);
+
+    // A job outlives the token that has taken it, so it continues with a stream of its own.
+    this.#revocations = new Revocations(this.session);
+    for (const lease of this.leases) {
+      this.shared.unwatch(lease);
+      this.#revocations.watch(lease, this);
+    }
   }
 
   #wakeBy(time: number): void {
@@ -73,7 +95,10 @@ export class Keeper {
       if (reason) this.remove(lease, reason);
     }
     if (this.#leases.size === 0) return;
-    if (!this.#stream) void this.#followRevocations();
+
+    this.#revocations.open();
+    if (this.#mayHaveMissedRevocation) void this.#checkRun(this.leases[0]!);
+
     const idle = this.leases.filter((lease) => !lease.renewing);
     const due = idle.filter((lease) => lease.renewAt <= at);
     if (due.length > 0) {
@@ -123,26 +148,17 @@ export class Keeper {
     }
   }
 
-  async #followRevocations(): Promise<void> {
-    const { signal } = (this.#stream = new AbortController());
-    const stream = follow<{ lease: string; reason: string }>(this.session, "/v1/revocations", {
-      signal,
-      resumable: false,
-    });
+  /** A job's run ends with its lease, and the cluster then rejects any read with its credential. */
+  async #checkRun({ id }: LeaseState): Promise<void> {
+    this.#mayHaveMissedRevocation = false;
+    const request = new AbortController();
+    this.#requests.add(request);
     try {
-      for await (const { events } of stream) {
-        for (const { lease, reason } of events) this.#onRevocation(lease, reason);
-      }
+      await this.session.send("GET", `/v1/leases/${id}`, { signal: request.signal });
     } catch (error) {
       this.#onError(error);
     }
-  }
-
-  #onRevocation(id: string, reason: string): void {
-    const lease = this.#leases.get(id);
-    if (lease) return this.remove(lease, reason);
-    const recent = this.#recentRevocations.set(id, reason);
-    if (recent.size > MAX_RECENT_REVOCATIONS) recent.delete(recent.keys().next().value!);
+    this.#requests.delete(request);
   }
 
   /** Only an error about the run or its credential ends the leases. After others, their deadlines decide. */

@@ -13,6 +13,7 @@ const MIN_RENEWAL_INTERVAL_MS = 50;
 export class LeaseState {
   readonly id: string;
   readonly fence: number;
+  readonly requestedAt: number;
   grant?: string;
   deadline = -Infinity;
   renewAt = 0;
@@ -37,6 +38,7 @@ export class LeaseState {
       throw new LeaseLost(body.id, body.reason ?? "ended", lossAdvice);
     this.id = body.id;
     this.fence = body.fence;
+    this.requestedAt = sentAt;
     this.#marginMs = Math.min(body.ttl_ms, limitMs) * MARGIN;
     this.#extend(sentAt + body.waited_ms * (1 - WAIT_DRIFT), body.expires_in_ms, body.grant);
   }

@@ -36,6 +36,8 @@ interface FollowOptions {
   resumable?: boolean;
   /** Yields an empty batch with the starting revision on connecting, and limits the time for that. */
   announceOpen?: boolean;
+  /** Called whenever a node has accepted the stream. */
+  onConnect?: () => void;
 }
 
 /** Follows an event stream across nodes until it is rejected, the signal aborts or the client closes. */
@@ -87,7 +89,7 @@ async function* read<T>(
   session: Session,
   base: string,
   path: string,
-  { after, signal, resumable = true, announceOpen }: FollowOptions,
+  { after, signal, resumable = true, announceOpen, onConnect }: FollowOptions,
 ): AsyncGenerator<Batch<T>, void> {
   const { statusCode, headers, body } = await session.nodes.unlimited.request({
     ...locate(base, path),
@@ -115,6 +117,7 @@ async function* read<T>(
     const type = String(headers["content-type"]);
     if (!type.startsWith("text/event-stream"))
       throw new Error(`the content type is ${type}, not an event stream`);
+    onConnect?.();
     if (announceOpen) yield { revision: after ?? headers["ringfence-revision"]?.toString(), events: [] };
     const batches: Batch<T>[] = [];
     const parts: T[][] = [];
