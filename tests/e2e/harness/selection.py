@@ -1,12 +1,16 @@
-"""A pytest plugin for the `matrix` marker and the `--slice` option."""
+"""A pytest plugin for the markers `matrix` and `matrix_except`, and the `--slice` option."""
 
 import os
 from collections.abc import Collection
+from fnmatch import fnmatchcase
 from typing import Any
 
 import pytest
 
 from .slices import SLICE_CASES, changed_paths, choose_slice
+
+# The functions whose `matrix_except` leaves no case, for example after a parameter was renamed.
+UNMATCHED = pytest.StashKey[set[str]]()
 
 
 def first_in_ci(first: object, *others: object) -> list[object]:
@@ -21,6 +25,26 @@ def in_ci(values: Collection[Any], *chosen: Any) -> list[Any]:
     return [value if value in chosen else pytest.param(value, marks=pytest.mark.matrix) for value in values]
 
 
+def always_runs(item: pytest.Item) -> bool:
+    return not any(item.get_closest_marker(name) for name in ("matrix", "long", "skip", "xfail"))
+
+
+def _apply_matrix_except(items: list[pytest.Item]) -> set[str]:
+    """Mark the cases that match no pattern. Return the functions that keep no case."""
+    marked, kept = set(), set()
+    for item in items:
+        if not (marker := item.get_closest_marker("matrix_except")):
+            continue
+
+        function, _, parameters = item.nodeid.removesuffix("]").partition("[")
+        marked.add(function)
+        if not any(fnmatchcase(parameters, pattern) for pattern in marker.args):
+            item.add_marker(pytest.mark.matrix)
+        if always_runs(item):
+            kept.add(function)
+    return marked - kept
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--slice",
@@ -33,6 +57,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 # Runs before `-m` deselects anything.
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    config.stash[UNMATCHED] = _apply_matrix_except(items)
+
     cases = [
         item for item in items if item.get_closest_marker("matrix") and not item.get_closest_marker("long")
     ]
