@@ -19,7 +19,7 @@ class JobExchange:
         request.headers["Idempotency-Key"] = key
 
     def renumber(self, request, response):
-        return False
+        return request is response.request and response.headers.get("Ringfence-State") == "failed"
 
 
 @pytest.fixture(params=["blocking", "async"])
@@ -81,3 +81,12 @@ def test_a_write_that_may_have_applied_gets_no_successor(cluster, prepare):
     for state in ("running", "unknown", "succeeded"):
         assert not prepare(conflict(state))
     assert cluster.writes == []
+
+
+def test_a_write_that_has_moved_to_another_number_is_resent(prepare):
+    assert prepare(response(410, error="key_retired", state="failed"))
+
+
+def test_nothing_is_resent_after_the_wait(cluster, prepare):
+    cluster.clock.sleep(60)
+    assert not prepare(response(503, error="overloaded"))

@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from ringfence._redirects import RedirectTrace
-from ringfence._responses import deciding_response, evidence_in, is_gateway_read
+from ringfence._responses import deciding_response, evidence_in, guard_of, is_gateway_read, is_success
 
 from .support import URL, response
 
@@ -79,3 +79,13 @@ def test_a_gateway_read_is_a_success_without_an_operation():
     assert is_gateway_read(response(200))
     assert not is_gateway_read(response(200, operation="op_1"))
     assert not is_gateway_read(response(300))
+
+
+def test_only_a_valid_header_identifies_a_guard():
+    assert guard_of(response(200, guard="guard-1")) == "guard-1"
+    assert guard_of(response(200, guard="guard-1, guard-2")) is None
+    assert guard_of(response(200)) is None
+
+
+def test_the_success_of_another_write_with_the_key_is_not_this_ones():
+    assert not is_success(response(422, state="succeeded", error="fingerprint_conflict"))

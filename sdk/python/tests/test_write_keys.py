@@ -157,3 +157,60 @@ def test_a_rebuilt_update_keeps_its_key_and_leaves_it_to_no_later_write(job):
     send(job, Outcome.UNKNOWN, PUT)
     assert send(job, Outcome.CONFLICT, replace(PUT, content="rebuilt")).key == numbered(1, "PUT")
     assert begin(job, PUT).key == numbered(2, "PUT")
+
+
+def test_a_jobs_post_with_another_body_is_a_new_write(job):
+    send(job, Outcome.UNKNOWN)
+    assert begin(job, replace(POST, content="other")).key == numbered(2)
+
+
+def test_a_post_does_not_overwrite_a_lost_update(keys):
+    lost = send(keys, Outcome.UNKNOWN, PUT)
+    send(keys, Outcome.RECORDED)
+    assert begin(keys, PUT).key == lost.key
+
+
+def test_a_retry_among_several_lost_updates_takes_its_own_key(job):
+    other = replace(PUT, content="other")
+    for write in (begin(job, PUT), begin(job, other)):
+        job.settle(write, Outcome.UNKNOWN)
+    assert begin(job, other).key == numbered(2, "PUT")
+
+
+def test_an_equal_retry_that_conflicts_leaves_its_number_unmatched(job):
+    send(job, Outcome.UNKNOWN)
+    send(job, Outcome.CONFLICT)
+    assert begin(job).key == numbered(1)
+
+
+def test_a_write_keeps_the_number_that_it_has_claimed(job):
+    send(job, Outcome.CONFLICT)
+    write = begin(job)
+    for _ in range(2):
+        assert not job.renumber(write, Outcome.RECORDED)
+
+
+def test_a_resumed_request_that_is_lost_again_can_be_retried(job):
+    send(job, Outcome.CONFLICT)
+    in_flight, lost = begin(job, replace(POST, content="other")), send(job, Outcome.UNKNOWN)
+    assert in_flight.key == lost.key
+
+    job.settle(job.resume(lost.key), Outcome.UNKNOWN)
+    assert begin(job).id is lost.id
+
+
+def test_writes_that_move_between_shards_leave_each_other_in_doubt(keys):
+    mail = replace(POST, target="/mail")
+    lost_mail = send(keys, Outcome.UNKNOWN, on_shard("b", mail))
+    lost = send(keys, Outcome.UNKNOWN, on_shard("a"))
+    send(keys, Outcome.UNKNOWN, on_shard("b"))
+    send(keys, Outcome.RECORDED, on_shard("c"))
+    assert_ambiguous(keys, lost, on_shard("a"))
+    assert_ambiguous(keys, lost, on_shard("b"))
+    assert begin(keys, on_shard("b", mail)).key == lost_mail.key
+
+
+def test_only_the_oldest_write_beyond_the_limit_is_evicted(keys, monkeypatch):
+    monkeypatch.setattr("ringfence._write_keys.MAX_UNSETTLED", 2)
+    lost = [send(keys, Outcome.UNKNOWN, replace(POST, content=each)) for each in "abc"]
+    assert [bool(keys.resume(each.key)) for each in lost] == [False, True, True]

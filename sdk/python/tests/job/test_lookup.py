@@ -1,6 +1,7 @@
 """Only a guard's own response tells a worker which writes exist."""
 
 import json
+from dataclasses import replace
 
 import httpx
 import pytest
@@ -17,6 +18,11 @@ from ..support import URL, response
 def found(is_fenced=True):
     body = {"records": {"key": {"state": "succeeded", "status": 201}}, "fenced": is_fenced}
     return response(200, body, outcome="lookup", guard="guard-1")
+
+
+def add_key(request):
+    request.headers["Idempotency-Key"] = "key"
+    return request
 
 
 class Service:
@@ -115,11 +121,25 @@ def test_a_lasting_outage_is_an_error_without_the_query(service, look_up):
 
 
 def test_a_resend_has_the_writes_content_and_auth(cluster, service, lookups):
-    def auth(request):
-        request.headers["Idempotency-Key"] = "key"
-        return request
-
-    block(lookups.request(cluster.session, "PUT", URL, {"If-Match": '"1"'}, b"body", auth))
+    block(lookups.request(cluster.session, "PUT", URL, {"If-Match": '"1"'}, b"body", add_key))
     [sent] = service.requests
     assert (sent.method, sent.url, sent.content) == ("PUT", URL, b"body")
     assert (sent.headers["If-Match"], sent.headers["Idempotency-Key"]) == ('"1"', "key")
+
+
+@pytest.mark.parametrize("kind", [httpx.Client, httpx.AsyncClient])
+def test_an_async_job_uses_the_client_for_the_url_and_keeps_a_resends_key(
+    cluster, service, kind, monkeypatch
+):
+    async def run_in_place(function, **options):
+        return function(**options)
+
+    monkeypatch.setattr("asyncio.to_thread", run_in_place)
+    lease, session = cluster.held_lease(), replace(cluster.session, blocking=False)
+    lease.blocking = False
+    clients = {URL: kind(transport=httpx.MockTransport(service))}
+    lookups = Lookups(lease, clients.__getitem__, RoutingNames([]))
+    assert "key" in block(lookups.send(session, f"POST {URL}", (), ["key"])).records
+
+    block(lookups.request(session, "PUT", URL, {}, b"body", add_key))
+    assert (service.requests[1].content, service.requests[1].headers["Idempotency-Key"]) == (b"body", "key")

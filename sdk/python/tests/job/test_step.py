@@ -7,8 +7,9 @@ import pytest
 
 from ringfence import OutcomeUnknown, StepError, WriteRejected
 from ringfence._dual import block
-from ringfence._job.records import Entry, Route, Write
-from ringfence._job.step import Step, stale_condition
+from ringfence._job.records import Entry, JobRecord, Write
+from ringfence._job.route import Route
+from ringfence._job.step import UNRECORDED, Step, stale_condition
 
 from ..support import URL, response
 
@@ -27,6 +28,13 @@ class Job:
     async def announce(self, session, write):
         self.events.append(write)
         return replace(ENTRY, outcome="unknown")
+
+    async def settle(self, session, only):
+        self.events.append(f"settle {only}")
+        return JobRecord([replace(ENTRY, outcome="done")], False, False, None)
+
+    async def correct_route(self, session, entry):
+        return replace(entry, route=Route())
 
     def unknown(self, entry, subject):
         return OutcomeUnknown(subject)
@@ -100,3 +108,35 @@ def test_a_stale_write_names_the_version_that_it_required(header):
     assert stale_condition(request, response(412)) == "7"
     assert stale_condition(request, response(409, error="stale_version")) == "7"
     assert stale_condition(request, response(409)) is None
+
+
+def test_a_deferred_step_is_recorded_before_it_is_settled(cluster, step):
+    step.entry = UNRECORDED
+    assert block(step.settle(cluster.session)).outcome == step.entry.outcome == "done"
+    assert step.job.events == [Write("charge"), "settle 1"]
+
+
+@pytest.mark.parametrize(("is_rejected", "route"), [(False, Route()), (True, None)])
+def test_the_route_of_a_lost_write_is_recorded_for_the_next_worker(cluster, step, is_rejected, route):
+    send(step, "POST /a", is_rejected)
+    block(step.note_failure(cluster.session))
+    assert step.entry.route == route
+
+
+@pytest.mark.parametrize(
+    ("outcome", "kind", "status"),
+    [("unknown", OutcomeUnknown, None), ("not_done", WriteRejected, 409), ("done", WriteRejected, None)],
+)
+def test_the_clusters_record_of_a_rejection_does_not_hide_an_unknown_outcome(step, outcome, kind, status):
+    step.entry = replace(ENTRY, outcome=outcome, is_rejected=True, status=409)
+    error = step.unconfirmed_error()
+    assert (type(error), error.status) == (kind, status)
+
+
+def test_the_rejection_of_a_run_once_write_reaches_the_job(step):
+    stale = response(412, request=httpx.Request("PUT", URL, headers={"If-Match": "7"}))
+    with pytest.raises(httpx.HTTPStatusError), step.run_once_call("slot"):
+        step.note_run_once_rejection(stale)
+        stale.raise_for_status()
+    error = step.unconfirmed_error()
+    assert (error.status, error.response, step.latest.stale_condition) == (412, stale, "7")

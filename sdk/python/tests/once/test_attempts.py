@@ -1,5 +1,7 @@
 """The states of an attempt. A requeue lets the function run again, so it needs proof of no effect."""
 
+import os
+
 import httpx
 import pytest
 
@@ -7,7 +9,7 @@ from ringfence import Failed, LeaseLost, NoEffect, OutcomeUnknown, Unavailable, 
 from ringfence._evidence import count_write
 from ringfence._records import History
 
-from ..support import URL, problem, response
+from ..support import CREATOR_TOKEN, URL, problem, response
 from .slot import (
     APPROVAL,
     CANCEL,
@@ -247,3 +249,34 @@ def test_the_write_carries_the_operations_key_approval_and_version(cluster, slot
         "Ringfence-Approval": "signed",
         "If-Match": '"7"',
     }
+
+
+def test_the_function_does_not_run_if_its_start_is_replayed_as_unknown(cluster, slot):
+    cluster.on(START, operation("unknown"))
+    with pytest.raises(LeaseLost, match=r"\(expired\)"):
+        slot.call()
+    [requeue] = cluster.sent(REQUEUE)
+    assert (slot.runs, requeue.body) == (0, {"lease": "lease_1"})
+    # Without a key, a resent requeue could undo the next attempt's start.
+    assert requeue.key not in (None, cluster.sent(START)[0].key)
+
+
+@pytest.mark.parametrize("error", [problem(404, "not_found"), problem(409, "invalid_transition")])
+def test_the_creator_reports_a_retry_that_the_cluster_cannot_resume(cluster, slot, error):
+    slot.configure(idempotent=True)
+    cluster.on(CLAIM, operation("unknown", executor={"run": "run_0"}))
+    cluster.on(READ, operation("unknown"))
+    cluster.on(RESUME, error)
+    assert slot.call() == "charged"
+    [resume], [report] = cluster.sent(RESUME), cluster.sent(COMPLETE)
+    assert resume.key and (resume.body, report.token) == ({"lease": "lease_1"}, CREATOR_TOKEN)
+
+
+def test_a_forked_child_does_not_requeue_its_parents_operation(cluster, slot, monkeypatch):
+    def end_in_child():
+        patch.setattr(os, "getpid", lambda: 0)
+        raise NoEffect
+
+    with monkeypatch.context() as patch, pytest.raises(NoEffect):
+        slot.call(end_in_child)
+    assert cluster.writes == [CLAIM, START]

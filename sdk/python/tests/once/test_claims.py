@@ -1,11 +1,26 @@
 """A call finds the one operation that can have its slot's effect."""
 
+from contextlib import suppress
+from types import SimpleNamespace
+
 import pytest
 
-from ringfence import Busy, Conflict, OutcomeUnknown
+from ringfence import ApprovalDenied, ApprovalPending, Busy, Conflict, OutcomeUnknown, Stale
 
-from ..support import problem
-from .slot import CANCEL, CHARGED, CLAIM, COMPLETE, KEY, PREEMPT, READ, START, SUCCESSOR_KEY, operation
+from ..support import RUN_TOKEN, problem
+from .slot import (
+    APPROVAL,
+    CANCEL,
+    CHARGED,
+    CLAIM,
+    COMPLETE,
+    KEY,
+    PREEMPT,
+    READ,
+    START,
+    SUCCESSOR_KEY,
+    operation,
+)
 
 FIND_SUCCESSOR = f"GET /v1/operations?key={SUCCESSOR_KEY}"
 RESOURCE = "GET /v1/resources/orders/1"
@@ -123,3 +138,80 @@ def test_an_abandoned_holder_of_a_business_key_is_preempted_after_a_ttl(cluster,
     cluster.on(READ, holder)
     assert slot.call() == "charged"
     assert (cluster.writes, cluster.clock.elapsed_s) == ([CLAIM, PREEMPT, CLAIM, START, COMPLETE], 1)
+
+
+def test_the_function_runs_only_after_its_approval(cluster, slot):
+    shown = []
+    slot.configure(approval_wait=0, on_approval=shown.append)
+    cluster.on(CLAIM, operation("awaiting_approval", approval="apr_1"))
+    cluster.on(APPROVAL, {"state": "pending"})
+    with pytest.raises(ApprovalPending):
+        slot.call()
+    assert (shown, cluster.writes) == ([{"state": "pending"}], [CLAIM])
+
+    cluster.on(APPROVAL, {"state": "approved"})
+    cluster.on(READ, operation("queued"))
+    assert (slot.call(), slot.runs) == ("charged", 1)
+
+
+def test_an_approval_that_expires_during_the_call_is_not_requested_again(cluster, slot):
+    slot.join_job()
+    cluster.on(CLAIM, operation("awaiting_approval", approval="apr_1"))
+    cluster.on(APPROVAL, {"state": "pending"}, {"state": "expired"})
+    cluster.on(READ, operation("canceled", approval="apr_1", cancel_reason="approval_expired"))
+    cluster.on(FIND_SUCCESSOR, {"items": []})
+    with pytest.raises(Stale):
+        slot.call()
+    assert cluster.writes == [CLAIM]
+
+
+@pytest.mark.parametrize(("decision", "runs"), [("denied", 0), ("expired", 1)])
+def test_a_business_key_is_claimed_again_unless_its_holder_was_denied(cluster, slot, decision, runs):
+    cluster.on(
+        CLAIM, operation("awaiting_approval", outcome="reused", fingerprint="other"), operation("queued")
+    )
+    cluster.on(READ, operation("canceled", approval="apr_1"))
+    cluster.on(APPROVAL, {"state": decision})
+    with suppress(ApprovalDenied):
+        slot.call()
+    assert slot.runs == runs
+
+
+def test_a_running_holder_of_a_business_key_is_not_preempted(cluster, slot):
+    cluster.on(CLAIM, operation("running", outcome="reused", fingerprint="other"))
+    cluster.on(READ, operation("running"))
+    with pytest.raises(Busy):
+        slot.call()
+    assert cluster.writes == [CLAIM]
+
+
+def test_a_conditional_call_does_not_execute_an_unconditional_holder(cluster, slot):
+    slot.request["expected_version"] = "7"
+    cluster.on(CLAIM, operation("queued", outcome="reused"))
+    cluster.on(READ, operation(**CHARGED))
+    assert (slot.call(), slot.runs) == ("charged", 0)
+
+
+def test_a_preempted_call_gets_the_result_of_the_new_holder_only(cluster, slot):
+    slot.request["business_key"] = "invoice"
+    listing = "GET /v1/operations?business_key=invoice&resource=orders%2F1"
+    others = [operation("canceled"), operation("succeeded", action="refund")]
+    cluster.on(CLAIM, operation("canceled"))
+    cluster.on(FIND_SUCCESSOR, {"items": []})
+    cluster.on(listing, {"items": others})
+    with pytest.raises(Conflict, match="was canceled"):
+        slot.call()
+
+    cluster.on(listing, {"items": [*others, operation(**CHARGED, id="op_2", fingerprint="other")]})
+    assert (slot.call(), slot.runs) == ("charged", 0)
+
+
+def test_a_step_records_the_key_before_the_claim(cluster, slot, monkeypatch):
+    announced = []
+
+    async def announce(session, key):
+        announced.append((session.token, key, cluster.writes))
+
+    monkeypatch.setattr("ringfence._claim.current_step", lambda: SimpleNamespace(announce=announce))
+    slot.call()
+    assert announced == [(RUN_TOKEN, KEY, [])]

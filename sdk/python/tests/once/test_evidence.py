@@ -55,3 +55,10 @@ def test_a_write_from_a_thread_counts_if_it_was_made_during_the_call():
     assert evidence.suggests_effect(None)
     reject()
     assert not evidence.suggests_effect(None)
+
+
+def test_a_single_write_is_evidence():
+    evidence = Evidence(Writes())
+    with evidence:
+        count_write()
+    assert evidence.suggests_effect(None)

@@ -40,6 +40,8 @@ def test_a_report_is_retried_through_an_outage(cluster, slot, error):
 def test_the_next_call_reports_an_unreported_result(cluster, slot):
     cluster.on(COMPLETE, problem(503, "no_leader"))
     assert slot.call() == "charged"
+    cluster.on(CLAIM, operation("running"))
+    assert slot.call() == "charged"
 
     cluster.requests.clear()
     cluster.on(CLAIM, operation("unknown"))
@@ -71,3 +73,9 @@ def test_a_success_is_reported_even_if_its_result_is_too_large(cluster, slot):
     with pytest.raises(Gone, match="succeeded"):
         slot.call()
     assert slot.runs == 1
+
+
+def test_the_first_call_returns_a_result_that_cannot_be_stored(cluster, slot):
+    result = object()
+    assert slot.call(lambda: result) is result
+    assert cluster.sent(COMPLETE)[0].body["state"] == "succeeded"

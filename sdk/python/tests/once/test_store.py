@@ -2,7 +2,7 @@
 
 import pytest
 
-from ringfence import Conflict, Error, LeaseLost, NoEffect, OutcomeUnknown
+from ringfence import Conflict, Error, Gone, LeaseLost, NoEffect, OutcomeUnknown
 
 from ..support import problem
 from .slot import (
@@ -93,3 +93,70 @@ def test_a_record_of_release_0_1_1_is_trusted_only_for_a_started_operation(clust
 
     cluster.on(READ, operation("unknown"))
     assert (slot.call(), slot.runs) == ("charged", 0)
+
+
+def test_a_record_of_release_0_1_1_is_not_the_result_of_an_unknown_command(cluster, slot, store):
+    def start_beside_an_old_process():
+        store.create("charge/order-1", "ending", CHARGED)
+        return operation("running")
+
+    cluster.on(START, start_beside_an_old_process)
+    with pytest.raises(Conflict, match="started by release"):
+        slot.call()
+
+    cluster.on(CLAIM, problem(410, "key_retired"))
+    with pytest.raises(Gone):
+        slot.call()
+    assert COMPLETE not in cluster.writes
+
+
+def test_a_resolved_result_outlasts_the_clusters_retention(cluster, slot):
+    slot.records().begin(operation("running"), "earlier")
+    cluster.on(CLAIM, operation(**CHARGED), problem(410, "key_retired"))
+    assert (slot.call(), slot.call(), slot.runs) == ("charged", "charged", 0)
+
+
+def test_each_slot_and_cluster_keeps_its_own_key(slot, store):
+    first, second = slot.records("first").key, slot.records("second").key
+    assert store.key("charge/order-1") == first != second
+    assert (slot.records("first").key, slot.records("second").key) == (first, second)
+
+
+def test_a_second_cluster_keeps_its_records_after_those_of_the_first_are_pruned(slot, store):
+    slot.call()
+    slot.request["command"] = {"cents": 200}
+    second = slot.records("second")
+    assert store.prune(0) == 1
+    assert slot.records("second").key == second.key
+    assert not second.begin(operation("running"), "attempt").started
+    assert slot.records("second").history(None).started
+
+
+def test_only_one_of_two_clusters_starts_the_same_command(slot):
+    first, second = slot.records("first"), slot.records("second")
+    assert not first.begin(operation("running"), "one").started
+    with pytest.raises(Conflict, match="another cluster"):
+        second.begin(operation("running"), "other")
+
+
+def test_the_loser_of_a_race_to_start_sees_the_winner(slot, store, monkeypatch):
+    winner, loser = slot.records(), slot.records()
+
+    def create_too_late(*args):
+        patch.undo()
+        winner.begin(operation("running"), "winner")
+        winner.end(operation("running"), CHARGED)
+        return store._create(*args)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "_create", create_too_late)
+        history = loser.begin(operation("running"), "loser")
+    assert (history.started, history.ending) == (True, CHARGED)
+    # Release 0.1.1 reads the record's value.
+    assert store.read("charge/order-1", "started") is True
+
+
+def test_an_attempt_does_not_begin_on_another_tenants_records(slot):
+    slot.call()
+    with pytest.raises(Conflict, match="tenant"):
+        slot.records().begin(operation("running", tenant="other"), "attempt")
