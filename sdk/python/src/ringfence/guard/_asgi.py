@@ -20,11 +20,13 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from ..errors import ConfigurationError
 from ._asgi_etags import tagging
 from ._asgi_lookups import AccountOf, Flatten, LookupMiddleware
+from ._asgi_positions import PositionMiddleware
 from ._asgi_screening import Defer, ScreeningMiddleware
 from ._database import resolved
 from ._discovery import ReadRoute, discovery_document
 from ._drivers import outage_response
 from ._etags import read_of
+from ._guard import Guard
 from ._messages import (
     RECEIVED_AT,
     Request,
@@ -146,6 +148,14 @@ def _reads(routes: Any, flatten: Flatten) -> Iterator[ReadRoute]:
             yield ReadRoute(template, read.resource)
 
 
+def _guards_with_positions(routes: Any, flatten: Flatten) -> Iterator[Guard]:
+    yield from (each.guard for _, _, each, _ in endpoints(routes, flatten) if each.route.positions)
+    for _, route in _templates(routes, flatten):
+        view = getattr(route, "endpoint", None)
+        if (read := read_of(getattr(view, "get", view))) and read.is_direct:
+            yield read.source
+
+
 def describe(app: Starlette, flatten: Flatten) -> Json:
     writes = (each[:3] for each in endpoints(app.routes, flatten))
     return discovery_document(writes, _reads(app.routes, flatten))
@@ -212,7 +222,9 @@ def _note_arrivals(app: Starlette, flatten: Flatten) -> None:
     plain_build = app.build_middleware_stack
 
     def build() -> ASGIApp:
-        stack = plain_build()
+        stack = PositionMiddleware(
+            plain_build(), app, flatten, lambda: _guards_with_positions(app.routes, flatten)
+        )
 
         async def note(scope: Scope, receive: Receive, send: Send) -> None:
             scope.setdefault(RECEIVED_AT, time.monotonic())

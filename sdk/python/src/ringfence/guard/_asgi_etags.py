@@ -15,7 +15,7 @@ async def tagging(routes: Any, flatten: Flatten, scope: Scope, send: Send) -> Se
     """Read the version if the request is a tagged read, and return a `send` that adds it."""
     if not TaggedRead.is_used or scope.get("method") not in ("GET", "HEAD") or ARRIVAL_VERSION in scope:
         return send
-    routed = _route(routes, flatten, dict(scope))
+    routed = routed_scope(routes, flatten, dict(scope))
     view = routed.get("endpoint")
     if not (read := read_of(getattr(view, "get", view))):
         return send
@@ -31,10 +31,10 @@ async def tagging(routes: Any, flatten: Flatten, scope: Scope, send: Send) -> Se
     return send_tagged
 
 
-def _route(routes: Any, flatten: Flatten, scope: Scope) -> Scope:
+def routed_scope(routes: Any, flatten: Flatten, scope: Scope) -> Scope:
     """Return the scope with which the router would call an endpoint."""
     for route in flatten(routes):
         match, child_scope = route.matches(scope)
         if match == Match.FULL:
-            return _route(getattr(route, "routes", ()), flatten, {**scope, **child_scope})
+            return routed_scope(getattr(route, "routes", ()), flatten, {**scope, **child_scope})
     return scope

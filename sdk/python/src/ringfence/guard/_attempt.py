@@ -6,11 +6,11 @@ from contextlib import suppress
 
 from ..fingerprint import InexactNumberError, fingerprint
 from . import _headers
-from ._command import Command, business_key_of, conceal, resource_of
+from ._command import Command, business_key_of, conceal, disregards_independent, resource_of
 from ._database import Database
 from ._further import Further, further_of
 from ._keys import APPROVAL, GRANT, Keys, log
-from ._messages import Request
+from ._messages import POSITION_HEADER, Request
 from ._rejection import Json, MissingVersion, Rejection
 from ._replays import PAIRED_HEADER, ROUTE_HEADER, route_digest
 from ._route import Route, placeholders
@@ -28,8 +28,9 @@ class Attempt:
     """Checks everything that needs no database, or raises `Rejection`."""
 
     further = Further()
+    disregards_independent = False
     failure: Rejection | None = None
-    """The reason why `further` is not known. It must not keep a finished write from being replayed."""
+    """The reason why those two are not known. It must not keep a finished write from being replayed."""
 
     def __init__(self, keys: Keys, route: Route, request: Request, needs_account: bool = False) -> None:
         self.route = route
@@ -60,8 +61,13 @@ class Attempt:
             raise Rejection("invalid_precondition", detail)
         self.key = _headers.idempotency_key(headers, self.preview)
         self.expected = _headers.expected_version(headers)
+        self.positions = headers.get(POSITION_HEADER, "")
+        if self.route.positions:
+            if self.expected is None:
+                _headers.reject_preconditions(headers, "the precondition names no version to replace")
+            return
         if not self.route.versioned:
-            _headers.reject_preconditions(headers)
+            _headers.reject_preconditions(headers, "this route does not check versions")
             return
 
         # A tool call learns the resource in this way, before its own ETag can hide an edit.
@@ -93,9 +99,10 @@ class Attempt:
         self.route_digest = None if self.business_key else route_digest(self.request)
         if self.approval and self.approval["fingerprint"] != self.fingerprint:
             self._match_approval(self.approval["fingerprint"])
-        if route.add_actions or route.covers:
+        if route.add_actions or route.covers or route.disregards_independent:
             try:
                 self.further = further_of(route, self.request.params, self.command)
+                self.disregards_independent = disregards_independent(route, self.command)
             except Rejection as rejection:
                 self.failure = rejection
 
@@ -139,7 +146,12 @@ class Attempt:
         self.fingerprint = stored
         return True
 
-    def document(self) -> Json:
+    def claim_members(self) -> Json:
+        """Return the members that a client copies from a preview or a rejection to request an approval."""
+        has_positions = self.route.positions and self.positions
+        return self.further.members() | ({"read_positions": self.positions} if has_positions else {})
+
+    def document(self, uses_positions: bool = False) -> Json:
         """Return the `attempt` argument of the SQL functions."""
         document = {
             "grant": self.grant,
@@ -160,6 +172,14 @@ class Attempt:
             document |= self.further.members()
         if self.request.account is not None:
             document["account"] = self.request.account
+        # Every route records its writer, or the caller's next write would conflict with this one. Without an
+        # adapter, only the header may show that the service has another route with positions.
+        if uses_positions or self.route.positions or self.positions:
+            document["positions"] = self.positions
+        if self.route.positions:
+            document["check_positions"] = self.route.positions
+        if self.disregards_independent:
+            document["disregards_independent"] = True
         if self.route.protected:
             document["compare"] = True
             if self.expected and self.expected.etag and not self.expected.versions:

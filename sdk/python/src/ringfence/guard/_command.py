@@ -8,7 +8,8 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from ..names import is_resource_id, resource_id
-from ._messages import Request, is_form, parse_form
+from ._keys import log
+from ._messages import POSITION_HEADER, Request, is_form, parse_form
 from ._reads import WatchedDict, WatchedRequest, appears, is_paired, parts_of, values_of
 from ._rejection import Json, Rejection
 from ._route import Route, placeholders
@@ -215,7 +216,7 @@ class Command:
         ignored_headers = {name.lower() for name in route.ignore} | watched.watched_headers.read
         headers = {
             name: request.headers[name]
-            for name in request.headers.keys() & declared.headers - ignored_headers
+            for name in request.headers.keys() & declared.headers - ignored_headers - {POSITION_HEADER}
         }
         sections = {
             "params": {name: self._param(name) for name in params},
@@ -268,3 +269,26 @@ def business_key_of(route: Route, command: Any) -> str | None:
     if not isinstance(key, str) or "\0" in key or not 0 < len(key.encode()) <= _MAX_BUSINESS_KEY_BYTES:
         raise Rejection("invalid_field", "the business key must be a string of 1 to 255 bytes without NUL")
     return key
+
+
+def disregards_independent(route: Route, command: Any) -> bool:
+    """Return the route's declaration for a command, or raise `Rejection` if its function fails."""
+    if not callable(route.disregards_independent):
+        return route.disregards_independent
+
+    try:
+        result = route.disregards_independent(command)
+    except Rejection:
+        raise
+    except Exception as error:
+        log.warning("`disregards_independent` of a write to %s failed", route.resource, exc_info=True)
+        detail = (
+            f"the route's `disregards_independent` failed for this command with {type(error).__name__}; "
+            "correct the command, or ask the service's owner to check the log"
+        )
+        raise Rejection("invalid_field", detail) from None
+
+    if not isinstance(result, bool):
+        detail = "the route's `disregards_independent` did not return a bool; ask its owner to correct it"
+        raise Rejection("forbidden", detail)
+    return result

@@ -9,24 +9,29 @@ from django.core.handlers.asgi import ASGIRequest
 from django.core.handlers.wsgi import get_path_info
 from django.core.signals import request_started
 from django.dispatch import receiver
-from django.urls import get_resolver
+from django.urls import ResolverMatch, get_resolver
 from django.utils import translation
 
 from ._database import run_blocking
 from ._django_database import Django
 from ._django_router import route_reads
 from ._django_views import view_of
-from ._etags import ARRIVAL_VERSION, VERSION, TaggedRead, read_of
+from ._etags import ARRIVAL_VERSION, TaggedRead, read_of
 from ._keys import log
 from ._rejection import Json
 
 
-def read_version(alias: str, resource: str) -> int | None:
+def read_value(alias: str, query: str, *parameters: object) -> Any:
     db = Django(alias)
     # A failure must not abort the application's transaction.
     with db.atomic() if db.in_transaction() else nullcontext():
-        version: int | None = run_blocking(db.value(VERSION, resource))
-    return version
+        return run_blocking(db.value(query, *parameters))
+
+
+def resolve_on_arrival(environ: Json | None, scope: Json | None) -> ResolverMatch:
+    path = get_path_info(environ) if environ else ASGIRequest(scope or {}, io.BytesIO()).path_info
+    with translation.override(translation.get_language_from_path(path) or settings.LANGUAGE_CODE):
+        return get_resolver().resolve(path)
 
 
 @receiver(request_started)
@@ -40,9 +45,7 @@ def _read_on_arrival(environ: Json | None = None, scope: Json | None = None, **_
         # Reading the patterns imports the views.
         if not (get_resolver().url_patterns and TaggedRead.is_used):
             return
-        path = get_path_info(environ) if environ else ASGIRequest(request, io.BytesIO()).path_info
-        with translation.override(translation.get_language_from_path(path) or settings.LANGUAGE_CODE):
-            match = get_resolver().resolve(path)
+        match = resolve_on_arrival(environ, scope)
         if read := read_of(view_of(match.func, "get")):
             # Middleware may load the row before the view can tell that the reader is a person.
             route_reads(is_agents=True)

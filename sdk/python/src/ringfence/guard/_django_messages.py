@@ -37,6 +37,13 @@ def _note_arrival(environ: Json | None = None, scope: Json | None = None, **_: o
     (environ or scope or {})[RECEIVED_AT] = time.monotonic()
 
 
+def header_names(environ: Json | None, scope: Json | None) -> list[str]:
+    """Return the lowercase names of the headers, given the arguments of `request_started`."""
+    if scope:
+        return [name.decode("latin-1").lower() for name, _ in scope.get("headers", ())]
+    return [name[5:].lower().replace("_", "-") for name in environ or () if name.startswith("HTTP_")]
+
+
 def _is_rest_framework(request: object) -> bool:
     return isinstance(getattr(request, "_request", None), HttpRequest)
 

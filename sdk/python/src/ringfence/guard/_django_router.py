@@ -11,6 +11,7 @@ from django.db import router
 from django.db.models import Model
 from django.dispatch import receiver
 
+from ._django_messages import header_names
 from ._keys import log
 from ._rejection import Json
 from ._sharing import has_guard_header
@@ -58,10 +59,7 @@ def warn_of_other_routers() -> None:
 @receiver(request_started)
 def _note_headers(environ: Json | None = None, scope: Json | None = None, **_: object) -> None:
     """Middleware and permission classes can load the row before `agent` is called."""
-    if scope:
-        _request.is_agents = has_guard_header(name.decode("latin-1") for name, _ in scope.get("headers", ()))
-    else:
-        _request.is_agents = any(name.startswith("HTTP_RINGFENCE_") for name in environ or ())
+    _request.is_agents = has_guard_header(header_names(environ, scope))
 
 
 @receiver(request_finished)

@@ -55,22 +55,22 @@ def declared_by(callback: object, method: str) -> Endpoint | None:
 
 def writes_of(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, str, Any, Any]]:
     """Yield each write method with each path template, and the view and URL callback that would serve it."""
-    for template, callback in _callbacks(resolver, prefix):
+    for template, callback in callbacks(resolver, prefix):
         for method in WRITE_METHODS:
             yield method, template, view_of(callback, method.lower()), callback
 
 
 def reads_of(resolver: URLResolver) -> Iterator[ReadRoute]:
-    for template, callback in _callbacks(resolver, "/"):
+    for template, callback in callbacks(resolver, "/"):
         if read := read_of(view_of(callback, "get")):
             yield ReadRoute(template, read.resource)
 
 
-def _callbacks(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, Any]]:
+def callbacks(resolver: URLResolver, prefix: str) -> Iterator[tuple[str, Any]]:
     for entry in resolver.url_patterns:
         template = prefix + _template(entry.pattern)
         if isinstance(entry, URLResolver):
-            yield from _callbacks(entry, template)
+            yield from callbacks(entry, template)
         else:
             yield template, entry.callback
 

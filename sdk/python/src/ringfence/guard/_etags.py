@@ -27,12 +27,25 @@ _READ = "x_ringfence_read"
 class TaggedRead:
     resource: str
     read_version: Callable[[str], int | None]
+    source: Any
+    """The guard, or in Django the database's alias."""
+    is_direct: bool
 
     is_used: ClassVar[bool] = False
     """Whether any view has one. Other applications are spared routing each request twice."""
 
     def attach(self, view: Callable[..., Any]) -> None:
         vars(view)[_READ], TaggedRead.is_used = self, True
+
+    def shown(self, params: Mapping[str, Any], query: str | bytes) -> str | None:
+        """Return the resource if a GET is a direct read of it. A query could select only some fields."""
+        if not self.is_direct or query:
+            return None
+        try:
+            return resource_id(self.resource.format_map(params))
+        except (LookupError, ValueError) as error:
+            log.warning("failed to fill in %s, so its read is not direct: %r", self.resource, error)
+            return None
 
     def headers(self, params: Mapping[str, Any]) -> dict[str, str]:
         """Read the version. Without one, an agent cannot write, but a person can still read. Blocks."""
@@ -49,11 +62,13 @@ def read_of(view: object) -> TaggedRead | None:
     return getattr(view, _READ, None)
 
 
-def etag(guard: Guard, resource: str) -> Callable[[Handler], Handler]:
+def etag(guard: Guard, resource: str, *, direct: bool = False) -> Callable[[Handler], Handler]:
     """Add the version of a protected resource to a successful read. Put this below the route's decorator.
 
     `resource` is a format string over the path parameters. The application must call `install`.
+    `direct` declares that the route shows all of the resource, which then gets its own read position.
     """
+    guard._services.uses_positions |= direct
 
     def read_version(name: str) -> int | None:
         return cast(int | None, guard._readers.rows(VERSION, name)[0][0])
@@ -64,7 +79,7 @@ def etag(guard: Guard, resource: str) -> Callable[[Handler], Handler]:
             handler.__code__, handler.__globals__, None, handler.__defaults__, handler.__closure__
         )
         view.__kwdefaults__ = handler.__kwdefaults__
-        TaggedRead(resource, read_version).attach(functools.update_wrapper(view, handler))
+        TaggedRead(resource, read_version, guard, direct).attach(functools.update_wrapper(view, handler))
         return cast(Handler, view)
 
     return decorate

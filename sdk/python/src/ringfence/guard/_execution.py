@@ -20,10 +20,10 @@ from ._database import Database, entered, resolved, run_blocking
 from ._drivers import is_disconnection, raised_rejection, transient_rejection, watch_connections
 from ._inner_routes import OpenWrite, accepting_inner_routes
 from ._keys import log
-from ._messages import RESOURCE_HEADER, Response, split_status, version_headers
+from ._messages import POSITION_HEADER, RESOURCE_HEADER, Response, split_status, version_headers
 from ._receipts import MAX_CHANGED_FIELDS, Receipts, claims_of_attempt
 from ._recent import RecentWrites, record_deletion
-from ._rejection import Json, Rejection, from_verdict
+from ._rejection import Json, Rejection, from_verdict, is_about_positions
 from ._replays import stored_headers, stored_response
 from ._revocations import Revocations
 from ._rollback_hook import RollbackHook
@@ -61,6 +61,7 @@ class Services:
     on_rollback: Callable[[Any], object] | None = None
     warnings: RouteWarnings = field(default_factory=RouteWarnings)
     revocations: Revocations = field(default_factory=Revocations)
+    uses_positions: bool = False
     test_database: Callable[[], Database | None] | None = None
     """Returns the connection of a test that runs in one transaction, whose locks would block any other."""
 
@@ -120,7 +121,7 @@ class Execution:
         self._attempt = attempt
         self._handler = handler
         self._commits = commit
-        self._document = attempt.document() | services.settings
+        self._document = attempt.document(services.uses_positions) | services.settings
         self._write = Write(attempt, db.native)
         self._verdict: Json | None = None
         self._finished = False
@@ -217,7 +218,7 @@ class Execution:
             "fingerprint": attempt.fingerprint,
             "resource": attempt.resource,
             "action": attempt.route.action,
-            **attempt.further.members(),
+            **attempt.claim_members(),
             "version": version and str(version),
             "refused": refused,
         }
@@ -264,7 +265,7 @@ class Execution:
         # A verdict names only another resource than the route's, which no approval of this command covers.
         if rejection.code == "approval_required" and "resource" not in verdict:
             rejection.problem.update(action=attempt.route.action, command=attempt.full_command)
-            rejection.problem.update(attempt.further.members())
+            rejection.problem.update(attempt.claim_members())
         return rejection
 
     def _name_resource(self, response: Response) -> None:
@@ -304,6 +305,8 @@ class Execution:
             response.headers.setdefault(RESOURCE_HEADER, attempt.resource)
         else:
             await self._check_own_version(response)
+        if position := self._verdict.get("position"):
+            response.headers[POSITION_HEADER] = position
 
         await self._finish(response, write.changed_fields[:MAX_CHANGED_FIELDS])
         self._name_resource(response)
@@ -391,8 +394,9 @@ class Execution:
                 yield
             if watch.has_second_lock:
                 self._services.warnings.report_second_lock(route)
-            # The claim of an effect already keeps a retry from repeating it.
-            if not route.effect and not self._write._confinement.ended:
+            # The claim of an effect already keeps a retry from repeating it. So do read positions,
+            # because a change that has bypassed the transaction has no writer.
+            if not (route.effect or route.positions) and not self._write._confinement.ended:
                 self._wrote_nothing = await _protection.wrote_nothing(self._db, watch)
 
     async def _finish(self, response: Response, fields: list[str]) -> None:
@@ -485,6 +489,8 @@ class Execution:
     async def _add_details(self, db: Database, rejection: Rejection) -> None:
         attempt = self._attempt
         rejection.problem.setdefault("resource", attempt.resource)
+        if is_about_positions(rejection):
+            return
         if rejection.code == "stale_version" and attempt.expected and attempt.expected.versions:
             rejection.problem.setdefault("expected_etag", attempt.expected.etag)
             realm, seen = (attempt.grant["iss"], attempt.grant["tenant"]), max(attempt.expected.versions)

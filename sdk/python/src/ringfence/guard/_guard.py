@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager, contextmanager, nullcontext
 from datetime import timedelta
 from typing import Any
 
+import psycopg
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from .. import Client, _fork
@@ -32,6 +33,7 @@ from ._link import LinkPool
 from ._lookup import GUARD_HEADER, GUARD_ID, Lookup
 from ._messages import Request, Response, problem_response
 from ._overrides import overridden
+from ._positions import READ_POSITION, unavailable
 from ._receipts import Receipts
 from ._recent import RecentWrites
 from ._recovery import Reseeded
@@ -250,6 +252,27 @@ class Guard:
     async def check_async(self, db: Any) -> None:
         """Like `check`, for an async connection or session."""
         await self._check(adapt(db, is_async=True))
+
+    def read_position(self) -> str:
+        """Return the value of `Ringfence-Read-Position` for a read that has not loaded any row yet. Blocks.
+
+        The adapters do this for you. For a direct read, put the resource and `=` before the value.
+
+        Raises:
+            Rejection: `busy` if the primary database cannot be reached. Do not serve the read.
+        """
+        self._services.uses_positions = True
+        try:
+            try:
+                return str(self._readers.rows(READ_POSITION)[0][0])
+            except (psycopg.errors.InvalidSchemaName, psycopg.errors.UndefinedFunction):
+                # The first write would start the guard, but it needs a read first.
+                self._prepare_schema()
+                return str(self._readers.rows(READ_POSITION)[0][0])
+        except ConfigurationError:
+            raise
+        except Exception as error:
+            raise unavailable(error) from error
 
     def observe(self, grant: str) -> None:
         """Record a grant that came with a read, so that older holders are rejected from now on. Blocks."""

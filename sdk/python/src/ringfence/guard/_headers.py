@@ -60,10 +60,10 @@ def idempotency_key(headers: Mapping[str, str], preview: bool) -> str:
     return key[2] or re.sub(r"\\(.)", r"\1", key[1])
 
 
-def reject_preconditions(headers: Mapping[str, str]) -> None:
+def reject_preconditions(headers: Mapping[str, str], reason: str) -> None:
     for name in ("If-Match", "If-None-Match", "Ringfence-If-Version"):
         if name.lower() in headers:
-            raise Rejection("invalid_precondition", f"this route does not check versions; remove `{name}`")
+            raise Rejection("invalid_precondition", f"{reason}; remove `{name}`")
 
 
 def move_if_match(environ: dict[str, str]) -> None:

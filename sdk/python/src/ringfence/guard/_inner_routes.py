@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from ._attempt import Attempt
-from ._command import Command, business_key_of, resource_of
+from ._command import Command, business_key_of, disregards_independent, resource_of
 from ._database import Database, run_blocking
 from ._further import Further, further_of, needs_command
 from ._messages import Request
@@ -78,6 +78,11 @@ class OpenWrite:
         business_key = business_key_of(route, command)
         needs = {
             "its own version": route.versioned and not (has_same_version and outer.versioned),
+            "`positions`": route.positions and not outer.positions,
+            "a direct read": route.positions == "direct"
+            and not (has_same_version and outer.positions == "direct"),
+            "a check of the independent columns": attempt.disregards_independent
+            and not disregards_independent(route, command),
             "its own `Write`": not route.protected and not has_same_version,
             "its `effect`": route.effect and not (is_same_operation and route.effect == outer.effect),
             "its `business_key`": business_key
@@ -170,9 +175,8 @@ def _may_create_denied_rows(attempt: Attempt, action: str) -> bool:
 
 def _uses_command(route: Route) -> bool:
     """The outer route's command has the caller's inputs, so any other inner route can take any body."""
-    return (
-        not route.protected or bool(route.validate or route.business_key) or "command" in placeholders(route)
-    )
+    has_function = any(map(callable, (route.validate, route.business_key, route.disregards_independent)))
+    return not route.protected or has_function or "command" in placeholders(route)
 
 
 def _lowercase(route: Route) -> set[str]:

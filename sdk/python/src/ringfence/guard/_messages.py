@@ -12,13 +12,14 @@ from urllib.parse import parse_qsl
 
 from ..errors import ConfigurationError
 from ..names import is_resource_id
-from ._rejection import Json, MissingVersion, Rejection
+from ._rejection import Json, MissingVersion, Rejection, is_about_positions
 
 _JSON_TYPE = re.compile(r"application/([^;]+\+)?json\s*(;|$)", re.IGNORECASE)
 _FORM_TYPE = re.compile(r"(application/x-www-form-urlencoded|multipart/form-data)\s*(;|$)", re.IGNORECASE)
 # The key in an ASGI scope or WSGI environment for the time at which the request arrived.
 RECEIVED_AT = "ringfence.received_at"
 RESOURCE_HEADER = "ringfence-resource"
+POSITION_HEADER = "ringfence-read-position"
 
 
 @dataclass
@@ -194,7 +195,7 @@ def problem_response(rejection: Rejection) -> Response:
     resource = str(problem.get("resource", ""))
     is_about_version = rejection.code == "stale_version" or isinstance(rejection, MissingVersion)
     # A handler's own rejection can have any value in `resource`.
-    if is_about_version and is_resource_id(resource):
+    if is_about_version and is_resource_id(resource) and not is_about_positions(rejection):
         headers[RESOURCE_HEADER] = resource
     if "retry_after_ms" in problem:
         headers["retry-after"] = str(math.ceil(problem["retry_after_ms"] / 1000))

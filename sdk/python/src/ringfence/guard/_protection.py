@@ -5,6 +5,7 @@ import json
 from ..errors import ConfigurationError
 from ._attempt import Attempt
 from ._database import Database
+from ._headers import reject_preconditions
 from ._messages import Response, version_headers
 from ._rejection import Json, Rejection
 from ._second_connections import REMEDY, Watch
@@ -42,11 +43,18 @@ async def wrote_nothing(db: Database, watch: Watch) -> bool:
 def require_table(attempt: Attempt, verdict: Json) -> None:
     """Fail if the database would check nothing, because the handler of a protected route does not either."""
     # The resource of an unversioned route can be a collection, which no table has.
-    if not verdict.get("protected" if attempt.route.versioned else "tracked"):
+    route = attempt.route
+    if not verdict.get("protected" if route.versioned or route.positions == "direct" else "tracked"):
         raise ConfigurationError(
             f"no protected table has the resource {attempt.resource}; call `ringfence.protect` in a "
             "migration, and declare a route that creates resources with `creates=True`"
         )
+    if route.positions and "position" not in verdict:
+        raise ConfigurationError(
+            "the `ringfence` schema is too old for `positions`; call `ringfence.guard.migrate(database)`"
+        )
+    if route.positions and not verdict.get("protected"):
+        reject_preconditions(attempt.request.headers, f"{attempt.resource} has no version")
 
 
 async def conclude(

@@ -98,6 +98,11 @@ class MissingVersion(Rejection):
         super().__init__("precondition_required", f"the version is missing; {advice}", resource=resource)
 
 
+def is_about_positions(rejection: Rejection) -> bool:
+    """Whether the caller must read the listed resources, which sending a version would not replace."""
+    return "resources" in rejection.problem
+
+
 def from_verdict(verdict: Json) -> Rejection:
     """Describe a refusal by `ringfence.judge`."""
     if verdict.get("failover"):
@@ -108,7 +113,7 @@ def from_verdict(verdict: Json) -> Rejection:
         return Rejection(code, f"the key was used under another cluster, {other}; {advice}")
     if verdict.get("other_account"):
         return Rejection(code, "another account has used this key; use a new key")
-    members = {name: verdict.get(name) for name in ("fence", "lease", "state")}
+    members = {name: verdict.get(name) for name in ("fence", "lease", "state", "resources")}
     if verdict.get("detail"):  # A protected table can refuse another resource than the route's.
         members["resource"] = verdict.get("resource")
     if code == "stale_version" and verdict.get("version"):

@@ -28,6 +28,7 @@ _STORED_HEADERS = {
     "link",
     "location",
     "preference-applied",
+    "ringfence-read-position",
     "ringfence-resource",
     "ringfence-version",
 }

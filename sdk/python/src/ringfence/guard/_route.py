@@ -1,6 +1,7 @@
 """The declaration of a guarded route."""
 
 import functools
+import inspect
 import re
 import string
 from collections.abc import Callable, Collection, Sequence
@@ -11,7 +12,7 @@ from .._time import Duration, seconds
 from ..errors import ConfigurationError
 from ._claim import ExternalEffect
 from ._further import ACTION, check_declaration
-from ._messages import Request
+from ._messages import POSITION_HEADER, Request
 
 DISCOVERY_PATH = "/.well-known/ringfence-guard"
 """The path of the discovery document."""
@@ -44,6 +45,8 @@ class RouteOptions(TypedDict, total=False):
     further_actions: Sequence[str]
     add_actions: Callable[[Any], Collection[str]]
     covers: Sequence[str]
+    positions: bool | Literal["direct"]
+    disregards_independent: bool | Callable[[Any], bool]
 
 
 @dataclass(frozen=True)
@@ -109,6 +112,17 @@ class Route:
 
     A name is a path parameter, or else a top-level field of the command. Their rules apply to the write.
     """
+    positions: bool | Literal["direct"] = False
+    """Whether to check every resource that the write changes against the caller's read positions.
+
+    This needs `protected`, and makes the version optional. `"direct"` also requires a direct read of the
+    route's own resource.
+    """
+    disregards_independent: bool | Callable[[Any], bool] = False
+    """Declares that the command neither sets nor depends on the independent columns. This needs `positions`.
+
+    A function takes the command, and returns the declaration for it.
+    """
 
     def __post_init__(self) -> None:
         if not ACTION.fullmatch(self.action):
@@ -124,8 +138,31 @@ class Route:
             raise ConfigurationError(f"invalid idle_timeout={self.idle_timeout!r}; use 1 ms to one day")
         placeholders(self)
         check_declaration(self)
-        if self.creates:
+        _check_positions(self)
+        if self.creates or self.positions:
             object.__setattr__(self, "versioned", False)
+
+
+def _check_positions(route: Route) -> None:
+    if not isinstance(route.positions, bool) and route.positions != "direct":
+        raise ConfigurationError(f'invalid positions={route.positions!r}; use True, False or "direct"')
+    if route.positions and not route.protected:
+        raise ConfigurationError("`positions` checks only protected tables; add `protected=True`")
+    if route.positions and route.effect:
+        raise ConfigurationError(
+            "`positions` checks the rows after the handler, which is too late for an `effect`; "
+            "remove it, and use versions on this route"
+        )
+    if POSITION_HEADER in map(str.lower, route.command_headers):
+        raise ConfigurationError("a retry can have other read positions; remove them from `command_headers`")
+
+    declared = route.disregards_independent
+    if not (isinstance(declared, bool) or callable(declared)) or inspect.iscoroutinefunction(declared):
+        raise ConfigurationError(
+            f"invalid disregards_independent={declared!r}; pass a bool, or a `def` that takes the command"
+        )
+    if declared and not route.positions:
+        raise ConfigurationError("`disregards_independent` applies to read positions; add `positions=True`")
 
 
 def placeholders(route: Route) -> set[str]:

@@ -30,6 +30,8 @@ class Endpoint:
 
     def attach(self, view: Callable[..., Any]) -> None:
         vars(view).update({DECLARATION: self.guard.describe(self.route), _ENDPOINT: self})
+        if self.route.positions:
+            self.guard._services.uses_positions = True
 
     def account_of(self, request: object) -> str | None:
         return account_from(self.guard._agent(request)) if self.guard._agent else None
@@ -46,7 +48,7 @@ class Endpoint:
     def hides_if_match(self, method: str, headers: Any) -> bool:
         """Whether `If-Match` has the guard's version, which the application would take for a stale ETag."""
         route = self.route
-        if not (route.protected and route.versioned) or method in READ_METHODS:
+        if not (route.protected and (route.versioned or route.positions)) or method in READ_METHODS:
             return False
         if "ringfence-grant" not in headers or "ringfence-if-version" in headers:
             return False

@@ -20,8 +20,9 @@ from . import _messages
 from ._connection import Connection, open_with_timeout
 from ._discovery import discovery_document
 from ._django_database import Django, connection_of
-from ._django_etags import arrival_headers, read_version
+from ._django_etags import arrival_headers, read_value
 from ._django_messages import from_native, hide_version, read_request, request_among, to_native
+from ._django_positions import accept_arrival, add_position, databases_with_positions, environment_of
 from ._django_router import PrimaryRouter, has_primary_router, route_reads, warn_of_other_routers
 from ._django_screening import screen, screeners_of, screening_of
 from ._django_tests import support_tests
@@ -34,11 +35,12 @@ from ._django_views import (
     reads_of,
     writes_of,
 )
-from ._etags import TaggedRead
+from ._etags import VERSION, TaggedRead
 from ._guard import Guard
 from ._keys import log
 from ._lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
 from ._messages import Response
+from ._positions import require_arrival
 from ._rejection import Rejection
 from ._route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
 from ._screening import require_screened, warn_unless_listed
@@ -123,6 +125,7 @@ def guarded(
             request.account = account
             if native.resolver_match:  # A test can call the view without any middleware.
                 require_screened(guard, request, screening_of(native))
+                require_arrival(route, request.headers, environment_of(native))
             return to_native(guard.execute(db, route, request, call, commit=not db.in_transaction()))
 
         def view(*args: Any, **params: Any) -> Any:
@@ -153,13 +156,15 @@ def guarded(
 
 
 def etag(
-    guard: Guard, resource: str, *, using: str = DEFAULT_DB_ALIAS
+    guard: Guard, resource: str, *, using: str = DEFAULT_DB_ALIAS, direct: bool = False
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Add the version of a protected resource to a view's successful reads.
 
     `resource` is a format string over the URL parameters. The application must call `start`.
+    `direct` declares that the view shows all of the resource, which then gets its own read position.
     """
-    read = TaggedRead(resource, functools.partial(read_version, using))
+    guard._services.uses_positions |= direct
+    read = TaggedRead(resource, functools.partial(read_value, using, VERSION), using, direct)
 
     def headers_for(request: Any, params: dict[str, Any]) -> dict[str, str]:
         if request.method not in ("GET", "HEAD"):
@@ -204,7 +209,12 @@ def _tagged(response: HttpResponse, headers: dict[str, str]) -> HttpResponse:
 
 
 class LookupMiddleware(MiddlewareMixin):
-    """Answers the lookups of jobs, and enforces the guards' `unguarded`. Put this last in `MIDDLEWARE`."""
+    """Answers lookups, sends read positions and enforces `unguarded`. Put this last in `MIDDLEWARE`."""
+
+    def process_request(self, request: HttpRequest) -> HttpResponse | None:
+        """Refuse an agent's read for which no position could be taken."""
+        arrival = accept_arrival(request)
+        return problem_response(arrival.rejection) if arrival and arrival.rejection else None
 
     def process_view(self, request: HttpRequest, callback: Any, *_: object) -> HttpResponse | None:
         """Respond to a lookup, or to an agent's write to an undeclared route, instead of the view."""
@@ -223,11 +233,12 @@ class LookupMiddleware(MiddlewareMixin):
         return to_native(answer) if answer else None
 
     def process_response(self, request: HttpRequest, response: HttpResponse) -> HttpResponse:
-        """Add `Ringfence-Guard` to the response of a write that a lookup can find."""
+        """Add a position to the response of a read, and `Ringfence-Guard` to that of a write."""
         # Django REST framework has reported a refusal in the application's own format.
         if refusal := _refusal_of(request):
             return refusal
 
+        add_position(request, response)
         match = request.resolver_match
         if (
             OUTCOME_HEADER in response
@@ -284,8 +295,10 @@ def _start() -> None:
 
     warn_of_other_routers()
     warn_unless_listed(endpoint for endpoint, _ in found)
+    if databases_with_positions(get_resolver()):
+        _require_middleware("uses read positions")
     if screeners_of(get_resolver()):
-        _require_middleware()
+        _require_middleware("has `unguarded`")
     else:
         _warn_of_unguarded_actions()
 
@@ -293,11 +306,11 @@ def _start() -> None:
         guard.start()
 
 
-def _require_middleware() -> None:
+def _require_middleware(reason: str) -> None:
     classes = (import_string(name) for name in settings.MIDDLEWARE)
     if not any(isinstance(each, type) and issubclass(each, LookupMiddleware) for each in classes):
         raise ConfigurationError(
-            "the guard has `unguarded`, but does not see the project's other views; "
+            f"the guard {reason}, but does not see the project's other views; "
             'put "ringfence.guard.django.LookupMiddleware" last in MIDDLEWARE'
         )
 

@@ -25,6 +25,7 @@ from ._database import resolved, run_blocking
 from ._etags import etag
 from ._guard import Guard
 from ._messages import RECEIVED_AT, Response, problem_response
+from ._positions import require_arrival
 from ._rejection import Json, Rejection
 from ._route import Route, RouteOptions
 from ._screening import SCREENING, Screening, require_screened
@@ -77,6 +78,7 @@ def guarded(
             request = await _fastapi_inputs.read_request(exchange.request, own, arguments, route.form)
             request.account = account
             require_screened(guard, request, exchange.request.scope.get(SCREENING))
+            require_arrival(route, request.headers, exchange.request.scope)
 
             async def call(write: Write) -> Response:
                 added = {} if route.protected else {write_name: write}

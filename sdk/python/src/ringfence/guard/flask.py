@@ -31,10 +31,11 @@ from ._messages import (
     problem_response,
     require_complete,
 )
+from ._positions import ARRIVAL, arrive, require_arrival
 from ._rejection import Json, Rejection
 from ._route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
 from ._screening import SCREENING, Screening, require_screened, screeners_among, warn_unless_listed
-from ._sharing import READ_METHODS, handlers_own, is_read
+from ._sharing import READ_METHODS, handlers_own, has_guard_header, is_read
 from ._startup import Endpoint, answer_lookup, checking, endpoint_of
 from ._write import Write
 
@@ -42,6 +43,7 @@ __all__ = ["etag", "guarded", "install"]
 
 _UNWRAPPED = "x_ringfence_unwrapped"
 _MATCHED = "ringfence.view_args"
+_POSITION_READERS = "ringfence.position_readers"
 _STARTED_PID = "ringfence.started_pid"
 
 
@@ -82,6 +84,7 @@ def guarded(
 
             request = _read_request(route.form, account)
             require_screened(guard, request, native.environ.get(SCREENING))
+            require_arrival(route, request.headers, native.environ)
             try:
                 with _open(endpoint) as db:
                     return _to_native(guard.execute(db, route, request, call))
@@ -239,6 +242,40 @@ def _tag_read(app: flask.Flask, **_: object) -> None:
             for name, value in headers.items():
                 response.headers.setdefault(name, value)
         return response
+
+
+@flask.request_started.connect
+def _take_position(app: flask.Flask, **_: object) -> None:
+    request = flask.request
+    if _POSITION_READERS not in app.extensions:
+        app.extensions[_POSITION_READERS] = {guard.read_position for guard in _guards_with_positions(app)}
+    if not (readers := app.extensions[_POSITION_READERS]) or not has_guard_header(request.headers.keys()):
+        return
+
+    view = _view(app, request.endpoint, request.method)
+    endpoint, read = endpoint_of(view), read_of(view)
+    shown = read.shown(request.view_args or {}, request.query_string) if read else None
+
+    arrival = arrive(readers, request.method, request.headers, endpoint.route if endpoint else None)
+    request.environ[ARRIVAL] = arrival
+    if arrival.rejection:
+        flask.abort(_to_native(problem_response(arrival.rejection)))
+
+    @flask.after_this_request
+    def add_position(response: flask.Response) -> flask.Response:
+        response.headers.update(
+            arrival.headers(request.method, response.status_code, response.headers, shown)
+        )
+        return response
+
+
+def _guards_with_positions(app: flask.Flask) -> Iterator[Guard]:
+    for name, whole_view in app.view_functions.items():
+        for view in (whole_view, *(_view(app, name, method) for method in ("GET", *WRITE_METHODS))):
+            if (endpoint := endpoint_of(view)) and endpoint.route.positions:
+                yield endpoint.guard
+            if (read := read_of(view)) and read.is_direct:
+                yield read.source
 
 
 def _open(endpoint: Endpoint) -> AbstractContextManager[Any]:

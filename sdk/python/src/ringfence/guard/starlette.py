@@ -14,6 +14,7 @@ from . import _asgi
 from ._etags import etag
 from ._guard import Guard
 from ._messages import Request, Response
+from ._positions import require_arrival
 from ._route import Route, RouteOptions
 from ._screening import SCREENING, require_screened
 from ._sharing import handlers_own
@@ -72,6 +73,7 @@ def guarded(
             request = await _asgi.read_request(args[-1], route.form)
             request.account = account
             require_screened(guard, request, args[-1].scope.get(SCREENING))
+            require_arrival(route, request.headers, args[-1].scope)
             if inspect.iscoroutinefunction(handler):
                 return _asgi.to_native(await execute_async(request, *args))
             return _asgi.to_native(await run_in_threadpool(execute, request, *args))
