@@ -1,4 +1,4 @@
-"""Runs `catalog_app`, with a gateway of its own, and describes tool calls on one of its products."""
+"""Runs `catalog_app` or `stock_app`, with a gateway of its own, and describes tool calls on one of its products."""
 
 import sys
 from contextlib import ExitStack, closing
@@ -23,49 +23,55 @@ READS = """
     { method = "GET", path = "/products/{id}/stock", resource = "product/{id}" },
 """
 WRITE = '{ method = "POST", path = "/products/{id}/ACTION", resource = "product/{id}", action = "ACTION"'
+# The gateway does not know that `reprice` needs a version, so the 428 comes from the guard.
+PIN = ', etag = "pin", stale_check = true'
+REQUIRED = ', version = { source = "header", required = true }'
+OPTIONS = {"edit": PIN, "discount": PIN, "dump": REQUIRED, "reprice": "", "restock": ""}
+ROUTES = READS + "".join(f"{WRITE.replace('ACTION', name)}{each} }}," for name, each in OPTIONS.items())
 
 
 class Catalog(ExitStack):
-    def start(self, shop: Shop, dsn: str) -> "Catalog":
+    def start(self, shop: Shop, dsn: str, app: str = "catalog", routes: str = ROUTES) -> "Catalog":
         cluster, port = shop.cluster, reserve_port()
-        command = [sys.executable, "-m", "uvicorn", "agent_jobs.catalog_app:app", "--port", port]
+        command = [sys.executable, "-m", "uvicorn", f"agent_jobs.{app}_app:app", "--port", port]
         env = shop.env | cluster.cli_env(cluster.role("target").token) | {"DATABASE_URL": dsn}
-        service = Process(command, shop.directory / "catalog", env, cwd=REPOSITORY / "tests/e2e")
+        service = Process(command, shop.directory / app, env, cwd=REPOSITORY / "tests/e2e")
         self.callback(service.kill)
         wait_until("the catalog listens", lambda: "running on" in service.stderr or not service.running, 120)
         assert service.running, service.stderr
         self.url = f"http://127.0.0.1:{port}"
         self.faults: dict[str, list[Fault]] = {}
         """The faults of each product's next writes through `front`."""
+        self.writes: list[str] = []
+        """The path of each POST through `front`."""
         self.front = self.enter_context(closing(MockUpstream()))
         self.front.default = self._forward
         self.db = self.enter_context(psycopg.connect(dsn, autocommit=True))
 
-        # The gateway does not know that `reprice` needs a version, so the 428 comes from the guard.
-        pin = ', etag = "pin", stale_check = true'
-        required = ', version = { source = "header", required = true }'
-        options = {"edit": pin, "discount": pin, "dump": required, "reprice": "", "restock": ""}
-        writes = "".join(f"{WRITE.replace('ACTION', name)}{each} }}," for name, each in options.items())
         config = f"""
             [upstreams.catalog]
             mode = "transparent"
             guarded = true
             url = "{self.url}"
-            routes = [{READS}{writes}]
+            routes = [{routes}]
         """
-        self.gateway = Gateway(shop.directory / "catalog-gateway", cluster, config)
+        self.gateway = Gateway(shop.directory / f"{app}-gateway", cluster, config)
         self.callback(self.gateway.kill)
         self.gateway.start()
 
-        headers = cluster.role("admin").headers | {"If-Match": '"0"'}
-        HTTP.put(f"{cluster.urls[0]}/v1/policies", headers=headers, json={"rules": RULES}).raise_for_status()
+        url, headers = f"{cluster.urls[0]}/v1/policies", cluster.role("admin").headers
+        headers = headers | {"If-Match": HTTP.get(url, headers=headers).headers["ETag"]}
+        HTTP.put(url, headers=headers, json={"rules": RULES}).raise_for_status()
         self.approver = cluster.role("approver")
         return self
 
     def _forward(self, request: Received) -> Reply:
+        if request.method == "POST":
+            self.writes.append(request.path)
         faults = self.faults.get(request.path.split("/")[2])
-        # A write's first request only learns that it needs a version.
-        is_write = "If-Match" in request.headers and "Want-Ringfence-Resource" not in request.headers
+        # A write's first request may only learn that it needs a version.
+        asks = "Want-Ringfence-Resource" in request.headers and "Ringfence-Resource" not in request.headers
+        is_write = "If-Match" in request.headers and not asks
         is_write |= request.method == "POST" and request.path.endswith("/undeclared")
         return (faults.pop(0) if faults and is_write else no_fault)(lambda: forward(request, self.url))
 

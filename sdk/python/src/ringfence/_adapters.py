@@ -14,6 +14,7 @@ from ._dual import block
 from ._evidence import CURRENT_WRITES
 from ._exchange import (
     CODED,
+    KEY,
     READS,
     Exchange,
     exchange_of,
@@ -35,6 +36,8 @@ from ._view import LeaseView
 
 # The request extension in which `auth_flow`, which cannot await, hands an exchange to `async_auth_flow`.
 _DEFERRED = "ringfence_deferred"
+# A guard gives a read position to any request with a header of this prefix.
+_READ = "Ringfence-Read"
 
 
 def _httpx2_auth() -> type:
@@ -59,7 +62,8 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     """An `auth=` for httpx, httpx2 and requests that authorizes writes to a guarded service.
 
     It adds the latest grant to each write, and an `Idempotency-Key` if the write has none. After a loss, a
-    write raises `LeaseLost` and is not sent. GET, HEAD and OPTIONS requests are left as they are.
+    write raises `LeaseLost` and is not sent. GET, HEAD and OPTIONS requests get only `Ringfence-Read: true`,
+    which asks for a read position.
 
     Each write gets a new key. If a write gets no response or a 5xx status, an equal request that follows it
     directly is its retry, and gets its key. After another write or under another lease, an equal request
@@ -88,6 +92,8 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
             `ApprovalPending`, and a denied one raises `ApprovalDenied`.
         request_approval: Whether a step requests that approval. If not, the write gets the guard's
             `409 approval_required`.
+        read: Whether every request is a read, such as a search by POST. It then needs no step, is not
+            recorded, and has neither a grant nor a key, so a guarded write route rejects it.
     """
 
     def __init__(
@@ -97,7 +103,9 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         name: str | None = None,
         wait: Duration = 0,
         request_approval: bool = True,
+        read: bool = False,
     ) -> None:
+        self._only_reads = read
         self._source, self._name, wait_s = source, name, seconds("wait", wait)
         self._approval_wait_s = wait_s if request_approval else None
         self._writes = CURRENT_WRITES.get()
@@ -119,7 +127,15 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
         return source or current_attempt()
 
     def _needs_body(self, request: Any) -> bool:
-        return needs_key(request) and not isinstance(self._current_source(), Attempt)
+        return not self._only_reads and needs_key(request) and not isinstance(self._current_source(), Attempt)
+
+    def _is_read(self, request: Any) -> bool:
+        return self._only_reads or request.method in READS
+
+    def _mark_read(self, request: Any) -> None:
+        request.headers[_READ] = "true"
+        if self._only_reads:
+            request.headers.pop(KEY, None)
 
     def _authorize(self, request: Any) -> Exchange:
         if self._needs_body(request):
@@ -149,7 +165,8 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
     def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
         """Add the headers to an httpx request."""
         note_request()
-        if request.method in READS:
+        if self._is_read(request):
+            self._mark_read(request)
             note_read(request, (yield request), is_gateway=False)
             return
         exchange = self._authorize(request)
@@ -205,9 +222,10 @@ class GuardAuth(httpx.Auth, _Httpx2Auth):
 
     def __call__(self, request: Any) -> Any:
         note_request()
-        if request.method not in READS:
+        if not self._is_read(request):
             self._authorize(request).follow_prepared(request)
         else:
+            self._mark_read(request)
             request.register_hook("response", _note_prepared_read)
         request.register_hook("response", [resend_prepared, strip_on_redirect, settle_prepared])
         return request

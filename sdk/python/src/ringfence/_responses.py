@@ -5,6 +5,7 @@ from typing import Any, Literal
 
 from ._redirects import trace_of
 
+READ_POSITION = "Ringfence-Read-Position"
 # These errors describe the earlier request that has the key.
 _ABOUT_KEY = ("fingerprint_conflict", "key_retired", "answer_too_large")
 

@@ -35,7 +35,7 @@ def claim_for(request: Any, response: Any) -> Json | None:
         return None
     version = _ONE_VERSION.fullmatch(str(request.headers.get("If-Match", "")))
     claim = {name: field_of(response, name) for name in ("resource", "action", "command")}
-    further = {name: field_of(response, name) for name in ("further_actions", "covers")}
+    further = {name: field_of(response, name) for name in ("further_actions", "covers", "read_positions")}
     return claim | present(expected_version=version[1] if version else None, **further)
 
 

@@ -31,7 +31,7 @@ _IGNORED_HEADER = re.compile(
     r"(accept|content|if|proxy|ringfence|sec|x-b3|x-datadog|x-stainless)-.*|accept|b3|baggage|cache-control"
     r"|connection|date|digest|expect|idempotency-key|keep-alive|pragma|prefer|range|repr-digest|sentry-trace"
     r"|te|traceparent|tracestate|trailer|transfer-encoding|upgrade|user-agent|x-amzn-trace-id"
-    r"|x-cloud-trace-context|x-correlation-id|x-http-method-override|x-request-id"
+    r"|x-cloud-trace-context|x-correlation-id|x-http-method-override|x-request-id|want-ringfence-resource"
 )
 _CREDENTIAL_NAME = re.compile(
     r"access|assert|auth|bearer|cert|code|cookie|cred|csrf|dsn|hash|jwt|key|login|mac|nonce|otp|pass|pin"

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from .._responses import READ_POSITION
 from .._session import Session
 from ..errors import Error, OutcomeUnknown, StepError, WriteRejected
 from .context import unnamed
@@ -30,7 +31,7 @@ class Send:
     is_rejected: bool = False
     response: Any = None
     stale_condition: str | None = None
-    """The version that the request required, if it was rejected as stale."""
+    """The version and the positions that the request required, if it was rejected as stale."""
     error: Error | None = None
     """The reason that the request did not get the approval that it needs."""
 
@@ -46,6 +47,7 @@ def stale_condition(request: Any, response: Any) -> str | None:
     if response.status_code != 412 and response.headers.get("Ringfence-Error") != "stale_version":
         return None
     condition = str(request.headers.get("If-Match") or request.headers.get("Ringfence-If-Version", ""))
+    condition += str(request.headers.get(READ_POSITION, ""))
     is_short = len(condition.encode()) <= _MAX_CONDITION_BYTES
     return condition if is_short else hashlib.sha256(condition.encode()).hexdigest()
 

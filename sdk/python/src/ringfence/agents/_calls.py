@@ -126,6 +126,11 @@ class Call:
     def id(self) -> str:
         return f"{self.reply}#{self.position}"
 
+    @property
+    def agent(self) -> tuple[str, str]:
+        """The conversation's name, and the reply that has delegated to it."""
+        return self.conversation, self.reply.rpartition("/")[0]
+
     @cached_property
     def digest(self) -> str:
         return digest_of([self.tool, self.arguments])

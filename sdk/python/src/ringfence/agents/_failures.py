@@ -48,6 +48,13 @@ def is_rejection(status: int) -> bool:
     return status >= 400 and not is_outage(status)
 
 
+def resources_to_read(response: Any) -> list[str]:
+    """Return the resources on which a guard has rejected a write's read positions."""
+    is_conflict = field_of(response, "error") in ("stale_version", "precondition_required")
+    resources = field_of(response, "resources") if is_conflict else None
+    return list(map(str, resources)) if isinstance(resources, list) else []
+
+
 def kind_of(response: Any, is_gateway: bool) -> str:
     status, headers = response.status_code, response.headers
     gateway_code = headers.get("Ringfence-Error")
@@ -55,6 +62,8 @@ def kind_of(response: Any, is_gateway: bool) -> str:
     code = gateway_code or (is_problem and field_of(response, "error"))
 
     if status == 412 or code == "stale_version" or (status == 428 and "Ringfence-Resource" in headers):
+        return STALE
+    if resources_to_read(response):
         return STALE
     if gateway_code == "precondition_required":
         return UNREAD

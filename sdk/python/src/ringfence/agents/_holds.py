@@ -5,10 +5,11 @@ from itertools import dropwhile
 
 from .._job.job import StrictJob
 from .._session import Session
-from . import _texts
+from . import _receipts, _texts
 from ._approvals import rows_of
 from ._calls import Call, Outcome
-from ._ledger import Ledger, latest, read_receipt, read_windows
+from ._ledger import Ledger, Record, latest, read_receipt, read_windows
+from ._positions import NO_SERVICE, Positions, general_receipts
 from ._reads import Reads
 from ._steps import Steps
 from ._table import Row, is_shown
@@ -65,7 +66,7 @@ class Holds:
         writes, seen = ledger.writes(call.conversation), set(call.receipts)
         unseen = list(dropwhile(lambda each: each.receipt in seen, writes))
         versions = self._reads.versions(call, [])
-        results = await self._steps.excerpts(session, unseen[-MAX_RESULTS:])
+        results, shown = await self._show(session, unseen, rows)
         text = _texts.hold(unseen, results, rows, versions)
 
         first, listed = self._listed.get(call.reply, (call.id, text))
@@ -78,4 +79,39 @@ class Holds:
         # A conversation that keeps only its last results would otherwise lose its reads to the hold.
         windows = read_windows(self._name, call)[-MAX_WINDOWS:]
         receipts += [read_receipt(self._name, call.conversation, *window) for window in windows]
-        return Outcome(text, receipts + versions.report(MAX_RESOURCES))
+        receipts += versions.report(MAX_RESOURCES)
+
+        positions = self._reads.positions(call)
+        receipts += [*shown.report(), *positions.direct_receipts(MAX_RESOURCES)]
+        # After an older checkpoint, the writes that the conversation has not seen can have its writer ID.
+        if unseen and positions.pin():
+            receipts.append(_receipts.WRITER)
+        return Outcome(text, receipts)
+
+    async def _show(
+        self, session: Session, writes: list[Record], rows: list[Row]
+    ) -> tuple[dict[str, str], Positions]:
+        """Return the results to list, and the positions of all that the model could copy from the list.
+
+        Those positions would bring an earlier attempt's conflict back, so after one, results are withheld.
+        """
+        results = await self._steps.excerpts(session, writes[-MAX_RESULTS:])
+        is_withheld, shown = self._reads.conflicts.has_earlier, Positions(self._name)
+
+        for write in writes[-MAX_RESULTS:]:
+            stored = await self._steps.stored(session, write) if write.entry.is_finished else None
+            receipts = Positions(self._name, stored.advances).report() if stored else _pinned(write)
+            if not is_withheld:
+                shown.apply(receipts)
+            elif receipts:
+                results[write.step] = _texts.withheld(stored.resource if stored else "")
+
+        if not is_withheld:
+            for record in [*writes[:-MAX_RESULTS], *(each.record for each in rows)]:
+                shown.apply(_pinned(record))
+        return results, shown
+
+
+def _pinned(record: Record) -> list[str]:
+    pin = record.label.positions
+    return general_receipts(NO_SERVICE, pin.oldest if pin else ())

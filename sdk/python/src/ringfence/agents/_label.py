@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from ._failures import Failure
+from ._positions import PositionPin
 
 MAX_CHARS = 256
 
@@ -15,6 +16,7 @@ class Label:
     failure: Failure | None = None
     part_of: str = ""
     """For a step that a tool has named, a digest of its call's step."""
+    positions: PositionPin | None = None
 
     def __str__(self) -> str:
         failure = self.failure or Failure()
@@ -23,8 +25,10 @@ class Label:
             "failure": self.failure and failure.kind,
             "status": failure.status,
             "on": ".".join(failure.subjects),
-            # The pin comes last, because a truncated one only makes a write stale.
-            "pin": ".".join(self.pin),
+            # The pins come last, because a truncated one only makes a write stale. Each needs its start.
+            "pin": ".".join(self.pin[:1] if self.positions else self.pin),
+            "at": self.positions,
+            "more": ".".join(self.pin[1:]) if self.positions else "",
         }
         return (self.call_id + "".join(f";{name}={each}" for name, each in fields.items() if each))[
             :MAX_CHARS
@@ -34,9 +38,13 @@ class Label:
     def parse(cls, text: str) -> "Label":
         call_id, *pairs = text.split(";")
         fields = dict(pair.partition("=")[::2] for pair in pairs)
-        pin, subjects = (tuple(filter(None, fields.get(name, "").split("."))) for name in ("pin", "on"))
+        pin, more, subjects = (
+            tuple(filter(None, fields.get(name, "").split("."))) for name in ("pin", "more", "on")
+        )
 
         failure = None
         if kind := fields.get("failure"):
             failure = Failure(kind, int(fields.get("status") or 0) or None, subjects)
-        return cls(call_id, pin, failure, fields.get("of", ""))
+        return cls(
+            call_id, pin + more, failure, fields.get("of", ""), PositionPin.parse(fields.get("at", ""))
+        )

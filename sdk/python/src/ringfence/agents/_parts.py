@@ -16,6 +16,7 @@ from ..errors import StepError
 from ._calls import short_hash
 from ._label import Label
 from ._ledger import Record
+from ._positions import without_writer
 from ._requests import Writing
 from ._stored import MISSING, Stored
 from ._turns import Turns
@@ -113,7 +114,9 @@ class Parts:
 
         stored = Stored.parse(result.text)
         if result.is_replay:
-            writing.advance(list(stored.advances))
+            # Another conversation may have run this step.
+            is_own = not writing.positions.is_repetition
+            writing.advance(list(stored.advances) if is_own else without_writer(stored.advances))
         self.is_looked_up |= stored.is_looked_up
         self._pending.remove(begin.step)
         self._returned.add(begin.step)

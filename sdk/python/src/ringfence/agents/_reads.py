@@ -1,6 +1,7 @@
 """Runs reading calls, and finds what a conversation has read."""
 
-from collections.abc import Callable, Collection, Mapping
+import threading
+from collections.abc import Callable, Collection
 from itertools import accumulate, pairwise
 from typing import Any
 
@@ -9,7 +10,9 @@ from .._job.observer import OBSERVER, setting
 from .._session import Session
 from . import _receipts
 from ._calls import Call, Outcome, short_hash
+from ._conflicts import Conflicts
 from ._ledger import read_receipt, read_windows
+from ._positions import Positions
 from ._receipts import fields_of, receipt_of
 from ._requests import Reading
 from ._turns import Turns, wait_for
@@ -23,10 +26,12 @@ class Reads:
         self._job, self._name, self._turns, self._tools = job, job.lease.job, turns, tools
         self._gone: dict[str, set[Read]] = {}
         self._failed: set[tuple[str, str]] = set()
-        self.conflicts: Mapping[str, set[str]] = {}
-        """The subjects of this attempt's conflicts, by the receipt that a read of one of them earns."""
-        self.reread: set[str] = set()
-        """The receipts that have been earned."""
+        self._absences: list[tuple[Call, list[str]]] = []
+        """The calls that have raised because they found nothing, with their receipts."""
+        self._oldest = Positions(self._name)
+        """The oldest positions that any result of this attempt has had."""
+        self._lock = threading.Lock()
+        self.conflicts = Conflicts()
 
     async def run(
         self, session: Session, call: Call, versions: Versions, function: Callable[[], Any]
@@ -42,6 +47,7 @@ class Reads:
                 # Such an error hides no content from the model.
                 turn.has_succeeded = reading.has_found_nothing
                 if reading.has_found_nothing:
+                    self._absences.append((call, reading.receipts))
                     self._note_rereads(versions, reading)
                 raise
             end = await self._job.mark(session)
@@ -60,12 +66,11 @@ class Reads:
     def _note_rereads(self, versions: Versions, reading: Reading) -> list[str]:
         # A 404 need not name its resource.
         gone = {tag(each.resource) for each in versions.reads if each.path in reading.missing}
-        read = {each for each, subjects in self.conflicts.items() if subjects & (reading.subjects | gone)}
-        receipts = sorted(read - self.reread)
-        self.reread.update(receipts)
-        return receipts
+        with self._lock:
+            return self.conflicts.note_read(reading.subjects | gone, Positions(self._name, reading.receipts))
 
     def _note_failure(self, call: Call, versions: Versions, reading: Reading) -> None:
+        self.retain(Positions(self._name, reading.receipts))
         gone = self._gone.setdefault(call.conversation, set())
         gone.update(each for each in versions.reads if each.path in reading.missing)
         # An MCP tool has no status by which to tell a deleted object from another failure.
@@ -76,6 +81,20 @@ class Reads:
         versions = Versions([*inherited, *call.receipts])
         versions.forget(self._gone.get(call.conversation, ()))
         return versions
+
+    def positions(self, call: Call, parent: Positions | None = None) -> Positions:
+        inherited = [*parent.carried(), *parent.direct_receipts()] if parent else []
+        positions = Positions(self._name, [*inherited, *call.receipts])
+        for earlier, receipts in self._absences:
+            if earlier.agent == call.agent and earlier.reply != call.reply:
+                positions.apply(receipts)
+        with self._lock:
+            positions.recall(self._oldest)
+        return positions
+
+    def retain(self, positions: Positions) -> None:
+        with self._lock:
+            self._oldest.apply(positions.carried())
 
     def to_repeat(self, call: Call) -> list[str]:
         """Return the tools whose gateway reads are from another job, so that this one cannot check them."""
@@ -101,7 +120,7 @@ class Reads:
 
         parents = accumulate((f"{name}/" for name in call.conversation.split("/")[:-1]), initial="")
         own = {f"r{short_hash(self._name, conversation)}" for conversation in parents}
-        kinds = (_receipts.READ, _receipts.GONE, _receipts.UNVERSIONED, _receipts.TOOL)
+        kinds = (_receipts.READ, _receipts.GONE, _receipts.UNVERSIONED, _receipts.TOOL, _receipts.POSITION)
         named = {each for each, following in pairwise(call.receipts) if fields_of(following)[0] in kinds}
         windows = (each.split("-") for each in set(call.receipts) - named if each.startswith("r"))
         return any(owner not in own and start != end for owner, start, end in windows)

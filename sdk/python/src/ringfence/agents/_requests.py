@@ -1,18 +1,24 @@
-"""Follows the requests of a tool call: notes the versions of its reads, and gives its writes theirs."""
+"""Follows the requests of a tool call: notes what its reads have seen, and makes its writes require that."""
 
 import re
 from typing import Any
 from urllib.parse import urlsplit
 
+from .._job.context import current_step
 from .._job.lookup import origin_of
 from .._job.observer import Observer, Resend
 from .._log import log, warn_once
-from .._responses import field_of, is_success
+from .._responses import READ_POSITION, field_of, is_success
 from ..errors import Stale
 from . import _receipts, _texts
-from ._failures import FORBIDDEN, STALE, UNREAD, Failure, is_outage, kind_of
+from ._conflicts import PositionConflict
+from ._failures import FORBIDDEN, STALE, UNREAD, Failure, is_outage, kind_of, resources_to_read
+from ._position_header import PositionHeader
+from ._positions import NO_SERVICE, general_receipts, read_receipts, service_of
 from ._receipts import receipt_of
+from ._routes import ROUTES
 from ._versions import Versions, oldest, subjects_at, tag
+from ._write_positions import WritePositions
 
 RESOURCE = "Ringfence-Resource"
 WANT_RESOURCE = "Want-Ringfence-Resource"
@@ -30,6 +36,19 @@ def _path_of(request: Any) -> str:
 def _url_of(request: Any) -> str:
     url = str(request.url)
     return origin_of(url) + urlsplit(url).path
+
+
+def _service_of(request: Any, is_gateway: bool) -> str:
+    return service_of(_url_of(request), is_gateway, request.headers.get("Host"))
+
+
+def _positions_in(message: Any) -> PositionHeader:
+    return PositionHeader.parse(str(message.headers.get(READ_POSITION, "")))
+
+
+def _remove_expectation(request: Any) -> None:
+    for name in (RESOURCE, WANT_RESOURCE, "If-Match"):
+        request.headers.pop(name, None)
 
 
 def _number_in(text: str) -> str | None:
@@ -69,6 +88,8 @@ class Reading(Observer):
         status, path, headers = response.status_code, _path_of(request), response.headers
         is_get, is_found = request.method == "GET", status < 300 or status == 304
         is_gone = is_get and status in (404, 410) and "Ringfence-Error" not in headers
+        positions = read_receipts(_service_of(request, is_gateway), _positions_in(response))
+        self.receipts += positions
         if not (is_found or is_gone):
             return
 
@@ -76,7 +97,7 @@ class Reading(Observer):
         has_version = is_get and is_found and version and (resource or is_gateway)
         # The gateway rejects a later job's write until that job has read the resource itself.
         is_required = is_gateway and headers.get(VERSION_REQUIRED) == "true"
-        self._versioned += bool(is_required or (has_version and resource))
+        self._versioned += bool(positions or is_required or (has_version and resource))
         if is_get:
             self.subjects |= {tag(resource or path), *subjects_at(_url_of(request))}
 
@@ -92,7 +113,15 @@ class Reading(Observer):
 class Writing(Observer):
     """The requests of a writing call."""
 
-    def __init__(self, tool: str, versions: Versions, pin: tuple[str, ...], names_paths: bool) -> None:
+    def __init__(
+        self,
+        tool: str,
+        versions: Versions,
+        pin: tuple[str, ...],
+        names_paths: bool,
+        positions: WritePositions,
+    ) -> None:
+        self.positions = positions
         self.tool, self.versions, self.pin, self.names_paths = tool, versions, pin, names_paths
         self.outdated = versions.changed_since(pin)
         """The resources that were at another version when the call's arguments were first chosen."""
@@ -128,9 +157,13 @@ class Writing(Observer):
     def advance(self, receipts: list[str]) -> None:
         self.advances += receipts
         self.versions.apply(receipts)
+        self.positions.seen.apply(receipts)
 
     def on_read(self, request: Any, response: Any, is_gateway: bool) -> None:
         self.has_met_outage = is_outage(response.status_code)
+        # The result can show the model what the tool has read, which may be its first sight of a database.
+        if positions := self.positions.seen.of_new_epochs(_positions_in(response).positions):
+            self.advance(general_receipts(NO_SERVICE, positions))
         if is_gateway and RESOURCE not in response.headers:
             self.fetched[_path_of(request)] = _version_in(response)
 
@@ -161,8 +194,15 @@ class Write:
         """After a rejection of the conversation's version, the text that tells the model what to read."""
         self.reason = ""
         """Why the guard or the gateway has forbidden the write."""
+        self.conflict: PositionConflict | None = None
 
-        self._call = call
+        # A request that is sent again has the version of an expected resource, which is not the tool's own.
+        if RESOURCE in request.headers and WANT_RESOURCE in request.headers:
+            _remove_expectation(request)
+
+        self._call, self._service = call, _service_of(request, is_gateway)
+        self._own_positions, self._positions = _positions_in(request), PositionHeader()
+        self._expected: str | None = None
         self._header = "Ringfence-If-Version" if "Ringfence-If-Version" in request.headers else "If-Match"
         self._own = str(request.headers.get(self._header, ""))
         self._resource: str | None = None
@@ -173,6 +213,7 @@ class Write:
         return tuple(tag(each) for each in (self.resource, self.target) if each)
 
     def prepare(self, request: Any) -> None:
+        self._add_positions(request)
         if "If-None-Match" in request.headers:
             return
 
@@ -183,6 +224,23 @@ class Write:
         # Without this header, the tool's own ETag or the gateway's pin would get the write past the 428.
         elif self.is_gateway or self._own:
             request.headers[WANT_RESOURCE] = "true"
+        elif resource := ROUTES.expected_resource(self.target, call.versions.recent_resources()):
+            self._choose_version(request, resource)
+            self._expected = resource
+            request.headers.update({RESOURCE: resource, WANT_RESOURCE: "true"})
+
+    def _add_positions(self, request: Any, is_whole_origin: bool = False) -> bool:
+        """Return whether the write has any."""
+        step = current_step()
+        self._positions, receipts = self._call.positions.choose(
+            self._service, step.name if step else "", self._own_positions, is_whole_origin
+        )
+        self._call.advance(receipts)
+
+        request.headers.pop(READ_POSITION, None)
+        if text := str(self._positions):
+            request.headers[READ_POSITION] = text
+        return bool(text)
 
     def _require(self, request: Any, resource: str, version: str) -> None:
         if resource in self._call.outdated:
@@ -208,14 +266,44 @@ class Write:
             )
         return bool(self._own)
 
-    def receive(self, request: Any, response: Any) -> bool:
+    def _correct(self, request: Any, response: Any) -> bool:
+        """Return whether a rejection has shown what the write must send, and the request now has that."""
         status, named = response.status_code, response.headers.get(RESOURCE)
-        self._call.has_met_outage = is_outage(status)
+        is_unversioned = status == 400 and field_of(response, "error") == "invalid_precondition"
+        needs_version = status == 428 and named
+
+        # After a 412 too, because the route may now check positions, and need no version.
+        if self._expected and (needs_version or is_unversioned or status == 412):
+            ROUTES.remove(self.target, self._expected)
+        if self._expected and (needs_version or is_unversioned):
+            _remove_expectation(request)
+            self._expected = self._resource = self._version = None
+            if is_unversioned:
+                return True
+
         self.resource = self._resource or named or self.resource
-        if status == 428 and named and not self._resource and self._choose_version(request, named):
+        if needs_version and not self._resource:
+            if not self.is_gateway:
+                ROUTES.add(self.target, named)
+            return self._choose_version(request, named)
+
+        # On an upstream's own listener, every path is the same service. A foreign position only conflicts.
+        if status == 428 and self.is_gateway and not self._positions.general and resources_to_read(response):
+            return self._add_positions(request, is_whole_origin=True)
+        return False
+
+    def receive(self, request: Any, response: Any) -> bool:
+        status, named, call = response.status_code, response.headers.get(RESOURCE), self._call
+        call.has_met_outage = is_outage(status)
+        if self._correct(request, response):
             return True
 
-        resource, self.advice = self._resource, None
+        is_replay = response.headers.get("Idempotency-Replayed") == "true"
+        call.advance(
+            call.positions.receipts_of(self._service, self._positions, _positions_in(response), is_replay)
+        )
+
+        resource, self.advice, self.conflict = self._resource, None, None
         self.has_succeeded = is_success(response)
         if self.has_succeeded:
             after = _version_in(response)
@@ -223,8 +311,12 @@ class Write:
                 self._call.advance([receipt_of(_receipts.ADVANCE, resource, self._version, after)])
             return False
 
-        kind, call = kind_of(response, self.is_gateway), self._call
-        if kind == UNREAD:
+        kind = kind_of(response, self.is_gateway)
+        if resources := resources_to_read(response):
+            self.resource, self.advice = resources[0], _texts.conflict(status, resources)
+            self.conflict = PositionConflict(resources, None if self._positions.general else self._service)
+            self.is_overruled |= bool(self._own_positions.positions)
+        elif kind == UNREAD:
             self.resource = str(field_of(response, "resource") or self.resource or _path_of(request))
             self.advice = _texts.unread(self.resource, call.versions.tools_of(_path_of(request)))
         elif kind == STALE and resource and (self._version or status == 428):

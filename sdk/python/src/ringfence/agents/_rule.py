@@ -29,12 +29,14 @@ from ._calls import (
 from ._failures import SLOT_USED, Failure
 from ._holds import Holds
 from ._ledger import Ledger, Record, latest
+from ._positions import Positions
 from ._reads import Reads
 from ._requests import Writing
 from ._steps import Steps, causes
-from ._table import blocks, reread_receipt
+from ._table import Row, blocks
 from ._turns import Turns
 from ._versions import Versions
+from ._write_positions import WritePositions
 
 Function = Callable[[], Any]
 
@@ -59,6 +61,7 @@ class _Frame:
     rule: "Rule"
     call: Call
     versions: Versions
+    positions: Positions
     delegation: str
     """The ID of the call that runs this one's agent. Empty for the main agent."""
     receipts: set[str] = field(default_factory=set)
@@ -122,6 +125,7 @@ class Rule:
             call = self._place(locate(), parent)
             with self._enter(call, parent) as frame:
                 outcome = await self._dispatch(self._job.session(blocking), frame, function)
+                outcome = self._carry_positions(frame, outcome)
         except Exception as error:
             for cause in causes(error):
                 if isinstance(cause, LeaseLost | StepError | WriteLost):
@@ -133,6 +137,15 @@ class Rule:
             parent.receipts.update(call.receipts, outcome.receipts)
             parent.results.extend(outcome.receipts)
         return outcome
+
+    def _carry_positions(self, frame: _Frame, outcome: Outcome) -> Outcome:
+        """Repeat the oldest positions in each result, so that they outlast trimming and a checkpoint."""
+        if outcome.is_error:
+            return outcome
+        frame.positions.apply(outcome.receipts)
+        own = Positions(self._name, outcome.receipts).carried()
+        carried = [each for each in frame.positions.carried() if each not in own]
+        return replace(outcome, receipts=[*outcome.receipts, *carried]) if carried else outcome
 
     def _place(self, call: Call, parent: _Frame | None) -> Call:
         if not parent:
@@ -148,12 +161,14 @@ class Rule:
     def _enter(self, call: Call, parent: _Frame | None) -> Iterator[_Frame]:
         # A sub-agent's task can build on what its parent has read.
         versions = self._reads.versions(call, parent.versions.report() if parent else [])
-        frame = _Frame(self, call, versions, parent.call.id if parent else "")
+        positions = self._reads.positions(call, parent.positions if parent else None)
+        frame = _Frame(self, call, versions, positions, parent.call.id if parent else "")
         token = _FRAME.set(frame)
         self._frames.add(frame)
         try:
             yield frame
         finally:
+            self._reads.retain(positions)
             self._frames.discard(frame)
             _FRAME.reset(token)
 
@@ -202,7 +217,9 @@ class Rule:
         writes = (await self._ledger(session, settle=False)).writes(conversation)
         inherited = frame.versions.report()
         reads = [each for each in Versions([*inherited, *frame.results]).report() if each not in inherited]
-        reads += _told(frame.results)
+        frame.positions.apply(Positions(self._name, frame.receipts).carried())
+        # Without a job's name, this omits the positions that the sub-agent has only carried.
+        reads += Positions("", frame.receipts).report() + _told(frame.results)
         if not {each.receipt for each in latest(writes, conversation)} <= frame.receipts:
             return Outcome(value, reads)
         return Outcome(value, [each.receipt for each in latest(writes, call.conversation)] + reads)
@@ -235,13 +252,18 @@ class Rule:
         # The conversation does not have the receipts of this reply's earlier calls yet.
         for sibling in ledger.writes(call.conversation):
             if sibling.reply == call.reply and sibling.entry.is_finished:
-                frame.versions.apply((await self._steps.stored(session, sibling)).advances)
-        return await self._send(session, frame, record, function)
+                advances = (await self._steps.stored(session, sibling)).advances
+                frame.versions.apply(advances)
+                frame.positions.apply(advances)
+
+        positions = await self._steps.positions(session, ledger, call, frame.positions)
+        writing = self._steps.writing(call, record, frame.versions, positions)
+        return await self._send(session, call, record, writing, function)
 
     async def _send(
-        self, session: Session, frame: _Frame, record: Record | None, function: Function
+        self, session: Session, call: Call, record: Record | None, writing: Writing, function: Function
     ) -> Outcome:
-        call, is_guarded = frame.call, self.roles.is_guarded(frame.call.tool)
+        is_guarded = self.roles.is_guarded(call.tool)
 
         def start() -> Any:
             self._without_effect.discard(call.id)
@@ -252,7 +274,6 @@ class Rule:
                     self._unrecorded.pop(key, None)
             return function()
 
-        writing = self._steps.writing(call, record, frame.versions)
         try:
             outcome = await self._steps.run(session, call, record, start, is_guarded, writing)
         except Exception as error:
@@ -265,21 +286,20 @@ class Rule:
                 await self._keep_open(session, call)
             elif not isinstance(error, self._interrupts):
                 await self._check_resend(session, record, writing)
-                await self._note_conflicts(session)
+                await self._note_conflicts(session, call, writing)
             raise
         await self._check_resend(session, record, writing)
         if outcome.is_error:
-            await self._note_conflicts(session)
+            await self._note_conflicts(session, call, writing)
         return outcome
 
-    async def _note_conflicts(self, session: Session) -> None:
-        if self._allows_unapplied:
-            calls = (await self._ledger(session, settle=False)).open_calls()
-            self._reads.conflicts = {
-                reread_receipt(each): each.subjects
-                for each in calls
-                if each.is_conflict and each.entry.called_in == self._job.attempt
-            }
+    async def _note_conflicts(self, session: Session, call: Call, writing: Writing) -> None:
+        if not self._allows_unapplied:
+            return
+        ledger, write = await self._ledger(session, settle=False), writing.failed
+        self._reads.conflicts.note_open(ledger)
+        if write and write.conflict and (record := ledger.record_of(call)):
+            self._reads.conflicts.note_positions(record, write.conflict, writing.positions.seen)
 
     async def _close_repetition(self, session: Session, call: Call, error: Exception) -> Outcome | None:
         """Finish a call without a write if the job has already used its run-once slot in other words."""
@@ -294,7 +314,8 @@ class Rule:
             return None
         text = f"{_texts.SLOT_USED}\n- {_texts.describe(first.call)}"
         self._held[call.digest] = call.summary
-        record, writing = ledger.record_of(call), self._steps.writing(call, None, Versions())
+        record = ledger.record_of(call)
+        writing = self._steps.writing(call, None, Versions(), WritePositions(Positions(self._name)))
         return await self._steps.run(session, call, record, lambda: text, True, writing, Failure(SLOT_USED))
 
     def _unguarded_failure(self, ledger: Ledger) -> OutcomeUnknown | None:
@@ -347,6 +368,7 @@ class Rule:
             job = await self._job.settle(session)
         ledger = Ledger(self._name, self._job.attempt, job.history, self._allows_unapplied)
         self._left_unknown.update(each.number for each in ledger.unknown if each.attempt < ledger.attempt)
+        self._reads.conflicts.note_earlier(ledger)
         return ledger
 
     def _unknown(self, entry: Entry) -> OutcomeUnknown:
@@ -404,7 +426,7 @@ class Rule:
 
         rows = await rows_of(self._job, session, ledger.open_calls())
         answered = self._answered(ending or Ending())
-        blocking = [each for each in rows if not self._allows_unapplied or blocks(each, ledger, answered)]
+        blocking = [each for each in rows if self._blocks(each, ledger, answered)]
         failed = [_finishing.failed_call(each, ledger) for each in blocking]
         unrecorded = (FailedCall(*astuple(each.summary)) for each in self._unrecorded.values())
         failed += [each for each in unrecorded if each not in failed]
@@ -424,9 +446,16 @@ class Rule:
         self.dismissed = failed
         return unapplied
 
+    def _blocks(self, row: Row, ledger: Ledger, answered: set[str]) -> bool:
+        # A gateway checks no positions, so its admission of a later write does not show such a read.
+        is_unread = self._reads.conflicts.awaits_read(row.record)
+        return not self._allows_unapplied or is_unread or blocks(row, ledger, answered)
+
     def _answered(self, ending: Ending) -> set[str]:
         """Return the receipts to which a model has replied. A run can also end with a tool's result."""
-        return (self._told | self._reads.reread).difference(ending.unanswered).union(ending.answered)
+        return (
+            (self._told | self._reads.conflicts.reread).difference(ending.unanswered).union(ending.answered)
+        )
 
     def _unsent(self, ledger: Ledger) -> list[ToolCall]:
         """A held call with the arguments of a recorded one is that call, and shares its state."""

@@ -26,6 +26,7 @@ from ..errors import (
     WriteRejected,
 )
 from . import _texts
+from ._approvals import requested_positions
 from ._calls import Call, Framework, Outcome, Refused, digest_of, short_hash, shorten
 from ._failures import (
     DENIED,
@@ -42,10 +43,12 @@ from ._failures import (
 from ._label import Label
 from ._ledger import Ledger, Record, read_windows, write_receipt
 from ._parts import Incomplete, Parts
+from ._positions import Positions
 from ._requests import Writing
 from ._resending import resend_lost_write
 from ._stored import MAX_EXCERPT_BYTES, MISSING, Stored
 from ._versions import Versions, subjects_at
+from ._write_positions import WritePositions
 
 MAX_ERROR_BYTES = 4000
 MAX_WINDOWS = 1000
@@ -84,10 +87,26 @@ class Steps:
         self._results: dict[str, Stored] = {}
         """The results of finished calls, by receipt."""
 
-    def writing(self, call: Call, record: Record | None, versions: Versions) -> Writing:
+    def writing(
+        self, call: Call, record: Record | None, versions: Versions, positions: WritePositions
+    ) -> Writing:
         # A conversation that repeats an open call can have copied arguments that build on an older read.
         pin = (record.label.pin if record and not record.is_conflict else ()) or versions.pin()
-        return Writing(call.tool, versions, pin, names_paths=not self._allows_unapplied)
+        return Writing(call.tool, versions, pin, not self._allows_unapplied, positions)
+
+    async def positions(
+        self, session: Session, ledger: Ledger, call: Call, seen: Positions
+    ) -> WritePositions:
+        record = ledger.record_of(call)
+        is_repetition = bool(record and record.call_id != call.id)
+        if not (record and record.label.positions) or record.is_conflict:
+            return WritePositions(seen, is_repetition=is_repetition)
+
+        # The writer of a request is needed only to pass that writer's own changes.
+        requested = await requested_positions(self._job, session, record)
+        if not ledger.writes(""):
+            requested = {step: replace(each, writer="") for step, each in requested.items()}
+        return WritePositions(seen, record.label.positions, requested, is_repetition)
 
     async def run(
         self,
@@ -106,7 +125,7 @@ class Steps:
             tool=records.ToolCall(
                 call.tool,
                 call.conversation,
-                str(Label(call.id, writing.pin, failure)),
+                str(Label(call.id, writing.pin, failure, positions=writing.positions.pin)),
                 call.summary.arguments,
             ),
             reads=read_windows(job, call)[-MAX_WINDOWS:],
@@ -143,7 +162,7 @@ class Steps:
                 await parts.join(session)
             parts.check_complete()
             is_looked_up = is_resent or step.is_unconfirmed or parts.is_looked_up
-            resource = (is_looked_up and writing.latest and writing.latest.resource) or ""
+            resource = (writing.latest and writing.latest.resource) or ""
             return Stored("", returned[0], writing.advances, is_looked_up, writing.written, resource)
 
         run = (lambda: block(work())) if session.blocking else work

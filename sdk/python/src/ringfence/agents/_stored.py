@@ -23,7 +23,7 @@ class Stored:
     subjects: Sequence[str] = ()
     """Digests of what the call has written."""
     resource: str = ""
-    """The resource of a write that was looked up, if its target has named it."""
+    """The resource of the last write, if its target has named it."""
 
     def __str__(self) -> str:
         fields = {_EXCERPT: self.excerpt, "advances": self.advances, "is_looked_up": self.is_looked_up}

@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 from . import _failures
 from ._calls import State, ToolCall, shorten
 from ._ledger import Record, has_written
+from ._position_header import MAX_DIRECT_READS
 from ._table import Row
 from ._versions import Versions, tag
 
@@ -84,6 +85,25 @@ def stale(resource: str, paths: Sequence[str], tools: Sequence[str], names_paths
         f"Not written (status 412). {resource} has changed since the read on which this call is based. "
         f"Read {what}, and then redo your change if it is still needed."
     )
+
+
+def conflict(status: int, resources: Sequence[str]) -> str:
+    names = ", ".join(resources)
+    problem = f"These have changed since the reads on which this call is based: {names}"
+    if status == 428:
+        problem = f"This conversation has not read what this call changes: {names}"
+
+    text = (
+        f"Not written (status {status}). {problem}. Read each one by itself, not in a list or a search, and "
+        "then decide again. If no tool can do that, report it."
+    )
+    if len(resources) >= MAX_DIRECT_READS:
+        text += f" There may be more, so split the write into parts of at most {MAX_DIRECT_READS} resources."
+    return text
+
+
+def withheld(resource: str) -> str:
+    return f"(Omitted, because it may be outdated. Read {resource or 'the data'} before you change it.)"
 
 
 def unread(resource: str, tools: Sequence[str]) -> str:

@@ -83,12 +83,12 @@ class Versions:
         versions = [each.version for each in self.of(resource)]
         return oldest(versions) if versions else None
 
-    def _recent_resources(self, limit: int | None = None) -> list[str]:
+    def recent_resources(self, limit: int | None = None) -> list[str]:
         return list(dict.fromkeys(each.resource for each in reversed(self.reads)))[:limit]
 
     def report(self, max_resources: int | None = None) -> list[str]:
         """Return the receipts that pass these reads on. A resource has all of its paths, or none."""
-        resources = set(self._recent_resources(max_resources))
+        resources = set(self.recent_resources(max_resources))
         return [
             _receipts.receipt_of(_receipts.REPORTED, each.resource, each.path, each.version)
             for each in self.reads
@@ -96,7 +96,7 @@ class Versions:
         ]
 
     def _tags(self) -> dict[str, str]:
-        return {resource: tag(resource, self.version_of(resource)) for resource in self._recent_resources()}
+        return {resource: tag(resource, self.version_of(resource)) for resource in self.recent_resources()}
 
     def pin(self) -> tuple[str, ...]:
         """Return a digest of all versions, and one of each recent version."""

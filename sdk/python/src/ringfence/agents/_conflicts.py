@@ -1,0 +1,75 @@
+"""Finds out when a model has read the resources of a conflict again. This module does no I/O."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+from ._ledger import Ledger, Record
+from ._positions import Positions
+from ._table import reread_receipt
+from ._versions import tag
+
+
+@dataclass(frozen=True)
+class PositionConflict:
+    resources: Sequence[str]
+    unread_service: str | None = None
+    """The service, if the write had no position at all. Any read there gives it one."""
+
+
+class Conflicts:
+    """The conflicts of one attempt, by the receipt that reading again earns."""
+
+    def __init__(self) -> None:
+        self.reread: set[str] = set()
+        """The receipts that have been earned."""
+        self._subjects: dict[str, set[str]] = {}
+        self._unread: dict[str, PositionConflict] = {}
+        self._earlier: set[str] = set()
+        """The subjects on which a conversation with positions had a conflict in an earlier attempt."""
+
+    @property
+    def has_earlier(self) -> bool:
+        return bool(self._earlier)
+
+    def note_earlier(self, ledger: Ledger) -> None:
+        """A call that runs again loses its earlier failure, so this retains it."""
+        for record in ledger.records:
+            if record.label.positions and record.is_conflict and record.entry.called_in != ledger.attempt:
+                self._earlier |= record.subjects
+
+    def note_open(self, ledger: Ledger) -> None:
+        self._subjects = {
+            reread_receipt(each): each.subjects
+            for each in ledger.open_calls()
+            if each.is_conflict and each.entry.called_in == ledger.attempt
+        }
+
+    def note_positions(self, record: Record, conflict: PositionConflict, seen: Positions) -> None:
+        # If a resource has no direct read, a stored conversation meets its conflict in every attempt. The
+        # model could have given the call up by now, so the job may end, and `finish` returns the call.
+        is_repeated = tag(conflict.resources[0]) in self._earlier and not conflict.unread_service
+        if is_repeated and not all(map(seen.has_read_directly, conflict.resources)):
+            self.reread.add(reread_receipt(record))
+        else:
+            self._unread[reread_receipt(record)] = conflict
+
+    def awaits_read(self, record: Record) -> bool:
+        return reread_receipt(record) in self._unread
+
+    def note_read(self, subjects: Collection[str], read: Positions) -> list[str]:
+        """Return the receipts that a reading call has earned."""
+        earned = {each for each, own in self._subjects.items() if not own.isdisjoint(subjects)}
+        earned -= self._unread.keys()
+
+        for receipt, conflict in list(self._unread.items()):
+            service = conflict.unread_service
+            left = [each for each in conflict.resources if not read.has_read_directly(each)]
+            if left and not (service and read.header(service).general):
+                self._unread[receipt] = PositionConflict(left, service)
+            else:
+                del self._unread[receipt]
+                earned.add(receipt)
+
+        receipts = sorted(earned - self.reread)
+        self.reread.update(receipts)
+        return receipts
