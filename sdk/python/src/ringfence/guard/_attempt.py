@@ -72,6 +72,8 @@ class Attempt:
 
         # A tool call learns the resource in this way, before its own ETag can hide an edit.
         wants_resource = headers.get("want-ringfence-resource") == "true"
+        if wants_resource and (named := headers.get("ringfence-resource")):
+            wants_resource = named != self._resource_if_valid()
         if (self.expected is None or wants_resource) and not self.preview:
             raise MissingVersion(self._resource_if_valid())
 
