@@ -38,10 +38,15 @@ export interface FetchOptions {
   waitMs?: number;
   /** Whether a step requests that approval. If not, the write gets the guard's `409 approval_required`. Default: true. */
   requestApproval?: boolean;
+  /**
+   * Whether every request is a read, such as a search by POST. It then needs no step, is not recorded, and has neither a
+   * grant nor a key, so a guarded write route rejects it. Default: false.
+   */
+  read?: boolean;
 }
 
 /** The options of `gatewayFetch`. */
-export interface GatewayOptions extends Omit<FetchOptions, "requestApproval"> {
+export interface GatewayOptions extends Omit<FetchOptions, "requestApproval" | "read"> {
   /** The gateway, and the base of relative URLs. Default: `RINGFENCE_GATEWAY_URL`. */
   url?: string;
   /** Time for which to resend a request that awaits approval, another write, a lease or a leader. Default: 0. */
@@ -56,6 +61,7 @@ export interface GatewayOptions extends Omit<FetchOptions, "requestApproval"> {
 
 /**
  * Returns a `fetch` that adds the headers of a lease or attempt to writes, and throws `LeaseLost` after a loss.
+ * A read gets only `Ringfence-Read: true`, which asks for a read position.
  *
  * With a lease, a write without an `Idempotency-Key` gets a new one. If its response is lost or is a server error, an
  * equal write that comes next is its retry and has the same key. After another write or under another lease of the run,
@@ -74,7 +80,14 @@ export interface GatewayOptions extends Omit<FetchOptions, "requestApproval"> {
  */
 export function guardFetch(
   source: Lease | Attempt,
-  { fetch = globalThis.fetch, name, waitMs = 0, requestApproval = true, ...rest }: FetchOptions = {},
+  {
+    fetch = globalThis.fetch,
+    name,
+    waitMs = 0,
+    requestApproval = true,
+    read = false,
+    ...rest
+  }: FetchOptions = {},
 ): Fetch {
   rejectUnknown(rest);
   checkDuration("waitMs", waitMs);
@@ -99,8 +112,9 @@ export function guardFetch(
   return async (input, init) => {
     noteRequest();
     const method = methodOf(input, init);
-    if (READS.includes(method)) {
-      const response = await fetch(input, init);
+    if (read || READS.includes(method)) {
+      const headers = readHeaders(init?.headers ?? (isRequest(input) ? input.headers : {}), read);
+      const response = await fetch(input, { ...init, headers });
       observers.getStore()?.onResponse(method, isRequest(input) ? input.url : String(input), response, false);
       return response;
     }
@@ -191,6 +205,16 @@ export function gatewayFetch(source: Run | Lease, options: GatewayOptions = {}):
       );
     });
   };
+}
+
+/** A guard gives a read position to any request with a `Ringfence-` header. */
+function readHeaders(own: NonNullable<RequestInit["headers"]>, dropsKey: boolean): RequestInit["headers"] {
+  const isPlain = !(Symbol.iterator in own);
+  const pairs = isPlain ? Object.entries(own as Record<string, string>) : [...new Headers(own)];
+  const kept = pairs.filter(([name]) => !dropsKey || name.toLowerCase() !== "idempotency-key");
+  kept.push(["Ringfence-Read", "true"]);
+  // A program's own `fetch` may spread the plain object that its caller has passed.
+  return isPlain ? Object.fromEntries(kept) : new Headers(kept);
 }
 
 /** The headers are read several times, but can be an iterator. */

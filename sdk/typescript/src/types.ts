@@ -204,6 +204,8 @@ export interface OperationRequest {
   command?: unknown;
   steps?: Step[];
   expected_version?: string | null;
+  /** The member of that name in a preview or in `409 approval_required`. The approval is bound to it. */
+  read_positions?: string | null;
   business_key?: string | null;
   lease?: string | null;
   undoes?: string | null;

@@ -16,4 +16,5 @@ import "./client/redeliveries.js";
 import "./client/revocations.js";
 import "./client/steps.js";
 import "./client/finishing.js";
+import "./client/positions.js";
 import "./client/failover.js";

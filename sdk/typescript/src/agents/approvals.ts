@@ -3,6 +3,7 @@ import { Gone, LeaseLost, NotFound, STOP_ATTEMPT } from "../errors.js";
 import { isRunOver } from "../lease/keeper.js";
 import type { TakenLease } from "../lease/lease.js";
 import type { CallRecord } from "./ledger.js";
+import { PositionHeader } from "./position-header.js";
 import { type ApprovalRequest, operationsOf, type Row, rowOf } from "./table.js";
 
 /** Returns the present state of each call. */
@@ -13,13 +14,36 @@ export async function rowsOf(lease: TakenLease, records: CallRecord[]): Promise<
       try {
         requests.set(operation, await requestOf(lease, operation));
       } catch (error) {
-        if (isRunOver(error)) throw new LeaseLost(lease.id, "run_ended", STOP_ATTEMPT);
-        if (!(error instanceof NotFound || error instanceof Gone)) throw error;
+        throwUnlessEvicted(lease, error);
         requests.set(operation, { state: record.failure.kind === "pending" ? "expired" : "failed" });
       }
     }
   }
   return records.map((each) => rowOf(each, requests));
+}
+
+/** Returns the positions to which the requests of a call are bound, by step. */
+export async function requestedPositions(
+  lease: TakenLease,
+  record: CallRecord,
+): Promise<Map<string, PositionHeader>> {
+  const headers = new Map<string, PositionHeader>();
+  for (const entry of record.entries) {
+    const id = entry.approval_operation ?? entry.operation;
+    if (entry.is_finished || !id) continue;
+    try {
+      const { read_positions } = await lease.run.getOperation(id);
+      if (typeof read_positions === "string") headers.set(entry.name!, PositionHeader.parse(read_positions));
+    } catch (error) {
+      throwUnlessEvicted(lease, error);
+    }
+  }
+  return headers;
+}
+
+function throwUnlessEvicted(lease: TakenLease, error: unknown): void {
+  if (isRunOver(error)) throw new LeaseLost(lease.id, "run_ended", STOP_ATTEMPT);
+  if (!(error instanceof NotFound || error instanceof Gone)) throw error;
 }
 
 async function requestOf({ run }: TakenLease, id: string): Promise<ApprovalRequest> {

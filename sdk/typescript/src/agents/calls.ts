@@ -99,6 +99,8 @@ export interface CallRequest {
 /** A call with its place among the job's conversations. */
 export interface Call extends ToolCall {
   id: string;
+  /** The ID of the call that runs this one's agent. Empty for the main agent. */
+  delegation: string;
   reply: string;
   digest: string;
   receipts: readonly string[];
@@ -119,6 +121,7 @@ export function callOf({ tool, input, position, ...request }: CallRequest, paren
     arguments: shorten(sortedJson(input), MAX_ARGUMENTS_BYTES),
     conversation: parent ? `${parent.conversation}${parent.tool}/` : "",
     id: `${reply}#${position}`,
+    delegation: parent?.id ?? "",
     reply,
     digest: digestOf([tool, input]),
     receipts: request.receipts,

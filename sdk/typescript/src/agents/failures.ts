@@ -40,6 +40,13 @@ export function isRejection(status: number): boolean {
   return status >= 400 && !isOutage(status);
 }
 
+/** Returns the resources on which a guard has rejected a write's read positions. */
+export async function resourcesToRead(response: Response): Promise<string[]> {
+  const { error, resources } = (await problemOf(response).catch(() => undefined)) ?? {};
+  const isConflict = error === "stale_version" || error === "precondition_required";
+  return isConflict && Array.isArray(resources) ? resources.map(String) : [];
+}
+
 export async function kindOf(response: Response, isGateway: boolean): Promise<Failure["kind"]> {
   const { status, headers } = response;
   const problem = await problemOf(response).catch(() => undefined);
@@ -49,6 +56,7 @@ export async function kindOf(response: Response, isGateway: boolean): Promise<Fa
 
   if (status === 412 || code === "stale_version" || (status === 428 && headers.has("Ringfence-Resource")))
     return "stale";
+  if ((await resourcesToRead(response)).length > 0) return "stale";
   if (gatewayCode === "precondition_required") return "unread";
   if (gatewayCode === "not_found" || (code === "forbidden" && problem.field === "route")) return "forbidden";
   // The SDK can request an approval only if the guard names the action to approve.

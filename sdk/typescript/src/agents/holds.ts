@@ -3,8 +3,10 @@ import type { TakenLease } from "../lease/lease.js";
 import { debugJob } from "../log.js";
 import { rowsOf } from "./approvals.js";
 import type { Call, Outcome } from "./calls.js";
-import { latest, type Ledger, readReceipt, readWindows } from "./ledger.js";
+import { type CallRecord, latest, type Ledger, readReceipt, readWindows } from "./ledger.js";
+import { generalReceipts, NO_SERVICE, Positions } from "./positions.js";
 import type { Reads } from "./reads.js";
+import { WRITER } from "./receipts.js";
 import type { Steps } from "./steps.js";
 import { isShown, type Row } from "./table.js";
 import * as texts from "./texts.js";
@@ -31,11 +33,8 @@ export class Holds {
    * Holds a conversation's first reply if it does not show the present state of every call. Later replies pass, or a
    * conversation that keeps only its last results would never get further.
    */
-  async notice(
-    call: Call,
-    delegation: string,
-    readLedger: () => Promise<Ledger>,
-  ): Promise<Outcome | undefined> {
+  async notice(call: Call, readLedger: () => Promise<Ledger>): Promise<Outcome | undefined> {
+    const { delegation } = call;
     if (this.steps.worker.attempt === 1 && !delegation) return undefined;
 
     return this.#turns.take(async () => {
@@ -71,7 +70,8 @@ export class Holds {
     const firstUnseen = writes.findIndex((each) => !call.receipts.includes(each.receipt));
     const unseen = firstUnseen < 0 ? [] : writes.slice(firstUnseen);
     const versions = this.reads.versions(call);
-    const notice = texts.hold(unseen, await this.steps.excerpts(unseen.slice(-MAX_RESULTS)), rows, versions);
+    const { results, shown } = await this.#show(unseen, rows);
+    const notice = texts.hold(unseen, results, rows, versions);
 
     const listed = this.#listed.get(call.reply);
     if (listed?.notice === notice && listed.id !== call.id)
@@ -83,6 +83,40 @@ export class Holds {
     // A conversation that keeps only its last results would otherwise lose its reads to the hold.
     const windows = readWindows(job, call).slice(-MAX_WINDOWS);
     receipts.push(...windows.map((window) => readReceipt(job, call, window)));
-    return { notice, receipts: [...receipts, ...versions.report(MAX_RESOURCES)] };
+    receipts.push(...versions.report(MAX_RESOURCES));
+
+    const positions = this.reads.positions(call);
+    receipts.push(...shown.report(), ...positions.directReceipts(MAX_RESOURCES));
+    // After an older checkpoint, the writes that the conversation has not seen can have its writer ID.
+    if (unseen.length > 0 && positions.pin()) receipts.push(WRITER);
+    return { notice, receipts };
   }
+
+  /**
+   * Returns the results to list, and the positions of all that the model could copy from the list. Those positions would
+   * bring an earlier attempt's conflict back, so after one, results are withheld.
+   */
+  async #show(
+    writes: CallRecord[],
+    rows: Row[],
+  ): Promise<{ results: Map<string, string>; shown: Positions }> {
+    const { job } = this.lease;
+    const results = await this.steps.excerpts(writes.slice(-MAX_RESULTS));
+    const [isWithheld, shown] = [this.reads.conflicts.hasEarlier, new Positions(job)];
+
+    for (const write of writes.slice(-MAX_RESULTS)) {
+      const stored = write.entry.is_finished ? await this.steps.stored(write) : undefined;
+      const receipts = stored ? new Positions(job, stored.advances).report() : pinned(write);
+      if (!isWithheld) shown.apply(receipts);
+      else if (receipts.length > 0) results.set(write.step, texts.withheld(stored?.resource));
+    }
+
+    const others = [...writes.slice(0, -MAX_RESULTS), ...rows.map(({ record }) => record)];
+    if (!isWithheld) shown.apply(others.flatMap(pinned));
+    return { results, shown };
+  }
+}
+
+function pinned({ label }: CallRecord): string[] {
+  return generalReceipts(NO_SERVICE, label.positions?.oldest ?? []);
 }

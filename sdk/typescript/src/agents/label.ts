@@ -1,5 +1,6 @@
 /** The facts about a call that later attempts need. The cluster stores them in the text `tool.reply`. */
 import type { Failure } from "./failures.js";
+import { PositionPin } from "./positions.js";
 
 const MAX_CHARS = 256;
 
@@ -10,16 +11,19 @@ export interface Label {
   failure?: Failure;
   /** For a step that a tool has named, a digest of its call's step. */
   partOf?: string;
+  positions?: PositionPin;
 }
 
-export function formatLabel({ callId, pin, failure, partOf }: Label): string {
+export function formatLabel({ callId, pin, failure, partOf, positions }: Label): string {
   const fields = Object.entries({
     of: partOf,
     failure: failure?.kind,
     status: failure?.status,
     on: failure?.subjects.join("."),
-    // The pin comes last, because a truncated one only makes a write stale.
-    pin: pin.join("."),
+    // The pins come last, because a truncated one only makes a write stale. Each needs its start.
+    pin: positions ? pin[0] : pin.join("."),
+    at: positions?.toString(),
+    more: positions && pin.slice(1).join("."),
   });
   const pairs = fields.filter(([, value]) => value).map((pair) => pair.join("="));
   return [callId, ...pairs].join(";").slice(0, MAX_CHARS);
@@ -32,5 +36,6 @@ export function parseLabel(text: string): Label {
 
   const kind = fields.get("failure") as Failure["kind"] | undefined;
   const failure = kind && { kind, status: Number(fields.get("status")) || undefined, subjects: list("on") };
-  return { callId, pin: list("pin"), failure, partOf: fields.get("of") };
+  const pin = [...list("pin"), ...list("more")];
+  return { callId, pin, failure, partOf: fields.get("of"), positions: PositionPin.parse(fields.get("at")) };
 }

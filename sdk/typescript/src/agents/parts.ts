@@ -6,6 +6,7 @@ import type { Worker } from "../job/worker.js";
 import { shortHash } from "./calls.js";
 import { formatLabel } from "./label.js";
 import type { CallRecord } from "./ledger.js";
+import { withoutWriter } from "./positions.js";
 import type { Writing } from "./requests.js";
 import { parseStored, type Stored } from "./stored.js";
 import { Turns } from "./turns.js";
@@ -93,7 +94,8 @@ export class Parts {
     const { text, isReplay } = (await this.worker.callStep({ ...call, ...part }, work, { encode }))!;
 
     const { value = null, advances = [], is_looked_up = false } = parseStored(text);
-    if (isReplay) writing.advance(advances);
+    // Another conversation may have run this step.
+    if (isReplay) writing.advance(writing.positions.isRepetition ? withoutWriter(advances) : advances);
     this.isLookedUp ||= is_looked_up;
     this.#pending.delete(begin.step);
     this.#returned.add(begin.step);

@@ -2,18 +2,21 @@
 import { observers } from "../job/observer.js";
 import type { Worker } from "../job/worker.js";
 import { type Call, type Outcome, shortHash } from "./calls.js";
+import { Conflicts } from "./conflicts.js";
 import { readReceipt, readWindows } from "./ledger.js";
-import { fieldsOf, GONE, READ, receiptOf, TOOL, UNVERSIONED } from "./receipts.js";
+import { Positions } from "./positions.js";
+import { fieldsOf, GONE, POSITION, READ, receiptOf, TOOL, UNVERSIONED } from "./receipts.js";
 import { Reading } from "./requests.js";
 import type { Turns } from "./turns.js";
 import { tag, Versions } from "./versions.js";
 
 /** An error carries no receipt, so this attempt retains what each conversation's errors have shown. */
 export class Reads {
-  /** The subjects of this attempt's conflicts, by the receipt that a read of one of them earns. */
-  conflicts = new Map<string, string[]>();
-  /** The receipts that have been earned. */
-  readonly reread = new Set<string>();
+  readonly conflicts = new Conflicts();
+  /** The calls that have thrown because they found nothing, with their receipts. */
+  readonly #absences = new Map<Call, string[]>();
+  /** The oldest positions that any result of this attempt has had. */
+  readonly #oldest: Positions;
   readonly #gone = new Set<string>();
   readonly #failed = new Set<string>();
 
@@ -22,7 +25,9 @@ export class Reads {
     private readonly job: string,
     private readonly turns: Turns,
     private readonly tools: Set<string>,
-  ) {}
+  ) {
+    this.#oldest = new Positions(job);
+  }
 
   async run(call: Call, versions: Versions, work: () => unknown): Promise<Outcome> {
     const reading = new Reading(call.tool);
@@ -35,6 +40,7 @@ export class Reads {
       } catch (error) {
         this.#noteFailure(call, versions, reading);
         if (!reading.hasFoundNothing) throw error;
+        this.#absences.set(call, reading.receipts);
         // Such an error hides no content from the model, so its turn does not fail.
         this.#noteRereads(versions, reading);
         return { error };
@@ -59,14 +65,11 @@ export class Reads {
       .filter(({ path }) => reading.missing.includes(path))
       .map(({ resource }) => tag(resource));
     const read = new Set([...reading.subjects, ...gone]);
-    const receipts = [...this.conflicts]
-      .filter(([receipt, subjects]) => !this.reread.has(receipt) && subjects.some((each) => read.has(each)))
-      .map(([receipt]) => receipt);
-    for (const receipt of receipts) this.reread.add(receipt);
-    return receipts;
+    return this.conflicts.noteRead(read, new Positions(this.job, reading.receipts));
   }
 
   #noteFailure({ conversation, digest }: Call, { reads }: Versions, reading: Reading): void {
+    this.retain(new Positions(this.job, reading.receipts));
     for (const read of reads)
       if (reading.missing.includes(read.path)) this.#gone.add(JSON.stringify([conversation, read]));
     // An MCP tool has no status by which to tell a deleted object from another failure.
@@ -77,6 +80,19 @@ export class Reads {
     const versions = new Versions([...inherited, ...call.receipts]);
     versions.forget((read) => this.#gone.has(JSON.stringify([call.conversation, read])));
     return versions;
+  }
+
+  positions(call: Call, parent?: Positions): Positions {
+    const inherited = parent ? [...parent.carried(), ...parent.directReceipts()] : [];
+    const positions = new Positions(this.job, [...inherited, ...call.receipts]);
+    for (const [earlier, receipts] of this.#absences)
+      if (earlier.delegation === call.delegation && earlier.reply !== call.reply) positions.apply(receipts);
+    positions.recall(this.#oldest);
+    return positions;
+  }
+
+  retain(positions: Positions): void {
+    this.#oldest.apply(positions.carried());
   }
 
   /** Returns the tools whose gateway reads are from another job, so that this one cannot check them. */
@@ -106,7 +122,7 @@ export class Reads {
     const own = parents.map((each) => `r${shortHash(this.job, each)}`);
     const named = new Set(
       receipts.filter((_, at) =>
-        [READ, GONE, UNVERSIONED, TOOL].includes(fieldsOf(receipts[at + 1] ?? "")[0]),
+        [READ, GONE, UNVERSIONED, TOOL, POSITION].includes(fieldsOf(receipts[at + 1] ?? "")[0]),
       ),
     );
     return receipts

@@ -13,6 +13,12 @@ export const ADVANCE = "a";
 export const UNVERSIONED = "c";
 /** The digest of a path, and the name of the tool that has read it. */
 export const TOOL = "n";
+/** The service and the read position of what a result shows, and the resource if the read was direct. */
+export const POSITION = "p";
+/** A job, a service and the oldest position there. Each result repeats it, in case others are trimmed. */
+export const OLDEST = "o";
+/** A job, a service and the conversation's writer ID there. Without fields, it ends the use of earlier IDs. */
+export const WRITER = "i";
 /** Starts a receipt without fields, which shows the state of a call that was not applied. */
 export const TOLD = "t";
 

@@ -1,13 +1,19 @@
-/** Follows the requests of a tool call: notes the versions of its reads, and gives its writes theirs. */
+/** Follows the requests of a tool call: notes what its reads have seen, and makes its writes require that. */
 import { Stale, warnOnce } from "../errors.js";
-import { targetOf } from "../job/events.js";
+import { READ_POSITION, targetOf } from "../job/events.js";
 import type { Observer, Resend } from "../job/observer.js";
+import { stepCalls } from "../job/step.js";
 import { isSuccess, problemOf } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
-import { type Failure, isFinal, isOutage, kindOf } from "./failures.js";
+import type { PositionConflict } from "./conflicts.js";
+import { type Failure, isFinal, isOutage, kindOf, resourcesToRead } from "./failures.js";
+import { PositionHeader } from "./position-header.js";
+import { generalReceipts, NO_SERVICE, readReceipts, serviceOf } from "./positions.js";
 import { ADVANCE, GONE, READ, receiptOf, TOOL } from "./receipts.js";
+import { routes } from "./routes.js";
 import * as texts from "./texts.js";
 import { oldest, subjectsAt, tag, type Versions } from "./versions.js";
+import type { WritePositions } from "./write-positions.js";
 
 const RESOURCE = "Ringfence-Resource";
 const WANT_RESOURCE = "Want-Ringfence-Resource";
@@ -24,6 +30,10 @@ function pathOf(url: string): string {
 /** A program's own `fetch` may accept a relative URL. */
 function parseUrl(url: string): URL {
   return new URL(url, "http://base.invalid");
+}
+
+function positionsIn(headers: Headers): PositionHeader {
+  return PositionHeader.parse(headers.get(READ_POSITION) ?? "");
 }
 
 function numberIn(text: string): string | undefined {
@@ -62,13 +72,15 @@ export class Reading implements Observer {
     const { ok, status, headers } = response;
     const [isGet, isFound] = [method === "GET", ok || status === 304];
     const isGone = isGet && (status === 404 || status === 410) && !headers.has("Ringfence-Error");
+    const positions = readReceipts(serviceOf(parseUrl(url), isGateway), positionsIn(headers));
+    this.receipts.push(...positions);
     if (!isFound && !isGone) return;
 
     const [path, resource] = [pathOf(url), headers.get(RESOURCE) ?? ""];
     const version = isGet && isFound && (resource || isGateway) ? versionIn(response) : undefined;
     // The gateway rejects a later job's write until that job has read the resource itself.
     const isRequired = isGateway && headers.get(VERSION_REQUIRED) === "true";
-    if (isRequired || (version && resource)) this.#versioned++;
+    if (positions.length > 0 || isRequired || (version && resource)) this.#versioned++;
     const { origin, pathname } = parseUrl(url);
     if (isGet) this.subjects.push(tag(resource || path), ...subjectsAt(origin + pathname));
 
@@ -99,6 +111,7 @@ export class Writing implements Observer {
     readonly versions: Versions,
     readonly pin: string[],
     readonly namesPaths: boolean,
+    readonly positions: WritePositions,
   ) {
     this.outdated = versions.changedSince(pin);
   }
@@ -129,10 +142,14 @@ export class Writing implements Observer {
   advance(receipts: string[]): void {
     this.advances.push(...receipts);
     this.versions.apply(receipts);
+    this.positions.seen.apply(receipts);
   }
 
   onResponse(method: string, url: string, response: Response, isGateway: boolean): void {
     this.hasMetOutage = isOutage(response.status);
+    // The result can show the model what the tool has read, which may be its first sight of a database.
+    const { positions, writer } = positionsIn(response.headers);
+    if (!writer) this.advance(generalReceipts(NO_SERVICE, this.positions.seen.ofNewEpochs(positions)));
     if (isGateway && (method === "GET" || method === "HEAD") && !response.headers.has(RESOURCE))
       this.fetched.set(pathOf(url), versionIn(response));
   }
@@ -162,9 +179,15 @@ class Write {
   reason?: string;
   /** The resource, once the target has named it. */
   resource?: string;
+  conflict?: PositionConflict;
   readonly #headers: Headers;
   readonly #header: string;
   readonly #own: string;
+  readonly #service: string;
+  readonly #step = stepCalls.getStore()?.name ?? "";
+  readonly #ownPositions: PositionHeader;
+  #positions = new PositionHeader();
+  #expected?: string;
   #resource?: string;
   #version?: string;
 
@@ -176,6 +199,8 @@ class Write {
     this.#headers = request.init.headers;
     this.#header = this.#headers.has("Ringfence-If-Version") ? "Ringfence-If-Version" : "If-Match";
     this.#own = this.#headers.get(this.#header) ?? "";
+    this.#service = serviceOf(parseUrl(request.url), isGateway);
+    this.#ownPositions = positionsIn(this.#headers);
   }
 
   get subjects(): string[] {
@@ -183,6 +208,7 @@ class Write {
   }
 
   prepare(): void {
+    this.#addPositions();
     if (this.#headers.has("If-None-Match")) return;
 
     const path = pathOf(this.request.url);
@@ -190,6 +216,26 @@ class Write {
     if (fetched && read && this.#own === `"${fetched}"`) this.#require(path, read);
     // Without this header, the tool's own ETag or the gateway's pin would get the write past the 428.
     else if (this.isGateway || this.#own) this.#headers.set(WANT_RESOURCE, "true");
+    else this.#addExpectedVersion();
+  }
+
+  #addExpectedVersion(): void {
+    this.#expected = routes.expectedResource(targetOf(this.request), this.call.versions.recentResources());
+    if (!this.#expected) return;
+    this.#chooseVersion(this.#expected);
+    this.#headers.set(RESOURCE, this.#expected);
+    this.#headers.set(WANT_RESOURCE, "true");
+  }
+
+  /** Returns whether the write has any. */
+  #addPositions(isWholeOrigin = false): boolean {
+    const chosen = this.call.positions.choose(this.#service, this.#step, this.#ownPositions, isWholeOrigin);
+    this.#positions = chosen.header;
+    this.call.advance(chosen.receipts);
+
+    if (this.#positions.isEmpty) this.#headers.delete(READ_POSITION);
+    else this.#headers.set(READ_POSITION, this.#positions.toString());
+    return !this.#positions.isEmpty;
   }
 
   #require(resource: string, version: string): void {
@@ -214,14 +260,44 @@ class Write {
     return Boolean(read ?? this.#own);
   }
 
+  /** Returns whether a rejection has shown what the write must send, and the request now has that. */
+  async #correct(response: Response): Promise<boolean> {
+    const [{ status }, named, target] = [response, response.headers.get(RESOURCE), targetOf(this.request)];
+    const needsVersion = status === 428 && named !== null;
+
+    if (this.#expected) {
+      const isUnversioned = status === 400 && (await problemOf(response)).error === "invalid_precondition";
+      // After a 412 too, because the route may now check positions, and need no version.
+      if (needsVersion || isUnversioned || status === 412) routes.remove(target, this.#expected);
+      if (needsVersion || isUnversioned) {
+        for (const name of [RESOURCE, WANT_RESOURCE, "If-Match"]) this.#headers.delete(name);
+        this.#expected = this.#resource = this.#version = undefined;
+      }
+      if (isUnversioned) return true;
+    }
+
+    this.resource = this.#resource ?? named ?? this.resource;
+    if (needsVersion && !this.#resource) {
+      if (!this.isGateway) routes.add(target, named);
+      return this.#chooseVersion(named);
+    }
+
+    // On an upstream's own listener, every path is the same service. A foreign position only conflicts.
+    const lacksPositions = status === 428 && this.isGateway && this.#positions.isEmpty;
+    return lacksPositions && (await resourcesToRead(response)).length > 0 && this.#addPositions(true);
+  }
+
   async receive(response: Response): Promise<boolean> {
     const [{ status }, named] = [response, response.headers.get(RESOURCE)];
     this.call.hasMetOutage = isOutage(status);
-    this.resource = this.#resource ?? named ?? this.resource;
-    if (status === 428 && named && !this.#resource && this.#chooseVersion(named)) return true;
+    if (await this.#correct(response)) return true;
+
+    const isReplay = response.headers.get("Idempotency-Replayed") === "true";
+    const received = positionsIn(response.headers);
+    this.call.advance(this.call.positions.receiptsOf(this.#service, this.#positions, received, isReplay));
 
     const resource = this.#resource;
-    this.advice = undefined;
+    this.advice = this.conflict = undefined;
     this.hasSucceeded = isSuccess(response);
     if (this.hasSucceeded) {
       const after = versionIn(response);
@@ -231,7 +307,13 @@ class Write {
     }
 
     const [kind, { versions, namesPaths }] = [await kindOf(response, this.isGateway), this.call];
-    if (kind === "unread") {
+    const resources = await resourcesToRead(response);
+    if (resources.length > 0) {
+      this.resource = resources[0];
+      this.advice = texts.conflict(status, resources);
+      this.conflict = { resources, unreadService: this.#positions.isEmpty ? this.#service : undefined };
+      this.isOverruled ||= !this.#ownPositions.isEmpty;
+    } else if (kind === "unread") {
       const path = pathOf(this.request.url);
       this.resource = ((await problemOf(response)).resource as string | undefined) ?? this.resource ?? path;
       this.advice = texts.unread(this.resource, versions.toolsOf(path));

@@ -22,13 +22,16 @@ import {
 import { failedCall, unappliedCalls, unfinished, unsentCall } from "./finishing.js";
 import { Holds } from "./holds.js";
 import { type CallRecord, latest, Ledger } from "./ledger.js";
+import { Positions } from "./positions.js";
 import { Reads } from "./reads.js";
 import { TOLD } from "./receipts.js";
+import type { Writing } from "./requests.js";
 import { causes, hadNoEffect, Notice, Steps } from "./steps.js";
-import { blocks, rereadReceipt } from "./table.js";
+import { blocks } from "./table.js";
 import * as texts from "./texts.js";
 import { Turns } from "./turns.js";
 import { Versions } from "./versions.js";
+import { WritePositions } from "./write-positions.js";
 
 const FATAL = [LeaseLost, StepError, WriteLost];
 
@@ -57,8 +60,7 @@ interface Frame {
   work: () => unknown;
   signal?: AbortSignal;
   versions: Versions;
-  /** The ID of the call that runs this one's agent. Empty for the main agent. */
-  delegation: string;
+  positions: Positions;
   receipts: Set<string>;
   /** The receipts of the sub-agent's calls, in their order. */
   results: string[];
@@ -134,14 +136,14 @@ export class Rule {
     const call = callOf(request, parent?.call);
     // A sub-agent's task can build on what its parent has read.
     const versions = this.#reads.versions(call, parent?.versions.report());
-    const delegation = parent?.call.id ?? "";
+    const positions = this.#reads.positions(call, parent?.positions);
     const frame: Frame = {
       rule: this,
       call,
       work,
       signal,
       versions,
-      delegation,
+      positions,
       receipts: new Set(),
       results: [],
     };
@@ -154,7 +156,7 @@ export class Rule {
           `the tool "${parent.call.tool}" runs an agent; list it in \`delegates\``,
         );
 
-      const outcome = await frames.run(frame, () => this.#dispatch(frame));
+      const outcome = this.#carryPositions(frame, await frames.run(frame, () => this.#dispatch(frame)));
       for (const receipt of [...request.receipts, ...outcome.receipts]) {
         parent?.receipts.add(receipt);
         if (receipt.startsWith(TOLD)) this.#told.add(receipt);
@@ -166,8 +168,17 @@ export class Rule {
       this.#fatal ??= errors.find((each) => FATAL.some((kind) => each instanceof kind));
       throw error;
     } finally {
+      this.#reads.retain(positions);
       this.#frames.delete(frame);
     }
+  }
+
+  /** Repeats the oldest positions in each result, so that they outlast trimming and a checkpoint. */
+  #carryPositions({ positions }: Frame, outcome: Outcome): Outcome {
+    positions.apply(outcome.receipts);
+    const own = new Positions(this.#lease.job, outcome.receipts).carried();
+    const carried = positions.carried().filter((each) => !own.includes(each));
+    return { ...outcome, receipts: [...outcome.receipts, ...carried] };
   }
 
   async #dispatch(frame: Frame): Promise<Outcome> {
@@ -175,7 +186,7 @@ export class Rule {
     const isRead = this.reads.has(call.tool);
     if (this.#allowsUnapplied) {
       if (!isRead && !this.#delegates.has(call.tool)) this.#unrecorded.add(call);
-      const notice = await this.#holds.notice(call, frame.delegation, () => this.#ledger({ settle: false }));
+      const notice = await this.#holds.notice(call, () => this.#ledger({ settle: false }));
       if (notice) {
         this.#unrecorded.delete(call);
         if (!isRead) this.#held.set(call.digest, call);
@@ -192,7 +203,7 @@ export class Rule {
     return outcome;
   }
 
-  async #delegate({ call, work, versions, receipts, results }: Frame): Promise<Outcome> {
+  async #delegate({ call, work, versions, positions, receipts, results }: Frame): Promise<Outcome> {
     // A sub-agent needs only its own receipts, so it would repeat a write that another agent has made.
     const hold = await this.#turns.take(async () => {
       const ledger = await this.#ledger();
@@ -214,6 +225,9 @@ export class Rule {
     const reads = new Versions([...inherited, ...results])
       .report()
       .filter((each) => !inherited.includes(each));
+    positions.apply(new Positions(this.#lease.job, receipts).carried());
+    // Without a job's name, this omits the positions that the sub-agent has only carried.
+    reads.push(...new Positions("", receipts).report());
     return { output, receipts: [...written, ...reads, ...results.filter((each) => each.startsWith(TOLD))] };
   }
 
@@ -245,13 +259,18 @@ export class Rule {
     if (hold) return hold;
 
     // The conversation does not have the receipts of this reply's earlier calls yet.
-    for (const sibling of ledger.writes(call.conversation))
-      if (sibling.reply === call.reply && sibling.entry.is_finished)
-        frame.versions.apply((await this.#steps.stored(sibling)).advances ?? []);
-    return this.#send(frame, record);
+    for (const sibling of ledger.writes(call.conversation)) {
+      if (sibling.reply !== call.reply || !sibling.entry.is_finished) continue;
+      const { advances = [] } = await this.#steps.stored(sibling);
+      frame.versions.apply(advances);
+      frame.positions.apply(advances);
+    }
+
+    const positions = await this.#steps.positions(ledger, call, frame.positions);
+    return this.#send(frame, this.#steps.writing(call, record, frame.versions, positions), record);
   }
 
-  async #send({ call, work, signal, versions }: Frame, record?: CallRecord): Promise<Outcome> {
+  async #send({ call, work, signal }: Frame, writing: Writing, record?: CallRecord): Promise<Outcome> {
     signal?.throwIfAborted();
     const start = () => {
       this.#withoutEffect.delete(call.id);
@@ -261,7 +280,6 @@ export class Rule {
       return work();
     };
 
-    const writing = this.#steps.writing(call, record, versions);
     try {
       return await this.#steps.run(call, record, start, this.#isGuarded(call), writing);
     } catch (error) {
@@ -275,16 +293,17 @@ export class Rule {
       const isRepetition = record?.entries.some(({ outcome }) => outcome === "unknown");
       const [unknown] = isRepetition || writing.isRejectedByGuard ? (await this.#ledger()).unknown : [];
       if (unknown) throw (this.#fatal ??= this.#unknown(unknown));
-      if (this.#allowsUnapplied) await this.#noteConflicts();
+      if (this.#allowsUnapplied) await this.#noteConflicts(call, writing);
       throw error;
     }
   }
 
-  async #noteConflicts(): Promise<void> {
-    const conflicts = (await this.#ledger({ settle: false }))
-      .openCalls()
-      .filter((each) => each.isConflict && each.entry.called_in === this.#worker.attempt);
-    this.#reads.conflicts = new Map(conflicts.map((each) => [rereadReceipt(each), each.subjects]));
+  async #noteConflicts(call: Call, { failed, positions }: Writing): Promise<void> {
+    const ledger = await this.#ledger({ settle: false });
+    this.#reads.conflicts.noteOpen(ledger);
+    const record = ledger.recordOf(call);
+    if (record && failed?.conflict)
+      this.#reads.conflicts.notePositions(record, failed.conflict, positions.seen);
   }
 
   /** Finishes a call without a write if the job has already used its run-once slot in other words. */
@@ -298,7 +317,8 @@ export class Rule {
     if (!first) return undefined;
     const notice = new Notice(`${texts.SLOT_USED}\n- ${texts.describe(first)}`);
     this.#held.set(call.digest, call);
-    const writing = this.#steps.writing(call, undefined, new Versions());
+    const positions = new WritePositions(new Positions(this.#lease.job));
+    const writing = this.#steps.writing(call, undefined, new Versions(), positions);
     return this.#steps.run(call, ledger.recordOf(call), () => notice, true, writing, {
       kind: "slot_used",
       subjects: [],
@@ -357,6 +377,7 @@ export class Rule {
     const ledger = new Ledger(this.#lease.job, this.#worker.attempt, job.history, this.#allowsUnapplied);
     for (const entry of ledger.unknown)
       if (entry.attempt < ledger.attempt) this.#leftUnknown.add(entry.number);
+    this.#reads.conflicts.noteEarlier(ledger);
     return ledger;
   }
 
@@ -414,9 +435,13 @@ export class Rule {
     if (ledger.unknown[0]) throw this.#unknown(ledger.unknown[0]);
 
     const rows = await rowsOf(this.#lease, ledger.openCalls());
+    const { conflicts } = this.#reads;
     // A run has ended only after a reply without tool calls, so the model has replied to every result.
-    const answered = new Set([...this.#told, ...this.#reads.reread]);
-    const blocking = rows.filter((each) => !this.#allowsUnapplied || blocks(each, ledger, answered));
+    const answered = new Set([...this.#told, ...conflicts.reread]);
+    // A gateway checks no positions, so its admission of a later write does not show such a read.
+    const blocking = rows.filter(
+      (each) => !this.#allowsUnapplied || conflicts.awaitsRead(each.record) || blocks(each, ledger, answered),
+    );
     const failed = [
       ...blocking.map((each) => failedCall(each, ledger)),
       ...[...this.#unrecorded].map(summaryOf),

@@ -16,11 +16,13 @@ import type { TakenLease } from "../lease/lease.js";
 import { debugJob } from "../log.js";
 import { decodeResult, encodeResult } from "../once/values.js";
 import type { HistoryEntry } from "../types.js";
+import { requestedPositions } from "./approvals.js";
 import { type Call, digestOf, type Outcome, Refused, shorten, shortHash } from "./calls.js";
 import { type Failure, isOutage, REFUSING_STATUSES } from "./failures.js";
 import { formatLabel } from "./label.js";
 import { type CallRecord, Ledger, readWindows, writeReceipt } from "./ledger.js";
 import { Incomplete, Parts } from "./parts.js";
+import type { Positions } from "./positions.js";
 import { Writing } from "./requests.js";
 import { MAX_EXCERPT_BYTES, parseStored, type Stored } from "./stored.js";
 import {
@@ -35,6 +37,7 @@ import {
   UNCONFIRMED,
 } from "./texts.js";
 import { subjectsAt, type Versions } from "./versions.js";
+import { WritePositions } from "./write-positions.js";
 
 const MAX_ERROR_BYTES = 4000;
 const MAX_WINDOWS = 1000;
@@ -97,10 +100,27 @@ export class Steps {
     private readonly allowsUnapplied: boolean,
   ) {}
 
-  writing(call: Call, record: CallRecord | undefined, versions: Versions): Writing {
+  writing(
+    call: Call,
+    record: CallRecord | undefined,
+    versions: Versions,
+    positions: WritePositions,
+  ): Writing {
     // A conversation that repeats an open call can have copied arguments that build on an older read.
     const pin = record?.label.pin.length && !record.isConflict ? record.label.pin : versions.pin();
-    return new Writing(call.tool, versions, pin, !this.allowsUnapplied);
+    return new Writing(call.tool, versions, pin, !this.allowsUnapplied, positions);
+  }
+
+  async positions(ledger: Ledger, call: Call, seen: Positions): Promise<WritePositions> {
+    const record = ledger.recordOf(call);
+    const isRepetition = record !== undefined && record.callId !== call.id;
+    if (!record?.label.positions || record.isConflict) return new WritePositions(seen, isRepetition);
+
+    // The writer of a request is needed only to pass that writer's own changes.
+    const requested = await requestedPositions(this.lease, record);
+    if (ledger.writes("").length === 0)
+      for (const [step, header] of requested) requested.set(step, header.withWriter(""));
+    return new WritePositions(seen, isRepetition, record.label.positions, requested);
   }
 
   async run(
@@ -111,7 +131,12 @@ export class Steps {
     writing: Writing,
     failure?: Failure,
   ): Promise<Outcome> {
-    const reply = formatLabel({ callId: call.id, pin: writing.pin, failure });
+    const reply = formatLabel({
+      callId: call.id,
+      pin: writing.pin,
+      failure,
+      positions: writing.positions.pin,
+    });
     const begin = {
       step: record?.step ?? `${shorten(call.tool, 64)}-${shortHash(call.id, call.digest)}`,
       arguments: call.digest,
@@ -279,9 +304,15 @@ export class Steps {
 
   /** Never fails, because a step without a stored result could run again. */
   #encode({ output, notice }: Result, { advances, written, latest }: Writing, isLookedUp: boolean): string {
-    const stored: Stored = { ringfence_excerpt: "", advances, is_looked_up: isLookedUp, on: written };
+    const stored: Stored = {
+      ringfence_excerpt: "",
+      advances,
+      resource: latest?.resource,
+      is_looked_up: isLookedUp,
+      on: written,
+    };
     // The tool's own text would make the model repeat a write that is done.
-    if (isLookedUp) return JSON.stringify({ ...stored, resource: latest?.resource });
+    if (isLookedUp) return JSON.stringify(stored);
 
     stored.ringfence_excerpt = this.#describe(output, MAX_EXCERPT_BYTES);
     try {

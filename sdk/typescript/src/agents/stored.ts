@@ -12,7 +12,7 @@ export interface Stored {
   is_looked_up?: boolean;
   /** Digests of what the call has written. */
   on?: string[];
-  /** The resource of a write that was looked up, if its target has named it. */
+  /** The resource of the last write, if its target has named it. */
   resource?: string;
 }
 

@@ -2,6 +2,7 @@
 import { shorten, type ToolCall } from "./calls.js";
 import { isRejection } from "./failures.js";
 import { type CallRecord, hasWritten } from "./ledger.js";
+import { MAX_DIRECT_READS } from "./position-header.js";
 import type { Row, State } from "./table.js";
 import { tag, type Versions } from "./versions.js";
 
@@ -75,6 +76,22 @@ export function stale(resource: string, paths: string[], tools: string[], namesP
     `Not written (status 412). ${resource} has changed since the read on which this call is based. ` +
     `Read ${what}, and then redo your change if it is still needed.`
   );
+}
+
+export function conflict(status: number, resources: string[]): string {
+  const problem =
+    status === 428
+      ? "This conversation has not read what this call changes"
+      : "These have changed since the reads on which this call is based";
+  const text =
+    `Not written (status ${status}). ${problem}: ${resources.join(", ")}. Read each one by itself, not in a ` +
+    "list or a search, and then decide again. If no tool can do that, report it.";
+  if (resources.length < MAX_DIRECT_READS) return text;
+  return `${text} There may be more, so split the write into parts of at most ${MAX_DIRECT_READS} resources.`;
+}
+
+export function withheld(resource = "the data"): string {
+  return `(Omitted, because it may be outdated. Read ${resource} before you change it.)`;
 }
 
 export function unread(resource: string, tools: string[]): string {

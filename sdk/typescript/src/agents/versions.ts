@@ -78,13 +78,13 @@ export class Versions {
     return oldest(this.of(resource).map(({ version }) => version));
   }
 
-  #recentResources(limit?: number): string[] {
+  recentResources(limit?: number): string[] {
     return [...new Set(this.reads.map(({ resource }) => resource).reverse())].slice(0, limit);
   }
 
   /** Returns the receipts that pass these reads on. A resource has all of its paths, or none. */
   report(maxResources?: number): string[] {
-    const resources = new Set(this.#recentResources(maxResources));
+    const resources = new Set(this.recentResources(maxResources));
     return this.reads
       .filter(({ resource }) => resources.has(resource))
       .map(({ resource, path, version }) => receiptOf(REPORTED, resource, path, version));
@@ -96,13 +96,13 @@ export class Versions {
 
   /** Returns a digest of all versions, and one of each recent version. */
   pin(): string[] {
-    const tags = this.#recentResources().map((resource) => this.#tagOf(resource));
+    const tags = this.recentResources().map((resource) => this.#tagOf(resource));
     return tags.length > 0 ? [tag([...tags].sort()), ...tags.slice(0, MAX_PINNED_RESOURCES)] : [];
   }
 
   /** Returns the resources that a pin does not show to be at the same version. */
   changedSince(pin: string[]): string[] {
     if (pin.length === 0 || pin[0] === this.pin()[0]) return [];
-    return this.#recentResources().filter((resource) => !pin.includes(this.#tagOf(resource)));
+    return this.recentResources().filter((resource) => !pin.includes(this.#tagOf(resource)));
   }
 }

@@ -31,6 +31,7 @@ export interface Claim {
   expected_version?: string;
   further_actions?: string[];
   covers?: string[];
+  read_positions?: string;
 }
 
 interface Decision {
@@ -46,12 +47,12 @@ interface Wait {
 
 /** Returns the operation that a guard wants approved, if its response describes one. */
 export async function claimFor({ init }: Prepared, response: Response): Promise<Claim | undefined> {
-  const { error, resource, action, command, further_actions, covers } = (await problemOf(
+  const { error, resource, action, command, further_actions, covers, read_positions } = (await problemOf(
     response,
   )) as Partial<Claim & { error: string }>;
   if (error !== "approval_required" || !resource || !action) return undefined;
   const version = ONE_VERSION.exec(init.headers.get("If-Match") ?? "")?.[1];
-  return { resource, action, command, expected_version: version, further_actions, covers };
+  return { resource, action, command, expected_version: version, further_actions, covers, read_positions };
 }
 
 /** Requests an approval, or continues the key's request. Throws `ApprovalPending` or `ApprovalDenied`. */

@@ -6,6 +6,7 @@ import type { Prepared } from "../request/prepare.js";
 import type { HistoryEntry } from "../types.js";
 import type { Route } from "./route.js";
 
+export const READ_POSITION = "Ringfence-Read-Position";
 const MAX_CONDITION_BYTES = 256;
 
 export interface Begin {
@@ -98,7 +99,8 @@ export function warnIfUnguarded({ url }: Prepared, { ok, headers }: Response): v
 
 export function staleCondition({ init }: Prepared, { status, headers }: Response): string | undefined {
   if (status !== 412 && headers.get("Ringfence-Error") !== "stale_version") return undefined;
-  const condition = init.headers.get("If-Match") ?? init.headers.get("Ringfence-If-Version") ?? "";
+  const version = init.headers.get("If-Match") ?? init.headers.get("Ringfence-If-Version") ?? "";
+  const condition = version + (init.headers.get(READ_POSITION) ?? "");
   return Buffer.byteLength(condition) <= MAX_CONDITION_BYTES
     ? condition
     : createHash("sha256").update(condition).digest("hex");

@@ -25,7 +25,7 @@ const IGNORED_HEADER = RegExp(
   "^((accept|content|if|proxy|ringfence|sec|x-b3|x-datadog|x-stainless)-.*|accept|b3|baggage|cache-control" +
     "|connection|date|digest|expect|idempotency-key|keep-alive|pragma|prefer|range|repr-digest|sentry-trace" +
     "|te|traceparent|tracestate|trailer|transfer-encoding|upgrade|user-agent|x-amzn-trace-id" +
-    "|x-cloud-trace-context|x-correlation-id|x-http-method-override|x-request-id)$",
+    "|x-cloud-trace-context|x-correlation-id|x-http-method-override|x-request-id|want-ringfence-resource)$",
 );
 const CREDENTIAL_NAME = RegExp(
   "access|assert|auth|bearer|cert|code|cookie|cred|csrf|dsn|hash|jwt|key|login|mac|nonce|otp|pass|pin" +

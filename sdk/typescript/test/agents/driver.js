@@ -5,6 +5,7 @@ import { Client, gatewayFetch, guardFetch, NoEffect } from "ringfence";
 import { isRefusal, Refused } from "ringfence/ai";
 import { Rule } from "../../dist/agents/rule.js";
 
+const POSITION = "Ringfence-Read-Position";
 const client = new Client();
 const workers = new Map();
 
@@ -19,12 +20,13 @@ function take({ worker, assignment, attempt, roles, allows }) {
   });
 }
 
-async function send(lease, { method, url, json, via, etag, ...op }) {
+async function send(lease, { method, url, json, via, etag, position, read, ...op }) {
   const headers = { "Content-Type": "application/json", ...op.headers };
   if (etag) headers["If-Match"] = (await send(lease, etag)).headers.get("ETag");
+  if (position) headers[POSITION] = (await send(lease, position)).headers.get(POSITION);
   const init = { method, headers, body: JSON.stringify(json) };
 
-  if (via === "guard") return guardFetch(lease)(url, init);
+  if (via === "guard") return guardFetch(lease, read && { read })(url, init);
   const isGateway = via || url.startsWith(process.env.RINGFENCE_GATEWAY_URL);
   return (isGateway ? gatewayFetch(lease, { url }) : fetch)(url, init);
 }

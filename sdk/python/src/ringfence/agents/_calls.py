@@ -121,15 +121,12 @@ class Call:
     position: int
     receipts: Sequence[str]
     conversation: str = ""
+    delegation: str = ""
+    """The ID of the call that runs this one's agent. Empty for the main agent."""
 
     @property
     def id(self) -> str:
         return f"{self.reply}#{self.position}"
-
-    @property
-    def agent(self) -> tuple[str, str]:
-        """The conversation's name, and the reply that has delegated to it."""
-        return self.conversation, self.reply.rpartition("/")[0]
 
     @cached_property
     def digest(self) -> str:

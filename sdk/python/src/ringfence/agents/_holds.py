@@ -30,12 +30,13 @@ class Holds:
         """For each held reply, the call that has got the list, and its text."""
 
     async def notice(
-        self, session: Session, call: Call, delegation: str, read_ledger: Callable[[], Awaitable[Ledger]]
+        self, session: Session, call: Call, read_ledger: Callable[[], Awaitable[Ledger]]
     ) -> Outcome | None:
         """Hold a conversation's first reply if it does not show the present state of every call.
 
         Later replies pass, or a conversation that keeps only its last results would never get further.
         """
+        delegation = call.delegation
         if self._job.attempt == 1 and not delegation:
             return None
 

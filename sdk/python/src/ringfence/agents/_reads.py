@@ -86,7 +86,7 @@ class Reads:
         inherited = [*parent.carried(), *parent.direct_receipts()] if parent else []
         positions = Positions(self._name, [*inherited, *call.receipts])
         for earlier, receipts in self._absences:
-            if earlier.agent == call.agent and earlier.reply != call.reply:
+            if earlier.delegation == call.delegation and earlier.reply != call.reply:
                 positions.apply(receipts)
         with self._lock:
             positions.recall(self._oldest)

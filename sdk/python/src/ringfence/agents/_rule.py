@@ -62,8 +62,6 @@ class _Frame:
     call: Call
     versions: Versions
     positions: Positions
-    delegation: str
-    """The ID of the call that runs this one's agent. Empty for the main agent."""
     receipts: set[str] = field(default_factory=set)
     results: list[str] = field(default_factory=list)
     """The receipts of the sub-agent's calls, in their order."""
@@ -155,14 +153,16 @@ class Rule:
         if outer.tool not in self.roles.delegates:
             raise StepError(f"the tool {outer.tool!r} runs an agent; list it in `delegates`")
         reply = f"{outer.reply}/{short_hash(outer.position, outer.digest, call.reply, call.receipts)}"
-        return replace(call, reply=reply, conversation=f"{outer.conversation}{outer.tool}/")
+        return replace(
+            call, reply=reply, conversation=f"{outer.conversation}{outer.tool}/", delegation=outer.id
+        )
 
     @contextmanager
     def _enter(self, call: Call, parent: _Frame | None) -> Iterator[_Frame]:
         # A sub-agent's task can build on what its parent has read.
         versions = self._reads.versions(call, parent.versions.report() if parent else [])
         positions = self._reads.positions(call, parent.positions if parent else None)
-        frame = _Frame(self, call, versions, positions, parent.call.id if parent else "")
+        frame = _Frame(self, call, versions, positions)
         token = _FRAME.set(frame)
         self._frames.add(frame)
         try:
@@ -194,7 +194,7 @@ class Rule:
         if not self._allows_unapplied:
             return None
         call, read_ledger = frame.call, partial(self._ledger, session, settle=False)
-        notice = await self._holds.notice(session, call, frame.delegation, read_ledger)
+        notice = await self._holds.notice(session, call, read_ledger)
         if notice and call.tool not in self.roles.reads:
             self._held[call.digest] = call.summary
         return notice

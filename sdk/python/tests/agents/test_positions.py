@@ -1,0 +1,73 @@
+"""The positions that a write sends. sdk/typescript/test/client/positions.js reads the same vectors."""
+
+import re
+
+import httpx
+import pytest
+
+from ringfence._exchange import identity_of
+from ringfence._job.route import RoutingNames, parts_of
+from ringfence._job.step import stale_condition
+from ringfence._responses import READ_POSITION
+from ringfence.agents._label import Label
+from ringfence.agents._position_header import FOREIGN, PositionHeader
+from ringfence.agents._positions import Positions
+from ringfence.agents._write_positions import WritePositions
+
+from ..support import URL, response, vectors
+
+
+def expand(text):
+    text = re.sub(r"([A-D])(\d)", lambda match: f"{match[1].lower() * 20}.{match[2]:0>13}", text)
+    return text.replace("W1", "1" * 32).replace("FOREIGN", FOREIGN)
+
+
+def positions(receipts=()):
+    return Positions("job", map(expand, receipts))
+
+
+def header(text=""):
+    return PositionHeader.parse(expand(text))
+
+
+@pytest.mark.parametrize("case", vectors("read-positions"), ids=lambda case: case["name"])
+def test_the_header_matches_the_vectors(case):
+    seen = positions(case["receipts"])
+    seen.recall(positions(case.get("trimmed", ())))
+    label = Label.parse(str(Label("call", ("a", "b"), positions=positions(case.get("earlier", ())).pin())))
+    assert label.pin == ("a", "b")
+
+    requested = {"step": header(case["requested"])} if "requested" in case else {}
+    sent, _ = WritePositions(seen, label.positions, requested).choose(
+        case.get("service", "shop"), "step", header(case.get("own", "")), "is_whole_origin" in case
+    )
+    assert re.sub("writer=(?!1{32})[0-9a-f]{32}", "writer=NEW", str(sent)) == expand(case["header"])
+
+
+@pytest.mark.parametrize(("width", "count"), [(3, 64), (200, 25)])
+def test_a_header_keeps_the_latest_direct_reads_that_fit(width, count):
+    names = [f"{number:0{width}}" for number in range(70)]
+    seen = positions(f"p,shop,{'a' * 20}.{int(name):013x},{name}" for name in names)
+    assert list(header(str(seen.header("shop"))).direct) == names[-count:]
+
+
+@pytest.mark.parametrize(
+    ("received", "is_replay", "is_repetition", "following"),
+    [
+        ("A1,doc/1=A1,writer=W1", False, True, "A1,writer=W1"),
+        ("A1,writer=W1", True, False, "A1,writer=W1"),
+        ("A1,writer=W1", True, True, "A1"),
+        ("A1", False, False, ""),
+    ],
+)
+def test_only_a_conversations_own_write_gives_it_a_writer(received, is_replay, is_repetition, following):
+    call = WritePositions(positions(), is_repetition=is_repetition)
+    receipts = call.receipts_of("shop", header(), header(received), is_replay)
+    assert str(positions(receipts).header("shop")) == expand(following)
+
+
+def test_a_position_is_a_stale_condition_but_no_part_of_an_identity_or_a_route():
+    old, new = (httpx.Request("PUT", URL, headers={READ_POSITION: expand(each)}) for each in ("A1", "A2"))
+    names = RoutingNames()
+    assert identity_of(old, names) == identity_of(new, names) and not parts_of(old, names)
+    assert stale_condition(old, response(412)) != stale_condition(new, response(412))
