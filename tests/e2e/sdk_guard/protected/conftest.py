@@ -18,7 +18,7 @@ from ..library.support import url_of
 from ..support import temporary_database
 from .support import SCHEMA, Row, agent_of
 
-collect_ignore = ["django_project"]
+collect_ignore = ["django_project", "django_shop"]
 
 DRIVERS = [
     "psycopg",

@@ -53,11 +53,10 @@ def test_a_migration_on_another_database_fails_clearly():
         migrate(db)
 
 
-def test_django_project(dsn):
+@pytest.mark.parametrize("project", ["django_project", "django_shop"])
+def test_django_project(dsn, project):
     command = [sys.executable, "-m", "django", "test", "--settings", "settings"]
-    subprocess.run(
-        command, cwd=Path(__file__).parent / "django_project", env=environment({"DSN": dsn}), check=True
-    )
+    subprocess.run(command, cwd=Path(__file__).parent / project, env=environment({"DSN": dsn}), check=True)
 
 
 def test_only_the_guard_under_test_accepts_test_grants(dsn):

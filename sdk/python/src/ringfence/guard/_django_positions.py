@@ -45,7 +45,7 @@ def _take_on_arrival(environ: Json | None = None, scope: Json | None = None, **_
     if not has_guard_header(names):
         return
 
-    method = request.get("REQUEST_METHOD", request.get("method", ""))
+    method = str(request.get("REQUEST_METHOD", request.get("method")))
     try:
         if not (aliases := databases_with_positions(get_resolver())):
             return

@@ -15,12 +15,16 @@ from ._startup import Endpoint, endpoint_of
 
 # The attribute of a guarded view with the methods that it accepts.
 METHODS = "x_ringfence_methods"
+# The attribute of a view set's handler with the views that `guard_router` has made of it.
+BY_METHOD = "x_ringfence_by_method"
 
 
 def view_of(callback: Any, method: str) -> Any:
     if actions := getattr(callback, "actions", None):  # A ViewSet maps methods to its own names.
         name = actions.get(method, "")
         view = getattr(callback.cls, name, None)
+        if derived := getattr(view, BY_METHOD, {}).get(method):
+            return derived
         # The mixin's `partial_update` calls `update`. A guard's wrapper of it has the same module.
         is_inherited = name == "partial_update" and getattr(view, "__module__", "") == "rest_framework.mixins"
         return callback.cls.update if is_inherited and not endpoint_of(view) else view

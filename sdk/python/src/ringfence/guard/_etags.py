@@ -26,16 +26,18 @@ _READ = "x_ringfence_read"
 @dataclass(frozen=True)
 class TaggedRead:
     resource: str
-    read_version: Callable[[str], int | None]
+    read_version: Callable[[str], int | None] | None
+    """`None` for a direct read without an ETag."""
     source: Any
     """The guard, or in Django the database's alias."""
     is_direct: bool
 
     is_used: ClassVar[bool] = False
-    """Whether any view has one. Other applications are spared routing each request twice."""
+    """Whether any view has an ETag. Other applications are spared routing each request twice."""
 
     def attach(self, view: Callable[..., Any]) -> None:
-        vars(view)[_READ], TaggedRead.is_used = self, True
+        vars(view)[_READ] = self
+        TaggedRead.is_used |= self.read_version is not None
 
     def shown(self, params: Mapping[str, Any], query: str | bytes) -> str | None:
         """Return the resource if a GET is a direct read of it. A query could select only some fields."""
@@ -49,6 +51,8 @@ class TaggedRead:
 
     def headers(self, params: Mapping[str, Any]) -> dict[str, str]:
         """Read the version. Without one, an agent cannot write, but a person can still read. Blocks."""
+        if not self.read_version:
+            return {}
         try:
             resource = resource_id(self.resource.format_map(params))
             version = self.read_version(resource)

@@ -4,8 +4,9 @@ A position is taken when the request arrives. A later one would cover changes to
 already loaded, which the response does not show.
 """
 
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from typing import Protocol
 
 from ..errors import ConfigurationError
 from ._keys import log
@@ -21,6 +22,10 @@ ARRIVAL = "ringfence.arrival"
 _ABSENT = (404, 410)
 
 
+class HeaderNames(Protocol):
+    def __contains__(self, name: str, /) -> bool: ...
+
+
 @dataclass(frozen=True)
 class Arrival:
     """An agent's request to a service that uses positions. Only a read has a position or a rejection."""
@@ -28,7 +33,7 @@ class Arrival:
     position: str | None = None
     rejection: Rejection | None = None
 
-    def headers(self, method: str, status: int, sent: Container[str], shown: str | None) -> dict[str, str]:
+    def headers(self, method: str, status: int, sent: HeaderNames, shown: str | None) -> dict[str, str]:
         """Return the headers to add to `sent`. `shown` is the resource of a direct read."""
         # A view can pass its request on to a guarded one, whose response must not advance the caller.
         if self.position is None or OUTCOME_HEADER in sent:
@@ -42,7 +47,7 @@ class Arrival:
 
 
 def arrive(
-    readers: Iterable[Callable[[], str]], method: str, headers: Container[str], route: Route | None
+    readers: Iterable[Callable[[], str]], method: str, headers: HeaderNames, route: Route | None
 ) -> Arrival:
     """Take a position, unless the request is a lookup, or a write to the guarded `route`. Blocks."""
     is_lookup = method == "GET" and LOOKUP_HEADER in headers

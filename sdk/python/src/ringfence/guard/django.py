@@ -2,7 +2,7 @@
 
 import asyncio
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -22,10 +22,12 @@ from ._discovery import discovery_document
 from ._django_database import Django, connection_of
 from ._django_etags import arrival_headers, read_value
 from ._django_messages import from_native, hide_version, read_request, request_among, to_native
+from ._django_models import protect_models, require_protected
 from ._django_positions import accept_arrival, add_position, databases_with_positions, environment_of
 from ._django_router import PrimaryRouter, has_primary_router, route_reads, warn_of_other_routers
 from ._django_screening import screen, screeners_of, screening_of
 from ._django_tests import support_tests
+from ._django_view_sets import Selector, ViewSets
 from ._django_views import (
     METHODS,
     declared_by,
@@ -54,8 +56,10 @@ __all__ = [
     "connect",
     "discovery",
     "etag",
+    "guard_router",
     "guarded",
     "problem_response",
+    "protect_models",
     "start",
 ]
 
@@ -153,6 +157,40 @@ def guarded(
         return wrapper  # type: ignore[no-any-return]
 
     return decorate
+
+
+def guard_router(
+    guard: Guard,
+    *routers: Any,
+    exclude: Collection[Selector] = (),
+    options: Mapping[Selector, Mapping[str, Any]] | None = None,
+    direct: bool | Collection[type] = False,
+    using: str = DEFAULT_DB_ALIAS,
+) -> None:
+    """Guard the writes of all view sets with `positions`, under the resources of `protect_models`.
+
+    The actions are `create`, `edit` and `delete`, also for bulk routes. An extra action has its own name, or
+    one such as `star.post` if it has several write methods. If a URL lacks the row's key, its resource is
+    the collection, such as `shop/product`, and it covers all rows. A view set stays closed to agents unless
+    its `queryset` has a model with its own resources. Handlers that you have decorated stay as they are.
+
+    Args:
+        guard: A guard with `unguarded`.
+        routers: Routers with all their view sets, or lists of URL patterns that include routers.
+        exclude: The view sets, or pairs such as `(Products, "delete")`, to leave closed. List those that
+            act outside the database. To open a search, list it both here and in `unguarded`.
+        options: The `resource`, the `action` or the options of `Route`, for a view set or a pair.
+        direct: The view sets whose `retrieve` shows all of its resource, or `True` for all of them.
+        using: The database.
+    """
+    if not guard._unguarded:
+        raise ConfigurationError(
+            "agents could write through the views that `guard_router` leaves out; "
+            "create the guard with `unguarded=[]`"
+        )
+    view_sets = ViewSets(routers, exclude, options or {}, direct, using)
+    view_sets.guard(functools.partial(guarded, guard, using=using))
+    guard._services.uses_positions = True
 
 
 def etag(
@@ -286,6 +324,7 @@ def _start() -> None:
         for endpoint in by_database.values():
             with checking(endpoint):
                 endpoint.guard.check(Django(endpoint.database))
+                require_protected(endpoint.database)
     finally:
         for connection in connections.all(initialized_only=True):
             connection.close()
