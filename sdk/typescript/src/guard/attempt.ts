@@ -80,6 +80,7 @@ export async function authenticate(
   guard: { verifier: Verifier },
   headers: RequestHeaders,
   rules: HeaderRules,
+  resourceOf: () => string | undefined,
 ): Promise<Credentials> {
   const token = header(headers, "Ringfence-Grant");
   const statement = header(headers, "Ringfence-Approval");
@@ -110,7 +111,11 @@ export async function authenticate(
     );
   }
   // With this header, an agent's job asks for the resource's name, so that it can choose the version itself.
-  const wantsResource = header(headers, "Want-Ringfence-Resource") === "true" && expected?.etag !== undefined;
+  // If it has named the right resource, it has already chosen.
+  const named = header(headers, "Ringfence-Resource");
+  const hasChosen = named !== undefined && named === resourceOf();
+  const wantsResource =
+    !hasChosen && header(headers, "Want-Ringfence-Resource") === "true" && expected?.etag !== undefined;
   if (versioned && (!expected || wantsResource) && !preview) throw new MissingVersion();
   if (!versioned && hasPrecondition(headers)) {
     throw new Rejection(

@@ -251,9 +251,10 @@ export class RouteTable<Context = void> {
       const held = request.response && new HeldResponse(request.response);
       const respond: Respond = async (run) => (held ? held.run(run) : asResult(await run()));
       const added: GuardResponse["headers"] = [["ringfence-retry", `same-key; for_ms=${route.retry.for_ms}`]];
+      const validResource = () => validResourceOf(request.params, options);
       let response;
       try {
-        const credentials = await authenticate(this.guard, request.headers, pipeline.rules);
+        const credentials = await authenticate(this.guard, request.headers, pipeline.rules, validResource);
         const account = this.guard.accounts.ofWrite(context);
         if (credentials.keyWarning) added.push(["ringfence-key-warning", credentials.keyWarning]);
         if (credentials.approval) this.#approvals.check(route);
@@ -281,7 +282,7 @@ export class RouteTable<Context = void> {
         });
         response = namingResource(await pipeline.execute(attempt, command, context, respond), attempt, route);
       } catch (error) {
-        response = rejectionResponse(error, route, () => validResourceOf(request.params, options));
+        response = rejectionResponse(error, route, validResource);
       } finally {
         held?.release();
         // An error response of the application needs them too.

@@ -22,13 +22,15 @@ export default function resources() {
       assert.equal(named(await send("GET", path)), `200 plain ${resource}`);
       assert.equal(named(await person({ "x-user": "bot" })), "428 precondition_required undefined");
       const old = await etag();
-      for (const missing of [await agent(), await agent({ ...old, "want-ringfence-resource": "true" })]) {
+      const asking = { ...old, "want-ringfence-resource": "true" };
+      const mistaken = { ...asking, "ringfence-resource": "note/other" };
+      for (const missing of [await agent(), await agent(asking), await agent(mistaken)]) {
         assert.deepEqual(
           [named(missing), missing.json.resource],
           [`428 precondition_required ${resource}`, resource],
         );
       }
-      const headers = { ...lease(), ...old };
+      const headers = { ...lease(), ...asking, "ringfence-resource": resource };
       assert.equal(named(await agent(headers)), `200 created ${resource}`);
       assert.equal(named(await agent(headers)), `200 replayed ${resource}`);
       assert.equal(named(await agent(old)), `412 stale_version ${resource}`);
