@@ -17,9 +17,10 @@ MARK = "  # +\n"
 
 
 class Site:
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, environments: str = "target/applications", start_s: int = 300) -> None:
         self.source = Path(__file__).parent / f"{name}_site"
-        self._environment = REPOSITORY / "target/applications" / name
+        self._environment = REPOSITORY / environments / name
+        self._start_s = start_s
         self._python = self._environment / "bin/python"
 
     def install(self) -> None:
@@ -63,7 +64,7 @@ class Site:
                 return probe.connect_ex(("127.0.0.1", port)) == 0
 
         try:
-            wait_until("the site listens", listens, 300)
+            wait_until("the site listens", listens, self._start_s)
             yield f"http://127.0.0.1:{port}"
         finally:
             server.kill()

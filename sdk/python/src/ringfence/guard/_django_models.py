@@ -86,7 +86,8 @@ def resources_in(using: str) -> Resources:
     if using not in _declared:
         raise ConfigurationError(
             f"the models of the database {using!r} have no resources; "
-            "call `protect_models` in an `AppConfig.ready`, before `guard_router`"
+            "call `protect_models` in an `AppConfig.ready`, "
+            "or above `guard_router` if an application imports the URLs before that"
         )
     return _declared[using]
 

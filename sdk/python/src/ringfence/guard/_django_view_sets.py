@@ -227,7 +227,7 @@ def _require_known(option: str, selectors: Iterable[Selector], known: set[Any]) 
         if selector not in known:
             owner = selector[0] if isinstance(selector, tuple) else selector
             pairs = [each for each in known if isinstance(each, tuple) and each[0] is owner]
-            choices = pairs or [each for each in known if isinstance(each, type)]
+            choices: list[Any] = pairs or [each for each in known if isinstance(each, type)]
             raise ConfigurationError(
                 f"`{option}` does not apply to {describe(selector)}; "
                 f"remove that entry, or use one of [{', '.join(sorted(map(describe, choices)))}]"
