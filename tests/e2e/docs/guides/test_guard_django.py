@@ -1,12 +1,23 @@
 """The programs in docs/guides/guard-django.md."""
 
+import httpx
+
 from docs.pages import blocks
 
 from . import runs
 from .test_guard_python import BOT, wait_for_guard
 
 # Django imports these by name, so the harness cannot tell that they have run.
-MODULES = ("models.py", "settings.py", "accounts.py", "protect.py", "urls.py", "api_urls.py", "tests.py")
+MODULES = (
+    "models.py",
+    "settings.py",
+    "accounts.py",
+    "protect.py",
+    "urls.py",
+    "apps.py",
+    "api_urls.py",
+    "tests.py",
+)
 
 
 @runs(*MODULES, "asgi.py", "add_tea.py")
@@ -14,7 +25,7 @@ def test_notes_service(guide):
     *setup, serve = blocks("guides/guard-django.md", "sh")[1].removesuffix("&\n").splitlines()
     guide.replace('"NAME": "notes"', f'"NAME": "{guide.sql("SELECT current_database()")}"')
     guide.env["DJANGO_SETTINGS_MODULE"] = "notes.settings"
-    guide.shell("\n".join(["mkdir notes; touch notes/__init__.py; cp *.py notes", *setup]))
+    guide.shell("\n".join(["mkdir notes; touch notes/__init__.py; cp *.py notes; rm notes/apps.py", *setup]))
 
     guide.serve("asgi.py", serve)
     wait_for_guard(guide, "/notes/1")
@@ -22,13 +33,15 @@ def test_notes_service(guide):
     assert "Ran 1 test" in guide.shell("python -m django test notes 2>&1")
 
     guide.shell("sed -i s/notes.urls/notes.api_urls/ notes/settings.py")
+    guide.shell("cp apps.py notes; python -m django migrate")
     guide.serve("asgi.py", serve.replace("8080", "8081"), port=8081)
     wait_for_guard(guide, "/notes/1", port=8081)
     created = guide.write("POST", "/notes", "notes/new", BOT, port=8081, json={"text": "rice"})
-    headers = BOT | {"If-Match": created.headers["etag"]}
+    headers = BOT | {"Ringfence-Read-Position": created.headers["ringfence-read-position"]}
     guide.write("PATCH", "/notes/2", "note/2", headers, port=8081, json={"text": "beans"})
+    assert httpx.delete(f"{guide.url(8081)}/notes/2", headers=BOT, trust_env=False).status_code == 403
     assert guide.sql("TABLE notes_note ORDER BY id") == "1|milk, tea\n2|beans"
 
-    guide.shell("python -m django migrate notes 0001")
+    guide.shell("rm notes/apps.py; python -m django migrate notes 0001")
     assert guide.sql("SELECT count(*) FROM pg_trigger WHERE tgname ~ '^ringfence'") == "0"
     guide.unchecked -= set(MODULES)
