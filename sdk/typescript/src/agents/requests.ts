@@ -2,7 +2,6 @@
 import { Stale, warnOnce } from "../errors.js";
 import { READ_POSITION, targetOf } from "../job/events.js";
 import type { Observer, Resend } from "../job/observer.js";
-import { stepCalls } from "../job/step.js";
 import { isSuccess, problemOf } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
 import type { PositionConflict } from "./conflicts.js";
@@ -154,12 +153,12 @@ export class Writing implements Observer {
       this.fetched.set(pathOf(url), versionIn(response));
   }
 
-  onWrite(request: Prepared, isGateway: boolean): Resend {
+  onWrite(request: Prepared, isGateway: boolean, step: string): Resend {
     // A tool that fetches a new ETag after each 412 would otherwise never stop.
     const earlier = this.#writes.get(targetOf(request));
     if (earlier?.isOverruled && earlier.advice) throw new Stale("stale_version", earlier.advice);
 
-    const write = new Write(this, request, isGateway);
+    const write = new Write(this, request, isGateway, step);
     write.resource = earlier?.resource;
     this.#writes.delete(targetOf(request));
     this.#writes.set(targetOf(request), write);
@@ -184,7 +183,6 @@ class Write {
   readonly #header: string;
   readonly #own: string;
   readonly #service: string;
-  readonly #step = stepCalls.getStore()?.name ?? "";
   readonly #ownPositions: PositionHeader;
   #positions = new PositionHeader();
   #expected?: string;
@@ -195,6 +193,7 @@ class Write {
     private readonly call: Writing,
     private readonly request: Prepared,
     readonly isGateway: boolean,
+    private readonly step: string,
   ) {
     this.#headers = request.init.headers;
     this.#header = this.#headers.has("Ringfence-If-Version") ? "Ringfence-If-Version" : "If-Match";
@@ -229,7 +228,7 @@ class Write {
 
   /** Returns whether the write has any. */
   #addPositions(isWholeOrigin = false): boolean {
-    const chosen = this.call.positions.choose(this.#service, this.#step, this.#ownPositions, isWholeOrigin);
+    const chosen = this.call.positions.choose(this.#service, this.step, this.#ownPositions, isWholeOrigin);
     this.#positions = chosen.header;
     this.call.advance(chosen.receipts);
 

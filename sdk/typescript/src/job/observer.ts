@@ -14,7 +14,7 @@ export interface Observer {
   /** Takes note of a response, without reading its body. */
   onResponse(method: string, url: string, response: Response, isGateway: boolean): void;
   /** Prepares a step's write before it is recorded. */
-  onWrite?(request: Prepared, isGateway: boolean): Resend;
+  onWrite?(request: Prepared, isGateway: boolean, step: string): Resend;
 }
 
 export const observers = new AsyncLocalStorage<Observer>();

@@ -247,7 +247,7 @@ export class StepCall {
   async #send(adapter: Adapter, request: Prepared, failure: Failure): Promise<Response> {
     this.#checkNoOtherUnknown(targetOf(request));
     this.#write.resendsLostWrites = observers.getStore()?.isGuarded === true;
-    this.#write.resend = observers.getStore()?.onWrite?.(request, adapter.isGateway);
+    this.#write.resend = observers.getStore()?.onWrite?.(request, adapter.isGateway, this.name);
     try {
       const response = await (adapter.isGateway
         ? this.#write.toGateway(adapter, request)

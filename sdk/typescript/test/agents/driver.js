@@ -70,7 +70,7 @@ const OPERATIONS = {
     ),
     dismissed: rule.dismissed,
   }),
-  unwrapped: ({ body }, { lease }) => perform(lease, body),
+  unwrapped: async ({ body }, { lease }) => void (await perform(lease, body)),
   check: (_, { rule }) => rule.check(),
   pause: (_, { lease }) => lease.pause(),
   leave(_, { leave, left }) {
