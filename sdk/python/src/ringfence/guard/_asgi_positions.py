@@ -15,7 +15,7 @@ from ._etags import read_of
 from ._guard import Guard
 from ._messages import problem_response
 from ._positions import ARRIVAL, arrive
-from ._sharing import has_guard_header
+from ._sharing import wants_position
 from ._startup import endpoint_of
 
 
@@ -34,7 +34,7 @@ class PositionMiddleware:
         if scope["type"] != "http" or ARRIVAL in scope or not self._readers():
             return await self._app(scope, receive, send)
         method, headers = scope["method"], Headers(scope=scope)
-        if not has_guard_header(headers):
+        if not wants_position(headers):
             return await self._app(scope, receive, send)
 
         routed = routed_scope(self._owner.routes, self._flatten, dict(scope))

@@ -15,7 +15,7 @@ from ._etags import read_of
 from ._positions import ARRIVAL, READ_POSITION, Arrival, arrive, unavailable
 from ._rejection import Json
 from ._route import WRITE_METHODS
-from ._sharing import has_guard_header
+from ._sharing import wants_position
 
 # The key for the `Arrival`, or the error that prevented it, until the middleware accepts it.
 _PENDING = "ringfence.pending_arrival"
@@ -42,7 +42,7 @@ def _read_position(alias: str) -> str:
 @receiver(request_started)
 def _take_on_arrival(environ: Json | None = None, scope: Json | None = None, **_: object) -> None:
     request, names = environ or scope or {}, header_names(environ, scope)
-    if not has_guard_header(names):
+    if not wants_position(names):
         return
 
     method = str(request.get("REQUEST_METHOD", request.get("method")))

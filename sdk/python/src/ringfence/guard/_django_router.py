@@ -14,7 +14,7 @@ from django.dispatch import receiver
 from ._django_messages import header_names
 from ._keys import log
 from ._rejection import Json
-from ._sharing import has_guard_header
+from ._sharing import wants_position
 
 
 class _CurrentRequest(threading.local):
@@ -59,7 +59,7 @@ def warn_of_other_routers() -> None:
 @receiver(request_started)
 def _note_headers(environ: Json | None = None, scope: Json | None = None, **_: object) -> None:
     """Middleware and permission classes can load the row before `agent` is called."""
-    _request.is_agents = has_guard_header(header_names(environ, scope))
+    _request.is_agents = wants_position(header_names(environ, scope))
 
 
 @receiver(request_finished)

@@ -34,6 +34,11 @@ def has_guard_header(names: Iterable[str]) -> bool:
     return any(name.lower().startswith("ringfence-") for name in names)
 
 
+def wants_position(names: Iterable[str]) -> bool:
+    """The gateway asks with a header that does not get an undeclared POST refused."""
+    return any(name.lower().startswith(("ringfence-", "want-ringfence-read-position")) for name in names)
+
+
 def is_read(method: str, served: Collection[str] | None) -> bool:
     """Whether this is a read of a view that also takes writes. A guarded view with only GET writes on GET."""
     return method in READ_METHODS and any(each in WRITE_METHODS for each in served or ())

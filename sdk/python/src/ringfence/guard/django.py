@@ -46,7 +46,7 @@ from ._positions import require_arrival
 from ._rejection import Rejection
 from ._route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
 from ._screening import require_screened, warn_unless_listed
-from ._sharing import READ_METHODS, has_guard_header
+from ._sharing import READ_METHODS, wants_position
 from ._startup import Endpoint, answer_lookup, checking, endpoint_of
 from ._write import Write
 
@@ -208,7 +208,7 @@ def etag(
         if request.method not in ("GET", "HEAD"):
             return {}
         if has_primary_router():
-            route_reads(is_agents=has_guard_header(request.headers) or not _is_person(guard, request))
+            route_reads(is_agents=wants_position(request.headers) or not _is_person(guard, request))
         # This middleware would send a browser 304 for a page on which only other rows have changed.
         if _CONDITIONAL_GET in settings.MIDDLEWARE and _is_person(guard, request):
             return {}

@@ -35,7 +35,7 @@ from ._positions import ARRIVAL, arrive, require_arrival
 from ._rejection import Json, Rejection
 from ._route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
 from ._screening import SCREENING, Screening, require_screened, screeners_among, warn_unless_listed
-from ._sharing import READ_METHODS, handlers_own, has_guard_header, is_read
+from ._sharing import READ_METHODS, handlers_own, is_read, wants_position
 from ._startup import Endpoint, answer_lookup, checking, endpoint_of
 from ._write import Write
 
@@ -249,7 +249,7 @@ def _take_position(app: flask.Flask, **_: object) -> None:
     request = flask.request
     if _POSITION_READERS not in app.extensions:
         app.extensions[_POSITION_READERS] = {guard.read_position for guard in _guards_with_positions(app)}
-    if not (readers := app.extensions[_POSITION_READERS]) or not has_guard_header(request.headers.keys()):
+    if not (readers := app.extensions[_POSITION_READERS]) or not wants_position(request.headers.keys()):
         return
 
     view = _view(app, request.endpoint, request.method)
