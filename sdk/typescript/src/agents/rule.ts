@@ -293,7 +293,7 @@ export class Rule {
       const isRepetition = record?.entries.some(({ outcome }) => outcome === "unknown");
       const [unknown] = isRepetition || writing.isRejectedByGuard ? (await this.#ledger()).unknown : [];
       if (unknown) throw (this.#fatal ??= this.#unknown(unknown));
-      if (this.#allowsUnapplied) await this.#noteConflicts(call, writing);
+      if (this.#allowsUnapplied || writing.failed?.conflict) await this.#noteConflicts(call, writing);
       throw error;
     }
   }
@@ -429,11 +429,12 @@ export class Rule {
         "the agent's run has not ended; continue it, or call `lease.pause()` if it waits for a person",
       );
 
-    const ledger = await this.#ledger();
+    let ledger = await this.#ledger();
     const failure = this.#unguardedFailure(ledger);
     if (failure) throw failure;
     if (ledger.unknown[0]) throw this.#unknown(ledger.unknown[0]);
 
+    ledger = await this.#reopenUnread(ledger);
     const rows = await rowsOf(this.#lease, ledger.openCalls());
     const { conflicts } = this.#reads;
     // A run has ended only after a reply without tool calls, so the model has replied to every result.
@@ -459,6 +460,15 @@ export class Rule {
     await this.#worker.finish();
     this.dismissed = failed;
     return unapplied;
+  }
+
+  /** Without `allowUnapplied`, a write to the same URL closes a conflict, even one on other rows. */
+  async #reopenUnread(ledger: Ledger): Promise<Ledger> {
+    const unread = ledger.records.filter((each) => this.#reads.conflicts.awaitsRead(each));
+    const closed = unread.filter((each) => !ledger.openCalls().includes(each));
+    if (this.#allowsUnapplied || closed.length === 0) return ledger;
+    for (const record of closed) await this.#steps.reopen(record);
+    return this.#ledger();
   }
 
   /** A held call with the arguments of a recorded one is that call, and shares its state. */

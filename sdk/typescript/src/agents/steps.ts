@@ -233,6 +233,11 @@ export class Steps {
     return this.#recordOpen({ step: `${step}-rest`, arguments: digestOf(step), tool });
   }
 
+  /** Moves a failed call behind the writes that have closed it. */
+  reopen({ step, entry }: CallRecord): Promise<void> {
+    return this.#recordOpen({ step, arguments: entry.arguments!, tool: entry.tool! });
+  }
+
   async #recordOpen(begin: Begin): Promise<void> {
     try {
       await this.worker.callStep(begin, () => Promise.reject(new NoEffect()), { encode: String });

@@ -294,12 +294,13 @@ class Rule:
         return outcome
 
     async def _note_conflicts(self, session: Session, call: Call, writing: Writing) -> None:
-        if not self._allows_unapplied:
+        conflict = writing.failed.conflict if writing.failed else None
+        if not (self._allows_unapplied or conflict):
             return
-        ledger, write = await self._ledger(session, settle=False), writing.failed
+        ledger = await self._ledger(session, settle=False)
         self._reads.conflicts.note_open(ledger)
-        if write and write.conflict and (record := ledger.record_of(call)):
-            self._reads.conflicts.note_positions(record, write.conflict, writing.positions.seen)
+        if conflict and (record := ledger.record_of(call)):
+            self._reads.conflicts.note_positions(record, conflict, writing.positions.seen)
 
     async def _close_repetition(self, session: Session, call: Call, error: Exception) -> Outcome | None:
         """Finish a call without a write if the job has already used its run-once slot in other words."""
@@ -424,6 +425,7 @@ class Rule:
         if ledger.unknown:
             raise self._unknown(ledger.unknown[0])
 
+        ledger = await self._reopen_unread(session, ledger)
         rows = await rows_of(self._job, session, ledger.open_calls())
         answered = self._answered(ending or Ending())
         blocking = [each for each in rows if self._blocks(each, ledger, answered)]
@@ -445,6 +447,16 @@ class Rule:
         await self._job.lease.release(check=True)
         self.dismissed = failed
         return unapplied
+
+    async def _reopen_unread(self, session: Session, ledger: Ledger) -> Ledger:
+        """Without `allow_unapplied`, a write to the same URL closes a conflict, even one on other rows."""
+        unread = [each for each in ledger.records if self._reads.conflicts.awaits_read(each)]
+        closed = [each for each in unread if each not in ledger.open_calls()]
+        if self._allows_unapplied or not closed:
+            return ledger
+        for record in closed:
+            await self._steps.reopen(session, record)
+        return await self._ledger(session)
 
     def _blocks(self, row: Row, ledger: Ledger, answered: set[str]) -> bool:
         # A gateway checks no positions, so its admission of a later write does not show such a read.

@@ -279,6 +279,11 @@ class Steps:
             session, records.Begin(f"{record.step}-rest", digest_of(record.step), tool=tool)
         )
 
+    async def reopen(self, session: Session, record: Record) -> None:
+        """Move a failed call behind the writes that have closed it."""
+        entry = record.entry
+        await self._record_open(session, records.Begin(record.step, entry.arguments or "", tool=entry.tool))
+
     async def _record_open(self, session: Session, begin: records.Begin) -> None:
         def fail() -> None:
             raise NoEffect
