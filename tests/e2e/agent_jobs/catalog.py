@@ -1,4 +1,4 @@
-"""Runs `catalog_app` or `stock_app`, with a gateway of its own, and describes tool calls on one of its products."""
+"""Runs one of the apps, with a gateway of its own, and describes tool calls on one of its products."""
 
 import sys
 from contextlib import ExitStack, closing

@@ -61,6 +61,17 @@ for name in ("edit", "reprice", "discount", "dump"):
     add_price_route(name)
 
 
+class Move(Change):
+    id: str
+
+
+@app.post("/products/any/move")
+@guarded(guard, "product/{command[id]}", "edit", protected=True)
+def move(change: Move, db: Db) -> int:
+    db.execute("UPDATE products SET price = %s WHERE id = %s", [change.value, change.id])
+    return change.value
+
+
 @app.post("/products/{id}/undeclared")
 def undeclared(id: str) -> None:
     pass

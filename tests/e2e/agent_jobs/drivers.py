@@ -24,6 +24,7 @@ from harness.api import HTTP
 
 from .shop import Order, Shop
 
+POSITION = "Ringfence-Read-Position"
 Json = dict[str, Any]
 Driver = Callable[[Json], Json]
 
@@ -77,11 +78,13 @@ class Python:
     def _send(self, lease: ringfence.TakenLease, op: Json) -> Any:
         options = {"method": op["method"], "url": op["url"], "json": op.get("json")}
         if op.get("via") == "guard":
-            options["auth"] = ringfence.GuardAuth(lease)
+            options["auth"] = ringfence.GuardAuth(lease, read=op.get("read", False))
         elif op.get("via") or op["url"].startswith(self._shop.front.url):
             options["auth"] = ringfence.GatewayAuth(lease, url=op["url"])
         if "headers" in op:
             options["headers"] = op["headers"]
+        if "position" in op:
+            options["headers"] = {POSITION: self._send(lease, op["position"]).headers[POSITION]}
         if "etag" in op:
             options["headers"] = {"If-Match": self._send(lease, op["etag"]).headers["ETag"]}
 

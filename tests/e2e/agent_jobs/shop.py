@@ -116,9 +116,9 @@ class Shop(ExitStack):
 class Order:
     """One job and its data. Each fault applies to one write."""
 
-    def __init__(self, shop: Shop, scope: str = "order/{}/**") -> None:
+    def __init__(self, shop: Shop, scope: str = "order/{}/**", *others: str) -> None:
         self.shop, self.name = shop, uuid4().hex
-        self._job, self._scope = self.name, scope.format(self.name)
+        self._job, self._scope = self.name, [scope.format(self.name), *others]
         self.url = f"{shop.front.url}/{self.name}"
         self.rows: list[str] = []
         self.note = "new"

@@ -200,3 +200,27 @@ def test_an_edit_during_the_wait_needs_a_new_approval(take, order, product, is_a
     product.save(worker, 180, new, action="discount")
     worker.finish()
     assert product.price == 180 and order.is_finished
+
+
+def test_a_known_route_gets_its_version_at_once_in_another_job_and_for_another_id(take, shop, catalog):
+    for _ in range(2):
+        order = Order(shop, "product/{}")
+        worker, product = take(order), Product(catalog, order, "guard")
+        product.fail()
+        product.save(worker, 90, product.read(worker))
+    assert product.price == 90 and catalog.writes.count(f"/products/{product.id}/edit") == 1
+
+
+def test_the_version_of_an_expected_resource_does_not_pass_for_that_of_another(take, shop, catalog):
+    first, second = (Product(catalog, Order(shop), "guard") for _ in range(2))
+    worker = take(Order(shop, f"product/{first.id}", f"product/{second.id}"))
+
+    def move(product, *seen):
+        url = f"{catalog.url}/products/any/move"
+        return product.save(worker, 90, *seen, url=url, json={"id": product.id, "value": 90})
+
+    seen = [second.read(worker), first.read(worker)]
+    seen.append(move(first, *seen))
+    # Each now has one change, so their versions are equal.
+    second.edit()
+    assert "412" in move(second, *seen).text and (first.price, second.price) == (90, 200)

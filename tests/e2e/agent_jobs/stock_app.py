@@ -1,0 +1,78 @@
+"""A FastAPI service whose writes are checked against read positions. The stock changes independently."""
+
+import os
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Annotated
+
+from fastapi import Depends, FastAPI, HTTPException
+from psycopg import Connection
+from pydantic import BaseModel
+from ringfence.guard import Guard, migrate
+from ringfence.guard.fastapi import etag, guarded, install
+
+DSN = os.environ["DATABASE_URL"]
+PRODUCT = "product/{id}"
+
+with Connection.connect(DSN) as setup:
+    migrate(setup)
+    setup.execute("CREATE TABLE products (id text PRIMARY KEY, price int, stock int)")
+    setup.execute("SELECT ringfence.protect('products', %s, independent => '{stock}')", [PRODUCT])
+    # Each row makes a customer buy its product while a handler runs.
+    setup.execute("CREATE TABLE races (id text, number serial)")
+
+
+def connect() -> Iterator[Connection]:
+    with Connection.connect(DSN) as db:
+        yield db
+
+
+def buy_if_racing(id: str) -> None:
+    with Connection.connect(DSN) as customer:
+        take_race = "DELETE FROM races WHERE number = (SELECT min(number) FROM races WHERE id = %s)"
+        if customer.execute(take_race, [id]).rowcount:
+            customer.execute("UPDATE products SET stock = stock - 1 WHERE id = %s", [id])
+
+
+class Change(BaseModel):
+    value: int
+    others: list[str] = []
+
+
+Db = Annotated[Connection, Depends(connect)]
+customers = ThreadPoolExecutor(1)
+guard = Guard(DSN, unguarded=["POST /products"])
+app = FastAPI(lifespan=guard.lifespan)
+install(app)
+
+
+@app.get("/products")
+@app.post("/products")
+def search(db: Db) -> list[int]:
+    return [price for (price,) in db.execute("SELECT price FROM products")]
+
+
+@app.get("/products/{id}/price")
+@etag(guard, PRODUCT, direct=True)
+def read(id: str, db: Db) -> list[int]:
+    if row := db.execute("SELECT price, stock FROM products WHERE id = %s", [id]).fetchone():
+        return list(row)
+    raise HTTPException(404)
+
+
+@app.post("/products/{id}/edit")
+@guarded(guard, PRODUCT, "edit", protected=True, positions=True)
+def upsert(id: str, change: Change, db: Db) -> str:
+    sql = "INSERT INTO products VALUES (%s, %s, 5) ON CONFLICT (id) DO UPDATE SET price = excluded.price"
+    for each in [id, *change.others]:
+        db.execute(sql, [each, change.value])
+    return f"costs {change.value}"
+
+
+@app.post("/products/{id}/discount")
+@guarded(guard, PRODUCT, "discount", protected=True, positions=True, disregards_independent=True)
+def save_whole_row(id: str, change: Change, db: Db) -> int:
+    [(stock,)] = db.execute("SELECT stock FROM products WHERE id = %s", [id])
+    customers.submit(buy_if_racing, id).result()
+    db.execute("UPDATE products SET price = %s, stock = %s WHERE id = %s", [change.value, stock, id])
+    return change.value

@@ -1,0 +1,263 @@
+"""Read positions of agents and plain steps. The field "" lists the products, and any other read is direct."""
+
+import pytest
+
+from harness.selection import first_in_ci
+
+from .catalog import READS, WRITE, Catalog, Product
+from .shop import Order
+
+BOTH_WAYS = pytest.mark.parametrize("via", ["guard", "gateway"])
+
+
+@pytest.fixture(scope="module")
+def stock(shop, postgres):
+    routes = READS + "".join(f"{WRITE.replace('ACTION', name)} }}," for name in ("edit", "discount"))
+    with Catalog() as stock:
+        yield stock.start(shop, postgres.create_database(), "stock", routes)
+
+
+@pytest.fixture
+def allows_unapplied():
+    return True
+
+
+@pytest.fixture
+def order(shop):
+    return Order(shop, "product/{}")
+
+
+@pytest.fixture
+def via():
+    return "guard"
+
+
+@pytest.fixture
+def product(stock, order, via):
+    return Product(stock, order, via)
+
+
+def from_the_top(worker, product):
+    """Return the results of a new conversation that gets a hold, and then lists the products."""
+    hold = product.read(worker, "")
+    assert hold.is_held
+    return [hold, product.read(worker, "", hold)]
+
+
+@BOTH_WAYS
+def test_a_list_permits_writes_until_an_edit_which_only_a_direct_read_shows(take, product):
+    worker = take()
+    seen = [product.read(worker, "")]
+    for price in (90, 80):
+        seen.append(product.save(worker, price, *seen))
+        assert product.price == price, seen[-1].text
+
+    product.edit()
+    assert f"based: product/{product.id}. Read" in product.save(worker, 70, *seen).text
+    seen.append(product.read(worker, "", *seen))
+    assert worker.finish().error == "Unfinished"
+    assert "412" in product.save(worker, 70, *seen).text and product.price == 200
+
+    product.save(worker, 170, *seen, product.read(worker))
+    assert product.price == 170 and worker.finish().unapplied == [("conflict", 1)]
+
+
+def test_the_oldest_position_outlasts_trimming_and_a_checkpoint(take, product):
+    worker = take()
+    product.read(worker, "")
+    product.edit()
+    last = product.read(worker, "")
+    assert "412" in product.save(take(), 90, last).text and product.price == 200
+
+
+def test_a_tools_own_read_permits_no_write(take, product):
+    worker = take()
+    assert "428" in product.save(worker, 90, position=product.get()).text
+    listed = product.read(worker, "")
+    product.edit()
+    assert "412" in product.save(worker, 90, listed, position=product.get()).text and product.price == 200
+
+
+def test_agents_share_neither_a_writer_nor_the_sub_agents_direct_reads(take, product):
+    worker = take()
+    seen = [product.read(worker, "")]
+    seen.append(product.save(worker, 90, *seen))
+    seen.append(product.read(worker, "price", *seen))
+    calls = [worker.command("save", {}, [product.post(80)]), worker.command("read", {}, [product.get()])]
+    seen.append(worker.call("billing", calls, *seen))
+    assert "412" in product.save(worker, 70, *seen).text and product.price == 80
+
+
+def test_a_hold_has_the_positions_of_its_results_until_they_have_caused_a_conflict(take, product):
+    worker = take()
+    product.save(worker, 90, product.read(worker, ""))
+    product.edit()
+
+    seen = from_the_top(worker := take(), product)
+    assert "costs 90" in seen[0].text and "412" in product.save(worker, 80, *seen).text
+
+    seen = from_the_top(worker := take(), product)
+    assert "costs 90" not in seen[0].text
+    product.save(worker, 180, *seen)
+    assert product.price == 180 and worker.finish().unapplied == [("conflict", 1)]
+
+
+@pytest.mark.parametrize("price", first_in_ci(200, 100))
+def test_a_repeated_call_keeps_its_positions(take, product, price):
+    worker = take()
+    worker.call("save", [{"raise": "crash"}], product.read(worker, ""))
+    product.edit(price)
+    seen = from_the_top(worker := take(), product)
+    worker.call("save", [product.post(90)], *seen, product.read(worker))
+    assert product.price == {100: 90, 200: 200}[price]
+
+
+def test_a_stored_conversation_without_a_direct_read_ends_with_its_conflict(take, product):
+    worker = take()
+    listed = product.read(worker, "")
+    product.edit()
+    product.save(worker, 90, listed)
+    assert worker.finish().error == "Unfinished"
+
+    worker = take()
+    assert "412" in product.save(worker, 90, listed, product.save(worker, 90, listed)).text
+    assert worker.finish().unapplied == [("conflict", 0)]
+
+
+@BOTH_WAYS
+@pytest.mark.parametrize("races", first_in_ci(1, 0, 4))
+def test_the_price_of_a_selling_product_takes_one_approval(take, stock, order, product, races):
+    # The request passes only with both its direct read and its writer.
+    worker = take()
+    seen = [product.read(worker, "")]
+    product.edit()
+    seen.append(product.read(worker))
+    seen.append(product.save(worker, 190, *seen))
+    assert "awaits" in product.save(worker, 180, *seen, action="discount").text
+    worker.send("pause")
+    product.edit(190, stock=4)
+    product.decide("approve")
+    stock.db.execute("INSERT INTO races SELECT %s FROM generate_series(1, %s)", [product.id, races])
+
+    order.assign()
+    for _ in range(races + 1):
+        seen = from_the_top(worker := take(), product)
+        if not (saved := product.save(worker, 180, *seen, action="discount")).error:
+            break
+    assert product.read(worker).text == f"[180,{4 - races}]", saved.text
+    assert not product.pending and worker.finish().unapplied == []
+
+
+@pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
+def test_an_edit_outdates_an_approval(take, product):
+    worker = take()
+    product.save(worker, 90, product.read(worker, ""), action="discount")
+    product.decide("approve")
+    product.edit()
+
+    seen = [*from_the_top(worker := take(), product), product.read(worker)]
+    assert "412" in product.save(worker, 90, *seen, action="discount").text
+    assert "awaits" in product.save(worker, 90, *seen, action="discount").text and product.price == 200
+    product.decide("approve")
+    product.save(worker, 90, *seen, action="discount")
+    assert product.price == 90
+
+
+@pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
+def test_a_plain_step_passes_a_position_on_and_binds_its_approval(take, product):
+    worker = take()
+
+    def discount():
+        write = product.post(90, "discount") | {"position": product.get("")}
+        return worker.send("unwrapped", body={"step": "discount", "effect": write})
+
+    discount()
+    product.decide("approve")
+    product.edit()
+    assert "412" in discount().text and product.price == 200
+
+    discount()
+    product.decide("approve")
+    discount()
+    assert product.price == 90
+
+
+@pytest.mark.parametrize("client", first_in_ci(None, "requests", "async"))
+def test_a_declared_read_can_search_but_not_write(take, product, client):
+    worker, declared = take(), {"method": "POST", "read": True, "client": client}
+    assert "428" in worker.call("read", [product.post(1) | declared]).text
+    product.save(worker, 90, worker.call("read", [product.get("") | declared]), client=client)
+    assert product.price == 90 and worker.finish().unapplied == []
+
+
+@pytest.mark.matrix
+@BOTH_WAYS
+def test_a_create_permits_a_save(take, product):
+    product.delete()
+    worker = take()
+    saved = product.save(worker, 80, product.save(worker, 90))
+    assert product.price == 80
+    product.edit()
+    assert "412" in product.save(worker, 70, saved).text
+
+
+@pytest.mark.matrix
+def test_a_404_that_raises_is_a_direct_read_for_later_replies(take, product):
+    worker = take()
+    listed = product.read(worker, "")
+    product.delete()
+    assert worker.call("read", [product.get()], listed, reply="a").error
+    assert "412" in worker.call("save", [product.post(90)], listed, reply="a", position=1).text
+    assert not worker.call("save", [product.post(90)], listed).error
+
+
+@pytest.mark.matrix
+def test_a_conflict_blocks_until_each_of_its_resources_is_read(take, shop, stock):
+    product, *others = (Product(stock, Order(shop), "guard") for _ in range(3))
+    worker = take(Order(shop, *(f"product/{each.id}" for each in (product, *others))))
+    listed = product.read(worker, "")
+    for other in others:
+        other.edit()
+
+    stale = product.save(worker, 90, listed, json={"value": 90, "others": [each.id for each in others]})
+    for other in sorted(others, key=lambda each: each.id):
+        assert other.id in stale.text and worker.finish().error == "Unfinished"
+        other.read(worker)
+    assert worker.finish().unapplied == [("conflict", 0)]
+
+
+@pytest.mark.matrix
+def test_an_older_checkpoint_loses_its_writer(take, product):
+    worker = take()
+    seen = [product.save(worker, 90, product.read(worker, ""))]
+    product.save(worker, 80, *seen)
+    worker = take()
+    assert "412" in product.save(worker, 70, *seen, product.save(worker, 70, *seen)).text
+
+
+@pytest.mark.matrix
+@BOTH_WAYS
+@pytest.mark.parametrize("price", [100, 200])
+def test_a_position_outlives_its_job(take, order, product, price):
+    worker = take()
+    listed = product.read(worker, "")
+    worker.finish()
+    product.edit(price)
+    order.assign_next()
+    product.save(take(), 90, listed)
+    assert product.price == {100: 90, 200: 200}[price]
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("allows_unapplied", [False])
+@pytest.mark.parametrize("is_reread", [False, True])
+def test_another_write_to_its_url_closes_a_conflict_only_after_a_read(take, shop, stock, is_reread):
+    product, other = (Product(stock, Order(shop), "guard") for _ in range(2))
+    worker = take(order := Order(shop, f"product/{product.id}", f"product/{other.id}"))
+    listed = product.read(worker, "")
+    other.edit()
+    product.save(worker, 90, listed, json={"value": 90, "others": [other.id]})
+    assert not product.save(worker, 80, listed, other.read(worker, "price" if is_reread else "")).error
+    if worker.finish().error:
+        take(order).finish()
+    assert order.is_finished == is_reread
