@@ -225,12 +225,17 @@ function withHeaders(init?: RequestInit): RequestInit | undefined {
 }
 
 /** Calls `use` before the body has been read, so that a step learns of a write that its function does not await. */
-function releasing(
+async function releasing(
   preparing: Promise<Prepared>,
   use: (preparing: Promise<Prepared>) => Promise<Response>,
 ): Promise<Response> {
   const prepared = preparing.catch(() => undefined);
-  return use(preparing).finally(() => prepared.then((request) => request && release(request)));
+  try {
+    return await use(preparing);
+  } finally {
+    const request = await prepared;
+    if (request) await release(request);
+  }
 }
 
 /** Avoids `headers()`, which counts as a write even for a preview. */

@@ -30,8 +30,8 @@ export function isOpaque(value: object): boolean {
     // Libraries attach non-enumerable bookkeeping to plain objects, which is not part of their value.
     return member.enumerable ? typeof name === "symbol" : classes.length > 0;
   };
+  if (classes.length === 0) return Object.getOwnPropertySymbols(value).some(hidesData);
   if (Reflect.ownKeys(value).some(hidesData)) return true;
-  if (classes.length === 0) return false;
   if (classes.some(hasPrivateState)) return true;
   if (Object.keys(value).length === 0) return hasMethods(value);
   return inheritedMembers(value).some(([name, member]) => member.get && !isDerived(value, name));

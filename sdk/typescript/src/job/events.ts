@@ -3,6 +3,7 @@ import { createHash } from "node:crypto";
 import { warnOnce } from "../errors.js";
 import { type Evidence, isSuccess } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
+import { parseUrl } from "../request/url.js";
 import type { HistoryEntry } from "../types.js";
 import type { Route } from "./route.js";
 
@@ -68,7 +69,7 @@ export interface Finding extends Pick<HistoryEntry, "number" | "sends"> {
 
 /** Returns the method and URL under which a write is recorded. The query can hold a credential. */
 export function targetOf({ url, init }: Prepared): string {
-  const { origin, pathname } = new URL(url);
+  const { origin, pathname } = parseUrl(url);
   return `${init.method} ${origin}${pathname}`;
 }
 
@@ -92,7 +93,7 @@ export function findingOf(
 export function warnIfUnguarded({ url }: Prepared, { ok, headers }: Response): void {
   if (!ok || headers.has("Ringfence-Outcome")) return;
   warnOnce(
-    `a route of ${new URL(url).origin} is not guarded, so a retry can repeat a write to it`,
+    `a route of ${parseUrl(url).origin} is not guarded, so a retry can repeat a write to it`,
     "guard the route, call it through the gateway, or make the write in a run-once function",
   );
 }

@@ -4,6 +4,7 @@ import type { TakenLease } from "../lease/lease.js";
 import { debugJob } from "../log.js";
 import { problemOf } from "../request/evidence.js";
 import type { Fetch } from "../request/prepare.js";
+import { parseUrl } from "../request/url.js";
 import { backoffMs, now, sleep } from "../time.js";
 import type { OperationState } from "../types.js";
 import { guardOf } from "./events.js";
@@ -71,7 +72,7 @@ export async function lookUp(
 }
 
 export function originOf(target: string): string {
-  return new URL(target.slice(target.indexOf(" ") + 1)).origin;
+  return parseUrl(target.slice(target.indexOf(" ") + 1)).origin;
 }
 
 async function send(

@@ -2,6 +2,7 @@
 import { createHash } from "node:crypto";
 import { unescape } from "node:querystring";
 import { InvalidRequest } from "../errors.js";
+import { parseUrl } from "../request/url.js";
 import type { HistoryEntry } from "../types.js";
 
 /** Leaves room for the marks within the cluster's limit. */
@@ -74,7 +75,7 @@ export function isShard(part: Part): boolean {
 
 /** Returns the headers of a request by name, and then its query parameters in their order. */
 export function partsOf(url: string, headers: Headers, declared: Declared = []): Part[] {
-  const { host, search } = new URL(url);
+  const { host, search } = parseUrl(url);
   const isPart = ([name, value]: Part) =>
     (declared.includes(name) || !IGNORED_HEADER.test(name)) && !(name === "host" && value === host);
   return [...[...headers].filter(isPart), ...search.slice(1).split("&").filter(Boolean).map(queryPart)];

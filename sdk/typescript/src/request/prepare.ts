@@ -3,6 +3,7 @@ import { types } from "node:util";
 import { parseJson } from "../transport/wire.js";
 import { RequestDigest } from "./digest.js";
 import { Spool } from "./spool.js";
+import { parseUrl } from "./url.js";
 
 export type Fetch = typeof globalThis.fetch;
 export type FetchInput = Parameters<Fetch>[0];
@@ -90,7 +91,7 @@ export function keyOf({ init }: Prepared): string | undefined {
 
 /** Names a request in a message. Its query can hold a credential. */
 export function labelOf({ url, init }: Prepared): string {
-  return `${init.method} ${new URL(url).pathname}`;
+  return `${init.method} ${parseUrl(url).pathname}`;
 }
 
 function isInMemory(body: unknown): boolean {

@@ -8,13 +8,17 @@ interface TextResponse {
   text: string;
 }
 
-/** One send to one node. It collects the response itself, because undici's `request` builds a stream for each. */
+/**
+ * One send to one node. It collects the response itself, because undici's `request` builds a stream for each.
+ *
+ * It has undici's older callbacks, because the newer ones decode every header.
+ */
 export class Attempt implements Dispatcher.DispatchHandler {
   readonly sentAt = now();
   readonly #chunks: Buffer[] = [];
   #status = 0;
   #isAborted = false;
-  #controller?: Dispatcher.DispatchController;
+  #abort?: (reason: Error) => void;
   #resolve?: (response: TextResponse) => void;
   #reject?: (error: Error) => void;
 
@@ -30,28 +34,30 @@ export class Attempt implements Dispatcher.DispatchHandler {
 
   abort(): void {
     this.#isAborted = true;
-    this.#controller?.abort(new Error("the request was abandoned"));
+    this.#abort?.(new Error("the request was abandoned"));
   }
 
-  onRequestStart(controller: Dispatcher.DispatchController): void {
-    this.#controller = controller;
+  onConnect(abort: (reason: Error) => void): void {
+    this.#abort = abort;
     // A request that was abandoned while it waited for a connection must not be sent.
     if (this.#isAborted) this.abort();
   }
 
-  onResponseStart(_: unknown, status: number): void {
+  onHeaders(status: number): boolean {
     this.#status = status;
+    return true;
   }
 
-  onResponseData(_: unknown, chunk: Buffer): void {
+  onData(chunk: Buffer): boolean {
     this.#chunks.push(chunk);
+    return true;
   }
 
-  onResponseEnd(): void {
+  onComplete(): void {
     this.#resolve?.({ status: this.#status, text: decoder.decode(Buffer.concat(this.#chunks)) });
   }
 
-  onResponseError(_: unknown, error: Error): void {
+  onError(error: Error): void {
     this.#reject?.(error);
   }
 }

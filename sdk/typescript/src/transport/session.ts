@@ -1,6 +1,6 @@
 import { ApiError, ConfigurationError, InvalidRequest, RingfenceError } from "../errors.js";
 import { checkDuration } from "../time.js";
-import { Call, type PreparedRequest, type Reply } from "./call.js";
+import { Call, type Reply } from "./call.js";
 import { closedError, type Nodes } from "./nodes.js";
 import type { TokenSource } from "./settings.js";
 import { quoteKey, toJson } from "./wire.js";
@@ -97,28 +97,15 @@ export class Session {
     if (body !== undefined) headers["content-type"] = "application/json";
     if (key !== undefined) headers["idempotency-key"] = quoteKey(key);
     if (this.nodes.compactGrants) headers.prefer = "compact-grant";
-    return this.#call<T>({
-      method,
-      path,
-      headers,
-      body,
-      key,
-      readOnly,
-      urgent,
-      timeoutMs,
-      waitMs,
-      signal,
-    });
-  }
+    const request = { method, path, headers, body, key, readOnly, urgent, timeoutMs, waitMs, signal };
 
-  async #call<T>(request: PreparedRequest): Promise<Reply<T>> {
     const sent = this.#token;
     try {
       return await Call.send<T>(this.nodes, request);
     } catch (error) {
       if (!(await this.replaceToken(error, sent))) throw error;
-      const headers = { ...request.headers, ...this.headers(request.path) };
-      return Call.send<T>(this.nodes, { ...request, headers, inDoubt: (error as ApiError).inDoubt });
+      const renewed = { ...headers, ...this.headers(path) };
+      return Call.send<T>(this.nodes, { ...request, headers: renewed, inDoubt: (error as ApiError).inDoubt });
     }
   }
 }
