@@ -11,7 +11,8 @@ from .support import grant_for
 SHOP = """
     CREATE TABLE products (id integer PRIMARY KEY, price integer DEFAULT 10, quantity integer DEFAULT 5,
         updated timestamptz);
-    CREATE TABLE stock (id integer PRIMARY KEY REFERENCES products ON DELETE CASCADE, shelf integer DEFAULT 0);
+    CREATE TABLE stock (id integer PRIMARY KEY REFERENCES products ON DELETE CASCADE,
+        shelf integer DEFAULT 0);
     CREATE TABLE offers (id integer PRIMARY KEY, product integer REFERENCES products ON DELETE CASCADE);
     INSERT INTO products SELECT generate_series(1, 4);
     INSERT INTO stock SELECT generate_series(1, 4);

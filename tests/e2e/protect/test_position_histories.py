@@ -25,7 +25,8 @@ WRITES = {
     "bulk": "UPDATE products SET price = {new} WHERE id >= {id}",
     "attach": "INSERT INTO offers SELECT {new}, id FROM products WHERE id = {id} FOR KEY SHARE",
     "cascade": "DELETE FROM products WHERE id = {id}",
-    "upsert": """INSERT INTO products VALUES ({id}, {new}, {new}) ON CONFLICT (id) DO UPDATE SET price = {new};
+    "upsert": """INSERT INTO products VALUES ({id}, {new}, {new})
+            ON CONFLICT (id) DO UPDATE SET price = {new};
         INSERT INTO stock VALUES ({id}, {new}) ON CONFLICT DO NOTHING""",
 }
 COMPACT = "SELECT ringfence.compact('product/{id}'), ringfence.compact('product/{id}', independent => true)"
