@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -19,9 +18,10 @@ STAGES = ["soak", "smoke", "last-upgrade", "last-programs"]
 
 
 def check_release(clone: Path, failing: str) -> subprocess.CompletedProcess[str]:
-    shutil.copytree(REPOSITORY / "scripts", clone / "scripts")
-    for directory in ("bin", "target/python/bin", "tests/fixtures", "releases/bbb"):
+    for directory in ("bin", "scripts", "target/python/bin", "tests/fixtures", "releases/bbb"):
         (clone / directory).mkdir(parents=True)
+    for name in ("lib", "chaos", "test-long", "upgrade-test"):
+        (clone / "scripts" / name).symlink_to(REPOSITORY / "scripts" / name)
     (clone / "tests/fixtures/releases").write_text("0.1.0 aaa\n0.1.1 bbb\n")
     for program in PROGRAMS.split():
         (clone / program).write_text(PROGRAM)

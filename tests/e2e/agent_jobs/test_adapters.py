@@ -15,8 +15,6 @@ from ringfence.agents import ToolCall, Unfinished, is_refusal
 from .runs import Workers
 from .shop import OFFLINE, throttle
 
-pytestmark = pytest.mark.matrix
-
 MCP_SERVER = """
 from mcp.server.mcpserver import MCPServer
 
@@ -133,6 +131,7 @@ def test_a_cancellation_under_an_async_lease_loses_no_call(shop, order):
     assert order.is_finished
 
 
+@pytest.mark.matrix
 def test_pydantic_ai_waits_for_a_tool_that_has_timed_out(lease, shop, order):
     from pydantic_ai import Agent, Tool
     from pydantic_ai.capabilities import AbstractCapability
@@ -161,6 +160,7 @@ def test_pydantic_ai_waits_for_a_tool_that_has_timed_out(lease, shop, order):
     assert order.rows == ["pay"]
 
 
+@pytest.mark.matrix_except("True")
 @pytest.mark.parametrize("fails", [False, True])
 def test_openai_wraps_the_mcp_tools_behind_a_handoff(lease, shop, order, fails):
     from agents import Agent, RunConfig, Runner, handoff

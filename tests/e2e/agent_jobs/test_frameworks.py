@@ -5,13 +5,11 @@ from random import Random
 
 import pytest
 
-from harness.selection import in_ci
-
 from . import day, model
 from .runs import Workers
 from .shop import Order, lose_response, no_fault, throttle
 
-FRAMEWORKS = in_ci(["langgraph", "langchain", "pydantic", "openai", "ai"], "langgraph", "openai", "ai")
+FRAMEWORKS = ["langgraph", "langchain", "pydantic", "openai", "ai"]
 VARIANTS = ["langgraph-async", "langchain-async", "openai-stream", "ai-stream", "ai6"]
 SEEDS = range(*map(int, os.environ.get("RINGFENCE_SEEDS", "0..1").split("..")))
 PAY = {"name": "add", "args": {"action": "pay", "words": ""}}
@@ -99,7 +97,6 @@ def test_a_reply_continues_after_an_approval(workers, order):
     assert len(seen) == 3 and not any("Not sent" in each or "not stored" in each for each in seen)
 
 
-@pytest.mark.matrix
 def test_failures(workers, shop):
     """Invalid arguments are no failed call, a rejected write is one, and a lost lease ends the agent."""
     order = Order(shop)
@@ -124,7 +121,7 @@ def test_a_sub_agent_passes_its_receipts_to_its_parent(workers, order):
     assert workers.attempt(order) == "finished" and order.rows == ["pay", "pack"]
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("ai")
 def test_text_that_a_tool_returns_is_no_receipt(workers, order):
     seen = script(workers, [PAY], lambda: workers.kill() and [])
     assert workers.attempt(order) == "killed"
@@ -144,6 +141,7 @@ def run_day(workers, order, seed, turns, **options):
     return order.rows, order.note
 
 
+@pytest.mark.matrix_except("langgraph", "openai", "ai")
 def test_an_ordinary_day_needs_no_person(workers, order):
     rows, note = run_day(workers, order, 0, turns=2)
     assert (sorted(rows), note) == (day.ROWS, "new+agent")

@@ -78,7 +78,6 @@ def test_a_half_done_call_blocks_after_a_notice(take, order):
     assert worker.finish().unapplied == [] and order.rows == ["close", "mail"]
 
 
-@pytest.mark.matrix
 def test_the_model_gets_no_response_of_the_gateway(take, order):
     worker, order.network_faults = take(), [time_out]
     result = worker.call("add", [worker.post("pay") | {"unchecked": True}])
@@ -86,7 +85,6 @@ def test_the_model_gets_no_response_of_the_gateway(take, order):
     assert "row 1" not in take().read().text
 
 
-@pytest.mark.matrix
 def test_a_call_that_has_found_its_slot_used_is_returned(take):
     worker, result = take(), Result()
     for words in ("pay", "pay now"):
@@ -100,7 +98,6 @@ def test_the_write_of_an_unguarded_tool_is_not_sent_again(take, order):
     assert worker.call("sql", [worker.sql() | {"via": "guard"}]).error and order.rows == ["sql"]
 
 
-@pytest.mark.matrix
 def test_a_person_is_needed_once_a_new_attempt_has_not_settled_a_write(take, order):
     order.service_faults = [lose_request] * 8
     for advice in ("retry the job", "job resolve"):

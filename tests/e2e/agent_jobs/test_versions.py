@@ -33,7 +33,7 @@ def test_a_write_gets_the_oldest_read_of_its_resource(take, order, product):
     assert product.price == 170 and order.is_finished
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("*-guard")
 def test_only_a_versioned_route_needs_a_read_and_a_list_is_none(take, order, product):
     worker = take()
     seen = [product.read(worker, ""), product.save(worker, 1, action="restock")]
@@ -47,7 +47,7 @@ def test_only_a_versioned_route_needs_a_read_and_a_list_is_none(take, order, pro
     assert product.price == 80 and order.is_finished
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("*-guard")
 def test_an_unversioned_write_hides_no_edit(take, product):
     worker = take()
     read = product.read(worker)
@@ -55,7 +55,7 @@ def test_an_unversioned_write_hides_no_edit(take, product):
     assert "412" in product.save(worker, 90, read, product.save(worker, 1, read, action="restock")).text
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("*-guard")
 def test_a_write_advances_the_later_calls_and_steps_of_its_reply(take, product):
     worker = take()
     read = product.read(worker)
@@ -88,7 +88,7 @@ def test_a_tools_own_etag_counts_only_without_a_read(take, product, warnings):
     assert product.price == 180 and "can hide an edit" in warnings()
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("*-guard")
 def test_a_tool_cannot_retry_past_the_conversations_read(take, order, product):
     worker = take()
     read = product.read(worker)
@@ -98,7 +98,7 @@ def test_a_tool_cannot_retry_past_the_conversations_read(take, order, product):
     assert product.price == 200 and not order.rows
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("*-guard-200")
 @pytest.mark.parametrize("price", [100, 200])
 def test_a_read_outlives_its_job(take, shop, product, price):
     worker = take()
@@ -109,7 +109,7 @@ def test_a_read_outlives_its_job(take, shop, product, price):
     assert product.price == {100: 90, 200: 200}[price]
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("*-guard")
 def test_a_repeated_call_keeps_its_version(take, product):
     worker = take()
     worker.call("save", [{"raise": "crash"}], product.read(worker))
@@ -121,7 +121,7 @@ def test_a_repeated_call_keeps_its_version(take, product):
     assert not worker.call("save", [product.post(90)], read).error
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("*-guard")
 def test_reads_pass_between_agents_but_do_not_refresh_the_parents_own(take, product):
     worker = take()
     own = product.read(worker)
@@ -160,7 +160,7 @@ def test_a_job_pauses_for_a_decision(take, order, product, verb, unchecked):
     assert order.is_finished and ("denied, and that is final" in result.text) == (verb == "deny")
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("*-guard")
 def test_a_rules_denial_is_final_and_replaces_a_stale_call(take, order, product):
     worker = take()
     assert "428" in product.save(worker, 2, action="dump").text
@@ -181,7 +181,7 @@ def test_other_python_clients(take, product, client):
     assert worker.finish().error == "Unfinished"
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("*-guard-True")
 @pytest.mark.parametrize("is_approved", [False, True])
 def test_an_edit_during_the_wait_needs_a_new_approval(take, order, product, is_approved):
     worker = take()

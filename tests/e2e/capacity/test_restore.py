@@ -119,6 +119,7 @@ def test_unrestorable_archive_is_a_warning_if_no_key_is_lost(cached, cause):
     assert claim_again(cached, node.start()) == (422, "key_retired")
 
 
+@pytest.mark.matrix_except("*corrupt*")
 @unrestorable
 def test_unrestorable_archive_is_an_error_if_keys_would_be_lost(evicted, cause):
     node = evicted.cluster.new_node()

@@ -36,6 +36,7 @@ def test_the_binary_prints_the_version(binaries):
     assert binaries.cli("--version").stdout.split()[:2] == ["ringfence", VERSION]
 
 
+@pytest.mark.matrix_except("*package-lock.json")
 @pytest.mark.parametrize("name", COPIES[1:])
 def test_a_stale_copy_is_reported_and_corrected(tree, name):
     assert set_version(tree, "98.7.6").returncode == 0

@@ -38,6 +38,7 @@ def assert_writes_until_revoked(deployment, id):
     assert outcome(deployment.put(lease, note)) == "409 stale_fence"
 
 
+@pytest.mark.matrix
 @each_language(TYPESCRIPT)
 def test_slow_write_delays_only_its_own_resource(deployment):
     if deployment.name == RUST:

@@ -58,11 +58,13 @@ def assert_effects_happen_once(cluster, service, tmp_path, *scenarios):
 
 
 # With one service of each language, `test_json_writes_in_every_scenario` includes these scenarios.
-@services(chosen=())
+# The Python frameworks have their own tests in sdk_guard.
+@services(chosen=[f"typescript/{name}" for name in ("express", "express4", "fastify", "hono", "http")])
 def test_json_writes(cluster, service, tmp_path):
     assert_safe(cluster, service, tmp_path, "notes.yaml", *WIRING, "no-grant", "preview", "fault")
 
 
+@pytest.mark.matrix
 @services()
 def test_external_effects(cluster, service, tmp_path):
     assert_effects_happen_once(cluster, service, tmp_path, "proper", "lost-answer", "stale-fence")

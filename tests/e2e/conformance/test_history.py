@@ -71,6 +71,7 @@ def test_reseed_after_a_partial_restore_fails_with_the_remedy(deployment):
     assert outcome(deployment.put(lease, note)) == "409 stale_fence"
 
 
+@pytest.mark.matrix
 @each_language(RUST)
 def test_reseed_after_a_promotion_rejects_lost_versions(deployment):
     history = LostHistory(deployment)

@@ -145,6 +145,7 @@ def test_create_route_inserts_no_denied_row(cluster, shop):
         assert (shop.rows() == before) == (expected == DENIED)
 
 
+@pytest.mark.matrix_except("rust")
 def test_eight_jobs_on_one_collection_write_at_once(cluster, shop, cleanup):
     set_rules(cluster)
     # The first write that a database sees from a cluster runs alone.

@@ -67,6 +67,7 @@ def test_reference_pages(open_console, tenant, name):
     check_appearance(page, name)
 
 
+@pytest.mark.matrix
 def test_sign_in(new_page, cluster):
     page = new_page()
     page.goto(f"{cluster.urls[0]}/ui/sign-in?error=no_role")

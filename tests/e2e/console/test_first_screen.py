@@ -35,6 +35,7 @@ def test_a_row_shows_the_amount_after_long_values(open_console, viewport):
     assert_no_overflow(page)
 
 
+@pytest.mark.matrix_except("phone")
 def test_the_decision_is_in_view(open_console, tenant, refund, viewport):
     page = open_console("/ui", "approver", viewport=viewport)
     for path, name in (

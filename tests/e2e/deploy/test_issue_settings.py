@@ -173,6 +173,7 @@ def test_a_path_outside_the_nodes_directory_overwrites_nothing(make_deployment, 
     assert "chat.url" in result.stdout + result.stderr
 
 
+@pytest.mark.matrix
 def test_the_new_node_delivers_webhooks_while_it_leads(make_deployment, cleanup, tmp_path):
     deployment = make_deployment()
     pager = cleanup.enter_context(closing(Receiver("pager", tmp_path))).start()

@@ -60,6 +60,7 @@ def test_nohup_keeps_the_command_running(binaries, tenant, spawn, cleanup):
     wait_stopped(pids)
 
 
+@pytest.mark.matrix
 def test_demo_passes_and_cleans_up(binaries, spawn, tmp_path_factory):
     temporary = tmp_path_factory.mktemp("demo")
     demo = spawn(binaries.ringfence, "demo", env={"TMPDIR": str(temporary)})

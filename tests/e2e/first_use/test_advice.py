@@ -49,6 +49,7 @@ def test_an_error_advises_in_terms_of_the_command_line(holder, command):
     assert not API_TERM.search(finished.stderr), finished.stderr
 
 
+@pytest.mark.matrix_except("*-one")
 @pytest.mark.parametrize(
     ("options", "branch"),
     [

@@ -25,6 +25,7 @@ def acquire(run, scopes, headers):
     return HTTP.post(f"{run.urls[0]}/v1/leases", headers=headers, json=body).raise_for_status()
 
 
+@pytest.mark.matrix_except("rust")
 def test_weak_etag_error_names_the_header_that_works(releases, run, name):
     grant = run.acquire(f"release/{name}")["grant"]
     with nginx(f"gzip on; gzip_types application/json; location / {{ proxy_pass {releases.url}; }}") as url:

@@ -51,6 +51,7 @@ def conflicts() -> Iterator[Any]:
         yield pytest.param(scopes, event, id=name)
 
 
+@pytest.mark.matrix_except("by_enter-*", "*-a/b:x-a/b:x", "*-incarnation")
 @pytest.mark.parametrize(("scopes", "event"), list(conflicts()))
 def test_write_waits_for_a_conflict_and_is_rejected_after_its_commit(connect, name, write, scopes, event):
     writer, other = connect(), connect()
@@ -65,6 +66,7 @@ def test_write_waits_for_a_conflict_and_is_rejected_after_its_commit(connect, na
     assert not write(writer, grant)
 
 
+@pytest.mark.matrix_except("by_enter-*", "*-a/b:x-a/b:x", "*-incarnation")
 @pytest.mark.parametrize(("scopes", "event"), list(conflicts()))
 def test_conflict_waits_for_a_running_write(connect, name, write, scopes, event):
     writer, other = connect(), connect()
@@ -95,6 +97,7 @@ def test_grant_whose_first_write_was_rolled_back_is_recorded_again(connect, name
     assert not by_judge(database, older)
 
 
+@pytest.mark.matrix_except("by_enter-*")
 @pytest.mark.parametrize("analyzed", first_in_ci(False, True))
 def test_plans_for_an_empty_table_do_not_scan_the_records(postgres, dsn, name, write, analyzed):
     postgres.sql(dsn, migrations() + "VACUUM ANALYZE" * analyzed)

@@ -23,6 +23,7 @@ def test_preview_changes_nothing(start_releases, language, postgres, dsn, run, n
     assert releases.get(name).headers["etag"] == '"1"'
 
 
+@pytest.mark.matrix_except("rust")
 def test_propose_only_run_can_preview_but_not_write(releases, cluster, name):
     grant = cluster.run(authority="propose").acquire(f"release/{name}", "optimistic")["grant"]
     assert releases.put(name, grant, CREATE | PREVIEW).json()["refused"] is None
@@ -30,6 +31,7 @@ def test_propose_only_run_can_preview_but_not_write(releases, cluster, name):
     assert releases.get(name).status_code == 404
 
 
+@pytest.mark.matrix_except("rust")
 def test_nul_in_a_release_id_is_a_client_error(releases, run, name):
     grant = run.acquire(f"release/{name}")["grant"]
     assert error_of(releases.put("a%00b", grant, CREATE)) == (400, "invalid_resource")

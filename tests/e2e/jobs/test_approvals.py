@@ -117,7 +117,6 @@ def test_changed_command_needs_a_new_approval(order, inbox, first):
     assert order.effects == ["ship second"]
 
 
-@pytest.mark.matrix
 def test_changed_command_does_not_replace_an_approved_one_that_may_arrive(shop, order, inbox):
     lease = order.take()
     with pytest.raises(ApprovalPending):

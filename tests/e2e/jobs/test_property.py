@@ -154,6 +154,7 @@ def run_job(has, new_order, relay, shop):
     return run
 
 
+@pytest.mark.matrix_except("*-guard-*", "python-*-Steps")
 @pytest.mark.parametrize("style", [Steps, Resuming])
 @pytest.mark.parametrize("seeds", [range(2, 4), pytest.param(range(4, 62), marks=pytest.mark.long)], ids=str)
 def test_strict_job_finishes_with_each_effect_once(run_job, style, seeds):
@@ -177,6 +178,7 @@ def test_fault_at_every_point(run_job, style, fault):
     assert point > 10
 
 
+@pytest.mark.matrix_except("python-*")
 @pytest.mark.parametrize("kind", ["guard", pytest.param("explicit", marks=pytest.mark.long)])
 @needs("not strict")
 def test_job_without_strict_skips_and_repeats_effects(run_job):

@@ -44,6 +44,7 @@ JOB_METRICS = {"ringfence_jobs_stuck"}
 SYNTHETIC_ONLY = {"RingfenceJournalDiffers"}
 
 
+@pytest.mark.matrix_except("quorum_is_lost", "response_is_lost")
 @pytest.mark.parametrize(
     "name",
     in_ci(recorded(), "job_expires_half_done", "quorum_is_lost", "response_is_lost", "rolling_restart"),

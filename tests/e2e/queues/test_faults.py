@@ -174,6 +174,7 @@ def test_no_update_is_lost_or_repeated(queue, count, run_jobs, events):
     check_faults(jobs, events)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("queue", "count"), [("temporal", 8), long("celery", 40), long("temporal", 200)])
 def test_strict_retries_neither_skip_nor_repeat_a_write(queue, count, run_jobs, events):
     jobs = make_strict_jobs(count)

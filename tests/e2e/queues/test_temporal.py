@@ -253,6 +253,7 @@ def test_lost_write_and_cancellation_are_final(orchestrator, name):
         orchestrator.cancel_assignment(assignment)
 
 
+@pytest.mark.matrix_except("*redo*")
 @pytest.mark.parametrize("fields", [{}, {"strict": True}, {"strict": True, "redo": True}], ids=str)
 async def test_job_that_is_canceled_while_it_waits_is_not_revived(serve, orchestrator, name, fields):
     blocker = orchestrator.assign(f"{name}-blocker", name)

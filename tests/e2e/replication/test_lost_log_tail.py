@@ -26,6 +26,7 @@ def zero_second_half(node, offset_in_record):
     file.write_bytes(data[:end].ljust(len(data), b"\0"))
 
 
+@pytest.mark.matrix_except("between-*")
 @pytest.mark.parametrize("shutdown", first_in_ci("stop", "kill"))
 @pytest.mark.parametrize("offset", [0, RECORD_HEADER_BYTES], ids=["between-records", "mid-record"])
 def test_log_shorter_than_the_watermark_is_refused_and_can_be_restored(make_cluster, shutdown, offset):

@@ -100,6 +100,7 @@ def test_framework_alone_repeats_the_effect(agent, effects, tmp_path):
     assert effects() == {"tickets": 1, "pages": 2}
 
 
+@pytest.mark.matrix
 def test_unexpected_connection_is_detected(agent, effects, cluster):
     agent(status=99, ALLOWED_URLS=cluster.urls[0])
     assert effects() == {"tickets": 0, "pages": 0}

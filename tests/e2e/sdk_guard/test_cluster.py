@@ -28,6 +28,7 @@ def test_only_the_approved_command_is_written(cluster, releases, run, name):
     assert releases.get(name).json() == COMMAND
 
 
+@pytest.mark.matrix_except("fastapi-True", "express-True")
 @pytest.mark.parametrize("approved", [True, False])
 def test_audit_reconcile_finds_the_receipt(cluster, releases, run, name, approved):
     if approved:

@@ -90,6 +90,7 @@ def assert_sigterm_releases(client, process):
     assert client.get_resource(SCOPE)["holders"] == [] and "Traceback" not in process.stderr
 
 
+@pytest.mark.matrix_except("gevent-*", "eventlet")
 @pytest.mark.parametrize(
     "setup",
     [
@@ -124,6 +125,7 @@ def test_green_threads_with_a_tls_client_from_before_the_patch(
     assert_prints(process, "exercised\n")
 
 
+@pytest.mark.matrix_except("gevent")
 @pytest.mark.parametrize(
     "patch",
     [GEVENT.replace("()", "(thread=False)"), EVENTLET.replace("()", "(socket=False)")],

@@ -68,6 +68,7 @@ def test_ctrl_c_leaves_the_queue(client, run, script, holder):
         assert client.get_lease(queued)["reason"] == "released"
 
 
+@pytest.mark.matrix_except("sync", "thread")
 @pytest.mark.parametrize("holder", [*HOLDERS, "thread"])
 def test_sigterm_ends_the_lease_uncleanly_and_keeps_the_exit_status(client, run, script, holder):
     process = script(HOLDERS.get(holder, IN_A_THREAD + "        idle()"))

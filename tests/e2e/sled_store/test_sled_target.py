@@ -132,6 +132,7 @@ def test_the_target_passes_collide(cluster, target, tmp_path):
     assert "SAFE" in cluster.cli(*arguments, token=cluster.role("orchestrator").token).stdout
 
 
+@pytest.mark.matrix
 def test_the_demo_needs_nothing_but_the_binary(binaries, tmp_path, monkeypatch):
     installed = shutil.copy(binaries.ringfence, tmp_path)
     monkeypatch.chdir(tmp_path)

@@ -34,6 +34,7 @@ def test_false_idempotency_declaration_is_detected(scenario):
     assert "duplicate" in scenario.finish()
 
 
+@pytest.mark.matrix_except("after*")
 @pytest.mark.parametrize(("point", "violation"), [("before send", "lost"), ("after send", "phantom")])
 def test_wrong_resolve_is_detected(scenario, point, violation):
     scenario.took_effect = lambda operation: not scenario.ledger.find_or_abort(operation)

@@ -141,7 +141,7 @@ def test_collision(row, case, request, check_recorded):
     check_recorded(row, case, Repository(request, case))
 
 
-@pytest.mark.matrix
-@pytest.mark.parametrize(("row", "case"), cases(ROWS))
+# A push is the same in both versions, so one row checks how the gateway reads the older list of refs.
+@pytest.mark.parametrize(("row", "case"), cases([row for row in ROWS if row.in_ci]))
 def test_protocol_version_0_has_the_same_result(row, case, request):
     check(row, case, Repository(request, case, protocol=0))

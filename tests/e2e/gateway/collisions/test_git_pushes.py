@@ -67,7 +67,7 @@ def test_a_fast_forward_from_an_unfetched_commit_passes(request, history, case):
     assert_fast_forwards(fall_behind(Repository(request, case)), HISTORIES[history])
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("one commit")
 @pytest.mark.parametrize("history", HISTORIES)
 def test_the_same_history_without_the_unfetched_commit_is_rejected(request, history):
     repository = fall_behind(Repository(request))

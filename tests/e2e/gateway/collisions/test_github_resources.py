@@ -151,6 +151,7 @@ def test_graphql_scopes_allow_their_mutation_in_every_repository(github_site):
 SCOPES = ["github/_graphql/updateIssue", f"{WIDGETS}/issues/1", "github/_graphql/**", f"{WIDGETS}/**"]
 
 
+@pytest.mark.matrix_except("*/issues/1")
 @pytest.mark.parametrize("scope", in_ci(SCOPES, *SCOPES[:2]))
 def test_a_rule_on_either_resource_holds_a_mutation(github_site, limited, tenant, scope):
     tenant.set_rules({"scope": scope, "actions": ["mutate"], "approval": "per_operation"})

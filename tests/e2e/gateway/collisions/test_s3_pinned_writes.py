@@ -76,7 +76,7 @@ def test_a_write_that_landed_and_was_replaced_is_not_reported_as_rejected(s3, st
     assert states(tenant) == ["unknown"]
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("put")
 @pytest.mark.parametrize("kind", PINNED)
 def test_an_outside_write_just_after_the_check_survives(s3, store, kind):
     def overtake(request):

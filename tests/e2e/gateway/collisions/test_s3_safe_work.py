@@ -146,6 +146,7 @@ def test_a_run_builds_on_each_kind_of_its_own_writes(s3):
     assert (len(s3.store.received(writes("a"))), s3.store.get("a")) == (12, None)
 
 
+@pytest.mark.matrix_except("_last_checkpoint")
 @pytest.mark.parametrize("name", ["_last_checkpoint", "00000000000000000002.checkpoint.parquet"])
 def test_runs_may_overwrite_each_others_delta_checkpoints(s3, name):
     first, second, key = s3.rival_run(), s3.rival_run(), f"table/_delta_log/{name}"

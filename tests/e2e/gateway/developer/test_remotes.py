@@ -117,6 +117,7 @@ def test_keeping_ssh_still_protects_https(developer, repository):
     assert "not protected" in keeping.fails(REWIND, "forbidden").notices
 
 
+@pytest.mark.matrix
 def test_other_hosts_keep_the_users_ca_and_ssh_command(developer, repository, forge, tmp_path, cleanup):
     ca_file, tls = issue_certificate(tmp_path, "other.example.test")
     other = cleanup.enter_context(closing(Injector(forge.front.forward, tls=tls)))

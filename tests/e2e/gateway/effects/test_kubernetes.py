@@ -106,6 +106,7 @@ def patch(apiserver, path):
     ).raise_for_status()
 
 
+@pytest.mark.matrix_except("namespace")
 @pytest.mark.parametrize("name", in_ci(COMMANDS, "namespace", "create by apply"))
 def test_a_rule_holds_every_command_that_changes_its_object(start, tenant, apiserver, path, objects, name):
     resource, actions, command = COMMANDS[name]

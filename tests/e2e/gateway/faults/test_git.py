@@ -32,6 +32,7 @@ def site(request):
     return GitSite(request)
 
 
+@pytest.mark.matrix_except("update-*")
 @cases(
     dict.fromkeys(PUSHES, AMBIGUOUS) | dict.fromkeys(["update", "retried"], AMBIGUOUS | NO_EFFECT),
     "update-lost-response",

@@ -126,6 +126,7 @@ def for_each_client(faults, *writes):
     return {f"{client}-{write}": faults for client in CLIENTS for write in writes}
 
 
+@pytest.mark.matrix_except("gh-branch-*")
 @cases(
     for_each_client(AMBIGUOUS, "edit")
     | for_each_client(AMBIGUOUS | {"query-timeout": GRAPHQL_TIMEOUT}, "close")
@@ -152,6 +153,7 @@ def test_a_create_that_may_have_landed_is_not_sent_again(site):
     assert len(site.injector.received(is_write)) == 1
 
 
+@pytest.mark.matrix_except("gh-*")
 @cases(
     for_each_client(NO_EFFECT | {"renamed": Fault(False, moved)}, "create", "edit")
     # PyGithub takes a 307 for a success, also without the gateway.
@@ -177,6 +179,7 @@ def test_a_write_follows_the_redirect_of_a_renamed_repository(site):
     assert len(site.github.widgets.issues) == 4 and "unknown" not in site.states()
 
 
+@pytest.mark.matrix_except("file")
 @pytest.mark.parametrize(
     ("first", "second"),
     [("gh issue close 1", "gh issue reopen 1"), (put_file("one"), put_file("two"))],

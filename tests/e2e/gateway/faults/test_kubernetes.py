@@ -199,6 +199,7 @@ def give_up_on(site, command, matches=changes_deployment):
 READS = {"object": GET, "table": f"{KUBECTL} get deployment web", "list": f"{KUBECTL} get deployments"}
 
 
+@pytest.mark.matrix_except("*-outside")
 @pytest.mark.parametrize("rival", ["run", "outside"])
 @pytest.mark.parametrize("read", in_ci(READS, "table"))
 def test_scaling_again_after_a_later_change_is_a_new_write(site, read, rival):
@@ -294,6 +295,7 @@ def test_a_write_that_may_still_land_holds_back_the_next(site, fault):
     assert site.effects() == 0
 
 
+@pytest.mark.matrix_except("apply")
 @pytest.mark.parametrize(
     "command", in_ci(["create", "apply", "replace", "scale", "delete"], "create", "apply")
 )

@@ -122,6 +122,7 @@ def test_an_error_without_effect_holds_back_neither_its_retry_nor_the_next_write
     s3.rival_run().put("fenced", b"next")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", in_ci(["lost-request", "lost-response", "InternalError"], "lost-response"))
 def test_the_bucket_creation_before_an_upload_does_no_worse_under_exec(s3, name):
     def run(shell, key):

@@ -67,6 +67,7 @@ def apply_both_ways(injector, checkout, initialized, start):
     return apply
 
 
+@pytest.mark.matrix_except("timeout-*")
 @pytest.mark.parametrize("fault", in_ci(FAULTS, "lost-request", "timeout-after-landing"))
 def test_a_fault_in_a_save_is_never_worse(apply_both_ways, fault):
     fenced = apply_both_ways(FAULTS[fault], "POST")

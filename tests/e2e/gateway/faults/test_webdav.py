@@ -55,6 +55,7 @@ def parties(request, injector, obscured_password):
     return Parties(request, config, {"webdav.password": PASSWORD}, settings | account, settings)
 
 
+@pytest.mark.matrix_except("MKCOL*")
 @pytest.mark.parametrize("case", in_ci(CASES, "PUT 423", "MKCOL lost-response", "DELETE lost-request"))
 def test_rclone_does_no_worse_under_exec(server, injector, parties, tenant, case):
     method, name = case.split()

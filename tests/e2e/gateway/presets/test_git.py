@@ -448,6 +448,7 @@ def test_a_push_waits_for_a_lease_on_any_of_its_refs(seeded, make_client, reposi
     assert client.refs() == {"heads/main": new, "heads/release": new}
 
 
+@pytest.mark.matrix
 @only_http_backend
 @pytest.mark.parametrize("options", ['actions = ["read"]'])
 def test_actions_make_the_preset_read_only(seeded, make_client):

@@ -212,6 +212,7 @@ def test_issues_are_created_edited_and_commented_on(compare, fenced, tenant, com
     )
 
 
+@pytest.mark.matrix_except("*public*")
 @pytest.mark.parametrize("public_name", [True, False], ids=["links_to_the_public_name", "links_to_the_url"])
 @clients(
     "gh",
@@ -347,6 +348,7 @@ def test_a_limited_run_can_read_its_account_and_rate_limit(compare, command):
     assert compare(command, *ONLY_WIDGETS) == ["agent", "0"]
 
 
+@pytest.mark.matrix
 @clients(
     "gh",
     gh="""
@@ -368,6 +370,7 @@ def test_errors_of_the_upstream_are_unchanged(compare, tenant, command):
     assert operations(tenant) == [(f"{WIDGETS}/issues", "create", "failed")]
 
 
+@pytest.mark.matrix
 def test_gh_issue_create_is_one_operation(compare, fenced, tenant):
     command = gh("gh issue create --repo Acme/Widgets --title 'Disk full' --body 'On node 3'")
     allow = ("--allow", "github/_graphql/query", "--allow", "github/_graphql/createIssue")
@@ -463,6 +466,7 @@ def give_up_and_retry(command):
     """
 
 
+@pytest.mark.matrix_except("gh_issue*")
 @clients(
     "gh_api",
     "gh_issue_create",
@@ -488,6 +492,7 @@ def test_a_retry_after_a_timeout_creates_one_issue(direct, fenced, tenant, comma
     assert [state for _, _, state in operations(tenant)] == ["succeeded"]
 
 
+@pytest.mark.matrix
 @clients(
     "gh",
     gh="""
@@ -547,6 +552,7 @@ def test_a_request_outside_the_allow_list_fails_with_the_reason(fenced, command)
     assert [request for request in fenced.github.server.requests if not is_discovery(request)] == []
 
 
+@pytest.mark.matrix
 @clients(
     "gh",
     gh="gh api -X PUT repos/Acme/Widgets/pulls/5/merge -f merge_method=squash",

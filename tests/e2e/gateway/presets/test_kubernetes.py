@@ -403,6 +403,7 @@ def test_patch_scale_replace_and_delete_are_the_same_as_directly(compare, writes
     ]
 
 
+@pytest.mark.matrix
 def test_the_api_server_reports_an_outdated_update_itself(compare, mode):
     compare("kubectl -n $NS create -f first.yaml; kubectl -n $NS get configmap settings -o yaml >read.yaml")
     compare("kubectl -n $NS replace -f second.yaml")
@@ -410,7 +411,6 @@ def test_the_api_server_reports_an_outdated_update_itself(compare, mode):
     assert mode() == "second"
 
 
-@pytest.mark.matrix
 def test_diff_dry_runs_and_reviews_are_reads(compare, tenant, writes, mode, namespace):
     compare("kubectl -n $NS apply -f first.yaml")
     # A write would wait for this lease.
@@ -650,6 +650,7 @@ def test_a_freeze_is_printed_with_its_reason(run, tenant, mode, command):
     assert mode() == "first"
 
 
+@pytest.mark.matrix
 def test_a_narrowed_preset_rejects_other_actions(start_gateway, run, mode):
     gateway = start_gateway('actions = ["read", "create"]')
     succeeded(run("kubectl -n $NS apply -f first.yaml", gateway=gateway))

@@ -369,6 +369,7 @@ def kill_command(project, _tenant, _process):
     os.kill(project.starts[0], signal.SIGKILL)
 
 
+@pytest.mark.matrix_except("*killed", "*revoked", "SIGTERM")
 @pytest.mark.parametrize(
     ("interrupt", "code"),
     [

@@ -105,6 +105,7 @@ def peer_certificate(command, url):
     return command.output(*CURL, *PROXIED, "--fail", "--output", os.devnull, "--write-out", "%{certs}", url)
 
 
+@pytest.mark.matrix_except("https-*", "http-curl")
 @pytest.mark.parametrize("client", CLIENTS)
 @pytest.mark.parametrize("scheme", ["https", "http"])
 def test_an_unchanged_client_writes_through_the_gateway(launch, gateway, upstream, tenant, client, scheme):

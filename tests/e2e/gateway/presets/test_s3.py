@@ -245,6 +245,7 @@ def compare(server, make_bucket, tmp_path, no_other_host, request):
     return run
 
 
+@pytest.mark.matrix
 def test_the_server_requires_its_credential(server, bucket, tmp_path, no_other_host):
     env = server.client_env | no_other_host
     listing = (tmp_path, aws_program("aws"), "s3", "ls", f"s3://{bucket}")
@@ -426,7 +427,6 @@ def test_boto3_gets_ranges_conditions_and_errors_from_the_server(compare):
     compare(scenario)
 
 
-@pytest.mark.matrix
 def test_boto3_sends_trailing_checksums(compare):
     def scenario(side):
         results = side.boto3("""
@@ -498,7 +498,7 @@ def test_the_command_never_has_the_credential(make_client):
     assert SECRET_KEY not in output and ACCESS_KEY_ID not in output
 
 
-@pytest.mark.matrix
+@pytest.mark.matrix_except("multipart")
 @pytest.mark.parametrize("size", [10, 9 * MIB], ids=["one request", "multipart"])
 def test_the_second_of_two_edits_is_rejected_until_it_downloads_again(make_client, size):
     first, second = make_client(), make_client()

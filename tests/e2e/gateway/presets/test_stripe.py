@@ -309,6 +309,7 @@ def test_a_post_with_a_query_is_rejected(fenced):
     assert fenced.stripe.front.requests == []
 
 
+@pytest.mark.matrix
 @libraries("node")
 def test_a_request_outside_the_allow_list_is_raised_with_the_reason(fenced, library):
     command = library.command(refund(fenced.stripe.charge(5000)), "api.refunds.list()")
@@ -325,6 +326,7 @@ def test_a_request_outside_the_allow_list_is_raised_with_the_reason(fenced, libr
     assert fenced.stripe.front.requests == []
 
 
+@pytest.mark.matrix
 @libraries("node")
 def test_a_stale_update_is_rejected_until_the_customer_is_read_again(fenced, library):
     customer = fenced.stripe.create("customers", name="old")

@@ -130,6 +130,7 @@ def test_an_address_in_the_backend_block_is_locked_too(launch, gateway, checkout
     assert store.owners == ["first"]
 
 
+@pytest.mark.matrix_except("another*")
 @pytest.mark.parametrize("is_same_run", [False, True], ids=["another run", "the same run"])
 def test_a_second_apply_reports_who_holds_the_lock(begin, start, tenant, store, holders, is_same_run):
     run = Run(tenant)
@@ -308,6 +309,7 @@ def test_force_unlock_with_another_id_fails_and_leaves_the_lock(begin, start, te
     assert (leases(), first.finish(), store.owners) == ([lease], 0, ["first"])
 
 
+@pytest.mark.matrix
 def test_an_apply_without_the_lock_cannot_save_over_a_newer_state(begin, start, store):
     # If there is no state yet, OpenTofu reads again just before it saves, so its read is never stale.
     succeeded(start("earlier", APPLY))

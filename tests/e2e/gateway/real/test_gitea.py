@@ -12,8 +12,6 @@ from harness import wait_until
 from .gitea import create_token, run_gitea
 from .support import holder, on_free_port, recipe, relay, resolve, result
 
-pytestmark = pytest.mark.matrix
-
 ISSUE = {"title": "Disk full"}
 
 
@@ -51,6 +49,7 @@ def run(tenant):
     return holder(tenant, "gitea/acme/**", "optimistic").api
 
 
+@pytest.mark.matrix
 def test_gitea_itself_ignores_idempotency_keys_and_if_match(gitea, issues, titles):
     path = issues.removeprefix("/gitea")
     for _ in range(2):
@@ -59,6 +58,7 @@ def test_gitea_itself_ignores_idempotency_keys_and_if_match(gitea, issues, title
     assert titles() == ["Disk full", "Overwritten"]
 
 
+@pytest.mark.matrix
 def test_fifty_copies_through_two_replicas_create_one_issue(replica, run, issues, titles, background):
     barrier = threading.Barrier(50, timeout=60)
 
@@ -88,6 +88,7 @@ def test_lost_response_creates_no_second_issue(gitea, replica, upstream, tenant,
     assert titles() == ["Disk full"]
 
 
+@pytest.mark.matrix
 def test_holder_paused_past_its_lease_writes_nothing(replica, tenant, issues, titles):
     gateway, paused = replica(), holder(tenant, "gitea/acme/**", ttl_ms=1000)
     lease = f"/v1/leases/{paused.lease['id']}"
@@ -100,6 +101,7 @@ def test_holder_paused_past_its_lease_writes_nothing(replica, tenant, issues, ti
     assert titles() == ["Disk full"]
 
 
+@pytest.mark.matrix
 def test_one_of_two_edits_from_the_same_read_gets_412(replica, tenant, run, issues, titles, background):
     gateways, runs = [replica(), replica()], [run, holder(tenant, "gitea/acme/**", "optimistic").api]
     paths = [f"{issues}/1", f"/gitea/api/v1/repos/ACME/{tenant.name.upper()}/issues/01"]
@@ -115,6 +117,7 @@ def test_one_of_two_edits_from_the_same_read_gets_412(replica, tenant, run, issu
     assert titles() == [f"Edit {statuses.index(201)}"]
 
 
+@pytest.mark.matrix
 def test_edit_needs_an_etag_which_survives_the_creation_of_other_issues(replica, run, issues):
     gateway = replica()
     gateway.request(run, "POST", issues, ISSUE).raise_for_status()
@@ -125,6 +128,7 @@ def test_edit_needs_an_etag_which_survives_the_creation_of_other_issues(replica,
     assert gateway.request(*close, headers=headers).json()["state"] == "closed"
 
 
+@pytest.mark.matrix
 def test_retried_comment_is_added_once(replica, run, issues):
     gateway, comments = replica(), f"{issues}/1/comments"
     gateway.request(run, "POST", issues, ISSUE).raise_for_status()
@@ -133,6 +137,7 @@ def test_retried_comment_is_added_once(replica, run, issues):
     assert [comment["body"] for comment in gateway.request(run, "GET", comments).json()] == ["Fixed"]
 
 
+@pytest.mark.matrix
 def test_pagination_stays_on_the_gateway(replica, run, issues):
     gateway = replica()
     for _ in range(2):
@@ -144,6 +149,7 @@ def test_pagination_stays_on_the_gateway(replica, run, issues):
     assert {issue["number"] for issue in first.json() + second.json()} == {1, 2}
 
 
+@pytest.mark.matrix
 def test_write_to_a_renamed_repository_fails_definitely(gitea, replica, tenant, run, issues):
     gitea.patch(f"/api/v1/repos/acme/{tenant.name}", json={"name": "renamed"}).raise_for_status()
     response = replica().request(run, "POST", issues, ISSUE)
@@ -151,12 +157,14 @@ def test_write_to_a_renamed_repository_fails_definitely(gitea, replica, tenant, 
     assert gitea.get("/api/v1/repos/acme/renamed/issues").json() == []
 
 
+@pytest.mark.matrix
 def test_check_explains_a_request(binaries, replica):
     request = ("POST", "/gitea/api/v1/repos/acme/app/issues", "--body", json.dumps(ISSUE))
     plan = binaries.cli("gateway", "check", "--config", replica().config_file, *request).stdout
     assert "resource: gitea/acme/app/issues/new" in plan
 
 
+@pytest.mark.matrix
 def test_init_drafts_a_working_configuration(
     gitea, binaries, secrets, make_gateway, tenant, issues, titles, tmp_path
 ):

@@ -11,8 +11,6 @@ from ..test_http_process import certificate
 from .apiserver import TOKEN
 from .support import holder, program, recipe, relay, run_client
 
-pytestmark = pytest.mark.matrix
-
 SETTINGS = {"metadata": {"name": "settings"}, "data": {"mode": "first"}}
 
 
@@ -70,6 +68,7 @@ def replace(core, read, mode, **headers):
     )
 
 
+@pytest.mark.matrix
 def test_client_creates_once_lists_and_deletes(connect, namespace, stored, rejected):
     core = connect()
     created = create(core, namespace, "same")
@@ -98,6 +97,7 @@ def test_update_needs_the_current_version_in_the_body(connect, namespace, stored
     assert stored()["data"] == {"mode": "second"}
 
 
+@pytest.mark.matrix
 def test_other_namespaces_and_kinds_are_rejected(connect, namespace, rejected):
     core = connect()
     with rejected("out_of_scope"):
@@ -106,6 +106,7 @@ def test_other_namespaces_and_kinds_are_rejected(connect, namespace, rejected):
         core.list_namespaced_secret(namespace)
 
 
+@pytest.mark.matrix
 def test_watch_delivers_each_event_while_the_stream_is_open(sdk, connect, namespace):
     core = connect()
     created = create(core, namespace)
@@ -118,6 +119,7 @@ def test_watch_delivers_each_event_while_the_stream_is_open(sdk, connect, namesp
     events.close()
 
 
+@pytest.mark.matrix
 def test_client_scales_a_deployment(sdk, apiserver, connect, namespace, rejected):
     labels = {"app": "web"}
     template = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "web", "image": "web"}]}}
@@ -138,6 +140,7 @@ def test_client_scales_a_deployment(sdk, apiserver, connect, namespace, rejected
     assert apps.read_namespaced_deployment("web", namespace).spec.replicas == 3
 
 
+@pytest.mark.matrix
 def test_lookup_settles_a_creation_whose_response_was_lost(apiserver, connect, upstream, namespace, stored):
     upstream.default = relay(apiserver)
     upstream.script(relay(apiserver, lose_response=True))
@@ -145,6 +148,7 @@ def test_lookup_settles_a_creation_whose_response_was_lost(apiserver, connect, u
     assert len(upstream.writes) == 1
 
 
+@pytest.mark.matrix
 def test_lookup_does_not_accept_the_object_of_another_operation(
     apiserver, connect, upstream, namespace, rejected
 ):
@@ -156,6 +160,7 @@ def test_lookup_does_not_accept_the_object_of_another_operation(
         create(core, namespace)
 
 
+@pytest.mark.matrix
 def test_only_a_successful_resend_settles_an_update(
     apiserver, connect, upstream, namespace, stored, rejected
 ):
@@ -208,6 +213,7 @@ def connect_kubectl(apiserver, make_gateway, tenant, namespace, tmp_path):
     return start
 
 
+@pytest.mark.matrix
 def test_kubectl_impersonation_is_rejected_or_applied(apiserver, connect_kubectl, namespace, stored):
     apiserver.post(f"/api/v1/namespaces/{namespace}/configmaps", json=SETTINGS).raise_for_status()
     undeclared, declared = connect_kubectl(), connect_kubectl("Impersonate-*")
@@ -222,6 +228,7 @@ def test_kubectl_impersonation_is_rejected_or_applied(apiserver, connect_kubectl
     assert stored()["reason"] == "NotFound"
 
 
+@pytest.mark.matrix
 def test_kubectl_prints_the_header_and_the_setting(connect_kubectl):
     kubectl, delete = connect_kubectl(), ("delete", "configmap", "absent")
     # This caches discovery, whose errors kubectl does not print in full.

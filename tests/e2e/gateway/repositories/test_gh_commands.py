@@ -185,6 +185,7 @@ def site(github_site):
     return github_site
 
 
+@pytest.mark.matrix_except("pr-merge")
 @pytest.mark.parametrize("name", in_ci(COMMANDS, "pr-merge", "pr-comment"))
 def test_a_command_meets_exactly_its_rules(site, tenant, tmp_path, name):
     script, met = COMMANDS[name][0], COMMANDS[name][1].split()

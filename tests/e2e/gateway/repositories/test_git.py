@@ -81,6 +81,7 @@ def prepare(repository, name):
     return f"git -C work push origin {arguments}"
 
 
+@pytest.mark.matrix_except("mirror")
 @pytest.mark.parametrize("name", in_ci(PUSHES, "needless-force", "mirror"))
 def test_a_push_meets_exactly_its_rules(repository, tenant, name):
     push, met = prepare(repository, name), PUSHES[name][2].split()

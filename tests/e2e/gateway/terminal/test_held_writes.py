@@ -73,6 +73,7 @@ def test_a_command_that_exits_does_not_fail_another_that_waits_with_its_key(hold
     assert len(upstream.writes) == 1
 
 
+@pytest.mark.matrix_except("*-9-during", "*-15-after")
 @pytest.mark.parametrize("approved", ["during", "after"])
 @pytest.mark.parametrize(("command", "number"), [(put(), signal.SIGKILL), (KEYED, signal.SIGTERM)])
 def test_a_held_write_survives_a_restart_of_the_gateway(

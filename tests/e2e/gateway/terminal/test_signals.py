@@ -12,7 +12,16 @@ from ..presets.exec_support import is_alive
 from .shell import CTRL_BACKSLASH, CTRL_C
 from .testbed import CONFINED, under
 
-NAMES = ["TERM", "INT", "HUP", "QUIT", "USR1", "USR2", "ALRM", "WINCH"]
+OTHER_NAMES = ["INT", "HUP", "QUIT", "USR1", "USR2", "ALRM", "WINCH"]
+# Each wrapper gets SIGTERM, and only `exec` gets the other signals.
+each_signal = pytest.mark.parametrize(
+    ("wrapper", "name"),
+    [
+        ("exec", "TERM"),
+        *first_in_ci(("lease exec", "TERM"), ("bare", "TERM"), ("confined", "TERM")),
+        *(pytest.param("exec", name, marks=pytest.mark.matrix) for name in OTHER_NAMES),
+    ],
+)
 
 
 @pytest.fixture(params=["terminal", "no terminal"])
@@ -28,13 +37,13 @@ def job(request, testbed):
     return shell.foreground if request.param == "terminal" else process.pid
 
 
-@pytest.mark.parametrize("name", in_ci(NAMES, "TERM"))
+@each_signal
 def test_a_signal_to_the_process_reaches_only_the_command(testbed, job, name):
     os.kill(job, signal.Signals[f"SIG{name}"])
     assert (testbed.settled_signals("command", job), testbed.signals("child")) == ([name], [])
 
 
-@pytest.mark.parametrize("name", in_ci(NAMES, "TERM"))
+@each_signal
 def test_a_signal_to_the_group_reaches_each_process_once(testbed, job, name):
     os.killpg(job, signal.Signals[f"SIG{name}"])
     assert testbed.settled_signals("command", job) == [name]

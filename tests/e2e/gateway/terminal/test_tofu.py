@@ -69,6 +69,7 @@ def test_an_apply_saves_its_state_when_its_script_is_terminated(testbed, upstrea
     assert process.wait() == (-signal.SIGTERM if wrapper == "bare" else 143)
 
 
+@pytest.mark.matrix
 @under(BARE, "exec")
 @pytest.mark.parametrize("name", first_in_ci("TERM", "INT"))
 def test_an_apply_in_a_terminal_saves_its_state_when_its_job_is_interrupted(testbed, upstream, name):

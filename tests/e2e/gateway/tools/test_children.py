@@ -60,6 +60,7 @@ def test_a_child_that_dies_between_calls_costs_no_write(make_site):
     assert (len(site.server.calls), site.states()) == (1, ["succeeded"])
 
 
+@pytest.mark.matrix_except("endless line-", "silence-", "close-", "exit-")
 @pytest.mark.parametrize(
     ("step", "cause"),
     [

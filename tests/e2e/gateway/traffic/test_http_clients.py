@@ -25,6 +25,7 @@ def test_only_requests_for_the_upstream_go_to_the_gateway(
     assert [operation["state"] for operation in operations(tenant)] == ["succeeded"] * 2
 
 
+@pytest.mark.matrix_except("http.client-*")
 @pytest.mark.parametrize("gateway", ["loopback"], indirect=True)
 @pytest.mark.parametrize("client", in_ci(CLIENTS, "http.client", "HttpURLConnection"))
 def test_an_upstream_on_loopback_is_told_apart_by_its_port(

@@ -98,6 +98,7 @@ def test_a_loop_waits_until_a_server_listens(launch, gateway, home, tmp_path, cl
     assert output(process) == "ready"
 
 
+@pytest.mark.matrix_except("loopback")
 @with_each_gateway
 def test_a_websocket_carries_messages(compare, tmp_path, cleanup):
     server = Process(python(ECHO_SERVER), tmp_path / "server")

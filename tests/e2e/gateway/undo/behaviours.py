@@ -79,7 +79,7 @@ class EveryStore:
         site.apply(second)
         assert store.read("a") == "first"
 
-    @pytest.mark.matrix
+    @pytest.mark.matrix_except("*old-bad")
     @pytest.mark.parametrize(("old", "new"), [("old", "bad"), ("old", None), (None, "bad")])
     def test_the_pin_keeps_a_change_just_before_the_write(
         self, make_site: Callable[..., Site], store: Store, old: str | None, new: str | None

@@ -53,6 +53,7 @@ def test_a_call_is_held_with_progress_until_it_is_approved(
     assert plan.read_text() == "first\nsecond\n"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
 def test_a_denied_call_returns_the_reason(
     make_gateway, config, agent, tenant, plan, edit, background, transport
@@ -64,6 +65,7 @@ def test_a_denied_call_returns_the_reason(
     assert plan.read_text() == "first\n"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
 def test_a_late_approval_applies_when_the_model_calls_again(
     make_gateway, config, agent, tenant, plan, edit, transport
@@ -80,6 +82,7 @@ def test_a_late_approval_applies_when_the_model_calls_again(
     assert operations(tenant) == [("notes/all", "edit_file", "succeeded")]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
 @pytest.mark.parametrize("client", in_ci(["python-old", "typescript2-new"], "python-old"))
 def test_a_host_that_times_out_on_a_held_call_needs_one_approval(

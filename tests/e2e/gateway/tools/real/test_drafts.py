@@ -22,6 +22,7 @@ def check(binaries, tmp_path):
     return run
 
 
+@pytest.mark.matrix_except("filesystem")
 @pytest.mark.parametrize(
     "server",
     [

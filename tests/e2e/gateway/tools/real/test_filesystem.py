@@ -88,6 +88,7 @@ def test_a_direct_stale_write_overwrites_the_other_agent(connect, notes):
     assert (notes / "plan.txt").read_text() == "mine\n"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
 @pytest.mark.parametrize("client", in_ci(CLIENTS, "typescript1-old"))
 def test_a_stale_write_is_rejected_with_advice_to_read_again(
@@ -105,6 +106,7 @@ def test_a_stale_write_is_rejected_with_advice_to_read_again(
     assert plan.read_text() == "mine\n"
 
 
+@pytest.mark.matrix
 def test_only_reading_the_same_file_clears_a_stale_read(pair, notes):
     reader, plan, other = pair[0], notes / "plan.txt", notes / "other.txt"
     make_stale(*pair, plan)
@@ -154,6 +156,7 @@ def test_a_file_that_was_moved_away_can_be_created_after_a_read_finds_it_absent(
     assert (plan.read_text(), (notes / "moved.txt").read_text()) == ("mine\n", "first\n")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
 @pytest.mark.parametrize("client", in_ci(CLIENTS, "python-old"))
 def test_a_repeated_slot_takes_effect_once(make_gateway, config, agent, tenant, notes, client, transport):

@@ -65,6 +65,7 @@ def test_two_hosts_with_the_same_entry_are_two_agents(profile, connect, notes):
     assert rejection(first.call("write_file", {"path": plan, "content": "mine\n"})) == "stale_version"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("client", in_ci(CLIENTS, "python-new"))
 def test_an_intent_store_adds_the_lease_tools_for_the_same_run(profile, connect, notes, tmp_path, client):
     host = connect(profile.entry("--intent-store", tmp_path / "intents"), client)

@@ -50,6 +50,7 @@ def test_a_read_that_contains_the_secret_is_withheld(make_gateway, config, agent
     assert_no_canary(tenant, gateway, host, result)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "stdio"))
 def test_the_secret_is_masked_in_a_write_and_its_replay(make_gateway, config, agent, tenant, transport):
     gateway = make_gateway(config + TOOL.format(kind="write"), {"secret": f"{CANARY}\n"})
