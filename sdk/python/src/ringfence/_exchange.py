@@ -85,7 +85,7 @@ class Exchange:
         self.add_key(request)
 
     async def receive(self, request: Any, response: Any) -> bool:
-        """Record a response for a strict job. Return whether the request must be resent."""
+        """Record a response for a job. Return whether the request must be resent."""
         return False
 
     def add_key(self, request: Any) -> None:

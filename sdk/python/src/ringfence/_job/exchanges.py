@@ -1,4 +1,4 @@
-"""The requests of a strict job, which are recorded before they are sent and again with their outcome."""
+"""The requests of a job, which are recorded before they are sent and again with their outcome."""
 
 import hashlib
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""One attempt at a strict job: its requests to the cluster, and the settling of its history."""
+"""One attempt at a job: its requests to the cluster, and the settling of its history."""
 
 import itertools
 from contextlib import suppress

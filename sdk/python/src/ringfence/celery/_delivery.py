@@ -13,8 +13,8 @@ from .._approval_waits import MAX_POLL_S, MIN_POLL_S, pause_if_pending
 from .._client import Client
 from .._dual import block
 from .._handles import TakenLease
+from .._job_kind import has_history
 from .._log import log
-from .._strictness import is_strict
 from .._time import now
 from .._types import Json
 from ..errors import (
@@ -141,7 +141,7 @@ class Delivery:
 
         # Redis also redelivers a job that merely outlasts the visibility timeout. If each copy fenced out
         # the previous one, that job would never finish. For a strict job, the cluster prevents that.
-        if self.has_worker() and not is_strict(self.client, self.assignment):
+        if self.has_worker() and not has_history(self.client, self.assignment):
             self._postpone("another worker holds it")
 
         # A copy waits in the queue, where it occupies no worker.

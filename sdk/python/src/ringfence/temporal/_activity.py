@@ -12,7 +12,7 @@ from .._approval_waits import pause_if_pending
 from .._client import AsyncClient, Client
 from .._dual import block
 from .._handles import AsyncTakenLease, TakenLease
-from .._strictness import is_strict, is_strict_async
+from .._job_kind import has_history, has_history_async
 from .._time import Duration
 from ..errors import AssignmentCanceled, ConfigurationError
 from ._assigner import WAITS_SUFFIX
@@ -101,7 +101,7 @@ def _awaiting(function: Function, client: AsyncClient, **options: Any) -> Functi
                     takeover = client.take(assignment, **options, **_delivery_options())
                     lease = await stack.enter_async_context(takeover)
                 except AssignmentCanceled as error:
-                    raise cancellation(error, await is_strict_async(client, assignment)) from error
+                    raise cancellation(error, await has_history_async(client, assignment)) from error
             if not lease:
                 return None
 
@@ -124,7 +124,7 @@ def _blocking(function: Function, client: Client, **options: Any) -> Function:
                 try:
                     lease = stack.enter_context(client.take(assignment, **options, **_delivery_options()))
                 except AssignmentCanceled as error:
-                    raise cancellation(error, is_strict(client, assignment)) from error
+                    raise cancellation(error, has_history(client, assignment)) from error
             if not lease:
                 return None
 
