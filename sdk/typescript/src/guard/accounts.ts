@@ -78,6 +78,6 @@ function isClientError(error: unknown): boolean {
   return status !== undefined && status >= 400 && status < 500 && status !== 408 && status !== 429;
 }
 
-function hasGuardHeader(headers: RequestHeaders): boolean {
+export function hasGuardHeader(headers: RequestHeaders): boolean {
   return Object.keys(headers).some((name) => /^ringfence-/i.test(name));
 }

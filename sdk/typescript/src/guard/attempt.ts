@@ -2,7 +2,15 @@
 import { CommandError, canonicalJson, fingerprint } from "../fingerprint.js";
 import { isResourceId } from "../names.js";
 import type { Further } from "./further.js";
-import { type RequestHeaders, header, keyWarning, parseKey, parsePreview } from "./headers.js";
+import {
+  POSITION_HEADER,
+  type RequestHeaders,
+  header,
+  keyWarning,
+  parseKey,
+  parsePreview,
+} from "./headers.js";
+import type { PositionOptions } from "./position-options.js";
 import { type Expected, hasPrecondition, MissingVersion, parseExpected } from "./preconditions.js";
 import { Rejection } from "./rejection.js";
 import type { ApprovalClaims, GrantClaims, Verifier } from "./verifier.js";
@@ -28,6 +36,8 @@ export interface Credentials {
   preview: boolean;
   versioned: boolean;
   expected?: Expected;
+  /** The caller's read positions. It is absent if neither the caller nor the service uses them. */
+  positions?: string;
   requestId?: string;
 }
 
@@ -45,8 +55,10 @@ export interface Change {
   resource: string;
   action: string;
   command: unknown;
+  checkPositions?: true | "direct";
   further?: Further;
-  /** The reason why `further` is not known. It must not keep a finished write from being replayed. */
+  disregardsIndependent?: boolean;
+  /** The reason why the last two are not known. It must not keep a finished write from being replayed. */
   failure?: Rejection;
   shortForm?: ShortForm;
   /** Whether any request of the route can have a short form. */
@@ -77,9 +89,9 @@ export interface Attempt extends Credentials, Change {
 }
 
 export async function authenticate(
-  guard: { verifier: Verifier },
+  guard: { verifier: Verifier; engine: { usesPositions: boolean } },
   headers: RequestHeaders,
-  rules: HeaderRules,
+  rules: HeaderRules & Pick<PositionOptions<never>, "positions">,
   resourceOf: () => string | undefined,
 ): Promise<Credentials> {
   const token = header(headers, "Ringfence-Grant");
@@ -117,11 +129,11 @@ export async function authenticate(
   const wantsResource =
     !hasChosen && header(headers, "Want-Ringfence-Resource") === "true" && expected?.etag !== undefined;
   if (versioned && (!expected || wantsResource) && !preview) throw new MissingVersion();
-  if (!versioned && hasPrecondition(headers)) {
-    throw new Rejection(
-      "invalid_precondition",
-      "this route does not check versions; remove the precondition",
-    );
+  if (!versioned && hasPrecondition(headers) && !(rules.positions && expected)) {
+    const problem = rules.positions
+      ? "the precondition names no version to replace"
+      : "this route does not check versions";
+    throw new Rejection("invalid_precondition", `${problem}; remove the precondition`);
   }
   if (warning && rules.strictKeys) {
     throw new Rejection("idempotency_key_invalid", `the idempotency key is weak (${warning}); use a UUID`);
@@ -134,6 +146,8 @@ export async function authenticate(
     preview,
     versioned,
     expected,
+    // Every route records its writer, or the caller's next write would conflict with this one.
+    positions: header(headers, POSITION_HEADER) || (guard.engine.usesPositions ? "" : undefined),
     requestId: header(headers, "X-Request-Id"),
   };
 }
@@ -158,6 +172,11 @@ export function buildAttempt(credentials: Credentials, change: Change): Attempt 
     fingerprint: full.fingerprint,
     forms: shortForm && { full, short: formOf(shortForm.command) },
   });
+}
+
+/** Returns the members that a client copies from a preview or a rejection to request an approval. */
+export function claimMembers({ further, checkPositions, positions }: Attempt): object {
+  return checkPositions && positions ? { ...further, read_positions: positions } : { ...further };
 }
 
 /** Returns a copy as JSON, so that a preview reports the fingerprinted command even if the handler modifies it. */

@@ -174,9 +174,12 @@ export function isSetupError(error: unknown): error is Error {
 
 /** The checks of protected tables raise their verdict, because they can run as late as the commit. */
 export function raisedRefusal(error: unknown): Refusal | undefined {
-  if (!/^RF(403|409|412|503)$/.test(sqlState(error))) return undefined;
+  const state = sqlState(error);
+  if (!/^RF(403|409|412|428|503)$/.test(state)) return undefined;
   const { detail, cause } = error as WrappedError;
   const refusal = parseJson(detail ?? cause?.detail ?? "") as Refusal | undefined;
+  // `refuse_unguarded` raises this state too, for a mistake of the handler that no read can remedy.
+  if (state === "RF428" && !refusal?.resources) return undefined;
   return refusal?.verdict === "refused" ? refusal : undefined;
 }
 

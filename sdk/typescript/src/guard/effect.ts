@@ -17,6 +17,7 @@ import {
   encodeRejection,
   encodeResult,
   withOutcome,
+  withPosition,
 } from "./response.js";
 import type { Permit } from "./verdict.js";
 
@@ -50,6 +51,8 @@ export async function performEffect(
     }
   }
   settlement ??= await outcomeOf(engine, () => steps.perform(claim));
+  if (!(settlement instanceof Rejection) && settlement.response)
+    settlement.response = withPosition(settlement.response, permit.position);
 
   const details = { fromState: "running", reference: claim.reference?.toString() };
   const { resource } = attempt;

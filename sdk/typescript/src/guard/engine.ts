@@ -29,6 +29,8 @@ export class Engine {
   readonly databases: RequestDatabases;
   readonly recent: RecentWrites;
   readonly pending = new PendingEvents();
+  /** Whether any route uses read positions, so that every write must record its writer. */
+  usesPositions = false;
   readonly #queues: ResourceQueues;
   readonly #incarnations = new Set<string | undefined>();
   readonly #warnings = new Set<string>();

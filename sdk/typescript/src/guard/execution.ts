@@ -1,7 +1,7 @@
 /** One attempt within its transaction: admission, the handler, the stored response and the receipt. */
 import type { KeyObject } from "node:crypto";
 import type { ClientBase } from "pg";
-import type { Attempt } from "./attempt.js";
+import { type Attempt, claimMembers } from "./attempt.js";
 import { Batch } from "./batch.js";
 import { type Commit, asRejection, evaluate, raisedRefusal } from "./database.js";
 import type { PendingEvents } from "./fences.js";
@@ -18,6 +18,7 @@ import {
   encodeRejection,
   encodeResult,
   withOutcome,
+  withPosition,
 } from "./response.js";
 import { Session } from "./session.js";
 import { enterEitherForm } from "./short-form.js";
@@ -27,6 +28,7 @@ import {
   type StoredResult,
   type Verdict,
   checkProtection,
+  isAboutPositions,
   rejectionFor,
 } from "./verdict.js";
 import { Write } from "./write.js";
@@ -173,7 +175,8 @@ export class Execution {
       this.committed,
       async () => {
         const result = await handler(this.#write);
-        return { state: "succeeded", response: await encodeResult(result), changed: changedFields(result) };
+        const response = withPosition(await encodeResult(result), permit.position);
+        return { state: "succeeded", response, changed: changedFields(result) };
       },
     );
     if (completion.response.status < 400) this.#checkSuccess(permit);
@@ -223,9 +226,10 @@ export class Execution {
 
   /** Runs the database's last checks. A conflict that they find may be the handler's own write past the guard. */
   async #settle<Result>(checks: () => Promise<Result>): Promise<Result> {
-    const { protection, effect } = this.attempt;
-    const wroteNothing =
-      protection && !effect && !this.#session.hasWritten && (await this.#record.isUnchanged());
+    const { protection, effect, checkPositions } = this.attempt;
+    // A claim keeps a retry from repeating the write. So do read positions, because such a change has no writer.
+    const mayRepeat = protection && !effect && !checkPositions;
+    const wroteNothing = mayRepeat && !this.#session.hasWritten && (await this.#record.isUnchanged());
     try {
       return await checks();
     } catch (error) {
@@ -323,7 +327,7 @@ export class Execution {
       fingerprint,
       resource,
       action,
-      ...this.attempt.further,
+      ...claimMembers(this.attempt),
       version: this.#write.seenVersion,
       refused: refused ? await this.#describe(refused) : null,
     };
@@ -331,8 +335,10 @@ export class Execution {
     return { response: withOutcome(response, "previewed") };
   }
 
-  async #describe({ code, message, members }: Rejection): Promise<Rejection> {
-    const changed = code === "stale_version" ? await this.#record.changedFields() : undefined;
+  async #describe(rejection: Rejection): Promise<Rejection> {
+    const { code, message, members } = rejection;
+    const isAboutVersion = code === "stale_version" && !isAboutPositions(rejection);
+    const changed = isAboutVersion ? await this.#record.changedFields() : undefined;
     return new Rejection(code, message, {
       resource: this.attempt.resource,
       changed_fields: changed,

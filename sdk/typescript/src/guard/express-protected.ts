@@ -1,11 +1,15 @@
 /** Ordinary Express handlers on protected tables. */
 import type { IRouter, Request, RequestHandler, Response } from "express";
-import { PASSED_ON } from "./held.js";
-import type { WriteResult } from "./response.js";
+import { PASSED_ON, sendResponse } from "./held.js";
+import type { ReadOptions } from "./position-options.js";
+import type { ReadPositions } from "./positions.js";
+import { type WriteResult, encodeRejection } from "./response.js";
 import type { RouteTable } from "./table.js";
 
 const NOT_OUTERMOST =
   "`etag` must read the version before any middleware runs; give `guardRoutes` the application that you serve";
+const NOT_OUTERMOST_FOR_POSITIONS =
+  "a read position must be taken before any middleware runs; give `guardRoutes` the application that you serve";
 
 type Method = (...parameters: unknown[]) => unknown;
 type Application = { handle: (req: Request, res: Response, next?: unknown) => void };
@@ -30,9 +34,15 @@ export async function runOrdinary(handler: RequestHandler, req: Request): Promis
   }
 }
 
-export function tagReads(root: IRouter, table: RouteTable<Request>, path: string, template: string): void {
+export function tagReads(
+  root: IRouter,
+  table: RouteTable<Request>,
+  path: string,
+  template: string,
+  options: ReadOptions,
+): void {
   if (!("listen" in root)) throw new TypeError(NOT_OUTERMOST);
-  const resourceOf = table.addRead(path, template);
+  const resourceOf = table.addRead(path, template, options);
   const app = root as unknown as Application;
   const { handle } = app;
 
@@ -48,6 +58,21 @@ export function tagReads(root: IRouter, table: RouteTable<Request>, path: string
       addOnSuccess(res, headers, () => table.guard.accounts.ofRead(req) !== "");
       serve();
     });
+  };
+}
+
+export function carryPositions(root: IRouter, positions: ReadPositions): void {
+  if (!("listen" in root)) throw new TypeError(NOT_OUTERMOST_FOR_POSITIONS);
+  const app = root as unknown as Application;
+  const { handle } = app;
+
+  app.handle = (req, res, next) => {
+    const serve = () => handle.call(app, req, res, next);
+    // A mounted application sees no arrivals, so its writes with `positions` fail with the remedy.
+    if (next || !positions.isWanted(req)) return serve();
+    void positions
+      .addTo(res, req)
+      .then((rejection) => (rejection ? sendResponse(res, encodeRejection(rejection)) : serve()));
   };
 }
 

@@ -15,10 +15,12 @@ import {
 } from "./body.js";
 import { answerLookups, routeLookups, routeOuterLookups } from "./express-lookups.js";
 import { hiddenParameters } from "./express-mounts.js";
-import { runOrdinary, tagReads } from "./express-protected.js";
+import { carryPositions, runOrdinary, tagReads } from "./express-protected.js";
 import { checkUndeclared, declareRoute } from "./express-undeclared.js";
 import type { Guard } from "./guard.js";
 import { sendResponse } from "./held.js";
+import type { ReadOptions } from "./position-options.js";
+import { ReadPositions } from "./positions.js";
 import type { Rejection } from "./rejection.js";
 import { type WriteResult, encodeRejection } from "./response.js";
 import {
@@ -73,6 +75,7 @@ export type AddExpressRoute = (<Command, Req = Request, Res = Response>(
 export function guardRoutes(app: IRouter, guard: Guard): GuardedRoutes {
   const table = new RouteTable<Request>(guard);
   const routes = new GuardedRoutes(app, table, "", app);
+  table.positions = ReadPositions.of(app, (positions) => carryPositions(app, positions));
   app.get(DISCOVERY_PATH, (_req, res) => void res.json(table.discovery()));
   routeLookups(app);
   if (guard.undeclared.isEnabled) checkUndeclared(app, guard.undeclared);
@@ -134,8 +137,8 @@ class GuardedRoutes {
   }
 
   /** Gives the reads of `path` the version of a protected resource, such as `note/{id}`, as it was on their arrival. */
-  etag(path: string, resource: string): void {
-    tagReads(this.root, this.table, joinPaths(this.prefix, path), resource);
+  etag(path: string, resource: string, options: ReadOptions = {}): void {
+    tagReads(this.root, this.table, joinPaths(this.prefix, path), resource, options);
   }
 
   /** Returns an object that adds guarded routes to a router, which you mount at `prefix`. */

@@ -1,13 +1,17 @@
 /** Ordinary Fastify handlers on protected tables. */
 import type { FastifyInstance, FastifyReply, FastifyRequest } from "fastify";
+import { send } from "./fastify-reply.js";
 import { prependHook } from "./patches/fastify.js";
+import type { ReadOptions } from "./position-options.js";
+import type { ReadPositions } from "./positions.js";
+import { encodeRejection } from "./response.js";
 import type { RouteTable } from "./table.js";
 
 /** Runs a handler until it has both returned and responded. The reply must be held. */
 export async function runOrdinary(handler: () => unknown, reply: FastifyReply): Promise<void> {
   const responded = new Promise<void>((resolve) => {
-    const send = reply.send.bind(reply);
-    reply.send = (body) => (resolve(), send(body));
+    const original = reply.send.bind(reply);
+    reply.send = (body) => (resolve(), original(body));
   });
 
   // As in Fastify, the result is the response, unless it is the reply or a synchronous `undefined`.
@@ -17,13 +21,26 @@ export async function runOrdinary(handler: () => unknown, reply: FastifyReply): 
   await responded;
 }
 
+export function carryPositions(root: FastifyInstance, positions: ReadPositions): void {
+  const take = (request: FastifyRequest, reply: FastifyReply, done: (error?: Error) => void) => {
+    if (!positions.isWanted(request)) return done();
+    positions
+      .addTo(reply.raw, request)
+      .then((rejection) => (rejection ? void send(reply, encodeRejection(rejection)) : done()), done);
+  };
+
+  // Any other hook may load a row. Later ones are appended, and later plugins copy this one.
+  prependHook(root, take);
+}
+
 export function tagReads(
   app: FastifyInstance,
   table: Pick<RouteTable, "etag" | "addRead">,
   path: string,
   template: string,
+  options: ReadOptions,
 ): void {
-  const resourceOf = table.addRead(path, template);
+  const resourceOf = table.addRead(path, template, options);
   const versions = new WeakMap<FastifyRequest, Record<string, string>>();
   const read = async (request: FastifyRequest) => {
     const resource = resourceOf(request.method, request.url);

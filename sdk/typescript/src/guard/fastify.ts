@@ -4,11 +4,14 @@ import type { BodyOptions } from "./body.js";
 import type { Claim } from "./claim.js";
 import { SECRET_NAME } from "./command.js";
 import { LookupRouter } from "./fastify-lookups.js";
-import { runOrdinary, tagReads } from "./fastify-protected.js";
+import { carryPositions, runOrdinary, tagReads } from "./fastify-protected.js";
 import { HeldReply, send } from "./fastify-reply.js";
 import { describeRequest, useParser } from "./fastify-request.js";
 import { DECLARED, checkUndeclared } from "./fastify-undeclared.js";
 import type { Guard } from "./guard.js";
+import { rootOf } from "./patches/fastify.js";
+import type { ReadOptions } from "./position-options.js";
+import { ReadPositions } from "./positions.js";
 import { Rejection } from "./rejection.js";
 import { type HandlerResult, encodeRejection } from "./response.js";
 import {
@@ -72,6 +75,7 @@ export type AddFastifyRoute = (<Command, Request extends FastifyRequest = Fastif
 export function guardRoutes(app: FastifyInstance, guard: Guard): FastifyRoutes {
   const table = new RouteTable<FastifyGuardedRequest>(guard);
   const routes = new FastifyRoutes(app, table);
+  table.positions = ReadPositions.of(rootOf(app), (positions) => carryPositions(rootOf(app), positions));
   app.get(DISCOVERY_PATH, () => table.discovery());
   if (guard.undeclared.isEnabled) checkUndeclared(app, guard.undeclared);
   return routes;
@@ -136,8 +140,8 @@ class FastifyRoutes {
   }
 
   /** Gives the reads of `path` the version of a protected resource, such as `note/{id}`, as it was on their arrival. */
-  etag(path: string, resource: string): void {
-    tagReads(this.app, this.table, joinPaths(this.app.prefix, path), resource);
+  etag(path: string, resource: string, options: ReadOptions = {}): void {
+    tagReads(this.app, this.table, joinPaths(this.app.prefix, path), resource, options);
   }
 
   /** Returns an object that adds guarded routes to the instance of a plugin, with its prefix and hooks. */

@@ -1,8 +1,10 @@
-/** The `Idempotency-Key` and `Ringfence-Preview` headers. */
+/** The `Idempotency-Key`, `Ringfence-Preview` and `Ringfence-Read-Position` headers. */
 import { Rejection } from "./rejection.js";
 
 /** Request headers with lowercase names, as in `node:http`. */
 export type RequestHeaders = Record<string, string | string[] | undefined>;
+
+export const POSITION_HEADER = "ringfence-read-position";
 
 const KEY = /^(?:"((?:[ !#-[\]-~]|\\["\\]){1,255})"|([\w.:-]{1,255}))$/;
 

@@ -1,5 +1,6 @@
 /** The versions of protected resources in Hono's responses. */
 import type { Env, Hono } from "hono";
+import type { ReadOptions } from "./position-options.js";
 import type { RouteTable } from "./table.js";
 
 /** Wraps `fetch`, because middleware that was added earlier may load the row. */
@@ -8,8 +9,9 @@ export function tagReads<E extends Env>(
   table: Pick<RouteTable, "etag" | "addRead">,
   path: string,
   template: string,
+  options: ReadOptions,
 ): void {
-  const resourceOf = table.addRead(path, template);
+  const resourceOf = table.addRead(path, template, options);
   const { fetch } = app;
   app.fetch = (request, ...rest) => {
     const resource = resourceOf(request.method, request.url);

@@ -8,7 +8,10 @@ import type { Guard } from "./guard.js";
 import { PASSED_ON, addedHeaders, merge } from "./held.js";
 import { tagReads } from "./hono-etags.js";
 import { answerLookups, hasLookups, routeLookups } from "./hono-lookups.js";
+import { carryPositions } from "./hono-positions.js";
 import { checkUndeclared, isServed } from "./hono-undeclared.js";
+import type { ReadOptions } from "./position-options.js";
+import { ReadPositions } from "./positions.js";
 import type { Rejection } from "./rejection.js";
 import type { GuardRequest } from "./request.js";
 import { type GuardResponse, type HandlerResult, encodeRejection } from "./response.js";
@@ -60,6 +63,8 @@ export function guardRoutes<E extends Env>(app: Hono<E>, guard: Guard): HonoRout
   app.get(DISCOVERY_PATH, (c) => c.json(table.discovery()));
   routeLookups(app);
   if (guard.undeclared.isEnabled) checkUndeclared(app, guard.undeclared, sendRejection);
+  table.positions = ReadPositions.of(app);
+  carryPositions(app, table.positions);
   return routes;
 }
 
@@ -123,8 +128,8 @@ class HonoRoutes<E extends Env> {
   }
 
   /** Gives the reads of `path` the version of a protected resource, such as `note/{id}`, as it was on their arrival. */
-  etag(path: string, resource: string): void {
-    tagReads(this.root, this.table, this.#fullPath(path), resource);
+  etag(path: string, resource: string, options: ReadOptions = {}): void {
+    tagReads(this.root, this.table, this.#fullPath(path), resource, options);
   }
 
   /** Returns an object that adds guarded routes to another application, which you then mount at `prefix`. */

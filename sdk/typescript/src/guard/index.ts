@@ -11,6 +11,7 @@ export type { Reseeded } from "./history.js";
 export type { KeySet } from "./keys.js";
 export { migrate } from "./migrate.js";
 export type { GuardOptions } from "./options.js";
+export type { PositionOptions, ReadOptions } from "./position-options.js";
 export type { Version } from "./preconditions.js";
 export type { RecordSettings } from "./records.js";
 export { FinalRejection, Rejection } from "./rejection.js";

@@ -7,7 +7,7 @@ import type { Engine } from "./engine.js";
 import { runHandler } from "./handler.js";
 import { queueReceipt } from "./receipts.js";
 import { OperationRecord } from "./records.js";
-import { type GuardResponse, type WriteResult, encodeResult } from "./response.js";
+import { type GuardResponse, type WriteResult, encodeResult, withPosition } from "./response.js";
 import { Session } from "./session.js";
 import type { Permit } from "./verdict.js";
 
@@ -28,7 +28,7 @@ export async function performProtected(
     const session = new Session(db, () => record.role, attempt.protection);
     session.isPrepared = settings.prepare !== undefined;
     const { response: result } = await runHandler(engine, session, attempt, committed, async () => ({
-      response: await encodeResult(await perform(claim)),
+      response: withPosition(await encodeResult(await perform(claim)), permit.position),
     }));
     if (result.status >= 400) throw new Error(`the handler responded with status ${result.status}`);
 

@@ -255,6 +255,9 @@ export class OperationRecord {
       // Other routes compare a version column of their own.
       compare: this.attempt.protection && true,
       check_statements: true,
+      positions: this.attempt.positions,
+      check_positions: this.attempt.checkPositions,
+      disregards_independent: this.attempt.disregardsIndependent,
       expected_versions: this.#expectedVersions(),
       leeway_ms: this.settings.leewayMs,
       retention_ms: this.settings.retentionMs,

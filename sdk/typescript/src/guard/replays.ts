@@ -26,6 +26,7 @@ export const STORED_HEADERS = [
   "link",
   "location",
   "preference-applied",
+  "ringfence-read-position",
   "ringfence-version",
 ];
 

@@ -1,5 +1,6 @@
 /** Responses to guarded writes. */
 import { validateHeaderName, validateHeaderValue } from "node:http";
+import { POSITION_HEADER } from "./headers.js";
 import { encodeBody, isBinary } from "./payload.js";
 import { type Version, versionText } from "./preconditions.js";
 import type { Rejection } from "./rejection.js";
@@ -60,6 +61,13 @@ export function withVersion(
   headers.push([RESOURCE_HEADER, resource]);
   if (version !== null) headers.push(["etag", `"${version}"`], ["ringfence-version", String(version)]);
   return { ...response, headers };
+}
+
+/** Gives a successful write's response the read position from its admission, if there is one. */
+export function withPosition(response: GuardResponse, position: string | undefined): GuardResponse {
+  if (position === undefined || response.status >= 400) return response;
+  const others = response.headers.filter(([name]) => name !== POSITION_HEADER);
+  return { ...response, headers: [...others, [POSITION_HEADER, position]] };
 }
 
 /** Validates a handler's return value, and converts a `Response`. */

@@ -5,6 +5,7 @@ import { Rejection } from "./rejection.js";
 import { RESOURCE_HEADER } from "./replays.js";
 import { type GuardResponse, encodeRejection } from "./response.js";
 import type { PublishedRoute } from "./route.js";
+import { isAboutPositions } from "./verdict.js";
 
 /** Names the route's resource on a successful write, unless the response may describe another one. */
 export function namingResource(
@@ -41,7 +42,7 @@ export function rejectionResponse(
   const isConflict = error.code === "stale_version" || error.code === "stale_fence";
   const members = isConflict ? { resolver: route.conflicts } : {};
   const needsRead = error.code === "stale_version" || error instanceof MissingVersion;
-  const resource = needsRead ? resourceOf() : undefined;
+  const resource = needsRead && !isAboutPositions(error) ? resourceOf() : undefined;
   if (resource === undefined) return encodeRejection(error, members);
 
   const response = encodeRejection(error, { ...members, resource: error.members.resource ?? resource });

@@ -6,6 +6,7 @@ import type { BodyOptions } from "./body.js";
 import type { Claim } from "./claim.js";
 import { ACTION, PARAMETER, wrongFurther } from "./further.js";
 import { checkNames, checkRange } from "./options.js";
+import { type PositionOptions, wrongPositions } from "./position-options.js";
 import type { Version } from "./preconditions.js";
 import { Rejection } from "./rejection.js";
 import type { GuardRequest } from "./request.js";
@@ -72,7 +73,7 @@ export interface CommonRouteOptions<Command, Context> extends Omit<HeaderRules, 
 
 /** The options of a route that writes to the guard's database. */
 export interface WriteRouteOptions<Command, Context>
-  extends CommonRouteOptions<Command, Context>, HeaderRules {
+  extends CommonRouteOptions<Command, Context>, HeaderRules, PositionOptions<Command> {
   /** Serializes writers on the grant's scopes, for invariants across resources. Default: false. */
   alone?: boolean;
   /** How long the handler may run between two statements. Default: the database's limit, or 10 s if it has none. */
@@ -105,7 +106,7 @@ export interface EffectRouteOptions<Command, Context> extends CommonRouteOptions
 export interface ProtectedOptions {
   /** Lets the guard compare and return the version. The handler takes its database from {@link Guard.db}. */
   protected: true;
-  /** Whether callers must state the version that they expect. Default: true, unless the route `creates`. */
+  /** Whether callers must state the version that they expect. Default: true, unless the route `creates` or has `positions`. */
   versioned?: boolean;
   /**
    * Lets the handler commit transactions of its own. They become durable only with the guard's commit, so a handler
@@ -138,7 +139,8 @@ export interface PublishedRoute {
   command_headers: string[];
 }
 
-type Kind = "string" | "number" | "boolean" | "function" | "array of strings";
+type SingleKind = "string" | "number" | "boolean" | "function" | "array of strings";
+type Kind = SingleKind | `boolean or ${SingleKind}`;
 
 const COMMON_KINDS: Record<keyof CommonRouteOptions<unknown, unknown>, Kind> = {
   resource: "string",
@@ -168,6 +170,8 @@ export const WRITE_KINDS: Record<keyof WriteRouteOptions<unknown, unknown>, Kind
   alone: "boolean",
   idleTimeoutMs: "number",
   transaction: "function",
+  positions: "boolean or string",
+  disregardsIndependent: "boolean or function",
 };
 export const EFFECT_KINDS: Record<keyof EffectRouteOptions<unknown, unknown>, Kind> = {
   ...COMMON_KINDS,
@@ -195,6 +199,9 @@ export function publish<Command, Context>(
 ): PublishedRoute {
   const { resource, conflicts = "human", retryForMs = retentionMs, commandHeaders = [] } = options;
   if (isProtected(options)) kinds = { ...kinds, ...PROTECTED_KINDS };
+  // This comes first, because `checkNames` would not say why an effect has no `positions`.
+  const misuse = wrongPositions(options as WriteRouteOptions<Command, Context>);
+  if (misuse) throw new TypeError(`${method} ${path}: ${misuse}`);
   checkNames(options, kinds);
   const problem =
     wrongKind(options, kinds) ??
@@ -236,10 +243,11 @@ function isVersioned(options: {
   versioned?: boolean;
   deadlineMs?: number;
   version?: unknown;
+  positions?: unknown;
 }): boolean {
   // An external effect has a version only if the route or the database can read one.
   if (options.deadlineMs !== undefined && !isProtected(options)) return Boolean(options.version);
-  return options.versioned ?? !options.creates;
+  return options.versioned ?? !(options.creates || options.positions);
 }
 
 function wrongKind(options: object, kinds: Record<string, Kind>): string | undefined {
@@ -250,7 +258,9 @@ function wrongKind(options: object, kinds: Record<string, Kind>): string | undef
         ? "function"
         : typeof value;
   const [name] =
-    Object.entries(options).find(([name, value]) => value != null && kindOf(value) !== kinds[name]) ?? [];
+    Object.entries(options).find(
+      ([name, value]) => value != null && !kinds[name]!.split(" or ").includes(kindOf(value)),
+    ) ?? [];
   return name && `\`${name}\` has the wrong type; expected ${kinds[name]}`;
 }
 
@@ -279,7 +289,9 @@ function wrongValue<Command, Context>(options: CommonRouteOptions<Command, Conte
   if (options.form && options.rawBody) return "`form` and `rawBody` exclude each other; keep one";
   if (isProtected(options) && "version" in options)
     return "the database has the version of a protected route; remove `version`";
-  const varying = options.commandHeaders?.find((name) => /^ringfence-(grant|approval|preview)$/i.test(name));
+  const varying = options.commandHeaders?.find((name) =>
+    /^ringfence-(grant|approval|preview|read-position)$/i.test(name),
+  );
   return varying && `${varying} differs between attempts; remove it from \`commandHeaders\``;
 }
 

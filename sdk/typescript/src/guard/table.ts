@@ -1,4 +1,6 @@
 /** Guarded routes without a framework. Every adapter is built on them. */
+import type { ServerResponse } from "node:http";
+import { isResourceId } from "../names.js";
 import { type Attempt, type Change, type HeaderRules, authenticate, buildAttempt } from "./attempt.js";
 import type { Claim } from "./claim.js";
 import { readCommand } from "./command.js";
@@ -9,6 +11,9 @@ import type { Guard } from "./guard.js";
 import type { RequestHeaders } from "./headers.js";
 import { HeldResponse } from "./held.js";
 import { GUARD_HEADER, lookupMethods } from "./lookup.js";
+import { checkNames } from "./options.js";
+import { type PositionOptions, type ReadOptions, independenceOf } from "./position-options.js";
+import { ReadPositions } from "./positions.js";
 import { arrivalOf } from "./recent.js";
 import { installRedirection } from "./redirect.js";
 import type { Rejection } from "./rejection.js";
@@ -66,7 +71,7 @@ type Respond = (handler: () => HandlerResult | Promise<HandlerResult>) => Promis
 
 interface Pipeline<Command, Context> {
   rules: HeaderRules;
-  change: Pick<Change, "alone" | "effect" | "idleTimeoutMs">;
+  change: Pick<Change, "alone" | "effect" | "idleTimeoutMs" | "checkPositions">;
   execute(attempt: Attempt, command: Command, context: Context, respond: Respond): Promise<GuardResponse>;
 }
 
@@ -77,6 +82,8 @@ interface Pipeline<Command, Context> {
 export class RouteTable<Context = void> {
   /** @internal */
   readonly guard: Guard;
+  /** @internal An adapter replaces this by the positions of its whole application. */
+  positions = new ReadPositions();
   readonly #published: PublishedRoute[] = [];
   readonly #reads: { path: string; resource: string }[] = [];
   readonly #approvals: SharedApprovals;
@@ -100,7 +107,8 @@ export class RouteTable<Context = void> {
     const { engine, retentionMs, defaultIsolation } = this.guard;
     options = this.#withDefaults(options);
     const route = publish(method, path, options, WRITE_KINDS, retentionMs);
-    const { transaction, alone, idleTimeoutMs } = options;
+    const { transaction, alone, idleTimeoutMs, positions } = options;
+    if (positions) this.positions.use(this.guard);
     // The function may choose the level itself, which cannot be checked without a request.
     if (transaction && defaultIsolation !== "read committed") {
       const advice = "its `transaction` function must begin with `BEGIN ISOLATION LEVEL READ COMMITTED`";
@@ -111,7 +119,7 @@ export class RouteTable<Context = void> {
     }
     return this.#endpoint(route, options, handler, {
       rules: { ...options, versioned: route.versioned },
-      change: { alone, idleTimeoutMs },
+      change: { alone, idleTimeoutMs, checkPositions: positions || undefined },
       execute: (attempt, command, context, respond) =>
         engine.execute(
           attempt,
@@ -198,9 +206,30 @@ export class RouteTable<Context = void> {
     return readEtag(this.guard.engine, resource);
   }
 
+  /**
+   * Adds a read position to the response to an agent. Await this for every request before you load any row. If it
+   * resolves with a rejection, send that instead of serving the request.
+   *
+   * @param direct - The resource, such as `note/7`, if the request's route shows all of it.
+   */
+  async readPosition(
+    request: { method?: string; url?: string; headers: RequestHeaders },
+    response: ServerResponse,
+    direct?: string,
+  ): Promise<Rejection | undefined> {
+    this.positions.use(this.guard);
+    if (!this.positions.isWanted(request)) return undefined;
+    // The caller chooses the path from which the resource comes, and an invalid ID would corrupt the header.
+    return this.positions.addTo(response, request, direct && isResourceId(direct) ? direct : undefined);
+  }
+
   /** @internal Publishes a tagged GET route, and returns the function that recognizes its requests. */
-  addRead(path: string, resource: string): ReturnType<typeof matchReads> {
+  addRead(path: string, resource: string, options: ReadOptions): ReturnType<typeof matchReads> {
+    checkNames(options, { direct: true });
+    if (typeof (options.direct ?? false) !== "boolean")
+      throw new TypeError(`GET ${path}: \`direct\` must be true or false`);
     const match = matchReads(path, resource);
+    if (options.direct) this.positions.use(this.guard, match);
     this.#reads.push({ path: templateOf(path), resource });
     return match;
   }
@@ -235,7 +264,7 @@ export class RouteTable<Context = void> {
 
   #endpoint<Command>(
     route: PublishedRoute,
-    options: CommonRouteOptions<Command, Context>,
+    options: CommonRouteOptions<Command, Context> & PositionOptions<Command>,
     handler: unknown,
     pipeline: Pipeline<Command, Context>,
   ): Endpoint<Context> {
@@ -255,6 +284,7 @@ export class RouteTable<Context = void> {
       let response;
       try {
         const credentials = await authenticate(this.guard, request.headers, pipeline.rules, validResource);
+        if (options.positions) this.positions.checkArrivals();
         const account = this.guard.accounts.ofWrite(context);
         if (credentials.keyWarning) added.push(["ringfence-key-warning", credentials.keyWarning]);
         if (credentials.approval) this.#approvals.check(route);
@@ -263,6 +293,9 @@ export class RouteTable<Context = void> {
           options.addActions || options.covers
             ? await furtherOf(options, request, command, this.guard.engine.report)
             : undefined;
+        const independence = options.disregardsIndependent
+          ? await independenceOf(options, command, this.guard.engine.report)
+          : undefined;
         const attempt = buildAttempt(credentials, {
           alone: pipeline.change.alone,
           effect: pipeline.change.effect,
@@ -273,7 +306,9 @@ export class RouteTable<Context = void> {
           resource: resourceOf(request.params, options),
           action: options.action,
           further: derived?.further,
-          failure: derived?.failure,
+          checkPositions: pipeline.change.checkPositions,
+          disregardsIndependent: independence?.disregardsIndependent,
+          failure: derived?.failure ?? independence?.failure,
           command: identity,
           shortForm,
           hasShortForms,

@@ -19,7 +19,7 @@ export interface RoutePattern {
   path: string;
 }
 
-interface RequestHead {
+export interface RequestHead {
   method?: string;
   url?: string;
   headers: RequestHeaders;
@@ -44,13 +44,22 @@ export class UndeclaredRoutes {
     return this.#listed !== undefined;
   }
 
+  /** Returns whether an agent's request is rejected unless a guarded route serves it. */
+  needsGuard({ method = "", url = "" }: RequestHead): boolean {
+    return this.isEnabled && isWrite(method) && !this.#isListed(method, pathOf(url));
+  }
+
+  #isListed(method: string, path: string): boolean {
+    return this.#listed?.some((route) => matchesRoute(route, method, path)) ?? false;
+  }
+
   /** Returns the rejection, if any, for a request that no guarded route serves. */
   check(head: RequestHead, request: unknown): Rejection | undefined {
     const { method = "", url = "", headers } = head;
     if (!this.#listed || !isWrite(method)) return undefined;
 
     const path = pathOf(url);
-    if (this.#listed.some((route) => matchesRoute(route, method, path))) {
+    if (this.#isListed(method, path)) {
       if ((header(headers, "Ringfence-Preview") ?? "false") === "false") return undefined;
       return new Rejection(
         "invalid_precondition",

@@ -1,5 +1,5 @@
 /** The results of `ringfence.judge`, and the messages for its refusals. */
-import type { Attempt } from "./attempt.js";
+import { type Attempt, claimMembers } from "./attempt.js";
 import { CODES, type RejectionCode } from "./codes.js";
 import { Rejection } from "./rejection.js";
 
@@ -19,6 +19,8 @@ export interface Permit {
   /** Whether the resource belongs to a protected table, and its version has been compared. */
   protected?: boolean;
   version?: number | null;
+  /** The read position for the response. */
+  position?: string;
 }
 
 export interface StoredResult {
@@ -44,8 +46,9 @@ export interface Refusal {
   failover?: boolean;
   other_cluster?: string;
   other_account?: true;
-  /** The next three members come from the checks of protected tables. */
+  /** The next four members come from the checks of protected tables. */
   resource?: string;
+  resources?: string[];
   version?: number | null;
   detail?: string;
   /** Set by the guard itself, for an attempt's `failure`. */
@@ -72,13 +75,22 @@ const DETAILS: Partial<Record<RejectionCode, string>> = {
 };
 
 /** Throws if a route relies on the database for a check that the database has not made. */
-export function checkProtection(permit: Permit, { protection, versioned, resource }: Attempt): void {
+export function checkProtection(permit: Permit, attempt: Attempt): void {
+  const { protection, versioned, resource, checkPositions, expected } = attempt;
   if (!protection || permit.protected) return;
   // The resource of a create route, such as `notes/new`, is not that of a row.
-  if (permit.tracked && !versioned) return;
+  if (permit.tracked && !versioned && checkPositions !== "direct") {
+    if (!expected) return;
+    throw new Rejection("invalid_precondition", `${resource} has no version; remove the precondition`);
+  }
   throw new Error(
     `no protected table has the resource ${resource}; call \`ringfence.protect\` with the route's template`,
   );
+}
+
+/** Returns whether the caller must read the listed resources, which sending a version would not replace. */
+export function isAboutPositions({ members }: Rejection): boolean {
+  return "resources" in members;
 }
 
 export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
@@ -88,7 +100,8 @@ export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
   }
   const { error, state, lease, fence, newer } = refusal;
   const members: Record<string, unknown> = { state, lease, fence, current_fence: newer?.fence };
-  if (error === "stale_version") members.expected_etag = attempt?.expected?.etag;
+  if (refusal.resources) members.resources = refusal.resources;
+  else if (error === "stale_version") members.expected_etag = attempt?.expected?.etag;
   if (refusal.version != null) members.current_etag = `"${refusal.version}"`;
   if (refusal.resource) members.resource = refusal.resource;
   // An approval of this command would not cover another row that the handler has changed.
@@ -99,7 +112,7 @@ export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
   ) {
     members.action = attempt.action;
     members.command = attempt.command ?? null;
-    Object.assign(members, attempt.further);
+    Object.assign(members, claimMembers(attempt));
   }
   if (error === "outcome_unknown") members.state = "unknown";
   if (error === "operation_in_progress") {

@@ -21,11 +21,13 @@ import mounts from "./suites/mounts.js";
 import nesting from "./suites/nesting.js";
 import outages from "./suites/outages.js";
 import parameters from "./suites/parameters.js";
+import positions from "./suites/positions.js";
 import protectedTables from "./suites/protected-tables.js";
 import replays from "./suites/replays.js";
 import resources from "./suites/resources.js";
 import responses from "./suites/responses.js";
 import routes from "./suites/routes.js";
+import sequelize from "./suites/sequelize.js";
 import sharing from "./suites/sharing.js";
 import startup from "./suites/startup.js";
 import transactions from "./suites/transactions.js";
@@ -70,6 +72,8 @@ describe("guard", { timeout: 900_000 }, () => {
     undeclared,
     resources,
     furtherActions,
+    positions,
+    sequelize,
   ];
   for (const suite of [vectors, ...requests, startup, keys, migrations, cluster]) describe(suite.name, suite);
 });

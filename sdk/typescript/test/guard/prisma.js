@@ -7,7 +7,7 @@ import { PrismaClient as OutputClient } from "../../../../tests/e2e/prisma/stack
 import { TABLES } from "../conformance/_notes.js";
 import { PrismaClient, PrismaPg, pg } from "../conformance/_prisma.js";
 import { until } from "../support/wait.js";
-import { notesPool, serveForm, serveNotes } from "./support/notes.js";
+import { assertChecksPositions, notesPool, serveForm, serveNotes } from "./support/notes.js";
 import { postgres } from "./support/postgres.js";
 import { idOf, serve } from "./support/service.js";
 
@@ -151,6 +151,15 @@ describe("Prisma", { timeout: 300_000 }, () => {
     assert.deepEqual(await client.$transaction([client.note.count({ where: { id } })]), [1]);
     await assert.rejects(client.note.deleteMany({ where: { id } }), /not committed/);
     assert.equal((await edit("agent")).outcome, "200 created: P2010");
+  });
+
+  test("a request's client is checked against read positions", async (t) => {
+    const pool = new pg.Pool({ ...(await notesPool()).options });
+    const open = (pool) => new PrismaClient({ adapter: new PrismaPg(pool) });
+    await assertChecksPositions(t, "guard.db", { open, pool }, (db, id) =>
+      db.note.updateMany({ where: { id }, data: { text: "agent" } }),
+    );
+    t.after(() => pool.end());
   });
 
   test("a second copy of pg fails at startup", async (t) => {

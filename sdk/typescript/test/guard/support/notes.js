@@ -1,4 +1,5 @@
 // An application with protected tables, whose handlers know nothing of the guard. `X-User` names the caller.
+import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import express from "express";
 import { Guard } from "ringfence/guard";
@@ -134,4 +135,21 @@ export async function serveForm(t, form, work, { route, open, ...options } = {})
     return { ...response, outcome: `${response.result}: ${await text(id)}` };
   }
   return { ...service, edit };
+}
+
+/** Checks a driver whose `update(db, id)` sets the text "agent". It changes another note than the one in the URL. */
+export async function assertChecksPositions(t, form, options, update) {
+  const work = async (db, id) => void (await update(db, `${id}-other`));
+  const route = { positions: true, versioned: false };
+  const { edit, id, lease, path, send, sql, text } = await serveForm(t, form, work, { ...options, route });
+  const read = async () => (await send("GET", path, lease())).headers["ringfence-read-position"];
+  async function save(position) {
+    const { result } = await edit("agent", {}, { ...lease("note/**"), "ringfence-read-position": position });
+    return `${result}: ${await text(`${id}-other`)}`;
+  }
+
+  const old = await read();
+  await sql("INSERT INTO notes VALUES ($1, 'person')", `${id}-other`);
+  assert.equal(await save(old), "412 stale_version: person");
+  assert.equal(await save(await read()), "200 created: agent");
 }
