@@ -70,10 +70,18 @@ def runs_in_rust(case: str) -> bool:
     return not any(re.search(each, f"{module}::{name}") for each in re.findall(r"test\(/(.+?)/\)", excluded))
 
 
+def runs_in_node(case: str) -> bool:
+    """An imported suite also runs, because ESLint rejects an unused import."""
+    path, _, name = case.partition("::")
+    module = path.removeprefix("sdk/typescript/test/guard/")
+    is_imported = f' from "./{module}";' in read("sdk/typescript/test/guard/guard.test.js")
+    return is_imported and f'test("{name}", async' in read(path)
+
+
 def test_each_adapter_has_an_entry() -> None:
     found = adapters_in_sources()
     assert found >= {"celery", "hono", "openai", "prisma", "s3", "sqlx"}
-    assert found - ADAPTERS.keys() - TABLE["gaps"].keys() == set(), "add a case to always_run.toml"
+    assert found - ADAPTERS.keys() == set(), "add a case to always_run.toml"
 
 
 def test_each_guarantee_has_an_entry() -> None:
@@ -92,8 +100,13 @@ def test_each_end_to_end_case_always_runs(request: pytest.FixtureRequest) -> Non
     assert not missing, f"unmark these cases, or name others in always_run.toml: {sorted(missing)}"
 
 
+def test_each_typescript_case_always_runs() -> None:
+    assert [case for case in CASES if ".js::" in case and not runs_in_node(case)] == []
+    assert not runs_in_node("sdk/typescript/test/guard/suites/keys.js::missing")
+
+
 def test_each_rust_case_always_runs() -> None:
-    assert [case for case in CASES if ".py::" not in case and not runs_in_rust(case)] == []
+    assert [case for case in CASES if not re.search(r"\.(py|js)::", case) and not runs_in_rust(case)] == []
 
 
 def test_a_missing_or_long_rust_case_is_noticed() -> None:

@@ -181,8 +181,3 @@ def test_a_retry_after_a_lost_response_does_not_write_again(leased):
     assert (retry.status_code, retry.headers["Idempotency-Replayed"]) == (204, "true")
     assert server.rename(headers | {"X-Forwarded-User": "bot-2"}).status_code == 422
     assert server.name() == "person"
-
-
-def test_sequelize_runs_its_hooks_only_after_the_guards_commit(node):
-    events = output_of(node("hooks.cjs", RINGFENCE_URL=f"http://127.0.0.1:{reserve_port()}"))
-    assert events == {"outcomes": [None, "created", "replayed"], "visibleRows": [1]}

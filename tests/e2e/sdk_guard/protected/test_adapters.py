@@ -5,6 +5,7 @@ from unittest import mock
 
 import fastapi
 import flask
+import flask_restful
 import httpx
 import pytest
 from ringfence import ConfigurationError
@@ -211,6 +212,42 @@ def test_a_flask_view_that_calls_another_is_one_write(guard, engine, note, grant
     assert app.test_client().patch(note.path, headers=limited).json["error"] == "action_not_permitted"
     response = app.test_client().patch(note.path, headers=note.headers())
     assert response.json == {"text": "inner", "method": "PATCH"} and note.text == "inner"
+
+
+@pytest.mark.parametrize(
+    "own", [None, {"text/plain": lambda data, *_: flask.make_response(data["text"])}], ids=["api", "resource"]
+)
+def test_flask_restful_represents_a_result_as_for_a_person(guard, engine, note, own):
+    app, db = flask.Flask(__name__), scoped_session(sessionmaker(engine))
+    app.teardown_appcontext(lambda _: db.remove())
+    api = flask_restful.Api(app)
+
+    @api.representation("text/plain")
+    def shout(data, status, headers):
+        return flask.make_response(data["text"].upper(), status, headers)
+
+    @api.resource("/notes/<int:id>")
+    class NoteResource(flask_restful.Resource):
+        representations = own
+
+        @on_flask.guarded(guard, database=db, **OPTIONS)
+        def put(self, id):
+            return save(db, db.get(Note, id), "new"), 201
+
+    def put(headers):
+        response = app.test_client().put(note.path, headers=headers | {"Accept": "text/plain"})
+        return (
+            response.headers.get("ringfence-outcome"),
+            response.status_code,
+            response.mimetype,
+            response.text,
+        )
+
+    expected = (200, "text/plain", "new") if own else (201, "text/plain", "NEW")
+    headers = note.headers()
+    assert [put(headers), put(headers), put({})] == [
+        (outcome, *expected) for outcome in ("created", "replayed", None)
+    ]
 
 
 def test_flask_checks_each_database_once(guard, engine):
