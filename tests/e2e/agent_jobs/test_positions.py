@@ -1,10 +1,13 @@
 """Read positions of agents and plain steps. The field "" lists the products, and any other read is direct."""
 
+from uuid import uuid4
+
 import pytest
 
 from harness.selection import first_in_ci
 
 from .catalog import READS, WRITE, Catalog, Product
+from .drivers import POSITION
 from .shop import Order
 
 BOTH_WAYS = pytest.mark.parametrize("via", ["guard", "gateway"])
@@ -60,6 +63,43 @@ def test_a_list_permits_writes_until_an_edit_which_only_a_direct_read_shows(take
 
     product.save(worker, 170, *seen, product.read(worker))
     assert product.price == 170 and worker.finish().unapplied == [("conflict", 1)]
+
+
+def test_a_plain_client_passes_positions_through_the_gateway(shop, stock):
+    run, product = shop.cluster.run(), Product(stock, Order(shop), "gateway")
+
+    def listed():
+        return stock.gateway.request(run, "GET", "/catalog/products").raise_for_status().headers[POSITION]
+
+    def save(price, position, action="edit", key=None):
+        path = f"/catalog/products/{product.id}/{action}"
+        return stock.gateway.request(run, "POST", path, {"value": price}, key, {POSITION: position})
+
+    def problem(response):
+        return response.status_code, response.json()["error"], response.json().get("resources")
+
+    stale = (412, "stale_version", [f"product/{product.id}"])
+    position = save(90, listed()).raise_for_status().headers[POSITION]
+    position = save(80, position).raise_for_status().headers[POSITION]
+    product.edit()
+    assert problem(save(70, position)) == stale and product.price == 200
+
+    def approved(price):
+        key = str(uuid4())
+        assert save(price, listed(), "discount", key).json()["error"] == "approval_pending"
+        product.decide("approve")
+        return key
+
+    # A sale changes only the stock, so the approval holds.
+    key = approved(180)
+    product.edit(200, stock=4)
+    save(180, listed(), "discount", key).raise_for_status()
+    assert product.price == 180 and not product.pending
+
+    # A later read does not cover an edit that the approver has not seen.
+    key = approved(160)
+    product.edit(300)
+    assert problem(save(160, listed(), "discount", key)) == stale and product.price == 300
 
 
 def test_the_oldest_position_outlasts_trimming_and_a_checkpoint(take, product):
