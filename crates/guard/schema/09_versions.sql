@@ -266,9 +266,12 @@ DECLARE
     own_id bigint := txid_current();
     ignored boolean;
 BEGIN
-    -- Under SERIALIZABLE, reading the records could make this transaction or another one fail.
-    IF hashint8(own_id) & 15 = 0 AND of_writer IS NULL AND current_setting('transaction_isolation') <> 'serializable' THEN
-        ignored := ringfence.compact_once(of_resource, own_id, independent) IS NULL;
+    -- Each transaction sets up every expression that it reaches, so the rare conditions have their own.
+    IF hashint8(own_id) & 15 = 0 THEN
+        -- Under SERIALIZABLE, reading the records could make this transaction or another one fail.
+        IF of_writer IS NULL AND current_setting('transaction_isolation') <> 'serializable' THEN
+            ignored := ringfence.compact_once(of_resource, own_id, independent) IS NULL;
+        END IF;
     END IF;
     INSERT INTO ringfence.changes VALUES (of_resource, 1, own_id, DEFAULT, of_writer, independent);
 END $$;

@@ -270,19 +270,20 @@ CREATE FUNCTION ringfence.create_recorder(
 DECLARE
     hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
         FROM unnest(ignore) AS name);
-    -- `rest` is the new row with the old values of the independent columns.
-    classify text := (SELECT format($classify$
-            IF operation = 'UPDATE' THEN
-                DECLARE
-                    rest record := NEW;
-                BEGIN
-                    %s
-                    independent := CASE WHEN rest *= OLD THEN 'only' WHEN rest *<> NEW THEN 'also' END;
-                END;
-            ELSIF operation = 'DELETE' THEN
-                independent := 'also';
-            END IF;$classify$, string_agg(format('BEGIN rest.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' '))
-        FROM unnest(independent) AS name HAVING count(*) > 0);
+    hide_independent text := (SELECT string_agg(format('BEGIN NEW.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
+        FROM unnest(independent) AS name);
+    -- A person's update needs only the first comparison, and so skips this copy of the row.
+    classify text := $classify$
+                IF operation = 'UPDATE' THEN
+                    DECLARE
+                        written record := NEW;
+                    BEGIN
+                        $classify$ || hide_independent || $classify$
+                        independent := CASE WHEN NEW *= OLD THEN 'only' WHEN NEW *<> written THEN 'also' END;
+                    END;
+                ELSIF operation = 'DELETE' THEN
+                    independent := 'also';
+                END IF;$classify$;
     body text := format($body$
         DECLARE
             operation text := TG_OP;
@@ -300,7 +301,6 @@ DECLARE
                     operation := 'UNCHANGED';
                 END IF;
             END IF;
-            %6$s
             BEGIN
                 old_resource := %3$s;
                 new_resource := %4$s;
@@ -308,15 +308,17 @@ DECLARE
                 operation := 'ALTERED';
             END;
             IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+                %6$s
                 ignored := ringfence.append_change(new_resource%7$s) IS NULL;
             ELSIF operation IN ('TRUNCATE', 'ALTERED') THEN
                 PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
             ELSE
+                %8$s
                 ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent) IS NULL;
             END IF;
             RETURN NULL;
-        END $body$, table_number, family, old_name, new_name, hide_ignored, classify,
-        CASE WHEN classify IS NOT NULL THEN ', nullif(independent = ''only'', false)' END);
+        END $body$, table_number, family, old_name, new_name, hide_ignored, hide_independent,
+        CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify);
 BEGIN
     EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
         'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);

@@ -17,15 +17,26 @@
 --   ringfence.checks_positions   `on` if the triggers must note every row, also one of the subject or one that keeps its values.
 
 -- Names the period in which the transaction IDs of this database can be compared. A restore or a crash can reuse IDs, so a reseed and
--- each start of the server begin a new epoch. The time comes first, so that epochs rise.
+-- each start or recovery of the server begin a new epoch. Its first 44 bits are a time, so that epochs rise.
 CREATE FUNCTION ringfence.epoch() RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
     started_unix_ms bigint := 1000 * date_part('epoch', pg_postmaster_start_time());
     restored_unix_ms bigint := (SELECT history.restored_unix_ms FROM ringfence.history WHERE is_only_row);
     database text := concat_ws(' ', started_unix_ms, restored_unix_ms, 'ringfence.changes'::regclass::oid,
         (SELECT oid FROM pg_database WHERE datname = current_database()));
+    begun_unix_ms bigint := greatest(started_unix_ms, restored_unix_ms);
+    rest bigint := ('x' || encode(sha256(database::bytea), 'hex'))::bit(36)::bigint;
 BEGIN
-    RETURN lpad(to_hex(greatest(started_unix_ms, restored_unix_ms)), 11, '0') || left(encode(sha256(database::bytea), 'hex'), 9);
+    BEGIN
+        -- After the crash of one process, the server recovers without a new start time. Each recovery ends further in the log.
+        rest := rest + coalesce(pg_last_wal_replay_lsn() - '0/0', 0);
+        -- A promoted standby can have started before its primary, but has replayed a later commit.
+        begun_unix_ms := greatest(begun_unix_ms, 1000 * date_part('epoch', pg_last_xact_replay_timestamp()));
+    EXCEPTION WHEN feature_not_supported OR object_not_in_prerequisite_state OR insufficient_privilege THEN
+        -- A managed service with its own storage may not offer these functions.
+        NULL;
+    END;
+    RETURN lpad(to_hex(begun_unix_ms + (rest >> 36)), 11, '0') || lpad(to_hex(rest & x'fffffffff'::bigint), 9, '0');
 END $$;
 
 -- Returns the position for a read that starts now. It lists at most 8 transactions in progress, and sees nothing from the ninth on.
@@ -267,12 +278,11 @@ BEGIN
             conflicts := NOT item.is_new;
         ELSIF snapshot IS NULL THEN
             -- The position is foreign, so the caller may have read anything that has ever existed.
-            conflicts := NOT item.is_new OR EXISTS (
-                SELECT FROM ringfence.changes WHERE resource = item.resource AND transaction_id IS DISTINCT FROM txid_current_if_assigned());
+            conflicts := ringfence.has_existed(item);
         ELSE
-            -- A record of the whole family spares a new resource, because the caller cannot read an ID that the server has yet to choose.
+            -- A record of the whole family spares an unused ID, because the caller cannot read one that the server has yet to choose.
             conflicts := ringfence.has_unseen_change(item.resource, snapshot, sent.writer::uuid, disregards_independent AND NOT item.sets_independent)
-                OR (NOT item.is_new AND ringfence.has_unseen_change(item.family, snapshot, NULL, false));
+                OR (ringfence.has_unseen_change(item.family, snapshot, NULL, false) AND ringfence.has_existed(item));
         END IF;
 
         IF conflicts AND item.resource <> ALL (resources) THEN
@@ -280,6 +290,13 @@ BEGIN
             EXIT WHEN cardinality(resources) > 64;
         END IF;
     END LOOP;
+END $$;
+
+-- Returns whether a resource had a row or a change record before this transaction.
+CREATE FUNCTION ringfence.has_existed(item ringfence.written_resource) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN NOT item.is_new OR EXISTS (
+        SELECT FROM ringfence.changes WHERE resource = item.resource AND transaction_id IS DISTINCT FROM txid_current_if_assigned());
 END $$;
 
 -- Returns whether another writer has made a change to a resource, or to a family, that a snapshot does not see.

@@ -192,8 +192,10 @@ DECLARE
     own_id bigint := txid_current();
     ignored boolean;
 BEGIN
-    IF hashint8(own_id) & 15 = 0 AND of_writer IS NULL AND current_setting('transaction_isolation') <> 'serializable' THEN
-        ignored := ringfence.compact_once(of_resource, own_id, independent) IS NULL;
+    IF hashint8(own_id) & 15 = 0 THEN
+        IF of_writer IS NULL AND current_setting('transaction_isolation') <> 'serializable' THEN
+            ignored := ringfence.compact_once(of_resource, own_id, independent) IS NULL;
+        END IF;
     END IF;
     INSERT INTO ringfence.changes VALUES (of_resource, 1, own_id, DEFAULT, of_writer, independent);
 END $$;
@@ -627,18 +629,19 @@ CREATE FUNCTION ringfence.create_recorder(
 DECLARE
     hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
         FROM unnest(ignore) AS name);
-    classify text := (SELECT format($classify$
-            IF operation = 'UPDATE' THEN
-                DECLARE
-                    rest record := NEW;
-                BEGIN
-                    %s
-                    independent := CASE WHEN rest *= OLD THEN 'only' WHEN rest *<> NEW THEN 'also' END;
-                END;
-            ELSIF operation = 'DELETE' THEN
-                independent := 'also';
-            END IF;$classify$, string_agg(format('BEGIN rest.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' '))
-        FROM unnest(independent) AS name HAVING count(*) > 0);
+    hide_independent text := (SELECT string_agg(format('BEGIN NEW.%1$I = OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
+        FROM unnest(independent) AS name);
+    classify text := $classify$
+                IF operation = 'UPDATE' THEN
+                    DECLARE
+                        written record := NEW;
+                    BEGIN
+                        $classify$ || hide_independent || $classify$
+                        independent := CASE WHEN NEW *= OLD THEN 'only' WHEN NEW *<> written THEN 'also' END;
+                    END;
+                ELSIF operation = 'DELETE' THEN
+                    independent := 'also';
+                END IF;$classify$;
     body text := format($body$
         DECLARE
             operation text := TG_OP;
@@ -656,7 +659,6 @@ DECLARE
                     operation := 'UNCHANGED';
                 END IF;
             END IF;
-            %6$s
             BEGIN
                 old_resource := %3$s;
                 new_resource := %4$s;
@@ -664,15 +666,17 @@ DECLARE
                 operation := 'ALTERED';
             END;
             IF old_resource = new_resource AND coalesce(current_setting('ringfence.depth', true), '') = '' THEN
+                %6$s
                 ignored := ringfence.append_change(new_resource%7$s) IS NULL;
             ELSIF operation IN ('TRUNCATE', 'ALTERED') THEN
                 PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
             ELSE
+                %8$s
                 ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent) IS NULL;
             END IF;
             RETURN NULL;
-        END $body$, table_number, family, old_name, new_name, hide_ignored, classify,
-        CASE WHEN classify IS NOT NULL THEN ', nullif(independent = ''only'', false)' END);
+        END $body$, table_number, family, old_name, new_name, hide_ignored, hide_independent,
+        CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify);
 BEGIN
     EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
         'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);
@@ -687,7 +691,7 @@ LANGUAGE sql STABLE AS $$
     SELECT substring(proname FROM '[0-9]+$')::integer, tgrelid::regclass, proowner, substring(prosrc FROM 'append_change[(]''([^'']+)'),
         ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, '[ (]OLD[.]((?:"[^"]*")+|[a-z0-9_]+)[:)]', 'g') AS name),
         ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ':= OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
-        ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name)
+        ARRAY(SELECT DISTINCT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name)
     FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid
     WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
 $$;
@@ -741,8 +745,16 @@ DECLARE
     restored_unix_ms bigint := (SELECT history.restored_unix_ms FROM ringfence.history WHERE is_only_row);
     database text := concat_ws(' ', started_unix_ms, restored_unix_ms, 'ringfence.changes'::regclass::oid,
         (SELECT oid FROM pg_database WHERE datname = current_database()));
+    begun_unix_ms bigint := greatest(started_unix_ms, restored_unix_ms);
+    rest bigint := ('x' || encode(sha256(database::bytea), 'hex'))::bit(36)::bigint;
 BEGIN
-    RETURN lpad(to_hex(greatest(started_unix_ms, restored_unix_ms)), 11, '0') || left(encode(sha256(database::bytea), 'hex'), 9);
+    BEGIN
+        rest := rest + coalesce(pg_last_wal_replay_lsn() - '0/0', 0);
+        begun_unix_ms := greatest(begun_unix_ms, 1000 * date_part('epoch', pg_last_xact_replay_timestamp()));
+    EXCEPTION WHEN feature_not_supported OR object_not_in_prerequisite_state OR insufficient_privilege THEN
+        NULL;
+    END;
+    RETURN lpad(to_hex(begun_unix_ms + (rest >> 36)), 11, '0') || lpad(to_hex(rest & x'fffffffff'::bigint), 9, '0');
 END $$;
 
 CREATE FUNCTION ringfence.read_position() RETURNS text LANGUAGE plpgsql STABLE AS $$
@@ -959,11 +971,10 @@ BEGIN
         IF NOT has_position THEN
             conflicts := NOT item.is_new;
         ELSIF snapshot IS NULL THEN
-            conflicts := NOT item.is_new OR EXISTS (
-                SELECT FROM ringfence.changes WHERE resource = item.resource AND transaction_id IS DISTINCT FROM txid_current_if_assigned());
+            conflicts := ringfence.has_existed(item);
         ELSE
             conflicts := ringfence.has_unseen_change(item.resource, snapshot, sent.writer::uuid, disregards_independent AND NOT item.sets_independent)
-                OR (NOT item.is_new AND ringfence.has_unseen_change(item.family, snapshot, NULL, false));
+                OR (ringfence.has_unseen_change(item.family, snapshot, NULL, false) AND ringfence.has_existed(item));
         END IF;
 
         IF conflicts AND item.resource <> ALL (resources) THEN
@@ -971,6 +982,12 @@ BEGIN
             EXIT WHEN cardinality(resources) > 64;
         END IF;
     END LOOP;
+END $$;
+
+CREATE FUNCTION ringfence.has_existed(item ringfence.written_resource) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    RETURN NOT item.is_new OR EXISTS (
+        SELECT FROM ringfence.changes WHERE resource = item.resource AND transaction_id IS DISTINCT FROM txid_current_if_assigned());
 END $$;
 
 CREATE FUNCTION ringfence.has_unseen_change(of_resource text, snapshot txid_snapshot, of_writer uuid, disregards_independent boolean)

@@ -59,6 +59,14 @@ def test_unseen_change_conflicts_until_it_is_read_directly(agent, person, seen, 
     assert outcome(agent, handler, seen, *(f"{each}={position(agent)}" for each in conflicts)) == OK
 
 
+def test_truncation_conflicts_with_a_resource_that_it_may_have_deleted(agent, person):
+    person.execute(CREATE)
+    seen = position(agent)
+    person.execute("TRUNCATE products CASCADE")
+    assert outcome(agent, CREATE, seen) == STALE
+    assert outcome(agent, CREATE, seen, f"product/9={position(agent)}") == OK
+
+
 def test_changes_elsewhere_do_not_conflict(agent, person, seen):
     person.execute("UPDATE products SET price = 1 WHERE id = 2; UPDATE products SET updated = now()")
     assert outcome(agent, EDIT, seen) == OK
