@@ -1,6 +1,7 @@
 /** The headers of a stored response, and the route that it belongs to. All guards share these rules. */
 import { createHash } from "node:crypto";
 import { unescape } from "node:querystring";
+import { POSITION_HEADER } from "./headers.js";
 import type { GuardResponse } from "./response.js";
 import type { Verdict } from "./verdict.js";
 
@@ -26,7 +27,6 @@ export const STORED_HEADERS = [
   "link",
   "location",
   "preference-applied",
-  "ringfence-read-position",
   "ringfence-version",
 ];
 
@@ -53,7 +53,7 @@ export function storedHeaders(
   route?: string,
   command?: string,
 ): [string, string][] {
-  const kept = headers.filter(([name]) => STORED_HEADERS.includes(name));
+  const kept = headers.filter(([name]) => name === POSITION_HEADER || STORED_HEADERS.includes(name));
   if (route) kept.push([ROUTE_HEADER, route]);
   if (command) kept.push([COMMAND_HEADER, command]);
   return kept;
@@ -61,9 +61,8 @@ export function storedHeaders(
 
 /** Removes the pairs that a guard of any language stores for its own use. */
 export function sentHeaders(stored: [string, string][]): [string, string][] {
-  return stored.filter(
-    ([name]) => !name.startsWith("ringfence-") || name === RESOURCE_HEADER || STORED_HEADERS.includes(name),
-  );
+  const sent = [RESOURCE_HEADER, POSITION_HEADER, ...STORED_HEADERS];
+  return stored.filter(([name]) => !name.startsWith("ringfence-") || sent.includes(name));
 }
 
 /** Turns the replay of another route's response into a refusal. */
