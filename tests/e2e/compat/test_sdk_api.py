@@ -63,6 +63,8 @@ ACCEPTED_0_1_6 = {
     "TakenLease: removed or changed: pause()*": "It has a new optional parameter.",
     "AgentJob: removed or changed: *Promise<ToolCall*": "An UnappliedCall is a ToolCall with more members.",
     "GatewayOptions: *: interface GatewayOptions *": "It omits only a new option of `guardFetch`.",
+    "*Routes: removed or changed: etag(*": "It has a new optional parameter.",
+    "WriteRouteOptions: *: interface WriteRouteOptions<*": "It inherits further optional members.",
 } | {
     f"*.{name}: Parameter default was changed": "`routing` is `None`, so that `()` can turn probes off."
     for name in ("take", "assigned_task", "assigned")
