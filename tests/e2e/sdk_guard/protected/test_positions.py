@@ -192,6 +192,12 @@ def test_a_version_is_optional_but_applies(guard, note):
     assert write({"If-Match": "*"}) == (400, "invalid_precondition")
 
 
+def test_a_bulk_write_without_a_position_is_told_what_to_read(note):
+    response = note.write(note.headers("note/**", versioned=False), resource="note", **CHECKED)
+    assert result(response) == (428, "precondition_required")
+    assert json.loads(response.body)["resources"] == [note.resource]
+
+
 def test_a_route_can_require_a_direct_read(guard, note):
     position = guard.read_position()
     assert note.write(based_on(note, position), positions="direct").status == 428

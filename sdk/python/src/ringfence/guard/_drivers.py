@@ -30,7 +30,7 @@ _SQLALCHEMY_TYPES = (
 _SCOPED_TYPES = (("sqlalchemy.orm", "scoped_session"), ("sqlalchemy.ext.asyncio", "async_scoped_session"))
 # Lock timeout, deadlock, serialization failure, statement timeout, a standby and too many connections.
 _BUSY_STATES = ("55P03", "40P01", "40001", "57014", "25006", "53300")
-_REJECTED_STATES = ("RF403", "RF409", "RF412", "RF503")
+_REJECTED_STATES = ("RF403", "RF409", "RF412", "RF428", "RF503")
 _POOL_TIMEOUT_TYPES = (("sqlalchemy.exc", "TimeoutError"),)
 # Connection errors, a server shutdown and the timeout of an idle transaction.
 _DISCONNECTED_STATES = ("08", "57P", "25P03")
@@ -130,7 +130,12 @@ def raised_rejection(error: BaseException) -> Rejection | None:
     if getattr(cause, "sqlstate", None) not in _REJECTED_STATES:
         return None
     detail = cause.diag.message_detail if isinstance(cause, psycopg.Error) else cause.detail
-    return from_verdict(json.loads(detail)) if detail else None
+    verdict = json.loads(detail) if detail else None
+
+    # `refuse_unguarded` raises this state too, for a mistake of the handler that no read can remedy.
+    if not verdict or (cause.sqlstate == "RF428" and "resources" not in verdict):
+        return None
+    return from_verdict(verdict)
 
 
 def explain_misuse(error: BaseException) -> None:
