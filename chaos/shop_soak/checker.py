@@ -3,11 +3,11 @@
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import combinations
+from itertools import combinations, pairwise
 from typing import Any
 
 from .journal import Event
-from .plan import DELIVERY_UNITS, DISCOUNT_CENTS, NEEDS_APPROVAL, SALE, Plan, Task
+from .plan import DELIVERY_UNITS, DISCOUNT_CENTS, FIRST_BUSY, NEEDS_APPROVAL, SALE, Plan, Task
 
 Row = dict[str, Any]
 Finding = tuple[str, str]
@@ -16,7 +16,17 @@ Finding = tuple[str, str]
 SPARE_ATTEMPTS = 3
 # On a busy machine, a stall or a redelivered message can still end an attempt after the last injected fault.
 MAX_LOST_LEASES = 3
-ALWAYS_NEEDED = ("agents' writes", "people's writes", "retried jobs", "lost messages", "faults", "decisions")
+ALWAYS_NEEDED = (
+    "agents' writes",
+    "people's writes",
+    "retried jobs",
+    "lost messages",
+    "faults",
+    "decisions",
+    "prices approved during sales",
+    "deliveries",
+    "conflicts of deliveries",
+)
 # A run with this many jobs must have exercised everything that `activity` counts.
 LONG_RUN_JOBS = 100
 
@@ -29,6 +39,16 @@ class Change:
     reference: str | None
     old: Row | None
     new: Row | None
+    at: float
+
+    @property
+    def is_edit(self) -> bool:
+        """Whether more than the stock has changed."""
+        return not (self.old and self.new) or self.old | {"stock": 0} != self.new | {"stock": 0}
+
+    @property
+    def is_sale(self) -> bool:
+        return self.product >= FIRST_BUSY and not (self.reference or self.is_edit)
 
 
 @dataclass(frozen=True)
@@ -46,6 +66,9 @@ class Request:
     def job(self) -> str:
         return self.reference.partition("/")[0]
 
+    def has_expired_by(self, at: float) -> bool:
+        return self.expired_at is not None and self.expired_at <= at
+
 
 @dataclass
 class History:
@@ -57,13 +80,23 @@ class History:
     states: dict[str, str]
     """The state of each job at the end."""
 
+    def tasks(self, tool: str) -> list[Task]:
+        return [task for plan in self.plans for task in plan.tasks if task.tool == tool]
+
+    def requests_of(self, task: Task) -> list[Request]:
+        own = (each for each in self.requests if each.reference == task.reference)
+        return sorted(own, key=lambda each: each.requested_at)
+
+    def writes_of(self, task: Task) -> list[Change]:
+        return [each for each in self.changes if each.reference == task.reference]
+
     def of(self, kind: str) -> list[Event]:
         return [event for event in self.events if event["kind"] == kind]
 
 
 def check(history: History) -> list[Finding]:
-    checks = check_log, check_writes, check_reports, check_requests, check_endings, check_activity
-    return [finding for each in checks for finding in each(history)]
+    checks = check_log, check_writes, check_reports, check_requests, check_prices, check_endings
+    return [finding for each in (*checks, check_activity) for finding in each(history)]
 
 
 def check_log(history: History) -> Iterator[Finding]:
@@ -82,14 +115,14 @@ def check_writes(history: History) -> Iterator[Finding]:
     approvals = {event["approval"] for event in history.of("decision") if event["verb"] == "approve"}
     approved = {(each.reference, each.value) for each in history.requests if each.id in approvals}
 
-    written = set()
+    written: Counter[Task] = Counter()
     for change in history.changes:
         if not change.reference:
             continue
         task = tasks[change.reference]
-        if task in written:
+        written[task] += 1
+        if written[task] > len(task.products):
             yield "repeated write", str(change)
-        written.add(task)
         if not _is_right(task, change):
             yield "wrong row", str(change)
         if (
@@ -98,17 +131,21 @@ def check_writes(history: History) -> Iterator[Finding]:
         ):
             yield "unapproved write", str(change)
 
+    for task in history.tasks("deliver"):
+        if task in written and {each.product for each in history.writes_of(task)} != set(task.products):
+            yield "partial write", f"{task.reference} has changed only some of its products"
+
 
 def _is_right(task: Task, change: Change) -> bool:
     """Return whether the task calls for this change, given the row at the moment of the write."""
     if task.tool == "create" or not (old := change.old):
         return task.tool == "create" and not change.old
-    if task.tool == "purge" or change.product != task.product or task.is_needless(old["label"]):
+    if task.tool == "purge" or change.product not in task.products or task.is_needless(old["label"]):
         return False
 
-    results = {
-        "discount": old | {"cents": old["cents"] - DISCOUNT_CENTS},
-        "restock": old | {"stock": old["stock"] + DELIVERY_UNITS},
+    results: dict[str, Row | None] = {
+        **dict.fromkeys(("discount", "reprice"), old | {"cents": old["cents"] - DISCOUNT_CENTS}),
+        **dict.fromkeys(("restock", "deliver"), old | {"stock": old["stock"] + DELIVERY_UNITS}),
         "label": old | {"label": SALE},
         "remove": None,
     }
@@ -117,7 +154,6 @@ def _is_right(task: Task, change: Change) -> bool:
 
 def check_reports(history: History) -> Iterator[Finding]:
     """Each task of a finished job is applied, needless or reported, and only a lazy model gives one up."""
-    written = {change.reference: change for change in history.changes}
     labels: defaultdict[int, set[str | None]] = defaultdict(set)
     for change in history.changes:
         labels[change.product].add(change.new["label"] if change.new else None)
@@ -131,8 +167,9 @@ def check_reports(history: History) -> Iterator[Finding]:
             continue
         for task in plan.tasks:
             calls = [call for call in reports.get(plan.job, []) if call["reference"] == task.reference]
-            if write := written.get(task.reference):
-                if any(call["state"] != "held" and _has_made(call, write) for call in calls):
+            if writes := history.writes_of(task):
+                sent = [call for call in calls if call["state"] != "held"]
+                if any(all(_has_made(call, write) for write in writes) for call in sent):
                     yield "misreported", f"{task.reference} was applied, but is reported as {calls}"
             elif not any(map(task.is_needless, labels[task.product])):
                 if plan.job in reports and not calls:
@@ -142,18 +179,48 @@ def check_reports(history: History) -> Iterator[Finding]:
 
 
 def _has_made(call: Row, change: Change) -> bool:
+    if "stocks" in call:
+        call = {"stock": call["stocks"][str(change.product)]}
     return not change.new or all(change.new[name] == call[name] for name in change.new.keys() & call.keys())
 
 
 def check_requests(history: History) -> Iterator[Finding]:
-    for first, second in combinations(sorted(history.requests, key=lambda each: each.requested_at), 2):
+    """Check the requests that name a version. `check_prices` has the others."""
+    unversioned = {task.reference for task in history.tasks("reprice")}
+    requests = [each for each in history.requests if each.reference not in unversioned]
+    for first, second in combinations(sorted(requests, key=lambda each: each.requested_at), 2):
         is_same = (first.reference, first.value, first.version) == (
             second.reference,
             second.value,
             second.version,
         )
-        if is_same and not (first.expired_at and first.expired_at <= second.requested_at):
+        if is_same and not first.has_expired_by(second.requested_at):
             yield "asked twice", f"{second} repeats {first}"
+
+
+def check_prices(history: History) -> Iterator[Finding]:
+    """A busy product's price takes another approval only after an expiry, or an edit since it was read."""
+    for task in history.tasks("reprice"):
+        edits = [each.at for each in history.changes if each.product == task.product and each.is_edit]
+        for first, second in pairwise(history.requests_of(task)):
+            listings = (event["at"] for event in history.of("listing") if event["job"] == first.job)
+            read_at = max((at for at in listings if at < first.requested_at), default=first.requested_at)
+            # The time of an edit is from before its commit, so a read just after it can show the old price.
+            is_edited = first.value != second.value or any(read_at < at < second.requested_at for at in edits)
+            if not (is_edited or first.has_expired_by(second.requested_at)):
+                yield "needless approval", f"{second} repeats {first}, although the product has only sold"
+
+
+def _prices_approved_during_sales(history: History) -> list[Task]:
+    """Return the applied price changes whose product sold while their last request was pending."""
+    decided_at = {event["approval"]: event["at"] for event in history.of("decision")}
+    tasks = []
+    for task in filter(history.writes_of, history.tasks("reprice")):
+        sales = [each.at for each in history.changes if each.product == task.product and each.is_sale]
+        for last in history.requests_of(task)[-1:]:
+            if any(last.requested_at < at < decided_at.get(last.id, 0) for at in sales):
+                tasks.append(task)
+    return tasks
 
 
 def excess_attempts(events: list[Event], requests: list[Request]) -> Counter[str]:
@@ -186,12 +253,21 @@ def activity(history: History) -> dict[str, int]:
     paused_at = {id: event["at"] for event in history.of("pausing") for id in event["approvals"]}
     faults = Counter((event["fault"], event["role"]) for event in history.of("fault"))
     attempts = Counter(event["job"] for event in history.of("attempt"))
+    prices, deliveries = _prices_approved_during_sales(history), history.tasks("deliver")
+    conflicts = Counter(event["reference"] for event in history.of("conflict"))
     return {
         "jobs": len(history.plans),
         "attempts": attempts.total(),
         "retried jobs": sum(count > 1 for count in attempts.values()),
-        "agents' writes": sum(bool(each.reference) for each in history.changes),
-        "people's writes": sum(bool(each.old and not each.reference) for each in history.changes),
+        "agents' writes": len({each.reference for each in history.changes if each.reference}),
+        "people's writes": sum(
+            bool(each.old) and not (each.reference or each.is_sale) for each in history.changes
+        ),
+        "sales": sum(each.is_sale for each in history.changes),
+        "prices approved during sales": len(prices),
+        "such prices with one request": sum(len(history.requests_of(each)) == 1 for each in prices),
+        "deliveries": sum(bool(history.writes_of(each)) for each in deliveries),
+        "conflicts of deliveries": sum(conflicts[each.reference] for each in deliveries),
         "lost messages": len(history.of("lost")),
         "faults": faults.total(),
         **{

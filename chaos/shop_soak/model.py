@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
-from .plan import DELIVERY_UNITS, DISCOUNT_CENTS, SALE, Plan, Task
+from .plan import DELIVERY_UNITS, DISCOUNT_CENTS, FIRST_BUSY, SALE, Plan, Task
 
-READ = "get_product"
+READ, LIST = READS = "get_product", "list_products"
 SAVED, MISSING = "Saved", "There is no such product."
 FINAL_OR_PENDING = ("succeeded", "denied", "Error 410", "awaits a person's approval")
 MAX_REPLIES = 25
@@ -29,6 +29,7 @@ class Model:
         self._open = {task.reference: task for task in plan.tasks}
         self._products: dict[int, Any] = {}
         """The last read of each product, which is `None` if the product does not exist."""
+        self._has_listed = False
         self._unknown: Call | None = None
         self._awaited: list[Call] = []
         self._has_learned_label_limit = random.random() < 0.5
@@ -44,13 +45,20 @@ class Model:
             self._unknown = None
             return [unknown]
 
-        needed = {task.product for task in self._open.values() if task.tool != "create"}
-        if unread := sorted(needed - self._products.keys()):
-            return [Call(READ, {"id": product}) for product in unread]
+        if reads := self._reads():
+            return reads
         calls = [
             call for call in map(self._decide, self._open.values()) if call and call not in self._awaited
         ]
         return calls[: self._random.choice((1, len(calls)))]
+
+    def _reads(self) -> list[Call]:
+        """Busy products come from a list, and are read directly only after a conflict."""
+        needed = {each for task in self._open.values() if task.tool != "create" for each in task.products}
+        unread = sorted(needed - self._products.keys())
+        listed = [each for each in unread if each >= FIRST_BUSY and not self._has_listed]
+        direct = [Call(READ, {"id": each}) for each in unread if each not in listed]
+        return [*direct, Call(LIST, {"first": listed[0]})] if listed else direct
 
     def _decide(self, task: Task) -> Call | None:
         if task.tool == "create":
@@ -58,11 +66,16 @@ class Model:
                 "create", {"reference": task.reference, "label": f"new {self._random.randrange(999)}"}
             )
 
+        if task.tool == "deliver":
+            stocks = {str(each): self._products[each]["stock"] + DELIVERY_UNITS for each in task.products}
+            return Call("deliver", {"reference": task.reference, "stocks": stocks})
+
         product = self._products[task.product]
         if task.is_needless(product and product["label"]):
             return None
         values: dict[str, dict[str, Any]] = {
             "discount": {"cents": product["cents"] - DISCOUNT_CENTS},
+            "reprice": {"cents": product["cents"] - DISCOUNT_CENTS},
             "restock": {"stock": product["stock"] + DELIVERY_UNITS},
             "label": {"label": SALE if self._has_learned_label_limit else "on sale while stocks last"},
         }
@@ -71,12 +84,15 @@ class Model:
     def hear(self, call: Call, result: str) -> None:
         if result.startswith("Not sent."):
             self._hear_list(result)
-        elif call.tool != READ:
+        elif call.tool not in READS:
             self._hear_write(call, result)
         elif result == MISSING:
             self._products[call.arguments["id"]] = None
         elif result.startswith("{"):
             self._products[call.arguments["id"]] = json.loads(result)
+        elif result.startswith("["):
+            self._products |= {each["id"]: each for each in json.loads(result)}
+            self._has_listed = True
         else:
             # If the model ended here, no call would show the job that its work is not done.
             self._failures[READ] += 1
@@ -92,7 +108,8 @@ class Model:
         elif "Error 422" in result:
             self._has_learned_label_limit = True
         elif any(each in result for each in ("status 412", "status 428", "Error 404")):
-            self._products.pop(call.arguments.get("id", 0), None)
+            for product in call.arguments.get("stocks") or [call.arguments.get("id", 0)]:
+                self._products.pop(int(product), None)
             self._give_up_if_lazy(reference)
         else:
             # The model leaves an outage to the next attempt.

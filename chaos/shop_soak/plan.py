@@ -6,9 +6,11 @@ from random import Random
 DISCOUNT_CENTS = 7
 DELIVERY_UNITS = 5
 SALE, KEEP = "sale", "keep"
-NEEDS_APPROVAL = ("discount", "remove")
+NEEDS_APPROVAL = ("discount", "reprice", "remove")
 # The number of products that a job chooses from. Consecutive jobs share most of them.
 WINDOW = 5
+# The products from this ID on sell all the time. Agents list them, and change them with read positions.
+FIRST_BUSY = 100_000
 
 
 @dataclass(frozen=True)
@@ -18,11 +20,16 @@ class Task:
     `discount` and `restock` add to what the model has read, so a repeated or stale write shows in the row.
     `label` puts a product on sale, and `remove` deletes it, unless a person has labelled it `keep`.
     `create` adds a product in any wording. The shop refuses every `purge`.
+    `reprice` is the `discount` of a busy product, and `deliver` restocks two of those in one write.
     """
 
     reference: str
     tool: str
     product: int
+
+    @property
+    def products(self) -> range:
+        return range(self.product, self.product + (2 if self.tool == "deliver" else 1))
 
     def is_needless(self, label: str | None) -> bool:
         """`label` is the product's, or `None` if the product has been deleted."""
@@ -45,14 +52,14 @@ class Plan:
 
 def plan_of(seed: int, number: int) -> Plan:
     random, job = Random(f"{seed} plan {number}"), f"job-{number}"
-    # Every second job asks for approval, so that a short run has enough of those.
-    tools = ["discount"] if number % 2 == 0 else []
+    # These take turns, so that a short run has enough of each.
+    tools = [("discount", "reprice", "deliver")[number % 3]]
     others = ["restock", "restock", "label", "label", "create", "remove", "purge"]
-    tools += dict.fromkeys(random.sample(others, 2))
+    tools += dict.fromkeys(random.sample(others, random.randint(1, 2)))
     random.shuffle(tools)
 
     *kept, removed = random.sample(range(number + 1, number + 1 + WINDOW), 3)
-    tasks = (
-        Task(f"{job}/{tool}", tool, removed if tool == "remove" else random.choice(kept)) for tool in tools
-    )
+    busy = FIRST_BUSY + number + random.randrange(WINDOW)
+    products = {"remove": removed, "reprice": busy, "deliver": busy}
+    tasks = (Task(f"{job}/{tool}", tool, products.get(tool) or random.choice(kept)) for tool in tools)
     return Plan(job, tuple(tasks), random.random() < 0.25, number % 4 < 2, random.random() < 0.5)

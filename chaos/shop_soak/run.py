@@ -87,6 +87,7 @@ def run(directory: Path, binaries: Binaries, seed: int, seconds: int, dismisses:
         actors = [
             threads.submit(people.edit_products, settings, calm),
             threads.submit(people.approve, settings, approver, calm, ended),
+            threads.submit(people.buy_products, settings, calm, ended),
         ]
         faults.inject(settings, programs, time.time() + seconds)
         _wait_for_shop(shop_url)
@@ -96,7 +97,8 @@ def run(directory: Path, binaries: Binaries, seed: int, seconds: int, dismisses:
 
         _wait_for_jobs(settings, admin, approver)
         ended.set()
-        actors[1].result()
+        for actor in actors:
+            actor.result()
         states = _states(admin)
         stopped = [each.name for each in programs if not each.process.is_alive()]
         assert not stopped, f"{stopped} have exited; see the logs in {directory}"
@@ -157,7 +159,7 @@ def _collect(settings: Settings, approver: Api, states: dict[str, str]) -> Histo
         db.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
         changes = [
             Change(*row)
-            for row in db.execute("SELECT product, reference, old, new FROM changes ORDER BY number")
+            for row in db.execute("SELECT product, reference, old, new, at FROM changes ORDER BY number")
         ]
         rows: dict[int, Any] = dict(db.execute("SELECT id, to_jsonb(products) FROM products").fetchall())
     plans = [plan_of(settings.seed, number) for number in range(settings.jobs)]

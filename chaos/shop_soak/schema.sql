@@ -6,7 +6,8 @@ CREATE TABLE products (
 );
 
 -- This log does not depend on the guard. A change without a reference is a person's.
-CREATE TABLE changes (number serial, product integer, reference text, old jsonb, new jsonb);
+CREATE TABLE changes (number serial, product integer, reference text, old jsonb, new jsonb,
+    at float DEFAULT date_part('epoch', clock_timestamp()));
 
 CREATE FUNCTION log_change() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN

@@ -1,5 +1,7 @@
 """The shop: that of the Python guard's guide, with more columns and routes."""
 
+import json
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Any
@@ -13,32 +15,37 @@ from ringfence.guard.fastapi import etag, guarded, install
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 
-from .plan import WINDOW
+from .plan import FIRST_BUSY, WINDOW
 from .settings import Settings
 
 MAX_LABEL_LENGTH = 12
+# The time between loading and saving a row, in which a sale is most easily lost.
+LOADED_S = 0.05
 
 
 class Change(BaseModel):
     reference: str
-    value: int | str = 0
+    value: int | str | dict[str, int] = 0
 
 
 def create_tables(settings: Settings) -> None:
     with psycopg.connect(settings.dsn) as db:
         db.execute(Path(__file__).with_name("schema.sql").read_bytes())
         migrate(db)
-        db.execute("SELECT ringfence.protect('products', 'product/{id}')")
-        db.execute("INSERT INTO products (id) SELECT generate_series(1, %s::int)", [settings.jobs + WINDOW])
+        db.execute("SELECT ringfence.protect('products', 'product/{id}', independent => '{stock}')")
+        for first in (1, FIRST_BUSY):
+            ids = [first, first + settings.jobs + 2 * WINDOW]
+            db.execute("INSERT INTO products (id) SELECT generate_series(%s::int, %s::int)", ids)
 
 
 def agent(authorization: Annotated[str, Header()]) -> str | None:
     return "bot" if authorization == "Bearer bot-token" else None
 
 
-def write(db: Session, statement: str, change: Change, id: int = 0) -> dict[str, int]:
-    db.execute(text("SELECT set_config('soak.reference', :reference, true)"), change.model_dump())
-    if not (row := db.execute(text(f"{statement} RETURNING id"), {"id": id, "value": change.value}).first()):
+def write(db: Session, statement: str, change: Change, id: int = 0, **others: object) -> dict[str, int]:
+    values = {"id": id, **change.model_dump(), **others}
+    db.execute(text("SELECT set_config('soak.reference', :reference, true)"), values)
+    if not (row := db.execute(text(f"{statement} RETURNING id"), values).first()):
         raise HTTPException(404)
     db.commit()
     return {"id": row.id}
@@ -56,8 +63,13 @@ def serve(settings: Settings) -> None:
 
     session = Depends(open_session)
 
+    @app.get("/products")
+    def list_products(first: int, db: Session = session) -> list[dict[str, Any]]:
+        query = text("SELECT * FROM products WHERE id >= :first ORDER BY id LIMIT :limit")
+        return [row._asdict() for row in db.execute(query, {"first": first, "limit": WINDOW})]
+
     @app.get("/products/{id}")
-    @etag(guard, "product/{id}")
+    @etag(guard, "product/{id}", direct=True)
     def read(id: int, db: Session = session) -> dict[str, Any]:
         if not (row := db.execute(text("SELECT * FROM products WHERE id = :id"), {"id": id}).first()):
             raise HTTPException(404)
@@ -65,8 +77,31 @@ def serve(settings: Settings) -> None:
 
     @app.put("/products/{id}/cents")
     @guarded(guard, "product/{id}", "reprice", protected=True, commits=True)
-    def reprice(id: int, change: Change, db: Session = session) -> dict[str, int]:
+    def discount(id: int, change: Change, db: Session = session) -> dict[str, int]:
         return write(db, "UPDATE products SET cents = :value WHERE id = :id", change, id)
+
+    @app.put("/products/{id}/price")
+    @guarded(
+        guard,
+        "product/{id}",
+        "reprice",
+        protected=True,
+        commits=True,
+        positions=True,
+        disregards_independent=True,
+    )
+    def reprice(id: int, change: Change, db: Session = session) -> dict[str, int]:
+        """Save the whole row, as many ORMs do."""
+        row = db.execute(text("SELECT stock, label FROM products WHERE id = :id"), {"id": id}).one()
+        time.sleep(LOADED_S)
+        statement = "UPDATE products SET cents = :value, stock = :stock, label = :label WHERE id = :id"
+        return write(db, statement, change, id, **row._asdict())
+
+    @app.post("/deliveries")
+    @guarded(guard, "product", "edit", protected=True, commits=True, positions=True)
+    def deliver(change: Change, db: Session = session) -> dict[str, int]:
+        statement = "UPDATE products SET stock = value::int FROM json_each_text(:stocks) WHERE id = key::int"
+        return write(db, statement, change, stocks=json.dumps(change.value))
 
     @app.put("/products/{id}/stock")
     @guarded(guard, "product/{id}", "edit", protected=True, commits=True)

@@ -17,7 +17,7 @@ from ringfence.celery import assigned_task
 
 from . import messages
 from .journal import Journal
-from .model import READ, Call, Model
+from .model import READS, Call, Model
 from .plan import Plan, plan_of
 from .settings import TTL_S, Settings
 from .tools import Tools
@@ -47,7 +47,7 @@ def make_agent(plan: Plan, tools: Tools, journal: Journal, random: Random) -> Ag
 
 
 def run_program(lease: ringfence.TakenLease, agent: Agent[None, str], plan: Plan, journal: Journal) -> None:
-    job = AgentJob(lease, reads=[READ], guarded=True, allow_unapplied=True)
+    job = AgentJob(lease, reads=READS, guarded=True, allow_unapplied=True)
     result = agent.run_sync("Do the tasks.", capabilities=[job.capability])
     try:
         calls: list[Any] = list(job.finish(result))
@@ -63,7 +63,7 @@ def run_program(lease: ringfence.TakenLease, agent: Agent[None, str], plan: Plan
 
 
 def run_dismissing_program(lease: ringfence.TakenLease, agent: Agent[None, str], *_: object) -> None:
-    job = AgentJob(lease, reads=[READ], guarded=True)
+    job = AgentJob(lease, reads=READS, guarded=True)
     result = agent.run_sync("Do the tasks.", capabilities=[job.capability])
     try:
         job.finish(result, dismiss=is_refusal)
@@ -86,12 +86,7 @@ def serve(settings: Settings) -> None:
         journal.add("attempt", job=plan.job)
         random = Random(f"{settings.seed} {plan.job} {lease.attempt}")
         try:
-            program(
-                lease,
-                make_agent(plan, Tools(shop, journal, plan.catches_errors), journal, random),
-                plan,
-                journal,
-            )
+            program(lease, make_agent(plan, Tools(shop, journal, plan), journal, random), plan, journal)
         except Exception as error:
             journal.add("error", job=plan.job, type=type(error).__name__, text=str(error))
             raise

@@ -8,17 +8,19 @@ import pytest
 
 from harness import REPOSITORY
 from shop_soak.checker import LONG_RUN_JOBS, Change, History, Request, check
-from shop_soak.plan import Plan, Task
+from shop_soak.plan import FIRST_BUSY, Plan, Task
 
 CALM = 100
 REQUEST = Request("apr_1", "job-0/discount", 193, "2", 10, None)
+BUSY, DELIVERED = FIRST_BUSY, FIRST_BUSY + 1
+PRICE_REQUEST = Request("apr_9", "job-0/reprice", 93, "None", 30, None)
 
 
-def write(history, reference, product=1, **columns):
+def write(history, reference, product=1, at=1, **columns):
     """Change a row, or delete it if no column is given."""
     old = history.rows.pop(product, None)
     new = (old or {"id": product, "cents": 100, "stock": 0, "label": ""}) | columns if columns else None
-    history.changes.append(Change(product, reference and f"job-0/{reference}", old, new))
+    history.changes.append(Change(product, reference and f"job-0/{reference}", old, new, at))
     if new:
         history.rows[product] = new
 
@@ -36,15 +38,24 @@ def report(history, tool, state, **arguments):
     add(history, "report", unapplied=[{"reference": f"job-0/{tool}", "state": state, **arguments}])
 
 
+def undo(history, tool):
+    """Remove the writes of a task, each of which is the last of its product."""
+    for change in [each for each in history.changes if each.reference == f"job-0/{tool}"]:
+        history.changes.remove(change)
+        history.rows[change.product] = change.old
+
+
 def findings(history):
     return {name for name, _ in check(history)}
 
 
 @pytest.fixture
 def history():
-    """A job lowers a price after a person's edit and an approval."""
-    plan = Plan("job-0", (Task("job-0/discount", "discount", 1),), False, False, False)
-    history = History([plan], [], [], {}, [REQUEST], {"job-0": "finished"})
+    """A job lowers a price after a person's edit and an approval, and changes products that are selling."""
+    products = {"discount": 1, "reprice": BUSY, "deliver": DELIVERED}
+    tasks = tuple(Task(f"job-0/{tool}", tool, product) for tool, product in products.items())
+    plan = Plan("job-0", tasks, False, False, False)
+    history = History([plan], [], [], {}, [REQUEST, PRICE_REQUEST], {"job-0": "finished"})
     write(history, None, cents=100)
     write(history, None, cents=200)
     write(history, "discount", cents=193)
@@ -52,6 +63,17 @@ def history():
     add(history, "lost")
     add(history, "fault", fault="kill", role="worker")
     add(history, "decision", approval="apr_1", verb="approve")
+
+    for product in (BUSY, DELIVERED, DELIVERED + 1):
+        write(history, None, product, stock=9)
+        write(history, None, product, at=31, stock=8)
+    add(history, "listing", at=15)
+    add(history, "decision", at=32, approval="apr_9", verb="approve")
+    add(history, "conflict", reference="job-0/deliver")
+    write(history, "reprice", BUSY, at=33, cents=93)
+    write(history, "deliver", DELIVERED, stock=13)
+    write(history, "deliver", DELIVERED + 1, stock=13)
+
     add(history, "calm", at=CALM)
     add(history, "report", unapplied=[])
     assert findings(history) == set()
@@ -89,6 +111,41 @@ def test_a_write_after_a_persons_edit(history, tool, persons_edit, columns, expe
     assert findings(history) == expected
 
 
+@pytest.mark.parametrize(
+    ("persons_edit", "columns", "expected"),
+    [
+        ({"stock": 7}, {"cents": 93}, set()),
+        ({"stock": 7}, {"cents": 93, "stock": 8}, {"wrong row"}),
+        ({"label": "keep"}, {"cents": 93, "label": ""}, {"wrong row"}),
+        ({"cents": 200}, {"cents": 93}, {"wrong row"}),
+        ({"cents": 200}, {"cents": 193}, {"unapproved write"}),
+    ],
+)
+def test_a_busy_price_after_a_sale_or_an_edit(history, persons_edit, columns, expected):
+    undo(history, "reprice")
+    write(history, None, BUSY, **persons_edit)
+    write(history, "reprice", BUSY, **columns)
+    assert findings(history) == expected
+
+
+@pytest.mark.parametrize(
+    ("stocks", "expected"),
+    [
+        ([(0, 13), (1, 12)], set()),
+        ([(0, 13), (1, 13)], {"wrong row"}),
+        ([(0, 13)], {"partial write"}),
+        ([(0, 13), (0, 18)], {"partial write"}),
+        ([(0, 13), (1, 12), (0, 18), (1, 17)], {"repeated write"}),
+    ],
+)
+def test_a_delivery_after_a_sale(history, stocks, expected):
+    undo(history, "deliver")
+    write(history, None, DELIVERED + 1, stock=7)
+    for offset, stock in stocks:
+        write(history, "deliver", DELIVERED + offset, stock=stock)
+    assert findings(history) == expected
+
+
 def test_a_repeated_creation(history):
     add_task(history, "create")
     write(history, "create", product=8, label="new 1")
@@ -98,7 +155,7 @@ def test_a_repeated_creation(history):
 
 
 def test_a_write_whose_approval_was_for_another_price(history):
-    history.requests = [replace(REQUEST, value=93)]
+    history.requests[0] = replace(REQUEST, value=93)
     assert findings(history) == {"unapproved write"}
 
 
@@ -126,6 +183,32 @@ def test_an_applied_call_that_is_reported_as_not_applied(history):
     assert findings(history) == set()
     report(history, "discount", "failed", id=1, cents=193)
     assert findings(history) == {"misreported"}
+
+
+@pytest.mark.parametrize(("stock", "expected"), [(14, set()), (13, {"misreported"})])
+def test_an_applied_delivery_that_is_reported_as_not_applied(history, stock, expected):
+    report(history, "deliver", "conflict", stocks={str(DELIVERED): 13, str(DELIVERED + 1): stock})
+    assert findings(history) == expected
+
+
+@pytest.mark.parametrize(
+    ("first", "change", "expected"),
+    [
+        ({}, {"at": 25, "stock": 7}, {"needless approval"}),
+        ({}, {"at": 25, "label": "keep"}, set()),
+        ({}, {"at": 16, "label": "keep"}, set()),
+        ({}, {"at": 14, "label": "keep"}, {"needless approval"}),
+        ({}, {"at": 34, "label": "keep"}, {"needless approval"}),
+        ({}, {"at": 25, "label": "keep", "product": DELIVERED}, {"needless approval"}),
+        ({"expired_at": 29}, {"stock": 7}, set()),
+        ({"expired_at": 31}, {"stock": 7}, {"needless approval"}),
+        ({"value": 100}, {"stock": 7}, set()),
+    ],
+)
+def test_a_second_request_for_a_busy_price(history, first, change, expected):
+    history.requests.append(replace(PRICE_REQUEST, id="apr_8", requested_at=20, **first))
+    write(history, None, **{"product": BUSY} | change)
+    assert findings(history) == expected
 
 
 @pytest.mark.parametrize(
@@ -175,9 +258,21 @@ def test_a_job_that_has_not_finished(history, state, attempts, expected):
     assert findings(history) == {expected}
 
 
-@pytest.mark.parametrize("kind", ["attempt", "lost", "fault", "decision"])
+@pytest.mark.parametrize("kind", ["attempt", "lost", "fault", "decision", "conflict"])
 def test_a_run_that_lacks_a_kind_of_event(history, kind):
     history.events = [event for event in history.events if event["kind"] != kind]
+    assert "not exercised" in findings(history)
+
+
+@pytest.mark.parametrize("at", [29, 33])
+def test_a_run_without_a_sale_while_a_request_was_pending(history, at):
+    history.changes = [replace(each, at=at) if each.is_sale else each for each in history.changes]
+    assert findings(history) == {"not exercised"}
+
+
+@pytest.mark.parametrize("tool", ["reprice", "deliver"])
+def test_a_run_without_a_write_to_a_busy_product(history, tool):
+    undo(history, tool)
     assert "not exercised" in findings(history)
 
 
