@@ -17,26 +17,32 @@ from protect.support import CONCLUDE, SCHEMA_0_1_5, admit, request, version
 from .sdk_guard import TABLES, Cost, cpu_ms, mean, measure, report, serve
 
 ROWS = 100
-TURNS_PER_ROUND = 16
+TURNS_PER_ROUND = 24
 WRITES_PER_TURN = 32
 PROTECT = "SELECT ringfence.protect('items', 'item/{id}')"
+INDEPENDENT = "SELECT ringfence.protect('items', 'item/{{id}}', independent => '{{{column}}}')"
 UPDATE = "UPDATE items SET version = version + 1 WHERE id = %s"
 LOCKS = "SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid()"
 
+UNPROTECTED = migrations("000*") + migrations("001[01]*")
+PROTECTED = migrations() + PROTECT
+BEFORE_POSITIONS = migrations("00[01]*") + PROTECT
+WITH_POSITIONS = {
+    "No independent column": PROTECTED,
+    "Beside an independent column": migrations() + INDEPENDENT.format(column="title"),
+    "Of an independent column": migrations() + INDEPENDENT.format(column="version"),
+}
+
 
 class Table:
-    """A table in its own database. If it is not protected, the schema is that of migration 11."""
+    """A table in its own database, with the guard's schema and the protection that `setup` installs."""
 
-    def __init__(
-        self, postgres: Postgres, is_protected: bool, rows: int = ROWS, schema: str = migrations()
-    ) -> None:
-        self.is_protected, self.ids = is_protected, itertools.cycle(range(1, rows + 1))
+    def __init__(self, postgres: Postgres, setup: str, rows: int = ROWS) -> None:
+        self.is_protected, self.ids = setup != UNPROTECTED, itertools.cycle(range(1, rows + 1))
         self.database = psycopg.connect(postgres.create_database(), autocommit=True)
         self.database.execute(TABLES.format(rows=rows))
-        self.database.execute(
-            schema + PROTECT if is_protected else migrations("000*") + migrations("001[01]*")
-        )
-        self.version = version(self.database, "item/1") if is_protected else 1
+        self.database.execute(setup)
+        self.version = version(self.database, "item/1") if self.is_protected else 1
 
     def write_as_person(self) -> None:
         with self.database.transaction():
@@ -68,16 +74,10 @@ class Table:
 
 
 def compare_sql(
-    postgres: Postgres, write: Callable[[Table], None], rounds: int, *others: str
+    postgres: Postgres, write: Callable[[Table], None], rounds: int, *setups: str
 ) -> list[list[Cost]]:
-    """Return each round's cost without `protect`, with it, and with it in the schemas `others`.
-
-    The tables take turns. An extra round warms up.
-    """
-    tables = [
-        Table(postgres, False),
-        *(Table(postgres, True, schema=each) for each in (migrations(), *others)),
-    ]
+    """Return each round's cost with each setup. The tables take turns, and an extra round warms up."""
+    tables = [Table(postgres, each) for each in setups]
     costs: dict[Table, list[Cost]] = {table: [] for table in tables}
     orders = itertools.cycle(itertools.permutations(tables))
     with ExitStack() as connections:
@@ -99,8 +99,19 @@ def compare_routes(postgres: Postgres, rounds: int) -> list[list[Cost]]:
         return measure([(plain, "guarded"), (protected, "protected")], rounds)
 
 
-def update_all(postgres: Postgres, is_protected: bool, rows: int) -> str:
-    with Table(postgres, is_protected, rows).database as database, database.transaction():
+def report_positions(postgres: Postgres, rounds: int) -> None:
+    """Compare a person's update before and after the migration that added read positions."""
+    print("| Update | Per write | Migration 19 | Current | Ratio (range of rounds) |")
+    print("| --- | --- | --- | --- | --- |")
+    before, *after = compare_sql(
+        postgres, Table.write_as_person, rounds, BEFORE_POSITIONS, *WITH_POSITIONS.values()
+    )
+    for name, costs in zip(WITH_POSITIONS, after, strict=True):
+        report(name, before, costs)
+
+
+def update_all(postgres: Postgres, setup: str, rows: int) -> str:
+    with Table(postgres, setup, rows).database as database, database.transaction():
         backend = [database.info.backend_pid]
         before_ms = cpu_ms(backend)
         database.execute("UPDATE items SET title = 'new'")
@@ -111,23 +122,30 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=9, help="Rounds per comparison. Default: 9.")
     parser.add_argument("--people", action="store_true", help="Measure only a person's transaction.")
+    parser.add_argument("--positions", action="store_true", help="Compare only that with migration 19.")
     arguments = parser.parse_args()
     rounds = arguments.rounds
     with closing(Postgres(fsync=True)) as postgres:
+        if arguments.positions:
+            return report_positions(postgres, rounds)
+
         print("| Writer | Per write | Unprotected | Protected | Ratio (range of rounds) |")
         print("| --- | --- | --- | --- | --- |")
-        plain, current, released = compare_sql(postgres, Table.write_as_person, rounds, SCHEMA_0_1_5)
+        setups = UNPROTECTED, PROTECTED
+        plain, current, released = compare_sql(
+            postgres, Table.write_as_person, rounds, *setups, SCHEMA_0_1_5 + PROTECT
+        )
         report("Person", plain, current)
         report("Person, schema of 0.1.5", plain, released)
         if arguments.people:
             return
-        report("Person, autocommit", *compare_sql(postgres, Table.write_in_autocommit, rounds))
-        report("Agent, SQL alone", *compare_sql(postgres, Table.write_as_agent, rounds))
+        report("Person, autocommit", *compare_sql(postgres, Table.write_in_autocommit, rounds, *setups))
+        report("Agent, SQL alone", *compare_sql(postgres, Table.write_as_agent, rounds, *setups))
         report("Agent, FastAPI", *compare_routes(postgres, rounds))
 
         print("\n| Updated rows | CPU time per row, unprotected | Protected |\n| --- | --- | --- |")
         for rows in (10_000, 100_000, 1_000_000):
-            print(f"| {rows:,} | {update_all(postgres, False, rows)} | {update_all(postgres, True, rows)} |")
+            print(f"| {rows:,} |", *(f"{update_all(postgres, each, rows)} |" for each in setups))
 
 
 if __name__ == "__main__":
