@@ -154,7 +154,7 @@ pub(crate) async fn with_statement(call: &Call, mut approval: Approval) -> Resul
             };
             let mut claims = StatementPayload::from(claims);
             (claims.approval, claims.run) = (Some(approval.id), signable.run);
-            (claims.further_actions, claims.covers) = extent.clone();
+            (claims.further_actions, claims.covers, claims.read_positions) = extent.clone();
             sign(&call.app, APPROVAL_TYPE, &claims)
         };
     let mut steps = Vec::with_capacity(2 * approval.steps.len());

@@ -183,7 +183,7 @@ pub const MAX_WORKERS: usize = 64;
 pub const MAX_JOB_WRITES: usize = 5000;
 /// Number of a job's latest attempts that are retained.
 pub const MAX_LISTED_ATTEMPTS: usize = 20;
-/// Maximum number of keys in a strict job's history. A step or a write has one, and a run-once call in a step another.
+/// Maximum number of keys in a job's history. A step or a write has one, and a run-once call in a step another.
 pub const MAX_HISTORY_KEYS: usize = 20_000;
 /// Maximum size of a step's result as JSON, in bytes.
 pub const MAX_STEP_RESULT_BYTES: usize = 32 << 10;
@@ -197,7 +197,7 @@ pub const HISTORY_ENTRY_BYTES: u64 = 1024;
 pub const MAX_HISTORY_BYTES: u64 = 512 << 20;
 /// Below feature level 12, the memory for the histories of finished jobs, in bytes, above which the oldest jobs are evicted early.
 pub const MAX_FINISHED_HISTORY_BYTES: u64 = 512 << 20;
-/// Time after which a strict job that has ended moves to the archive, in milliseconds.
+/// Time after which a job that has ended moves to the archive, in milliseconds.
 pub const RECENT_JOB_MS: u64 = 3_600_000;
 /// Number of ended strict jobs in memory above which the oldest move to the archive sooner.
 pub const MAX_RECENT_JOBS: usize = 1000;

@@ -3,18 +3,39 @@ use crate::{Attempt, Version, WriteResponse, idempotency::response::VERSION_HEAD
 use ringfence_protocol::{ErrorCode, Problem};
 
 /// The part of a protected write that the store has taken over.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Protection {
     /// Whether it will check the changed rows.
     pub(crate) is_tracked: bool,
     /// Whether it has compared the resource's version.
     pub(crate) is_compared: bool,
     pub(crate) version: Option<Version>,
+    /// The response's `Ringfence-Read-Position`.
+    pub(crate) position: Option<String>,
+}
+
+/// The read positions of a write to a service that uses them, and what its route does with them.
+#[cfg(any(feature = "postgres", feature = "sqlx"))]
+#[derive(Debug, Clone)]
+pub(crate) struct Positions {
+    /// The request's header, which may be empty.
+    pub(crate) header: String,
+    pub(crate) is_checked: bool,
+    pub(crate) needs_direct_read: bool,
+    pub(crate) disregards_independent: bool,
 }
 
 impl Protection {
     /// Fails if the service relies on a check that the store does not make.
-    pub(crate) fn require(self, attempt: &Attempt) -> Result<(), Problem> {
+    pub(crate) fn require(&self, attempt: &Attempt) -> Result<(), Problem> {
+        #[cfg(any(feature = "postgres", feature = "sqlx"))]
+        if attempt.positions.is_some() && self.is_tracked && self.position.is_none() {
+            return Err(Problem::new(
+                ErrorCode::Internal,
+                "the `ringfence` schema is too old for read positions; migrate it",
+            ));
+        }
+
         // A create route has no version to compare.
         if !attempt.is_protected || self.is_compared || (self.is_tracked && attempt.expected.is_none()) {
             return Ok(());

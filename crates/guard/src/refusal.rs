@@ -189,6 +189,17 @@ pub enum Reason {
         /// The action.
         action: Action,
     },
+    /// The write's read positions are outdated, missing or invalid.
+    #[error("{detail}")]
+    #[non_exhaustive]
+    ReadPositions {
+        /// `stale_version`, `precondition_required` or `invalid_precondition`.
+        code: ErrorCode,
+        /// The explanation for the client.
+        detail: String,
+        /// The resources that the client must read.
+        resources: Vec<String>,
+    },
 }
 
 /// The reason a grant failed verification.
@@ -371,6 +382,7 @@ impl Reason {
             Self::OperationInProgress { .. } => ErrorCode::OperationInProgress,
             Self::OutcomeUnknown | Self::OtherCluster(_) => ErrorCode::OutcomeUnknown,
             Self::Failover => ErrorCode::Busy,
+            Self::ReadPositions { code, .. } => *code,
             Self::Superseded | Self::NothingToTakeBack => ErrorCode::InvalidTransition,
             Self::AnswerTooLarge { .. } => ErrorCode::AnswerTooLarge,
             Self::KeyRetired { .. } => ErrorCode::KeyRetired,
@@ -434,6 +446,12 @@ impl From<Refusal> for Problem {
                 problem.changed_fields = (!changed_fields.is_empty()).then_some(changed_fields);
                 problem.expected_etag = expected;
                 problem.current_etag = current;
+            }
+            Reason::ReadPositions { resources, .. } => {
+                if let Some(first) = resources.first() {
+                    problem.resource = Some(first.clone());
+                    problem.resources = Some(resources);
+                }
             }
             Reason::TakingBackMore { expected, .. } => problem.expected_etag = expected,
             Reason::FingerprintConflict { state }

@@ -21,7 +21,8 @@ use crate::{
     store::Transaction,
 };
 use ringfence_protocol::{
-    ErrorCode, OperationState, Problem, RESOURCE_HEADER, body::MAX_CHANGED_FIELDS, problem::Applied,
+    ErrorCode, OperationState, Problem, READ_POSITION_HEADER, RESOURCE_HEADER, body::MAX_CHANGED_FIELDS,
+    problem::Applied,
 };
 use std::ops::{Deref, DerefMut};
 
@@ -149,7 +150,10 @@ impl<S: Transaction> Write<S> {
         outcome: Result<WriteResponse, GuardError<S::Error>>,
     ) -> Result<Done, GuardError<S::Error>> {
         let outcome = match outcome {
-            Ok(response) if self.attempt.is_protected && response.status < 400 => {
+            Ok(mut response) if self.attempt.is_protected && response.status < 400 => {
+                if let Some(position) = self.permit.protection.position.take() {
+                    response = response.with_header(READ_POSITION_HEADER, position);
+                }
                 let checked = self.transaction.check_created_rows(&self.record.id).await;
                 let code = checked.as_ref().err().map(GuardError::code);
                 let has_changed = matches!(code, Some(ErrorCode::StaleVersion | ErrorCode::Busy));

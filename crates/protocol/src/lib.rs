@@ -44,6 +44,7 @@ pub mod operation;
 mod pattern;
 pub mod planted;
 pub mod problem;
+mod read_positions;
 #[cfg(feature = "json")]
 #[doc(hidden)]
 pub mod refusal;
@@ -59,6 +60,7 @@ pub use mode::Mode;
 pub use name::{Action, Name, Principal, Reason, Role, Tenant};
 pub use operation::OperationState;
 pub use problem::{ErrorCode, Problem};
+pub use read_positions::ReadPositions;
 pub use scope::{ResourceId, Scope};
 pub use time::Timestamp;
 
@@ -74,6 +76,11 @@ pub const PREVIEW_HEADER: &str = "ringfence-preview";
 pub const RESOURCE_HEADER: &str = "ringfence-resource";
 /// The request header with which a write asks for its resource instead of being executed, if its route is versioned.
 pub const WANT_RESOURCE_HEADER: &str = "want-ringfence-resource";
+/// The header with the position of a read, and with the positions on which a write is based.
+pub const READ_POSITION_HEADER: &str = "ringfence-read-position";
+/// The request header with which the gateway asks for the position of a read. Unlike a `Ringfence-*` header, it does not
+/// make a guard refuse an undeclared POST.
+pub const WANT_READ_POSITION_HEADER: &str = "want-ringfence-read-position";
 /// The response header with the revision of the state that produced the response.
 pub const REVISION_HEADER: &str = "ringfence-revision";
 /// The response header that warns about an accepted but poorly chosen idempotency key.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Error parsing a name, with the rule that was violated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NameError(&'static str);
+pub struct NameError(pub(crate) &'static str);
 
 impl fmt::Display for NameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

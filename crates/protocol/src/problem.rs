@@ -396,6 +396,9 @@ pub struct Problem {
     /// Fields that writers reported as changed since the expected version, for `stale_version`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_fields: Option<Vec<String>>,
+    /// The resources to read, if a guard has checked the write against read positions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<Vec<String>>,
     /// Whether the request took effect, for status 503.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applied: Option<Applied>,
@@ -436,6 +439,7 @@ impl Problem {
             expected_etag: None,
             current_etag: None,
             changed_fields: None,
+            resources: None,
             applied: default_applied(error),
             request_id: None,
         }

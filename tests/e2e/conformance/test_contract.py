@@ -35,7 +35,13 @@ def test_writes_and_version_errors_name_the_resource(cluster, url, resource):
         assert (headers["ringfence-outcome"], headers["ringfence-resource"]) == (outcome, resource)
 
     wanted = {"Want-Ringfence-Resource": "true"}
-    for precondition, status in (({}, 428), (wanted | {"If-Match": '"1"'}, 428), ({"If-Match": '"7"'}, 412)):
+    for precondition, status in (
+        ({}, 428),
+        ({"If-Match": '"7"'}, 412),
+        (wanted | {"If-Match": '"1"'}, 428),
+        (wanted | {"If-Match": '"1"', "Ringfence-Resource": f"{resource}x"}, 428),
+        (wanted | {"If-Match": '"7"', "Ringfence-Resource": resource}, 412),
+    ):
         response = put(url, grant | precondition)
         assert response.status_code == status
         assert response.headers["ringfence-resource"] == response.json()["resource"] == resource

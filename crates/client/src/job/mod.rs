@@ -475,12 +475,15 @@ impl StrictJob {
     }
 }
 
+fn sha256_hex(bytes: &[u8]) -> String {
+    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
 fn call_of(name: &str, undoes: Option<&str>, arguments: &impl Serialize) -> Result<BeginStep, JobError> {
     let text = Json::from(&serde_json::to_value(arguments).map_err(invalid)?);
-    let digest = Sha256::digest(text.as_str()).iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>();
     Ok(BeginStep::new(
         name.parse().map_err(invalid)?,
-        format!("sha256:{}", digest.concat()).parse().map_err(invalid)?,
+        format!("sha256:{}", sha256_hex(text.as_str().as_bytes())).parse().map_err(invalid)?,
         undoes.map(str::parse).transpose().map_err(invalid)?,
     ))
 }

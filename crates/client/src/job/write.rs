@@ -6,12 +6,13 @@ use super::{
     invalid,
     route::Part,
     routing::{ResendCheck, is_missing},
+    sha256_hex,
 };
 use crate::{Error, OperationFilter, SendError, fresh_key};
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use ringfence_protocol::{
-    APPROVAL_HEADER, ErrorCode, GRANT_HEADER, Name, OperationState, Problem, Reason,
+    APPROVAL_HEADER, ErrorCode, GRANT_HEADER, Name, OperationState, Problem, READ_POSITION_HEADER, Reason,
     api::{FindingKind, HistoryEntry, HistoryEvent, HistoryOutcome, Lookup, SendWrite, WriteFinding},
     idempotency::{IDEMPOTENCY_KEY_HEADER, IdempotencyKey},
 };
@@ -96,14 +97,20 @@ fn outcome_unknown(detail: &str) -> JobError {
         .into()
 }
 
-/// Returns the version that a request required, if it was rejected as stale.
+/// Returns the version and the read positions that a request required, if it was rejected as stale.
 fn stale_condition(request: &Request<Bytes>, response: &Response<Bytes>) -> Option<String> {
     let is_stale = response.status() == 412
         || header(response, "ringfence-error") == Some(ErrorCode::StaleVersion.as_str());
     let version = ["if-match", "ringfence-if-version"]
         .iter()
         .find_map(|name| request.headers().get(*name)?.to_str().ok());
-    is_stale.then(|| version.unwrap_or_default().to_owned())
+
+    // The cluster only compares conditions, and positions can be long.
+    let mut condition = version.unwrap_or_default().to_owned();
+    for positions in request.headers().get_all(READ_POSITION_HEADER) {
+        condition.push_str(&sha256_hex(positions.as_bytes()));
+    }
+    is_stale.then_some(condition)
 }
 
 impl<'a> JobWrite<'a> {
@@ -187,7 +194,7 @@ impl<'a> JobWrite<'a> {
         {
             self.is_unconfirmed = true;
             return Err(invalid(
-                "the write of a strict job has its own key, and cannot be a preview; remove that header",
+                "the write of a job has its own key, and cannot be a preview; remove that header",
             ));
         }
         let line = format!("{} {}", request.method(), request.uri().path());
@@ -452,5 +459,22 @@ impl<'a> JobWrite<'a> {
             self.job.record(HistoryEvent::Report(vec![finding])).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn condition(status: u16, positions: &str) -> Option<String> {
+        let request = Request::builder().header(READ_POSITION_HEADER, positions).body(Bytes::new()).unwrap();
+        stale_condition(&request, &Response::builder().status(status).body(Bytes::new()).unwrap())
+    }
+
+    #[test]
+    fn a_rejection_after_a_new_read_is_not_a_repeated_one() {
+        assert_eq!(condition(412, "a.1"), condition(412, "a.1"));
+        assert_ne!(condition(412, "a.1"), condition(412, "a.2"));
+        assert_eq!(condition(409, "a.1"), None);
     }
 }

@@ -10,7 +10,7 @@ use crate::{
 use alloc::vec::Vec;
 use core::ops::Bound;
 use ringfence_protocol::{
-    Action, ApprovalId, OperationId, OperationState, RunId, Scope, Tenant,
+    Action, ApprovalId, OperationId, OperationState, ReadPositions, RunId, Scope, Tenant,
     api::{ApprovalState, RunState, StatementRule, Withdrawal},
 };
 
@@ -62,11 +62,13 @@ impl State {
             .then_some(Signable { run })
     }
 
-    /// Returns the further actions and the covered scopes of an operation that has not ended.
+    /// Returns the further actions, the covered scopes and the read positions of an operation that has not ended.
     #[must_use]
-    pub fn approved_extent(&self, id: OperationId) -> (Vec<Action>, Vec<Scope>) {
+    pub fn approved_extent(&self, id: OperationId) -> (Vec<Action>, Vec<Scope>, Option<ReadPositions>) {
         let operation = self.tables.operation(id);
-        operation.map(|it| (it.further_actions.clone(), it.covers.clone())).unwrap_or_default()
+        operation
+            .map(|it| (it.further_actions.clone(), it.covers.clone(), it.read_positions.clone()))
+            .unwrap_or_default()
     }
 
     /// Publishes the withdrawal of an approval, if a statement can have been signed for it.

@@ -28,12 +28,14 @@ pub fn operation_request(claim: GatewayClaim) -> CreateOperation {
         sources,
         aliases,
         undo,
+        read_positions,
         ..
     } = claim;
     let mut request = CreateOperation::new(resource, action, Some(command));
     (request.expected_version, request.business_key) = (expected_version, business_key);
     (request.other_resources, request.sources, request.aliases) = (other_resources, sources, aliases);
     request.undoes = undo.map(|undo| undo.undoes);
+    request.read_positions = read_positions;
     request
 }
 

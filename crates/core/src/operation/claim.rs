@@ -119,7 +119,16 @@ impl State {
                     || self.uses_other_runs_budget(&operation, *run)
             });
             operation.run = anothers.or(operation.run);
-            if moved.is_some() || anothers.is_some() || !self.has_valid_or_pending_approval(&operation) {
+
+            // Each attempt reads at a new position, so only a guard can tell whether an approval is outdated. But it
+            // accepts none without positions.
+            let lacks_positions = operation.read_positions.is_none() && claim.spec.read_positions.is_some();
+            if moved.is_some()
+                || anothers.is_some()
+                || lacks_positions
+                || !self.has_valid_or_pending_approval(&operation)
+            {
+                operation.read_positions.clone_from(&claim.spec.read_positions);
                 let requirements = self.requirements_of(&operation)?;
                 self.check_new_approval(&operation.tenant, claim.approval)?;
                 self.supersede_approval_of(&operation, moved, apply);

@@ -149,7 +149,8 @@ pub(crate) fn weight(operation: &Operation) -> u64 {
         + operation.further_actions.len()
         + operation.covers.len())
         * STEP_BYTES;
-    (OPERATION_BYTES + texts + others + steps.sum::<usize>()) as u64
+    let positions = operation.read_positions.as_ref().map_or(0, |positions| positions.as_str().len());
+    (OPERATION_BYTES + texts + positions + others + steps.sum::<usize>()) as u64
 }
 
 impl OperationTables {

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::syntax::{encoding::hex, headers::single, template::expand};
 use ringfence_protocol::{
-    ErrorCode, Fingerprint, Problem,
+    ErrorCode, Fingerprint, Problem, READ_POSITION_HEADER, ReadPositions,
     api::{Json, Operation},
     gateway::{DETAILS, GatewayClaim, MARKER, request_digest},
 };
@@ -67,6 +67,7 @@ impl Call<'_> {
                 Problem::invalid_field(key, "a business key must have 1 to 256 bytes on one line")
             })
         });
+        let read_positions = self.read_positions.as_deref().map(str::parse::<ReadPositions>).transpose();
         Ok(GatewayClaim {
             key: key.to_owned(),
             resource: self.resource()?,
@@ -77,6 +78,8 @@ impl Call<'_> {
             needs_approval: self.upstream.approval != crate::config::Approval::Policy,
             needs_subtree: self.route.is_free_form(),
             undo: None,
+            read_positions: read_positions
+                .map_err(|error| Problem::invalid_field(READ_POSITION_HEADER, error.to_string()))?,
             reach: ringfence_protocol::gateway::WriteReach::default(),
             other_resources: self.further_resources().0.to_vec(),
             sources: self.further_resources().1.to_vec(),

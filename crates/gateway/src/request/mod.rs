@@ -63,6 +63,8 @@ pub(crate) struct Call<'a> {
     pub(crate) dropped_headers: Vec<String>,
     pub(crate) body: Body,
     pub(crate) version: Option<Version>,
+    /// The client's read positions for a guard. Like a version, they are not part of the request's identity.
+    pub(crate) read_positions: Option<String>,
     /// The client's idempotency key, if the upstream is to get it.
     pub(crate) upstream_key: Option<String>,
     /// Whether the client is an AWS SDK, which makes a new key for each call.
@@ -165,6 +167,7 @@ impl<'a> Call<'a> {
             body: Body::parse(content_type, bytes)?,
             base_url: None,
             has_own_credential: false,
+            read_positions: None,
             upstream_key: None,
             has_invocation_key: false,
             version: None,
@@ -204,7 +207,12 @@ impl<'a> Call<'a> {
     }
 
     fn forwarded(&self) -> impl Iterator<Item = &[u8]> {
-        self.headers.values().map(HeaderValue::as_bytes).chain([self.target.as_bytes(), &self.body.bytes])
+        let headers = self
+            .headers
+            .values()
+            .map(HeaderValue::as_bytes)
+            .chain(self.read_positions.as_deref().map(str::as_bytes));
+        headers.chain([self.target.as_bytes(), &self.body.bytes])
     }
 
     /// Rejects a write of data in which the gateway has masked a secret.

@@ -118,6 +118,14 @@ fn is_foreign(address: Address<'_>, head: &Parts) -> bool {
             && Call::check_head(address, head).is_err_and(|problem| problem.error == ErrorCode::NotFound))
 }
 
+/// Removes a guard's read positions from the headers that identify a request.
+fn take_read_positions(headers: &mut http::HeaderMap) -> Option<String> {
+    let lines = headers.get_all(ringfence_protocol::READ_POSITION_HEADER).iter();
+    let positions = lines.map(|line| String::from_utf8_lossy(line.as_bytes())).collect::<Vec<_>>().join(",");
+    headers.remove(ringfence_protocol::READ_POSITION_HEADER);
+    (!positions.is_empty()).then_some(positions)
+}
+
 /// Checks the quorum, the gateway's token and the MCP programs.
 async fn ready(shared: &Shared) -> Result<Response, Problem> {
     use ringfence_client::Call;
@@ -222,6 +230,8 @@ impl Exchange<'_> {
             return Box::pin(self.serve_mcp(address, &cluster, body)).await;
         }
         let wants_resource = self.head.headers.remove(ringfence_protocol::WANT_RESOURCE_HEADER).is_some();
+        let is_guarded = address.is_some_and(|address| address.upstream.guarded);
+        let read_positions = if is_guarded { take_read_positions(&mut self.head.headers) } else { None };
         let upload = self.receive(address, &cluster, &mut body).await;
         let head = &self.head;
         if upload.is_err() && address.is_some_and(|address| address.upstream.is_transparent()) {
@@ -229,7 +239,8 @@ impl Exchange<'_> {
         }
         let (upload, address) = (upload?, address.ok_or_else(no_route)?);
         self.format.iter_mut().for_each(|format| format.note_body(upload.start().0));
-        let call = Call::at(address, head, upload)?;
+        let mut call = Call::at(address, head, upload)?;
+        call.read_positions = read_positions;
         if credential.starts_with("eyJ") && call.contains(&credential) {
             return Err(forwards_credential());
         }

@@ -95,6 +95,18 @@ impl Guard {
         *version.get()?
     }
 
+    /// Takes a read position from the store of the lookups.
+    #[doc(hidden)]
+    pub async fn read_position(&self) -> Option<String> {
+        let position = Arc::new(OnceLock::new());
+        let task = StoreTask { guard: self.clone(), work: Work::ReadPosition(Arc::clone(&position)) };
+        let result = tokio::time::timeout(TIMEOUT, (self.lookups.as_ref()?.run)(task)).await;
+        if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            tracing::warn!(%error, "failed to take a read position");
+        }
+        position.get()?.clone()
+    }
+
     pub(crate) async fn look_up_as(
         &self,
         account: Option<String>,

@@ -37,6 +37,7 @@ pub(super) enum Work {
     Acknowledge(u64),
     LookUp(Arc<PendingLookup>),
     ReadId,
+    ReadPosition(Arc<OnceLock<Option<String>>>),
     ReadVersion(ResourceId, Arc<OnceLock<Option<Version>>>),
 }
 
@@ -67,6 +68,10 @@ impl StoreTask {
                 let id = transaction.database_id().await?;
                 transaction.commit().await?;
                 self.guard.set_database_id(id);
+            }
+            Work::ReadPosition(position) => {
+                position.set(transaction.read_position().await?).ok();
+                transaction.commit().await?;
             }
             Work::ReadVersion(resource, version) => {
                 version.set(transaction.version_of(resource).await?).ok();

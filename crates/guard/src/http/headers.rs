@@ -173,6 +173,12 @@ fn preconditions(headers: &HeaderMap) -> Result<Preconditions, Refusal> {
     Preconditions::parse_as(header, if_match.as_deref(), if_none_match.as_deref())
 }
 
+/// Returns the request's read positions, which only the database parses.
+pub(super) fn read_positions(headers: &HeaderMap) -> Option<String> {
+    let value = joined(headers, ringfence_protocol::READ_POSITION_HEADER)?;
+    (!value.is_empty()).then(|| String::from_utf8_lossy(&value).into_owned())
+}
+
 /// Quotes a bare version number, so that both forms are accepted.
 fn quoted(version: &HeaderValue) -> Vec<u8> {
     let version = version.as_bytes();

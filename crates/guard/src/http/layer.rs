@@ -1,6 +1,6 @@
 //! Middleware that rejects writes without the required grant, idempotency key or version.
 use super::{
-    headers::{GuardHeaders, is_write},
+    headers::{GuardHeaders, is_write, read_positions},
     query::Query,
     response::{RETRY_HEADER, Rejection, apply_resolver, describe_approval, name_resource},
     route::{Conflicts, Route, Routes},
@@ -19,7 +19,7 @@ use http::HeaderValue;
 #[cfg(feature = "cluster-no-provider")]
 use ringfence_protocol::api::Lookup;
 use ringfence_protocol::{
-    IF_VERSION_HEADER, KEY_WARNING_HEADER, PREVIEW_HEADER, ResourceId, WANT_RESOURCE_HEADER,
+    IF_VERSION_HEADER, KEY_WARNING_HEADER, PREVIEW_HEADER, RESOURCE_HEADER, ResourceId, WANT_RESOURCE_HEADER,
     idempotency::{IdempotencyKey, KeyWarning},
 };
 use std::{
@@ -119,6 +119,8 @@ where
             let resolver = route.map_or_else(|| Conflicts::default().resolver(), Route::resolver);
             let retry = route.filter(|_| !request.method().is_safe()).map(Route::retry);
             let resource = route.and_then(|route| route.resource_at(request.uri().path())?.parse().ok());
+            let checks_positions = route.is_some_and(|route| route.positions.is_checked);
+            let positions = if checks_positions { read_positions(request.headers()) } else { None };
             let command = Arc::default();
             let (response, warning) =
                 match layer.admit(&mut request, route, resource.as_ref(), &command).await {
@@ -126,7 +128,7 @@ where
                     Err(reply) => (reply.into_response(), None),
                 };
             let mut response = apply_resolver(resolver, response);
-            describe(route, resource.as_ref(), command.get(), &mut response);
+            describe(route, resource.as_ref(), command.get(), positions.as_deref(), &mut response);
             if let Some(warning) = warning {
                 let warning = HeaderValue::from_static(warning.as_str());
                 response.headers_mut().insert(KEY_WARNING_HEADER, warning);
@@ -163,10 +165,13 @@ impl GuardLayer {
     ) -> Result<Option<KeyWarning>, Rejection> {
         let is_versioned = route.map_or_else(|| is_write(request.method()), Route::is_versioned);
         // Such a caller wants to choose the version once it knows the resource, which the rejection names.
+        // If it has named the right resource, it has already chosen.
         let headers = request.headers_mut();
         let wants_resource = headers.contains_key(WANT_RESOURCE_HEADER)
             && headers.get(PREVIEW_HEADER).is_none_or(|it| it != "true");
-        if is_versioned && wants_resource && resource.is_some() {
+        let is_unnamed =
+            |resource: &ResourceId| headers.get(RESOURCE_HEADER).is_none_or(|it| it != resource.as_str());
+        if is_versioned && wants_resource && resource.is_some_and(is_unnamed) {
             headers.remove(http::header::IF_MATCH);
             headers.remove(IF_VERSION_HEADER);
         }
@@ -217,10 +222,11 @@ fn describe(
     route: Option<&Route>,
     resource: Option<&ResourceId>,
     command: Option<&Command>,
+    read_positions: Option<&str>,
     response: &mut Response,
 ) {
     if let Some(command) = command {
-        describe_approval(command, response);
+        describe_approval(command, read_positions, response);
         // The version after a create is that of a resource which only the store or the handler can name.
         if response.status().as_u16() < 400 && !route.is_some_and(Route::is_create) {
             name_resource(command.request().resource.as_str(), response);

@@ -18,6 +18,7 @@ mod headers;
 mod layer;
 #[cfg(feature = "cluster-no-provider")]
 mod lookup;
+mod positions;
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 mod protected;
 pub(crate) mod query;
@@ -30,6 +31,7 @@ mod writer;
 pub use declarations::AddActions;
 pub use extract::{GuardedAction, GuardedRead, GuardedWrite, StrictJson};
 pub use layer::{GuardLayer, GuardService};
+pub use positions::DisregardsIndependent;
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 pub use protected::{ProtectLayer, ProtectService};
 pub use response::{NotModified, OUTCOME_HEADER, RETRY_HEADER, Rejection, Versioned};

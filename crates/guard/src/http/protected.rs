@@ -1,6 +1,7 @@
 //! The layer for an application whose routes people and agents share.
 use super::{
     GuardLayer, OUTCOME_HEADER, Rejection, Route, Routes,
+    headers::read_positions,
     lookup::Account,
     response::name_resource,
     writer::{Agent, Caller},
@@ -12,7 +13,10 @@ use axum_core::{
     response::{IntoResponse, Response},
 };
 use http::{HeaderMap, HeaderValue, Method, header::ETAG, request::Parts};
-use ringfence_protocol::{Action, ErrorCode, PREVIEW_HEADER, Problem, ResourceId, api::Lookup};
+use ringfence_protocol::{
+    Action, ErrorCode, PREVIEW_HEADER, Problem, READ_POSITION_HEADER, ResourceId, WANT_READ_POSITION_HEADER,
+    api::Lookup,
+};
 use std::{
     convert::Infallible,
     fmt, mem,
@@ -69,6 +73,7 @@ pub struct ProtectLayer {
     routes: Routes,
     agent: Arc<AgentFunction>,
     unguarded: Arc<Vec<(Method, &'static str)>>,
+    uses_positions: bool,
 }
 
 impl ProtectLayer {
@@ -78,7 +83,8 @@ impl ProtectLayer {
     /// authenticate. Its error becomes the response.
     ///
     /// # Panics
-    /// If a write has no valid action, or a resource names anything but parameters of its path.
+    /// If a write has no valid action, a resource names anything but parameters of its path, or a write has an option of
+    /// [`Route::positions`] without it.
     pub fn new<F, E>(
         guard: impl Into<StartingGuard>,
         routes: impl IntoIterator<Item = Route>,
@@ -89,7 +95,7 @@ impl ProtectLayer {
         E: IntoResponse,
     {
         let routes = Routes(routes.into_iter().collect());
-        for route @ Route { method, path, resource, action, .. } in &*routes.0 {
+        for route @ Route { method, path, resource, action, positions, .. } in &*routes.0 {
             let is_write = !method.is_safe() && action.is_some_and(|action| action.parse::<Action>().is_ok());
             assert!(
                 route.is_read() || is_write,
@@ -99,16 +105,23 @@ impl ProtectLayer {
                 route.resource_at(path).is_some(),
                 "the resource {resource} names a parameter that {path} lacks"
             );
+            let needs_positions =
+                is_write && (positions.is_direct || positions.disregards_independent.is_some());
+            assert!(
+                positions.is_checked || !needs_positions,
+                "the options of {method} {path} need `positions`; add it"
+            );
         }
+        let uses_positions = routes.0.iter().any(|route| route.positions.is_used());
 
         let agent: Arc<AgentFunction> = Arc::new(move |head| {
             let account = agent(head);
             Box::pin(async { account.await.map_err(IntoResponse::into_response) })
         });
-        Self { guard: guard.into(), routes, agent, unguarded: Arc::default() }
+        Self { guard: guard.into(), routes, agent, unguarded: Arc::default(), uses_positions }
     }
 
-    /// Lets agents use a write route without any check, such as a login.
+    /// Lets agents use a write route without any check, such as a login, or a search that is a POST.
     #[must_use]
     pub fn unguarded(mut self, method: Method, path: &'static str) -> Self {
         Arc::make_mut(&mut self.unguarded).push((method, path));
@@ -130,11 +143,45 @@ impl ProtectLayer {
             self.look_up(request, inner).await
         } else if request.method() == Method::GET && request.uri().path() == DISCOVERY_PATH {
             Ok(self.routes.clone().into_response())
-        } else if request.method().is_safe() {
-            Ok(self.read(request, inner).await)
         } else {
-            self.write(request, inner).await
+            let (head, body) = request.into_parts();
+            let position = self.position_for(&head).await?;
+            let request = Request::from_parts(head, body);
+            let mut response = if request.method().is_safe() {
+                self.read(request, inner).await
+            } else {
+                self.write(request, inner).await?
+            };
+            if let Some(position) = position {
+                position.add_to(&mut response);
+            }
+            Ok(response)
         }
+    }
+
+    /// Takes the position of an agent's read before its handler runs. A guarded write gets its own at admission.
+    async fn position_for(&self, head: &Parts) -> Result<Option<ReadPosition>, Response> {
+        if !self.uses_positions
+            || !(has_guard_header(head) || head.headers.contains_key(WANT_READ_POSITION_HEADER))
+        {
+            return Ok(None);
+        }
+        let route = self.route_of(&head.method, head);
+        if route.is_some_and(|route| !route.is_read()) {
+            return Ok(None);
+        }
+
+        // Without a position, a later write would not be checked against this read.
+        let position = self.connected_guard().await?.read_position().await;
+        let position = position.ok_or_else(|| {
+            reject(ErrorCode::Busy, "the guard has failed to take a read position; retry the request")
+        })?;
+
+        // A query can select a part of the resource.
+        let direct =
+            route.filter(|route| route.positions.is_direct && head.uri.query().is_none_or(str::is_empty));
+        let resource = direct.and_then(|route| route.resource_at(head.uri.path())?.parse().ok());
+        Ok(Some(ReadPosition { position, resource, is_get: head.method == Method::GET }))
     }
 
     async fn look_up(&self, request: Request, inner: impl Inner) -> Result<Response, Response> {
@@ -214,7 +261,9 @@ impl ProtectLayer {
             }
             (Some(account), Some(route)) => {
                 let (guard, path) = (self.connected_guard().await?, head.uri.path().to_owned());
-                Ok(Caller::Agent(Box::new(Agent { guard, route: route.clone(), account, path })))
+                let positions =
+                    self.uses_positions.then(|| read_positions(&head.headers).unwrap_or_default());
+                Ok(Caller::Agent(Box::new(Agent { guard, route: route.clone(), account, path, positions })))
             }
             // Two such callers would share their idempotency keys.
             (None, Some(_)) => Err(reject(
@@ -235,6 +284,26 @@ impl ProtectLayer {
                 Err(Rejection::from(problem).into_response())
             }
         }
+    }
+}
+
+/// The position of a read, and its resource if the read is direct.
+struct ReadPosition {
+    position: String,
+    resource: Option<ResourceId>,
+    is_get: bool,
+}
+
+impl ReadPosition {
+    fn add_to(self, response: &mut Response) {
+        let value = match (response.status().as_u16(), self.resource) {
+            (200 | 404 | 410, Some(resource)) => format!("{resource}={}", self.position),
+            (404 | 410, None) if self.is_get => self.position,
+            (..400, _) => self.position,
+            _ => return,
+        };
+        let value = HeaderValue::try_from(value).expect("resource IDs and positions are ASCII");
+        response.headers_mut().insert(READ_POSITION_HEADER, value);
     }
 }
 

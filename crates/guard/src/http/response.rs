@@ -85,13 +85,16 @@ struct Conflict(Problem);
 struct MissingApproval(Problem);
 
 /// Adds to `approval_required` what its caller must have approved, unless the error is about another row.
-pub(super) fn describe_approval(command: &Command, response: &mut Response) {
+pub(super) fn describe_approval(command: &Command, read_positions: Option<&str>, response: &mut Response) {
     let Some(MissingApproval(problem)) = response.extensions_mut().remove() else { return };
     if problem.resource.as_deref() == Some(command.request().resource.as_str()) {
         let mut body = serde_json::json!(problem);
         body["action"] = command.request().action.as_str().into();
         body["command"] = command.form().clone();
         command.extent.add_to(&mut body);
+        if let Some(positions) = read_positions {
+            body["read_positions"] = positions.into();
+        }
         *response.body_mut() = body.to_string().into();
         response.headers_mut().remove(http::header::CONTENT_LENGTH);
     }
@@ -124,7 +127,10 @@ fn extra_header(problem: &Problem) -> Option<(HeaderName, HeaderValue)> {
     if problem.status == 401 {
         return Some((WWW_AUTHENTICATE, HeaderValue::from_static("Ringfence-Grant")));
     }
-    if matches!(problem.error, ErrorCode::StaleVersion | ErrorCode::PreconditionRequired) {
+    // The header asks the client for a version, which does not resolve a conflict of read positions.
+    if matches!(problem.error, ErrorCode::StaleVersion | ErrorCode::PreconditionRequired)
+        && problem.resources.is_none()
+    {
         return Some((HeaderName::from_static(RESOURCE_HEADER), problem.resource.as_ref()?.parse().ok()?));
     }
     let seconds = problem.retry_after_ms?.div_ceil(1000);

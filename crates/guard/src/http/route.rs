@@ -1,7 +1,10 @@
 //! Published metadata for guarded routes: conflict resolution and retry windows.
 //!
 //! One declaration drives the responses, the discovery route and the service's OpenAPI document.
-use super::declarations::{AddActions, Declarations};
+use super::{
+    declarations::{AddActions, Declarations},
+    positions::PositionOptions,
+};
 use crate::guard::Guard;
 use axum_core::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, header::CONTENT_TYPE};
@@ -58,6 +61,7 @@ pub struct Route {
     headers: Vec<&'static str>,
     exempt_query: Vec<&'static str>,
     pub(super) declarations: Declarations,
+    pub(super) positions: PositionOptions,
 }
 
 impl Route {
@@ -77,6 +81,7 @@ impl Route {
             headers: Vec::new(),
             exempt_query: Vec::new(),
             declarations: Declarations::NONE,
+            positions: PositionOptions::NONE,
         }
     }
 
@@ -115,7 +120,7 @@ impl Route {
     }
 
     pub(super) fn is_versioned(&self) -> bool {
-        self.kind == Kind::Versioned
+        (self.kind == Kind::Versioned && !self.positions.is_checked)
             || (self.kind == Kind::Undeclared && super::headers::is_write(&self.method))
     }
 
@@ -283,9 +288,16 @@ impl Routes {
     ///
     /// # Errors
     /// Returns [`RouteError`] if a retry window exceeds it.
+    ///
+    /// # Panics
+    /// If a route uses read positions, which only `ProtectLayer` checks.
     pub fn new(guard: &Guard, routes: impl IntoIterator<Item = Route>) -> Result<Self, RouteError> {
         let retention_ms = guard.retention().retention_ms;
         let routes: Arc<[Route]> = routes.into_iter().collect();
+        assert!(
+            !routes.iter().any(|route| route.positions.is_used()),
+            "only `ProtectLayer` checks read positions; pass it the routes"
+        );
         let too_long =
             |route: &&Route| route.retry_for_ms.is_some_and(|horizon_ms| horizon_ms > retention_ms);
         match routes.iter().find(too_long) {

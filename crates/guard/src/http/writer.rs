@@ -2,6 +2,7 @@
 use super::{GuardedAction, Rejection, Route, protected::UnknownCaller, response::internal};
 use crate::{
     Admitted, Attempt, Command, Guard, GuardError, Write, WriteResponse,
+    protection::Positions,
     store::postgres::{session::Session, statement::Statement},
 };
 use axum_core::{
@@ -42,6 +43,8 @@ pub(super) struct Agent {
     pub(super) account: String,
     /// The whole path, of which a nested router shows its handler only a part.
     pub(super) path: String,
+    /// The request's read positions, which may be empty. `None` if the service does not use them.
+    pub(super) positions: Option<String>,
 }
 
 /// Runs a handler's statements in one transaction, which the guard checks if the caller is an agent.
@@ -139,10 +142,19 @@ fn reject(error: impl Into<Rejection>) -> Response {
 
 impl AgentWrite {
     fn attempt(&mut self, command: impl Serialize) -> Result<Attempt, Rejection> {
-        let Agent { route, account, path, .. } = &self.agent;
+        let Agent { route, account, path, positions, .. } = &self.agent;
         let (resource, action) =
             (route.resource_at(path).unwrap_or_default(), route.action.unwrap_or_default());
         let mut command = Command::new(&resource, action, &command)?;
+        let positions = positions.clone().map(|header| Positions {
+            header,
+            is_checked: route.positions.is_checked,
+            needs_direct_read: route.positions.is_direct,
+            disregards_independent: route
+                .positions
+                .disregards_independent
+                .is_some_and(|holds| holds(command.form())),
+        });
 
         let mut parameters = route.parameters(path);
         parameters.retain(|name, _| !route.resource.contains(&format!("{{{name}}}")));
@@ -152,12 +164,12 @@ impl AgentWrite {
                 Command::new(&resource, action, &json!({"body": command.form(), "params": parameters}))?;
         }
 
-        let mut attempt = if route.is_versioned() {
+        let mut attempt = if route.is_versioned() || route.positions.is_checked {
             self.request.attempt_at(command).0
         } else {
             self.request.attempt(command)?
         };
-        attempt.account = Some(account.clone());
+        (attempt.account, attempt.positions) = (Some(account.clone()), positions);
         Ok(attempt.protected())
     }
 }

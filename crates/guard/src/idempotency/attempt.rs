@@ -29,6 +29,8 @@ pub struct Attempt {
     /// The application's account that sent the request, to which its key then belongs.
     #[cfg(any(feature = "postgres", feature = "sqlx"))]
     pub(crate) account: Option<String>,
+    #[cfg(any(feature = "postgres", feature = "sqlx"))]
+    pub(crate) positions: Option<crate::protection::Positions>,
 }
 
 impl Attempt {
@@ -52,6 +54,8 @@ impl Attempt {
             route: None,
             #[cfg(any(feature = "postgres", feature = "sqlx"))]
             account: None,
+            #[cfg(any(feature = "postgres", feature = "sqlx"))]
+            positions: None,
             is_protected: false,
         }
     }

@@ -1,6 +1,6 @@
 //! Responses that are stored with an operation and replayed to retries.
 use crate::precondition::etag::Version;
-use ringfence_protocol::{OperationState, Problem, RESOURCE_HEADER};
+use ringfence_protocol::{OperationState, Problem, READ_POSITION_HEADER, RESOURCE_HEADER};
 use serde::{Deserialize, Serialize};
 
 /// The header that carries the resource version, for clients behind proxies that rewrite `ETag`.
@@ -105,8 +105,11 @@ impl WriteResponse {
     /// Returns a copy with only the headers stored for replay.
     pub(crate) fn to_stored(&self) -> Self {
         let headers = self.headers.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.clone()));
-        let kept =
-            headers.filter(|(name, _)| name == RESOURCE_HEADER || REPLAYED_HEADERS.contains(&name.as_str()));
+        let kept = headers.filter(|(name, _)| {
+            name == RESOURCE_HEADER
+                || name == READ_POSITION_HEADER
+                || REPLAYED_HEADERS.contains(&name.as_str())
+        });
         Self { status: self.status, headers: kept.collect(), body: self.body.clone() }
     }
 }

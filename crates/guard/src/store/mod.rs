@@ -73,6 +73,14 @@ pub trait Transaction: Sized + Send {
         async { Ok(None) }
     }
 
+    /// Returns the position for a read of protected tables that starts now.
+    #[doc(hidden)]
+    fn read_position(
+        &mut self,
+    ) -> impl Future<Output = Result<Option<String>, GuardError<Self::Error>>> + Send {
+        async { Ok(None) }
+    }
+
     /// Returns a value that changes when another server or a restored copy takes the store's place.
     #[doc(hidden)]
     fn instance(&mut self) -> impl Future<Output = Result<String, GuardError<Self::Error>>> + Send {

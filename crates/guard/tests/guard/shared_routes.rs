@@ -23,10 +23,11 @@ use tower_service::Service as _;
 type Db = Arc<Mutex<Client>>;
 
 const NOTES: &str = "
-    CREATE TABLE notes (id serial PRIMARY KEY, value integer NOT NULL);
+    CREATE TABLE notes (id serial PRIMARY KEY, value integer NOT NULL, views integer);
     INSERT INTO notes (value) VALUES (0), (0);
-    SELECT ringfence.protect('notes', 'note/{id}')";
+    SELECT ringfence.protect('notes', 'note/{id}', independent => '{views}')";
 const AGENT: (&str, &str) = ("x-agent", "bot");
+const POSITION: &str = "ringfence-read-position";
 
 /// The body `all` changes every note, `fail` rejects the request after its statement, and `ignore` ignores an error.
 async fn edit(
@@ -61,6 +62,13 @@ struct Notes {
 
 impl Notes {
     async fn start(guard: impl FnOnce(Db) -> StartingGuard) -> Self {
+        Self::with_options(guard, |routes| routes).await
+    }
+
+    async fn with_options(
+        guard: impl FnOnce(Db) -> StartingGuard,
+        options: fn([Route; 2]) -> [Route; 2],
+    ) -> Self {
         let (config, db) = prepared().await;
         db.batch_execute(NOTES).await.unwrap();
         let [db, own] = [db, connect(&config).await.unwrap()].map(|it| Arc::new(Mutex::new(it)));
@@ -73,8 +81,8 @@ impl Notes {
             let is_agent = head.headers.contains_key(AGENT.0) || head.extensions.get() == Some(&Login(true));
             Ok::<_, StatusCode>(is_agent.then(|| AGENT.1.to_owned()))
         };
-        let layer =
-            ProtectLayer::new(guard(Arc::clone(&db)), routes, agent).unguarded(Method::POST, "/api/login");
+        let layer = ProtectLayer::new(guard(Arc::clone(&db)), options(routes), agent)
+            .unguarded(Method::POST, "/api/login");
         let api = Router::new().route("/notes/{id}", get(()).put(edit).delete(())).route("/login", post(()));
         let api = api.route_layer(map_request(async |mut request: Request<Body>| {
             if let Some(is_agent) = request.headers().get("x-login").map(|name| name == AGENT.1) {
@@ -102,6 +110,16 @@ impl Notes {
         let key = format!("the-key-of-{body}-0123456789");
         let headers = [AGENT, ("ringfence-grant", grant), ("if-match", etag), ("idempotency-key", &key)];
         self.send("PUT /notes/1", &headers, body).await.status()
+    }
+
+    async fn position(&self, line: &str) -> String {
+        position_in(&self.send(line, &[AGENT, ("want-ringfence-read-position", "true")], "").await)
+    }
+
+    async fn edit_from(&self, grant: &str, positions: &str, body: &str) -> Response {
+        let key = format!("the-key-of-{body}-0123456789");
+        let headers = [AGENT, ("ringfence-grant", grant), (POSITION, positions), ("idempotency-key", &key)];
+        self.send("PUT /notes/1", &headers, body).await
     }
 
     async fn writes(&self) -> i64 {
@@ -173,4 +191,49 @@ async fn an_agent_whose_login_runs_after_the_layer_is_rejected_with_the_remedy()
     }
     assert_eq!(notes.send("PUT /notes/1", &[("x-login", "ann")], "").await.status(), 204);
     assert_eq!(notes.writes().await, 1);
+}
+
+fn position_in(response: &Response) -> String {
+    response.headers()[POSITION].to_str().unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn every_written_row_is_checked_against_its_read_position() {
+    let grants = TestGrants::default();
+    let options = |[read, write]: [Route; 2]| [read.direct(), write.positions()];
+    let notes = Notes::with_options(|db| grants.guard().with_lookups(db).into(), options).await;
+    let (grant, listed) = (grants.grant(&["note/1", "note/2"]), notes.position("POST /login").await);
+    assert!(!notes.send("GET /notes/1", &[], "").await.headers().contains_key(POSITION));
+    assert_eq!(notes.edit_from(&grant, "", "all").await.status(), 428);
+    assert_eq!(notes.edit_from(&grant, "7", "all").await.status(), 400);
+
+    notes.send("PUT /notes/2", &[], "").await;
+    let partial = format!("{listed},{}", notes.position("GET /notes/2?fields=id").await);
+    let (head, body) = notes.edit_from(&grant, &partial, "all").await.into_parts();
+    let problem: serde_json::Value =
+        serde_json::from_slice(&axum::body::to_bytes(body, usize::MAX).await.unwrap()).unwrap();
+    assert_eq!((head.status.as_u16(), &problem["resources"]), (412, &["note/2"].into()));
+    assert!(!head.headers.contains_key(POSITION) && !head.headers.contains_key("ringfence-resource"));
+
+    let direct = format!("{listed},{}", notes.position("GET /notes/2").await);
+    let next = position_in(&notes.edit_from(&grant, &direct, "all").await);
+    assert_eq!(position_in(&notes.edit_from(&grant, &direct, "all").await), next);
+    assert_eq!(notes.edit_from(&grant, &direct, "again").await.status(), 412);
+    assert_eq!(notes.edit_from(&grant, &next, "again").await.status(), 204);
+    assert_eq!(notes.writes().await, 4);
+}
+
+#[tokio::test]
+async fn a_route_can_require_a_direct_read_and_disregard_independent_columns() {
+    let grants = TestGrants::default();
+    let options = |[read, write]: [Route; 2]| {
+        [read.direct(), write.positions().direct().disregards_independent(|command| command == "price")]
+    };
+    let notes = Notes::with_options(|db| grants.guard().with_lookups(db).into(), options).await;
+    let (grant, direct) = (grants.grant(&["note/1"]), notes.position("GET /notes/1").await);
+    notes.db.lock().await.batch_execute("UPDATE notes SET views = 1").await.unwrap();
+
+    assert_eq!(notes.edit_from(&grant, &notes.position("POST /login").await, "price").await.status(), 428);
+    assert_eq!(notes.edit_from(&grant, &direct, "other").await.status(), 412);
+    assert_eq!(notes.edit_from(&grant, &direct, "price").await.status(), 204);
 }

@@ -48,6 +48,9 @@ pub struct CreateOperation {
     /// Further scopes that the approval covers. A rule that requires approval in any of them applies. At most 64.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub covers: Vec<Scope>,
+    /// The write's `Ringfence-Read-Position`. A retry with other positions does not replace an open approval.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_positions: Option<crate::ReadPositions>,
     /// Further resources that a gateway request writes. Only the cluster sets them.
     #[doc(hidden)]
     #[serde(skip)]
@@ -77,6 +80,7 @@ impl CreateOperation {
             undoes: None,
             further_actions: Vec::new(),
             covers: Vec::new(),
+            read_positions: None,
             other_resources: Vec::new(),
             sources: Vec::new(),
             aliases: Vec::new(),
@@ -453,6 +457,9 @@ pub struct Operation {
     /// Further scopes that the approval covers. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub covers: Vec<Scope>,
+    /// The read positions with which the approval was requested. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_positions: Option<crate::ReadPositions>,
 }
 
 impl Operation {
@@ -506,6 +513,7 @@ impl Operation {
             aliases: request.aliases,
             further_actions: request.further_actions,
             covers: request.covers,
+            read_positions: request.read_positions,
         }
     }
 

@@ -23,11 +23,21 @@ pub struct StatementPayload {
     /// The further scopes that the approval covers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub covers: Vec<Scope>,
+    /// The read positions with which the approval was requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_positions: Option<crate::ReadPositions>,
 }
 
 impl From<ApprovalClaims> for StatementPayload {
     fn from(base: ApprovalClaims) -> Self {
-        Self { base, approval: None, run: None, further_actions: Vec::new(), covers: Vec::new() }
+        Self {
+            base,
+            approval: None,
+            run: None,
+            further_actions: Vec::new(),
+            covers: Vec::new(),
+            read_positions: None,
+        }
     }
 }
 

@@ -145,6 +145,9 @@ pub struct GatewayClaim {
     /// Set for a write of an undo.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo: Option<UndoClaim>,
+    /// The read positions of a write to a guard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_positions: Option<crate::ReadPositions>,
 }
 
 /// Starts one attempt to send a write.

@@ -3,7 +3,7 @@
 //! A worker that gets `approval_required` claims an operation under the write's own key. The entry remains a direct
 //! write, whose outcome only the guard can show, so here the operation follows the entry. The worker never starts or
 //! completes it, and so cannot be killed between two such requests.
-use super::Worker;
+use super::{Worker, stale::PRECONDITION_FAILED};
 use crate::{
     auth::RequestContext,
     level,
@@ -84,10 +84,16 @@ impl State {
         } else if is_spent {
             self.end_operation(operation, OperationState::Failed, None, apply);
         } else if entry.is_unwritten() {
-            // No copy can take effect, so the approval still holds for the next send.
+            // No copy can take effect, so the approval still holds for the next send. The exception is a conflict with
+            // its read positions, which every later send would meet again.
+            let is_outdated =
+                operation.read_positions.is_some() && entry.view.status == Some(PRECONDITION_FAILED);
             operation.is_resumed = false;
             operation.set_detail(None);
             self.return_to_queue(operation, apply);
+            if is_outdated && let Some(queued) = self.open_approval_operation(id, number) {
+                self.require_reapproval(&queued.into(), None, apply);
+            }
         }
     }
 

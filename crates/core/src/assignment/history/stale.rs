@@ -7,7 +7,7 @@ use crate::state::{
 use alloc::vec::Vec;
 use ringfence_protocol::{Reason, api::HistoryOutcome};
 
-const PRECONDITION_FAILED: u16 = 412;
+pub(super) const PRECONDITION_FAILED: u16 = 412;
 /// The results of a function that returns nothing. The second is the TypeScript SDK's.
 const EMPTY_RESULTS: [&str; 2] = ["null", r#"{"$ringfence":"undefined","value":null}"#];
 

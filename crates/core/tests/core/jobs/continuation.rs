@@ -203,3 +203,44 @@ fn a_finish_withdraws_the_request_of_a_run_once_function_only_if_asked_to() {
         assert_eq!(job.ask_loaded(approver, None, RequestKind::Intent(Box::new(deny))).is_err(), withdraws);
     }
 }
+
+#[test]
+fn an_approval_keeps_the_positions_of_its_request_until_they_conflict() {
+    let mut job = Job::supervised();
+    job.event(&begin("price", 0, None)).unwrap();
+    let operation = OperationId::from_bits(job.world.id());
+    // Sends the write, and claims its approval after the guard's rejection. Returns the ID that a new approval gets.
+    let claim_after = |job: &mut Job, status: u16, positions: Option<&str>| {
+        let entry = job.send("price", "shop").unwrap();
+        let finding =
+            json!({"number": entry.number, "sends": entry.sends, "kind": "rejected", "status": status});
+        job.event(&json!({"report": [finding]})).unwrap();
+
+        let spec =
+            json!({"resource": "orders/7", "action": "price", "command": 1, "read_positions": positions});
+        let (approval, fingerprint) =
+            (ApprovalId::from_bits(job.world.id()), crate::histories::fingerprint(0));
+        let claim =
+            OperationRequest::Claim { id: operation, approval, fingerprint, spec: from_value(spec).unwrap() };
+        job.operate(Actor::Run(job.worker), Some(key(&entry.key, 0)), claim);
+        approval
+    };
+    let signed = |job: &Job, approval| {
+        let state = ringfence_core::State::from_bytes(&job.world.state.to_bytes()).unwrap();
+        state.signable(approval, Some(job.worker), 0)?;
+        Some(state.approved_extent(operation).2?.to_string())
+    };
+
+    claim_after(&mut job, 409, None);
+    let first = claim_after(&mut job, 409, Some("a.1"));
+    job.approve(first);
+    for status in [409, 503] {
+        claim_after(&mut job, status, Some("a.2"));
+        assert_eq!(signed(&job, first).as_deref(), Some("a.1"));
+    }
+
+    let second = claim_after(&mut job, 412, Some("a.3"));
+    assert_eq!((signed(&job, first), signed(&job, second)), (None, None));
+    job.approve(second);
+    assert_eq!(signed(&job, second).as_deref(), Some("a.3"));
+}

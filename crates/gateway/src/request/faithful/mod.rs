@@ -93,6 +93,7 @@ impl<'a> Call<'a> {
             body,
             base_url: None,
             has_own_credential: false,
+            read_positions: None,
             upstream_key: None,
             has_invocation_key: head.headers.contains_key("amz-sdk-invocation-id"),
             version: None,

@@ -7,7 +7,9 @@ use crate::{
 };
 use axum::body::Body;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request};
-use ringfence_protocol::{GRANT_HEADER, OperationId, Problem};
+use ringfence_protocol::{
+    GRANT_HEADER, OperationId, Problem, READ_POSITION_HEADER, WANT_READ_POSITION_HEADER,
+};
 
 /// Returns the body to send, with the operation ID added if a lookup needs it.
 pub(crate) fn body_of(call: &Call<'_>, operation: OperationId) -> Result<Payload, Problem> {
@@ -35,6 +37,9 @@ pub(super) fn build(
 ) -> Result<Request<Body>, UpstreamError> {
     if !call.route.is_faithful {
         set(&mut headers, "accept-encoding", "identity");
+    }
+    if call.upstream.guarded && call.route.is_read() {
+        set(&mut headers, WANT_READ_POSITION_HEADER, "true");
     }
     headers.entry("user-agent").or_insert(HeaderValue::from_static(call.upstream.description().user_agent));
     let url = format!("{}{target}", call.upstream.url);
@@ -93,6 +98,9 @@ pub(super) fn write_headers(call: &Call<'_>, attempt: &Attempt) -> Result<Header
     }
     if call.upstream.guarded {
         set(&mut headers, GRANT_HEADER, attempt.grant.as_ref().ok_or(UpstreamError::NoGrant)?);
+    }
+    if let Some(positions) = &call.read_positions {
+        set(&mut headers, READ_POSITION_HEADER, positions);
     }
     Ok(headers)
 }

@@ -61,6 +61,12 @@ pub(super) fn attempt(admission: &Admission<'_>) -> Json {
         "account": attempt.account,
     });
     command.extent.add_to(&mut encoded);
+    if let Some(positions) = &attempt.positions {
+        encoded["positions"] = positions.header.as_str().into();
+        encoded["check_positions"] =
+            if positions.needs_direct_read { "direct".into() } else { positions.is_checked.into() };
+        encoded["disregards_independent"] = positions.disregards_independent.into();
+    }
     encoded
 }
 

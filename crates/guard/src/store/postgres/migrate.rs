@@ -7,7 +7,7 @@ use crate::error::GuardError;
 use serde_json::Value as Json;
 
 /// The migrations, in order. A released migration is never modified.
-pub const STEPS: [&str; 19] = [
+pub const STEPS: [&str; 20] = [
     include_str!("../../../sql/0001_tables.sql"),
     include_str!("../../../sql/0002_marks.sql"),
     include_str!("../../../sql/0003_operations.sql"),
@@ -30,6 +30,7 @@ pub const STEPS: [&str; 19] = [
         include_str!("../../../sql/0019_before_migrations.sql"),
         include_str!("../../../sql/0019_denials_and_locks.sql")
     ),
+    include_str!("../../../sql/0020_read_positions.sql"),
 ];
 /// The newest supported schema version. A step raises the version only if older guards cannot use its result;
 /// compatible steps record themselves in the migrations table instead.

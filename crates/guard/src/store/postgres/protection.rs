@@ -16,7 +16,20 @@ pub(super) fn of_verdict(verdict: &Json) -> Protection {
         is_tracked: verdict["tracked"] == true,
         is_compared: verdict["protected"] == true,
         version: version(verdict),
+        position: verdict["position"].as_str().map(str::to_owned),
     }
+}
+
+/// Decodes a rejection of a write's read positions.
+pub(super) fn position_refusal(verdict: &Json) -> Option<Reason> {
+    let (detail, code) =
+        (verdict["detail"].as_str()?.to_owned(), ErrorCode::deserialize(&verdict["error"]).ok()?);
+    let resources = Vec::deserialize(&verdict["resources"]).unwrap_or_default();
+    (code == ErrorCode::InvalidPrecondition || !resources.is_empty()).then_some(Reason::ReadPositions {
+        code,
+        detail,
+        resources,
+    })
 }
 
 /// Decodes the result of `ringfence.settle`.
@@ -33,6 +46,10 @@ pub(super) fn rejection<E>(sqlstate: &str, detail: Option<&str>) -> Option<Guard
         return None;
     }
     let verdict: Json = serde_json::from_str(detail?).ok()?;
+    if let Some(reason) = position_refusal(&verdict) {
+        return Some(Refusal::from(reason).into());
+    }
+
     let (code, text) = (ErrorCode::deserialize(&verdict["error"]).ok()?, verdict["detail"].as_str()?);
     if code == ErrorCode::StaleVersion {
         let current = version(&verdict).map(Version::etag);

@@ -96,6 +96,10 @@ impl<S: Session> Transaction for S {
             return Err(Problem::new(ErrorCode::FingerprintConflict, detail).into());
         }
 
+        if let Some(reason) = protection::position_refusal(&results) {
+            return Ok(Verdict::Refused(reason));
+        }
+
         let protection = protection::of_verdict(&results);
         let mut verdict = match (results["verdict"].as_str(), admission.attempt.expected()) {
             (Some("passed"), _) => fast_path::local_verdict(admission),
@@ -128,6 +132,11 @@ impl<S: Session> Transaction for S {
     async fn version_of(&mut self, resource: &ResourceId) -> Result<Option<Version>, GuardError<S::Error>> {
         let statement = Statement::new("SELECT to_jsonb(ringfence.version($1))", [Value::text(resource)]);
         Ok(send_one(self, statement).await?.and_then(|version| Version::new(version.as_u64()?)))
+    }
+
+    async fn read_position(&mut self) -> Result<Option<String>, GuardError<S::Error>> {
+        let statement = Statement::new("SELECT to_jsonb(ringfence.read_position())", []);
+        Ok(send_one(self, statement).await?.and_then(|position| position.as_str().map(str::to_owned)))
     }
 
     async fn instance(&mut self) -> Result<String, GuardError<S::Error>> {

@@ -36,7 +36,7 @@ record_layout!(with_json Token {
 #[cfg(feature = "json")]
 record_layout!(with_json CreateOperation {
     released { resource, action, command, expected_version, business_key, lease, steps, [undoes] }
-    tagged { 1 => further_actions since 14, 2 => covers since 14 }
+    tagged { 1 => further_actions since 14, 2 => covers since 14, 3 => read_positions since 14 }
     omitted { other_resources, sources, aliases }
 });
 
@@ -61,6 +61,7 @@ record_layout!(with_json Operation {
         11 => changes since 11,
         12 => further_actions since 14,
         13 => covers since 14,
+        14 => read_positions since 14,
     }
     after_read { with_typed_reason }
 });
@@ -113,6 +114,7 @@ record_layout!(with_json GatewayClaim {
         3 => aliases since 10,
         4 => reach since 10,
         5 => undo since 11,
+        6 => read_positions since 14,
     }
 });
 

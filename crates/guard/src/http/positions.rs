@@ -1,0 +1,59 @@
+//! A route's use of read positions.
+use serde_json::Value;
+
+/// Returns whether a command neither sets nor depends on the columns that change independently.
+pub type DisregardsIndependent = fn(&Value) -> bool;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PositionOptions {
+    pub(super) is_checked: bool,
+    /// On a read, that it is a direct one. On a write, that it needs one of its own resource.
+    pub(super) is_direct: bool,
+    pub(super) disregards_independent: Option<DisregardsIndependent>,
+}
+
+impl PositionOptions {
+    pub(super) const NONE: Self = Self { is_checked: false, is_direct: false, disregards_independent: None };
+
+    pub(super) const fn is_used(&self) -> bool {
+        self.is_checked || self.is_direct
+    }
+}
+
+// Functions have no reliable equality.
+impl PartialEq for PositionOptions {
+    fn eq(&self, other: &Self) -> bool {
+        (self.is_checked, self.is_direct) == (other.is_checked, other.is_direct)
+    }
+}
+
+impl Eq for PositionOptions {}
+
+impl super::Route {
+    /// Checks every resource in which the write inserts, updates or deletes a row against the caller's read positions.
+    ///
+    /// A version is then optional, and the resource can be a fixed name. Only `ProtectLayer` supports this.
+    #[must_use]
+    pub const fn positions(mut self) -> Self {
+        self.positions.is_checked = true;
+        self
+    }
+
+    /// Declares that a read shows all of its resource, so that it resolves a conflict on that resource.
+    ///
+    /// On a write with [`positions`](Self::positions), this requires such a read of the write's own resource.
+    #[must_use]
+    pub const fn direct(mut self) -> Self {
+        self.positions.is_direct = true;
+        self
+    }
+
+    /// Lets the commands for which `function` is true, and their approvals, disregard changes of independent columns.
+    ///
+    /// The function gets the handler's validated input. Such a write is rejected if it changes one of those columns.
+    #[must_use]
+    pub const fn disregards_independent(mut self, function: DisregardsIndependent) -> Self {
+        self.positions.disregards_independent = Some(function);
+        self
+    }
+}

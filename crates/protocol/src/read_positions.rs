@@ -1,0 +1,90 @@
+//! The read positions to which an approval is bound. `crates/guard/schema/13_read_positions.sql` explains their format.
+use crate::{name::NameError, text::checked_text};
+use alloc::vec::Vec;
+use arcstr::ArcStr;
+use core::str::FromStr;
+
+const MAX_HEADER_BYTES: usize = 8192;
+/// A statement travels in a header too, beside the grant and the write's own positions.
+const MAX_BYTES: usize = 1024;
+/// Leaves room for one position and the writer.
+const MAX_DIRECT_BYTES: usize = MAX_BYTES - 160;
+const INVALID: NameError =
+    NameError("read positions must be the value of `Ringfence-Read-Position`, with 1-8192 ASCII characters");
+
+/// The value of a write's `Ringfence-Read-Position`.
+///
+/// A value over 1,024 bytes keeps only its latest direct reads, and the newest of its other positions stands for them
+/// all. A change after the request for approval therefore always conflicts, and no change that the caller has seen does.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ReadPositions(ArcStr);
+
+checked_text!(
+    ReadPositions,
+    "the value of a write's `Ringfence-Read-Position`",
+    "1a2c6f0e4d87be01c53f.00000000002f1"
+);
+
+impl FromStr for ReadPositions {
+    type Err = NameError;
+
+    fn from_str(header: &str) -> Result<Self, NameError> {
+        let is_text = header.bytes().all(|byte| byte.is_ascii_graphic() || b" \t".contains(&byte));
+        if !is_text || !(1..=MAX_HEADER_BYTES).contains(&header.len()) {
+            return Err(INVALID);
+        }
+        if header.len() <= MAX_BYTES {
+            return Ok(Self(header.into()));
+        }
+
+        let (mut kept, mut direct_bytes, mut newest, mut writer) = (Vec::new(), 0, None, None);
+        for item in header.rsplit(',').map(str::trim) {
+            match item.split_once('=') {
+                Some(("writer", id)) if !id.contains('.') => writer = Some(item),
+                Some((_, position)) => {
+                    direct_bytes += item.len() + 1;
+                    if direct_bytes <= MAX_DIRECT_BYTES {
+                        kept.push(item);
+                    } else {
+                        newest = newest.max(Some(position));
+                    }
+                }
+                None => newest = newest.max(Some(item)),
+            }
+        }
+
+        kept.extend(newest.into_iter().chain(writer));
+        let shortened = kept.join(",");
+        if (1..=MAX_BYTES).contains(&shortened.len()) { Ok(Self(shortened.into())) } else { Err(INVALID) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::{format, string::String};
+
+    fn position(age: u32) -> String {
+        format!("{:020}.{age:013}", 0)
+    }
+
+    #[test]
+    fn a_long_value_keeps_its_latest_reads_and_the_newest_of_the_rest() {
+        let writer = format!("writer={:032}", 7);
+        let direct: Vec<_> = (10..74).map(|row| format!("product/{row}={}", position(row))).collect();
+        let short = format!("{}, {}, {writer}", position(1), direct[0]);
+        assert_eq!(short.parse::<ReadPositions>().unwrap().as_str(), short);
+
+        let long: ReadPositions = format!("{},{},{writer}", position(1), direct.join(", ")).parse().unwrap();
+        assert!(long.as_str().starts_with(&direct[63]));
+        assert!(long.as_str().ends_with(&format!("{},{},{writer}", direct[46], position(55))), "{long}");
+        assert_eq!(long.as_str().parse(), Ok(long));
+    }
+
+    #[test]
+    fn other_text_is_rejected() {
+        for text in ["", "a\nb", "é", &"a".repeat(2000), &"a,".repeat(5000), &",".repeat(2000)] {
+            assert_eq!(text.parse::<ReadPositions>(), Err(INVALID));
+        }
+    }
+}
