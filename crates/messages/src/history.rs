@@ -1,15 +1,15 @@
-//! The wording of the rejections of a strict job. Each continues "the assignment ID".
+//! The wording of the rejections of a job that has a history. Each continues "the job ID".
 use alloc::{format, string::String};
 use ringfence_protocol::refusal::HistoryRefusal;
 
 pub(crate) fn text(refusal: &HistoryRefusal) -> String {
     match refusal {
-        HistoryRefusal::Unnamed => "is strict, and this write was not sent. Either make it the one write of a named \
+        HistoryRefusal::Unnamed => "records its writes, and this write was not sent. Either make it the one write of a named \
              step, as in `lease.step(\"notify-ann\", notify, \"ann\")`, or call `lease.resume()` first and plan from the \
              history that it returns"
             .into(),
         HistoryRefusal::OutsideWriteSet(scope) => format!(
-            "is strict, so its worker writes only under the job's own lease, which does not permit this request for \
+            "records its writes, so its worker writes only under the job's own lease, which does not permit this request for \
              {scope}; include that scope in the write set when you assign the job"
         ),
         HistoryRefusal::Mixed => {

@@ -99,7 +99,7 @@ pub fn of_refusal(refusal: &Refusal) -> String {
         Refusal::LimitExceeded(detail) => format!("limit reached: {}", of_detail(detail)),
         Refusal::NotFound(kind) => missing(*kind).into(),
         Refusal::Intent(refusal) => of_operation(refusal),
-        Refusal::Assignment(id, refusal) => format!("the assignment {id} {}", of_assignment(refusal)),
+        Refusal::Assignment(id, refusal) => format!("the job {id} {}", of_assignment(refusal)),
         Refusal::Conflict { conflicts, queue_position, .. } => {
             of_conflict(conflicts.first(), *queue_position)
         }
@@ -442,7 +442,7 @@ fn of_assignment(refusal: &AssignmentRefusal) -> String {
         AssignmentRefusal::Archived(..) => "is being loaded from the archive; retry the request",
         AssignmentRefusal::Expired => "has expired; assign the job again",
         AssignmentRefusal::Canceled => {
-            "was canceled, so do not retry it; to reopen a strict job on purpose, assign it with `redo`"
+            "was canceled, so do not retry it; to reopen it on purpose, assign it with `redo`"
         }
         AssignmentRefusal::NeedsStrict => {
             "is strict, and this worker does not record its writes; upgrade its SDK or CLI to 0.1.4 or later, and in Rust use `take_job`"
@@ -454,11 +454,11 @@ fn of_assignment(refusal: &AssignmentRefusal) -> String {
             );
         }
         AssignmentRefusal::OtherStrictness => {
-            "has this job with another value of `strict`, so its writes could be repeated; keep that value until the job has finished"
+            "was assigned with another value of `strict`, so its writes could be repeated; keep that value until the job has finished"
         }
         AssignmentRefusal::History(refusal) => return crate::history::text(refusal),
         AssignmentRefusal::Differs => {
-            "has this job with another `write_set`, `workers` or `allow`; use another name, or end that run"
+            "was assigned with another `write_set`, `workers` or `allow`; use another name, or end that run"
         }
         AssignmentRefusal::NotReserved => {
             "is still waiting; take it once the request to assign it has succeeded"

@@ -214,7 +214,7 @@ impl Listed for AssignedJob {
 
 impl Rows for AssignedJob {
     fn header() -> &'static [&'static str] {
-        &["ASSIGNMENT", "JOB", "STATE", "STRICT", "ATTEMPTS", "CREATED BY", "WRITE SET"]
+        &["ID", "JOB", "STATE", "HISTORY", "ATTEMPTS", "CREATED BY", "WRITE SET"]
     }
 
     fn rows(&self) -> Vec<Vec<String>> {
@@ -243,7 +243,7 @@ impl Rows for AssignedJob {
         let history = if self.strict {
             ringfence_client::job::describe(self)
         } else {
-            "The job is not strict, so it has no history.".to_owned()
+            "The job has no history, because it was not assigned with `assign_job`.".to_owned()
         };
         let (steps, calls) = (steps_without_writes(&self.history), tool_calls(&self.history));
         let unapplied = unapplied_calls(&self.history);

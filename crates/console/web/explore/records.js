@@ -28,9 +28,9 @@ const END_REASONS = {
 const REQUESTS = {
   "run.create": ["Run creation", "Run created"],
   "run.join": ["Run join", "Run joined"],
-  "assignment.create": ["Assignment", "Job assigned"],
+  "assignment.create": ["Assignment of a job", "Job assigned"],
   "assignment.redo": ["Redo of a job", "Job assigned for a redo"],
-  "assignment.take": ["Takeover", "Assignment taken over"],
+  "assignment.take": ["Takeover", "Job taken over"],
   "assignment.begin_step": ["Step", "Step called"],
   "assignment.send": ["Write of a job", "Write announced"],
   "assignment.end_step": ["End of a step", "Step ended"],

@@ -29,7 +29,7 @@ function Details({ job }) {
       html`<li><${ResourceLink} resource=${scope} /> <span class="muted">${mode}</span></li>`,
   );
   return html`<${Section} title="Details"><${DefinitionList} items=${[
-    ["Assignment", html`<a class="mono" href=${urls.run(job.id)}>${job.id}</a>`],
+    ["ID", html`<a class="mono" href=${urls.run(job.id)}>${job.id}</a>`],
     ["Assigned", html`<${Time} value=${job.created_at} /> <span class="muted">by</span> ${job.created_by}`],
     ["Write set", scopes.length > 0 && html`<${ShortList} items=${scopes} noun="scopes" class="" />`],
   ]} /><//>`;

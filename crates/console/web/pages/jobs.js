@@ -32,7 +32,7 @@ const STATES = [
 const COLUMNS = [
   { label: "Job", cell: (job) => html`<a href=${urls.job(job.id)}><${Text} value=${job.job} /></a>` },
   { label: "State", cell: (job) => html`<${JobBadges} job=${job} />` },
-  { label: "Strict", cell: (job) => (job.strict ? "Yes" : "No") },
+  { label: "History", cell: (job) => (job.strict ? "Yes" : "No") },
   { label: "Attempts", cell: (job) => job.attempts.at(-1)?.number ?? 0 },
   { label: "Assigned by", cell: (job) => job.created_by },
   { label: "Assigned", cell: (job) => html`<${Ago} value=${job.created_at} />`, class: "nowrap" },
