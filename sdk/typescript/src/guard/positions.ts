@@ -7,6 +7,7 @@
 import type { ServerResponse } from "node:http";
 import { hasGuardHeader } from "./accounts.js";
 import { evaluate } from "./database.js";
+import type { Engine } from "./engine.js";
 import type { matchReads } from "./etags.js";
 import type { Guard } from "./guard.js";
 import { POSITION_HEADER } from "./headers.js";
@@ -76,7 +77,8 @@ export class ReadPositions {
   /** Without a position, a later write would not be checked against this read, so it is rejected. */
   async take(head: RequestHead, shown = this.#shownBy(head)): Promise<PositionFor | Rejection> {
     const guards = [...this.#guards];
-    const { report } = guards[0]!.engine;
+    const { engine: first } = guards[0]!;
+    const { report } = first;
     let positions;
     try {
       positions = await Promise.all(
@@ -97,10 +99,12 @@ export class ReadPositions {
     const isGet = head.method === "GET";
     // A query could select only some fields.
     const isDirect = isGet && shown !== undefined && !/\?./.test(head.url ?? "");
+    // `writeHead` cannot wait for a query, so this is asked before the status is known.
+    const isAbsent = isDirect && (await hasNoRow(first, shown));
     return (status) => {
-      const showsAbsence = isGet && ABSENT.includes(status);
-      if (isDirect && (status === 200 || showsAbsence)) return `${shown}=${position}`;
-      return status < 400 || showsAbsence ? position : undefined;
+      const claimsAbsence = isGet && ABSENT.includes(status);
+      if (isDirect && (status === 200 || (claimsAbsence && isAbsent))) return `${shown}=${position}`;
+      return status < 400 || claimsAbsence ? position : undefined;
     };
   }
 
@@ -122,6 +126,16 @@ export class ReadPositions {
   #shownBy({ method, url }: RequestHead): string | undefined {
     const resources = new Set(this.#directReads.flatMap((resourceOf) => resourceOf(method, url) ?? []));
     return resources.size === 1 ? [...resources][0] : undefined;
+  }
+}
+
+/** A wrong parent in the URL, a permission filter or a soft delete gives 404 for a row that exists. */
+async function hasNoRow(engine: Engine, resource: string): Promise<boolean> {
+  try {
+    return (await evaluate<number | null>(engine.pool, "ringfence.version($1)", [resource])) === null;
+  } catch (error) {
+    engine.report(`failed to find out whether ${resource} exists, so a 404 is not a direct read`, error);
+    return false;
   }
 }
 

@@ -15,7 +15,7 @@ from ringfence.guard import DISCOVERY_PATH, ExternalEffect, Guard, Route
 from ringfence.guard import fastapi as on_fastapi
 from ringfence.guard import flask as on_flask
 from ringfence.guard import starlette as on_starlette
-from ringfence.guard._positions import Arrival, arrive
+from ringfence.guard._positions import Arrival, DirectRead, arrive
 from ringfence.testing import local_grants
 from starlette.applications import Starlette
 from starlette.responses import Response
@@ -48,7 +48,7 @@ def asgi_app(adapter, guard, note, on_request, installs=True):
         return Response()
 
     def read(request: fastapi.Request):
-        return Response(status_code=200 if note.text else 404)
+        return Response(status_code=int(request.headers.get("x-status", 200)))
 
     def write(
         db: Annotated[psycopg.Connection, fastapi.Depends(lambda: note._db)],
@@ -88,7 +88,7 @@ def flask_app(adapter, guard, note, on_request):
 
     @app.route("/notes", methods=["GET", "POST"])
     def read(id=None):
-        return "", 200 if note.text else 404
+        return "", int(flask.request.headers.get("x-status", 200))
 
     @app.put("/notes")
     @adapter.guarded(guard, "note", "edit", database=lambda: note._db, **CHECKED)
@@ -100,11 +100,14 @@ def flask_app(adapter, guard, note, on_request):
     return httpx.Client(transport=httpx.WSGITransport(app), base_url="http://notes.test")
 
 
-@pytest.mark.parametrize(
+each_adapter = pytest.mark.parametrize(
     ("build", "adapter"),
     [(asgi_app, on_fastapi), (asgi_app, on_starlette), (flask_app, on_flask)],
     ids=["fastapi", "starlette", "flask"],
 )
+
+
+@each_adapter
 def test_an_adapter_carries_positions(guard, note, build, adapter):
     # A person edits while the application's middleware runs, which may have loaded the row.
     edits = [EDIT]
@@ -130,6 +133,23 @@ def test_an_adapter_carries_positions(guard, note, build, adapter):
         assert error_of(http.get("/notes", headers=AGENT)) == (503, "busy")
 
 
+@each_adapter
+def test_a_404_is_a_direct_read_only_if_the_resource_has_no_row(guard, note, build, adapter):
+    http = build(adapter, guard, note, lambda: None)
+
+    def read(status="404"):
+        return http.get(note.path, headers=AGENT | {"x-status": status}).headers[POSITION]
+
+    listed = http.get("/notes", headers=AGENT).headers[POSITION]
+    note.sql(EDIT)
+    assert error_of(http.put("/notes", headers=based_on(note, f"{listed},{read()},{read('410')}"))) == STALE
+
+    note.sql("DELETE FROM notes WHERE id = {id}")
+    assert read().startswith(f"{note.resource}=")
+    with mock.patch("ringfence.guard._etags.VERSION", "SELECT missing(%s)"):
+        assert "=" not in read()
+
+
 @pytest.mark.parametrize("adapter", [on_fastapi, on_starlette])
 def test_a_write_fails_without_install(guard, note, adapter):
     with pytest.raises(ConfigurationError, match=r"call `install\(app\)`"):
@@ -145,8 +165,9 @@ def test_a_write_fails_without_install(guard, note, adapter):
     ],
 )
 def test_only_a_whole_resource_or_its_absence_is_a_direct_read(method, status, expected):
-    assert Arrival("p").headers(method, status, (), "note/1").get(POSITION) == expected
-    assert not Arrival("p").headers(method, status, ["ringfence-outcome"], "note/1")
+    direct = DirectRead("note/1", lambda _: None)
+    assert Arrival("p").headers(method, status, (), direct).get(POSITION) == expected
+    assert not Arrival("p").headers(method, status, ["ringfence-outcome"], direct)
 
 
 def test_a_service_has_one_position_and_none_for_a_lookup():

@@ -14,7 +14,7 @@ from ._asgi_lookups import Flatten
 from ._etags import read_of
 from ._guard import Guard
 from ._messages import problem_response
-from ._positions import ARRIVAL, arrive
+from ._positions import ABSENT, ARRIVAL, arrive
 from ._sharing import wants_position
 from ._startup import endpoint_of
 
@@ -41,7 +41,7 @@ class PositionMiddleware:
         view = getattr(routed.get("endpoint"), method.lower(), routed.get("endpoint"))
         endpoint, read = endpoint_of(view), read_of(view)
         route = endpoint.route if endpoint else None
-        shown = read.shown(routed["path_params"], scope["query_string"]) if read else None
+        direct = read.direct(routed["path_params"], scope["query_string"]) if read else None
 
         arrival = scope[ARRIVAL] = await run_in_threadpool(arrive, self._readers(), method, headers, route)
         if arrival.rejection:
@@ -52,7 +52,8 @@ class PositionMiddleware:
             if message["type"] == "http.response.start":
                 message.setdefault("headers", [])
                 sent = MutableHeaders(scope=message)
-                sent.update(arrival.headers(method, message["status"], sent, shown))
+                added = functools.partial(arrival.headers, method, message["status"], sent, direct)
+                sent.update(await run_in_threadpool(added) if message["status"] in ABSENT else added())
             await send(message)
 
         await self._app(scope, receive, send_with_position)

@@ -46,7 +46,7 @@ def _read_on_arrival(environ: Json | None = None, scope: Json | None = None, **_
         if not (get_resolver().url_patterns and TaggedRead.is_used):
             return
         match = resolve_on_arrival(environ, scope)
-        if (read := read_of(view_of(match.func, "get"))) and read.read_version:
+        if (read := read_of(view_of(match.func, "get"))) and read.has_etag:
             # Middleware may load the row before the view can tell that the reader is a person.
             route_reads(is_agents=True)
             request[ARRIVAL_VERSION] = (read, match.kwargs, read.headers(match.kwargs))

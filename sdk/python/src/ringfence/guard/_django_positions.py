@@ -80,8 +80,8 @@ def add_position(request: HttpRequest, response: HttpResponse) -> None:
     if not (arrival := environment_of(request).get(ARRIVAL)):
         return
 
-    match, shown = request.resolver_match, None
+    match, direct = request.resolver_match, None
     if match and (read := read_of(view_of(match.func, "get"))):
-        shown = read.shown(match.kwargs, request.META.get("QUERY_STRING", ""))
-    for name, value in arrival.headers(request.method, response.status_code, response, shown).items():
+        direct = read.direct(match.kwargs, request.META.get("QUERY_STRING", ""))
+    for name, value in arrival.headers(request.method, response.status_code, response, direct).items():
         response[name] = value

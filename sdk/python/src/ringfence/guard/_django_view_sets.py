@@ -12,10 +12,11 @@ from asgiref.sync import iscoroutinefunction, markcoroutinefunction
 from django.urls import URLPattern, URLResolver
 
 from ..errors import ConfigurationError
+from ._django_etags import read_value
 from ._django_models import resources_in
 from ._django_resources import Naming
 from ._django_views import BY_METHOD, declared_by, is_rest_framework, view_of
-from ._etags import TaggedRead, read_of
+from ._etags import VERSION, TaggedRead, read_of
 from ._keys import log
 from ._rejection import Json
 from ._route import WRITE_METHODS, RouteOptions, require_parameters
@@ -161,7 +162,9 @@ class ViewSets:
             views = dict(self._writes(url, guarded))
             if url.view_set in self._direct and (resource := url.shown_resource()):
                 views["get"] = _dispatching(url.handler("get"), {})
-                TaggedRead(resource, None, self._using, is_direct=True).attach(views["get"])
+                read_version = functools.partial(read_value, self._using, VERSION)
+                read = TaggedRead(resource, read_version, self._using, is_direct=True, has_etag=False)
+                read.attach(views["get"])
             url.pattern.callback = url.callback_with(views)
 
     def _writes(

@@ -14,6 +14,7 @@ from ..names import resource_id
 from ._guard import Guard
 from ._keys import log
 from ._messages import version_headers
+from ._positions import DirectRead
 
 Handler = TypeVar("Handler", bound=Callable[..., Any])
 
@@ -26,32 +27,32 @@ _READ = "x_ringfence_read"
 @dataclass(frozen=True)
 class TaggedRead:
     resource: str
-    read_version: Callable[[str], int | None] | None
-    """`None` for a direct read without an ETag."""
+    read_version: Callable[[str], int | None]
     source: Any
     """The guard, or in Django the database's alias."""
     is_direct: bool
+    has_etag: bool = True
 
     is_used: ClassVar[bool] = False
     """Whether any view has an ETag. Other applications are spared routing each request twice."""
 
     def attach(self, view: Callable[..., Any]) -> None:
         vars(view)[_READ] = self
-        TaggedRead.is_used |= self.read_version is not None
+        TaggedRead.is_used |= self.has_etag
 
-    def shown(self, params: Mapping[str, Any], query: str | bytes) -> str | None:
-        """Return the resource if a GET is a direct read of it. A query could select only some fields."""
+    def direct(self, params: Mapping[str, Any], query: str | bytes) -> DirectRead | None:
+        """Return the direct read that a GET asks for, if any. A query could select only some fields."""
         if not self.is_direct or query:
             return None
         try:
-            return resource_id(self.resource.format_map(params))
+            return DirectRead(resource_id(self.resource.format_map(params)), self.read_version)
         except (LookupError, ValueError) as error:
             log.warning("failed to fill in %s, so its read is not direct: %r", self.resource, error)
             return None
 
     def headers(self, params: Mapping[str, Any]) -> dict[str, str]:
         """Read the version. Without one, an agent cannot write, but a person can still read. Blocks."""
-        if not self.read_version:
+        if not self.has_etag:
             return {}
         try:
             resource = resource_id(self.resource.format_map(params))

@@ -19,11 +19,33 @@ from ._sharing import READ_METHODS, has_guard_header
 READ_POSITION = "SELECT ringfence.read_position()"
 # The key in an ASGI scope or WSGI environment for the request's `Arrival`.
 ARRIVAL = "ringfence.arrival"
-_ABSENT = (404, 410)
+ABSENT = (404, 410)
 
 
 class HeaderNames(Protocol):
     def __contains__(self, name: str, /) -> bool: ...
+
+
+@dataclass(frozen=True)
+class DirectRead:
+    """A request to a route that shows all of one resource."""
+
+    resource: str
+    read_version: Callable[[str], int | None]
+
+    def is_shown(self, status: int) -> bool:
+        """Return whether a response has shown the resource or its absence. Blocks for an `ABSENT` status."""
+        if status not in ABSENT:
+            return status == 200
+
+        # A wrong parent in the URL, a permission filter or a soft delete gives 404 for a row that exists.
+        try:
+            return self.read_version(self.resource) is None
+        except Exception as error:
+            log.warning(
+                "failed to find out whether %s exists, so its read is not direct: %r", self.resource, error
+            )
+            return False
 
 
 @dataclass(frozen=True)
@@ -33,15 +55,17 @@ class Arrival:
     position: str | None = None
     rejection: Rejection | None = None
 
-    def headers(self, method: str, status: int, sent: HeaderNames, shown: str | None) -> dict[str, str]:
-        """Return the headers to add to `sent`. `shown` is the resource of a direct read."""
+    def headers(
+        self, method: str, status: int, sent: HeaderNames, direct: DirectRead | None
+    ) -> dict[str, str]:
+        """Return the headers to add to `sent`. Blocks for an `ABSENT` status."""
         # A view can pass its request on to a guarded one, whose response must not advance the caller.
         if self.position is None or OUTCOME_HEADER in sent:
             return {}
 
-        if method == "GET" and shown and status in (200, *_ABSENT):
-            return {POSITION_HEADER: f"{shown}={self.position}"}
-        if status < 400 or (method == "GET" and status in _ABSENT):
+        if method == "GET" and direct and direct.is_shown(status):
+            return {POSITION_HEADER: f"{direct.resource}={self.position}"}
+        if status < 400 or (method == "GET" and status in ABSENT):
             return {POSITION_HEADER: self.position}
         return {}
 

@@ -254,7 +254,7 @@ def _take_position(app: flask.Flask, **_: object) -> None:
 
     view = _view(app, request.endpoint, request.method)
     endpoint, read = endpoint_of(view), read_of(view)
-    shown = read.shown(request.view_args or {}, request.query_string) if read else None
+    direct = read.direct(request.view_args or {}, request.query_string) if read else None
 
     arrival = arrive(readers, request.method, request.headers, endpoint.route if endpoint else None)
     request.environ[ARRIVAL] = arrival
@@ -264,7 +264,7 @@ def _take_position(app: flask.Flask, **_: object) -> None:
     @flask.after_this_request
     def add_position(response: flask.Response) -> flask.Response:
         response.headers.update(
-            arrival.headers(request.method, response.status_code, response.headers, shown)
+            arrival.headers(request.method, response.status_code, response.headers, direct)
         )
         return response
 

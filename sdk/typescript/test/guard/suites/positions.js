@@ -39,6 +39,25 @@ export default function positions() {
       assert.deepEqual([replayed.result, replayed.position], ["200 replayed", saved.position]);
     });
 
+    test(`${framework.name}: a 404 is a direct read only if the resource has no row`, async (t) => {
+      const { a, own, read, sql, write } = await serveProducts(t, { framework });
+      const listed = await read();
+      await sql(set("price = NULL", a));
+      const stale = await write(`${listed},${await read(a)}`, set("price = 80", a));
+      assert.equal(conflict(stale), `412 stale_version product/${a}`);
+
+      await sql(`DELETE FROM products WHERE id = '${a}'`);
+      assert.match(await read(a), new RegExp(`^product/${a}=`));
+
+      const query = own.query.bind(own);
+      t.mock.method(own, "query", (...parameters) =>
+        JSON.stringify(parameters).includes("ringfence.version")
+          ? Promise.reject(new Error("down"))
+          : query(...parameters),
+      );
+      assert.doesNotMatch(await read(a), /=/);
+    });
+
     test(`${framework.name}: only an agent's read gets a position, and a person pays nothing`, async (t) => {
       const { a, checkouts, get, own, read, send, write } = await serveProducts(t, { framework });
       const kindOf = ({ position }) => position?.replace(/\w{20}\.[\w-]+$/, "P");

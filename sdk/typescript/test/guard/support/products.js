@@ -100,7 +100,11 @@ export async function serveProducts(t, { framework = EXPRESS, route, before, mou
     { ...CHECKED, previews: true, ...route },
     {
       before: async () => void (await before?.()),
-      read: async (_request, _body, id) => (id === "secret" ? 403 : !id || (await row(id)) ? 200 : 404),
+      read: async (_request, _body, id) => {
+        if (id === "secret") return 403;
+        // The service hides a product without a price.
+        return !id || (await row(id))?.price ? 200 : 404;
+      },
       write: async (request, body) => (await guard.db(request, pool).query(body.sql), 200),
     },
   );

@@ -170,6 +170,15 @@ class Router(SimpleTestCase):
             assert not self.conflicts(method, "/products/", body, f"{listed},{self.read(self.url)}")
         assert self.read(self.url).startswith(f"{self.resource}=")
 
+    def test_a_404_for_a_hidden_row_is_not_a_direct_read(self):
+        position = self.read(self.url)
+        self.edit()
+        with mock.patch.object(Products, "queryset", Product.objects.none()):
+            hidden = self.read(self.url)
+            with CaptureQueriesContext(connection) as log:
+                assert (self.client.get(self.url).status_code, len(log)) == (404, 0)
+        assert self.conflicts("patch", self.url, {"price": 12}, f"{position.partition('=')[2]},{hidden}")
+
     def test_a_cascade_spares_an_unseen_row(self):
         position = self.read(self.url)
         offer = Offer.objects.create(product=self.product)
