@@ -30,6 +30,11 @@ _UNPROTECT_DROPPED = """
     SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables
     WHERE to_regclass(table_name) IS NULL AND split_part(template, '/', 1) = ANY (%s)
         AND number NOT IN (SELECT number FROM ringfence.installed_recorders())"""
+# `protect` rejects these. It accepts a template that follows a renamed column.
+_OTHER_TEMPLATE = """
+    SELECT table_name, quote_literal(table_name), template FROM ringfence.protections_of(%(name)s)
+    WHERE template <> %(template)s
+        AND ringfence.template_columns(template) <@ ringfence.columns_of(%(name)s::text::regclass)"""
 _PROTECT = "SELECT ringfence.protect(%s::text::regclass, %s, %s::text[], %s::text[])"
 
 _declared: dict[str, Resources] = {}
@@ -119,8 +124,11 @@ def _protect(using: str, **_: object) -> None:
         prefixes = {naming.collection.partition("/")[0] for naming in resources.namings.values()}
         cursor.execute(_UNPROTECT_DROPPED, [list(prefixes)])
 
+        tables = list(_tables(cursor, resources))
+        _require_same_templates(cursor, tables)
+
         # Each table has its own transaction, so that people never wait for more than one.
-        for table in _tables(cursor, resources):
+        for table in tables:
             try:
                 _protect_if_changed(cursor, table)
             except DatabaseError as error:
@@ -128,6 +136,24 @@ def _protect(using: str, **_: object) -> None:
                     raise
                 problem = str(error).partition("\n")[0]
                 raise cannot_protect(table.model, f"{problem}, choose a template in `resources`") from error
+
+
+def _require_same_templates(cursor: Any, tables: list[_Table]) -> None:
+    """Rules and leases name the present resources, so only the owner may rename them."""
+    changes, calls = [], []
+    for table in tables:
+        if table.installed == table.wanted:
+            continue
+        cursor.execute(_OTHER_TEMPLATE, {"name": table.name, "template": table.wanted.template})
+        for name, literal, template in cursor.fetchall():
+            changes.append(f"{name} from {template} to {table.wanted.template}")
+            calls.append(f"ringfence.unprotect({literal})")
+
+    if changes:
+        raise ConfigurationError(
+            f"`protect_models` would rename the resources of {', '.join(changes)}; stop the agents, adapt "
+            f"the rules that name those resources, run `SELECT {', '.join(calls)};` and run `migrate` again"
+        )
 
 
 def _protect_if_changed(cursor: Any, table: _Table) -> None:

@@ -5,6 +5,7 @@ inherit from them, with another model or as an exception.
 """
 
 import functools
+import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
@@ -72,17 +73,28 @@ class _Url:
 
     def row_resource(self) -> str | None:
         """Return the template of the resource, if the URL has its key."""
-        lookup = self._setting("lookup_field")
-        param = self._setting("lookup_url_kwarg") or lookup
+        param = self._setting("lookup_url_kwarg") or self._setting("lookup_field")
         if not self._naming or param not in self.params:
             return None
 
-        meta = self._model._meta
+        has_key = (self._lookup_column(),) == self._naming.key
+        return f"{self._naming.collection}/{{{param}}}" if has_key else None
+
+    def _lookup_column(self) -> str | None:
+        lookup, meta = self._setting("lookup_field"), self._model._meta
         fields = (
             [meta.pk] if lookup == "pk" else [it for it in meta.fields if lookup in (it.name, it.attname)]
         )
-        has_key = tuple(field.column for field in fields) == self._naming.key
-        return f"{self._naming.collection}/{{{param}}}" if has_key else None
+        return fields[0].column if fields else None
+
+    def lacks_key(self) -> bool:
+        """Return whether only the URL keeps a `retrieve` from being a direct read."""
+        return bool(self._naming) and self._is_plain_retrieve() and not self.row_resource()
+
+    def template_by_lookup(self) -> dict[str, str]:
+        """Return the entry of `resources` that names a row after its lookup field, if that is a column."""
+        meta, column = self._model._meta.concrete_model._meta, self._lookup_column()
+        return {meta.label: f"{meta.app_label}/{meta.model_name}/{{{column}}}"} if column else {}
 
     def declaration(self, action: str, own: Json) -> Json | None:
         """Return the arguments of `guarded`, or `None` if the resource is not known."""
@@ -102,11 +114,14 @@ class _Url:
         return derived | own | {"resource": collection, "covers": covers}
 
     def shown_resource(self) -> str | None:
-        """Return the resource of a plain `retrieve`. Another format can show less of it."""
+        return self.row_resource() if self._is_plain_retrieve() else None
+
+    def _is_plain_retrieve(self) -> bool:
+        """Another format can show less of the resource, and `etag` makes its own declaration."""
         has_suffix = self.view_set.settings.FORMAT_SUFFIX_KWARG in self.params
         if self.callback.actions.get("get") != "retrieve" or has_suffix:
-            return None
-        return None if read_of(view_of(self.callback, "get")) else self.row_resource()
+            return False
+        return not read_of(view_of(self.callback, "get"))
 
     def callback_with(self, views: dict[str, View]) -> Any:
         if not views:
@@ -141,6 +156,7 @@ class ViewSets:
         using: str,
     ) -> None:
         self._exclude, self._options, self._using = exclude, options, using
+        self._logged: set[tuple[type, str]] = set()
         self._urls = [url for each in routers for url in _urls(getattr(each, "urls", each), set(), using)]
         if not self._urls:
             raise ConfigurationError("`guard_router` found no view set; call it after `router.register`")
@@ -155,6 +171,13 @@ class ViewSets:
 
         readable = {url.view_set for url in self._urls if url.shown_resource()} - {*exclude}
         self._direct: Collection[type] = readable if direct is True else direct or ()
+
+        unreadable = view_sets - readable - {*exclude}
+        keyless = [url for url in self._urls if url.view_set in unreadable and url.lacks_key()]
+        if direct is True and keyless:
+            log.warning("%s", _lack_of_keys(keyless))
+        if listed := [url for url in keyless if url.view_set in self._direct]:
+            raise ConfigurationError(_lack_of_keys(listed))
         _require_known("direct", self._direct, readable)
 
     def guard(self, guarded: Callable[..., Callable[[View], View]]) -> None:
@@ -183,7 +206,9 @@ class ViewSets:
                 )
                 if own:
                     raise ConfigurationError(problem)
-                log.info("%s", problem)
+                if (view_set, action) not in self._logged:
+                    self._logged.add((view_set, action))
+                    log.info("%s", problem)
                 continue
 
             view = guarded(**declaration)(url.handler(method))
@@ -203,6 +228,18 @@ def _urls(patterns: Iterable[Any], outer_params: set[str], using: str) -> Iterat
             yield from _urls(entry.url_patterns, params, using)
         elif is_rest_framework(entry.callback) and hasattr(entry.callback, "actions"):
             yield _Url(entry, params, using)
+
+
+def _lack_of_keys(urls: list[_Url]) -> str:
+    names = ", ".join(sorted({url.view_set.__name__ for url in urls}))
+    templates = {label: text for url in urls for label, text in url.template_by_lookup().items()}
+    example = f", as in `protect_models(resources={json.dumps(templates)})`" if templates else ""
+    # Rows with the same value would share a resource, of which a read shows only one.
+    return (
+        f"`direct` does not apply to {names}, whose `lookup_field` is not the key of the resource, so an "
+        "agent cannot resolve a conflict there by reading; if the field is unique in its table, make it the "
+        f"key{example}, or else add a route that finds the row by its key"
+    )
 
 
 def _dispatching(handler: View, views: dict[str, View]) -> View:

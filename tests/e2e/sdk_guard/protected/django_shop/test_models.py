@@ -1,5 +1,6 @@
 """`protect_models`."""
 
+import re
 from contextlib import contextmanager
 from unittest import mock
 
@@ -99,8 +100,18 @@ class Models(TestCase):
             outdated_by_migrate()
 
     def test_resources_are_not_renamed_under_their_rules(self):
-        with (
-            declaring(resources={"shop.Tag": "tag/{slug}"}),
-            pytest.raises(ConfigurationError, match="unprotect"),
-        ):
+        before = templates()
+        with declaring(resources={"shop.Tag": "tag/{slug}"}, parts=[]):
+            with pytest.raises(ConfigurationError, match="unprotect") as raised:
+                outdated_by_migrate()
+            assert templates() == before
+
+            sql(re.search("`(SELECT .*?)`", str(raised.value))[1])
             outdated_by_migrate()
+        assert templates() == before | {"tag": "tag/{slug}", "stock": "shop/stock/{id}"}
+
+    def test_a_template_follows_a_renamed_column(self):
+        sql("SELECT ringfence.unprotect('shop_tag'); ALTER TABLE shop_tag RENAME id TO old")
+        sql("SELECT ringfence.protect('shop_tag', 'shop/tag/{old}'); ALTER TABLE shop_tag RENAME old TO id")
+        outdated_by_migrate()
+        assert templates()["tag"] == "shop/tag/{id}"

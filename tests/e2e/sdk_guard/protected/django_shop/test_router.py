@@ -269,6 +269,23 @@ class Router(SimpleTestCase):
         for url in (f"{self.url}star/", f"/bargain/{self.product.pk}/"):
             assert "=" not in self.read(url)
 
+    def test_closed_actions_and_missing_direct_reads_are_logged_once(self):
+        def logged(**arguments):
+            router = routers.DefaultRouter()
+            for view_set in (Products, Tags, Prices):
+                router.register(view_set.__name__, view_set, view_set.__name__)
+            with self.assertLogs("ringfence.guard", "INFO") as log:
+                guard_router(guard, router, **arguments)
+            return log.output
+
+        [closed] = logged(direct=[Products])
+        assert "`create` of Prices is closed" in closed
+        assert logged(direct=True, exclude=[Tags]) == [closed]
+
+        [warning] = {*logged(direct=True)} - {closed}
+        assert warning.startswith("WARNING") and "Tags" in warning and "Products" not in warning
+        assert 'resources={"shop.Tag": "shop/tag/{slug}"}' in warning
+
     def test_a_wrong_argument_fails(self):
         for arguments, message in (
             ({"exclude": ["Products"]}, "does not apply to 'Products'"),
@@ -277,7 +294,8 @@ class Router(SimpleTestCase):
             ({"options": {Products: {"cover": []}}}, "unknown options"),
             ({"options": {Products: {"resource": "product/{id}"}}}, "lacks"),
             ({"options": {Prices: {"previews": True}}}, "give it a `resource`"),
-            ({"direct": [Tags]}, "does not apply to Tags"),
+            ({"direct": [Tags]}, r'Tags.*resources={"shop.Tag": "shop/tag/{slug}"}'),
+            ({"direct": [Prices]}, "does not apply to Prices"),
             ({"using": "other"}, "call `protect_models`"),
         ):
             with pytest.raises(ConfigurationError, match=message):
