@@ -10,7 +10,7 @@ from harness import REPOSITORY, Process, reserve_port, wait_until
 from harness.api import HTTP
 from harness.gateway import Gateway, MockUpstream, Received, Reply
 
-from .drivers import Json, Result, Worker
+from .drivers import POSITION, Json, Result, Worker
 from .shop import Fault, Order, Shop, forward, no_fault
 
 RULES = [
@@ -68,10 +68,10 @@ class Catalog(ExitStack):
     def _forward(self, request: Received) -> Reply:
         if request.method == "POST":
             self.writes.append(request.path)
-        faults = self.faults.get(request.path.split("/")[2])
+        faults = self.faults.get(request.path.removeprefix("/products/").partition("/")[0])
         # A write's first request may only learn that it needs a version.
         asks = "Want-Ringfence-Resource" in request.headers and "Ringfence-Resource" not in request.headers
-        is_write = "If-Match" in request.headers and not asks
+        is_write = ("If-Match" in request.headers or POSITION in request.headers) and not asks
         is_write |= request.method == "POST" and request.path.endswith("/undeclared")
         return (faults.pop(0) if faults and is_write else no_fault)(lambda: forward(request, self.url))
 

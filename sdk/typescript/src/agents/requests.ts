@@ -14,7 +14,7 @@ import * as texts from "./texts.js";
 import { oldest, subjectsAt, tag, type Versions } from "./versions.js";
 import type { WritePositions } from "./write-positions.js";
 
-const RESOURCE = "Ringfence-Resource";
+export const RESOURCE = "Ringfence-Resource";
 const WANT_RESOURCE = "Want-Ringfence-Resource";
 const VERSION_REQUIRED = "Ringfence-Version-Required";
 /** No resource has this version. Unlike a local rejection, it lets the target replay a write that is done. */

@@ -5,6 +5,7 @@ import {
   ApprovalPending,
   NoEffect,
   OutcomeUnknown,
+  RingfenceError,
   StepError,
   WriteRejected,
 } from "../errors.js";
@@ -23,7 +24,7 @@ import { formatLabel } from "./label.js";
 import { type CallRecord, Ledger, readWindows, writeReceipt } from "./ledger.js";
 import { Incomplete, Parts } from "./parts.js";
 import type { Positions } from "./positions.js";
-import { Writing } from "./requests.js";
+import { RESOURCE, Writing } from "./requests.js";
 import { MAX_EXCERPT_BYTES, parseStored, type Stored } from "./stored.js";
 import {
   DENIED,
@@ -277,6 +278,19 @@ export class Steps {
     return this.worker.responses(entries.filter((each) => each.operation && !this.allowsUnapplied));
   }
 
+  /** Returns the resource in a guard's stored response, such as one whose ID the server has chosen. */
+  async #namedBy(entry: HistoryEntry): Promise<string | undefined> {
+    try {
+      const headers = (await this.worker.responses([entry])).get(entry.number)?.headers;
+      // Without a version, the header can name a collection, as after a create of several resources.
+      return headers?.has("Ringfence-Version") ? (headers.get(RESOURCE) ?? undefined) : undefined;
+    } catch (error) {
+      // The write is done, so a failed lookup must not fail the call.
+      if (error instanceof RingfenceError) return undefined;
+      throw error;
+    }
+  }
+
   /** Returns the digests of what a call has written. The history lacks the resource of a guard. */
   async subjectsOf(write: CallRecord): Promise<string[]> {
     const urls = write.entries.flatMap(({ target, resource }) =>
@@ -331,7 +345,7 @@ export class Steps {
 
   async #decode(stored: Stored, entry: HistoryEntry): Promise<Result> {
     if (stored.is_looked_up) {
-      const notice = lookedUp(entry.resource ?? stored.resource);
+      const notice = lookedUp(entry.resource || stored.resource || (await this.#namedBy(entry)));
       const text = await (await this.#responses([entry])).get(entry.number)?.text();
       return { notice: text ? `${notice} The service responded: ${shorten(text, MAX_ERROR_BYTES)}` : notice };
     }

@@ -20,6 +20,7 @@ from ..errors import (
     AlreadyWritten,
     ApprovalDenied,
     ApprovalPending,
+    Error,
     NoEffect,
     OutcomeUnknown,
     StepError,
@@ -44,7 +45,7 @@ from ._label import Label
 from ._ledger import Ledger, Record, read_windows, write_receipt
 from ._parts import Incomplete, Parts
 from ._positions import Positions
-from ._requests import Writing
+from ._requests import RESOURCE, Writing
 from ._resending import resend_lost_write
 from ._stored import MAX_EXCERPT_BYTES, MISSING, Stored
 from ._versions import Versions, subjects_at
@@ -318,6 +319,16 @@ class Steps:
         shown = [each for each in entries if each.operation and not self._allows_unapplied]
         return {number: each.text for number, each in (await self._job.responses(session, shown)).items()}
 
+    async def _named_by(self, session: Session, entry: records.Entry) -> str:
+        """Return the resource in a guard's stored response, such as one whose ID the server has chosen."""
+        # The write is done, so a failed lookup must not fail the call.
+        with suppress(Error):
+            response = (await self._job.responses(session, [entry])).get(entry.number)
+            # Without a version, the header can name a collection, as after a create of several resources.
+            if response and "Ringfence-Version" in response.headers:
+                return str(response.headers.get(RESOURCE, ""))
+        return ""
+
     async def subjects_of(self, session: Session, write: Record) -> set[str]:
         """Return the digests of what a call has written. The history lacks the resource of a guard."""
         urls = (each.target.partition(" ")[2] for each in write.entries if each.target and not each.resource)
@@ -362,7 +373,7 @@ class Steps:
 
     async def _decode(self, session: Session, stored: Stored, entry: records.Entry) -> Any:
         if stored.is_looked_up:
-            text = _texts.looked_up(entry.resource or stored.resource)
+            text = _texts.looked_up(entry.resource or stored.resource or await self._named_by(session, entry))
             response = (await self._responses(session, [entry])).get(entry.number)
             return f"{text} The service responded: {shorten(response, MAX_ERROR_BYTES)}" if response else text
         if stored.value is not MISSING:
