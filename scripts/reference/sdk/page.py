@@ -11,6 +11,7 @@ PRIVATE_TYPES = """\
 Signatures on this page use these types, but you cannot import them by name."""
 SAME_MEMBERS = "These members are the same as in"
 ASYNC_FORMS = "These methods are the asyncio forms of those in"
+MIN_SHARED_WORDS = 20
 
 
 def render(sdk: Sdk, introduction: str) -> Iterator[str]:
@@ -42,6 +43,7 @@ class _Page:
         self._homes: dict[str, Item] = {}
         self._owners: dict[int, Item] = {}
         self._titles: dict[int, str] = {}
+        self._details: dict[str, Item] = {}
         self._slugs: Counter[str] = Counter()
         self.anchors: dict[int, str] = {}
 
@@ -94,11 +96,14 @@ class _Page:
         return ", ".join(map(self.link, items))
 
     def section(self, item: Item) -> Iterator[str]:
-        # A table of options is complete, but the many errors do not repeat the fields of their base.
-        fields = [m for m in item.members if not m.code and (self.home(m) is m or not item.is_error)]
+        # An inherited field is repeated only if a type argument has changed its type.
+        fields = [
+            m for m in item.members if not m.code and (self.home(m) is m or self.home(m).type != m.type)
+        ]
         yield from self._declaration("###", item, item, fields)
         shared = defaultdict(list)
-        for member in item.members:
+        # The declaration of an error already links to its base.
+        for member in () if item.is_error else item.members:
             if (home := self.home(member)) is not member and member not in fields:
                 form = ASYNC_FORMS if member.asynchronous > home.asynchronous else SAME_MEMBERS
                 shared[form, self.link(self._owners[id(home)])].append(member)
@@ -108,11 +113,21 @@ class _Page:
             if method.code and self.home(method) is method:
                 yield from self._declaration("####", method, item, [])
 
+    def _description(self, item: Item) -> Iterator[str]:
+        """Yield an item's text, with a link in place of details that an earlier item has word for word."""
+        summary, _, details = item.doc.partition("\n\n")
+        first = self._details.setdefault(details, item)
+        if first is item or len(details.split()) < MIN_SHARED_WORDS:
+            yield _linked(item.doc)
+        else:
+            yield _linked(summary)
+            yield f"The details are as for [{self._titles[id(first)]}](#{self.anchors[id(first)]})."
+
     def _declaration(self, level: str, item: Item, owner: Item, fields: list[Item]) -> Iterator[str]:
         yield f"{level} {self._titles[id(item)]}"
         yield f"```{self._language}\n{item.code}\n```"
         if item.doc:
-            yield _linked(item.doc)
+            yield from self._description(item)
         if fields:
             yield _fields(fields)
         origins = dict.fromkeys(origin for each in (item, *fields) for origin in each.references)
