@@ -86,13 +86,24 @@ impl Guard {
     /// Reads the version of a protected resource from the store of the lookups.
     #[doc(hidden)]
     pub async fn version_of(&self, resource: ResourceId) -> Option<Version> {
+        self.read_version(resource).await.flatten()
+    }
+
+    /// Returns whether a protected resource certainly has no row.
+    #[doc(hidden)]
+    pub async fn is_absent(&self, resource: ResourceId) -> bool {
+        self.read_version(resource).await == Some(None)
+    }
+
+    /// Returns `None` if the store has failed.
+    async fn read_version(&self, resource: ResourceId) -> Option<Option<Version>> {
         let version = Arc::new(OnceLock::new());
         let task = StoreTask { guard: self.clone(), work: Work::ReadVersion(resource, Arc::clone(&version)) };
         let result = tokio::time::timeout(TIMEOUT, (self.lookups.as_ref()?.run)(task)).await;
         if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             tracing::warn!(%error, "failed to read a version, so the response has no ETag");
         }
-        *version.get()?
+        version.get().copied()
     }
 
     /// Takes a read position from the store of the lookups.

@@ -153,7 +153,7 @@ impl ProtectLayer {
                 self.write(request, inner).await?
             };
             if let Some(position) = position {
-                position.add_to(&mut response);
+                position.add_to(&mut response).await;
             }
             Ok(response)
         }
@@ -172,8 +172,8 @@ impl ProtectLayer {
         }
 
         // Without a position, a later write would not be checked against this read.
-        let position = self.connected_guard().await?.read_position().await;
-        let position = position.ok_or_else(|| {
+        let guard = self.connected_guard().await?;
+        let position = guard.read_position().await.ok_or_else(|| {
             reject(ErrorCode::Busy, "the guard has failed to take a read position; retry the request")
         })?;
 
@@ -181,7 +181,7 @@ impl ProtectLayer {
         let direct =
             route.filter(|route| route.positions.is_direct && head.uri.query().is_none_or(str::is_empty));
         let resource = direct.and_then(|route| route.resource_at(head.uri.path())?.parse().ok());
-        Ok(Some(ReadPosition { position, resource, is_get: head.method == Method::GET }))
+        Ok(Some(ReadPosition { guard, position, resource, is_get: head.method == Method::GET }))
     }
 
     async fn look_up(&self, request: Request, inner: impl Inner) -> Result<Response, Response> {
@@ -289,18 +289,28 @@ impl ProtectLayer {
 
 /// The position of a read, and its resource if the read is direct.
 struct ReadPosition {
+    guard: Guard,
     position: String,
     resource: Option<ResourceId>,
     is_get: bool,
 }
 
 impl ReadPosition {
-    fn add_to(self, response: &mut Response) {
-        let value = match (response.status().as_u16(), self.resource) {
-            (200 | 404 | 410, Some(resource)) => format!("{resource}={}", self.position),
-            (404 | 410, None) if self.is_get => self.position,
-            (..400, _) => self.position,
-            _ => return,
+    async fn add_to(self, response: &mut Response) {
+        let status = response.status().as_u16();
+        let is_missing = self.is_get && matches!(status, 404 | 410);
+        if status >= 400 && !is_missing {
+            return;
+        }
+
+        let value = match self.resource {
+            // A 404 can also hide a row, for example one that belongs to another parent.
+            Some(resource)
+                if status == 200 || (is_missing && self.guard.is_absent(resource.clone()).await) =>
+            {
+                format!("{resource}={}", self.position)
+            }
+            _ => self.position,
         };
         let value = HeaderValue::try_from(value).expect("resource IDs and positions are ASCII");
         response.headers_mut().insert(READ_POSITION_HEADER, value);

@@ -83,7 +83,11 @@ impl Notes {
         };
         let layer = ProtectLayer::new(guard(Arc::clone(&db)), options(routes), agent)
             .unguarded(Method::POST, "/api/login");
-        let api = Router::new().route("/notes/{id}", get(()).put(edit).delete(())).route("/login", post(()));
+        let show = async |head: Parts| {
+            if head.headers.contains_key("x-hidden") { StatusCode::NOT_FOUND } else { StatusCode::OK }
+        };
+        let api =
+            Router::new().route("/notes/{id}", get(show).put(edit).delete(())).route("/login", post(()));
         let api = api.route_layer(map_request(async |mut request: Request<Body>| {
             if let Some(is_agent) = request.headers().get("x-login").map(|name| name == AGENT.1) {
                 request.extensions_mut().insert(Login(is_agent));
@@ -236,4 +240,15 @@ async fn a_route_can_require_a_direct_read_and_disregard_independent_columns() {
     assert_eq!(notes.edit_from(&grant, &notes.position("POST /login").await, "price").await.status(), 428);
     assert_eq!(notes.edit_from(&grant, &direct, "other").await.status(), 412);
     assert_eq!(notes.edit_from(&grant, &direct, "price").await.status(), 204);
+}
+
+#[tokio::test]
+async fn a_404_is_a_direct_read_only_if_the_resource_has_no_row() {
+    let grants = TestGrants::default();
+    let options = |[read, write]: [Route; 2]| [read.direct(), write.positions()];
+    let notes = Notes::with_options(|db| grants.guard().with_lookups(db).into(), options).await;
+    let headers = [AGENT, ("ringfence-read", "true"), ("x-hidden", "true")];
+
+    assert!(!position_in(&notes.send("GET /notes/1", &headers, "").await).contains('='));
+    assert!(position_in(&notes.send("GET /notes/3", &headers, "").await).starts_with("note/3="));
 }
