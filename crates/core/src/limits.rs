@@ -177,7 +177,7 @@ pub const MAX_UNDELIVERED_PER_RUN: usize = 10_000;
 /// Maximum number of a run's canceled MCP requests that are retained, and also of its responses that can still be canceled.
 pub const MAX_CANCELLATIONS_PER_RUN: usize = 64;
 
-/// Maximum number of names in the `workers` of an assignment.
+/// Maximum number of names in the `workers` of a job.
 pub const MAX_WORKERS: usize = 64;
 /// Maximum number of an assigned job's gateway writes that have no key and must not be repeated.
 pub const MAX_JOB_WRITES: usize = 5000;
@@ -199,7 +199,7 @@ pub const MAX_HISTORY_BYTES: u64 = 512 << 20;
 pub const MAX_FINISHED_HISTORY_BYTES: u64 = 512 << 20;
 /// Time after which a job that has ended moves to the archive, in milliseconds.
 pub const RECENT_JOB_MS: u64 = 3_600_000;
-/// Number of ended strict jobs in memory above which the oldest move to the archive sooner.
+/// Number of ended jobs in memory above which the oldest move to the archive sooner.
 pub const MAX_RECENT_JOBS: usize = 1000;
 /// Size of the histories of finished jobs, and also of the other jobs, above which ended ones move sooner, in bytes.
 pub const MAX_RECENT_JOB_BYTES: u64 = 16 << 20;
@@ -207,7 +207,7 @@ pub const MAX_RECENT_JOB_BYTES: u64 = 16 << 20;
 pub const MAX_KEPT_JOBS: usize = 200_000;
 /// Maximum number of earlier IDs that lead to a job. These are its first ID and its latest ones.
 pub const MAX_EARLIER_JOB_IDS: usize = 1000;
-/// Maximum number of retained ended runs of strict jobs.
+/// Maximum number of retained ended runs of jobs.
 pub const MAX_ENDED_JOB_RUNS: usize = 50_000;
 /// Maximum size of the arguments that a history keeps of a tool call, in bytes.
 pub const MAX_TOOL_ARGUMENT_BYTES: usize = 4096;

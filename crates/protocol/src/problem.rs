@@ -239,10 +239,10 @@ codes! {
         "Retry with the same Idempotency-Key to get the outcome.";
     AssignmentFinished = "assignment_finished", 410, Gone, Caller, false, "The job has already finished",
         "Acknowledge the message without doing the work. Give a new job a new name.";
-    AssignmentExpired = "assignment_expired", 410, Gone, Caller, false, "The assignment has expired or was canceled",
+    AssignmentExpired = "assignment_expired", 410, Gone, Caller, false, "The job has expired or was canceled",
         "If `state` is `canceled`, drop the job. Otherwise have the orchestrator assign it again, which keeps its history and its keys.";
-    ForeignAssignment = "foreign_assignment", 403, Forbidden, Caller, false, "The assignment is not for this worker",
-        "Use a token of the same cluster and tenant, whose name the assignment lists in `workers`.";
+    ForeignAssignment = "foreign_assignment", 403, Forbidden, Caller, false, "The job is not for this worker",
+        "Use a token of the same cluster and tenant, whose name the job lists in `workers`.";
 }
 
 impl fmt::Display for ErrorCode {

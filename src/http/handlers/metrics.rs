@@ -161,7 +161,7 @@ fn describe_jobs() {
     describe_gauge!("ringfence_jobs_stuck", "Jobs that have expired half done or need a person.");
     describe_counter!(
         "ringfence_jobs_ended_total",
-        "Assignments that were finished, paused, canceled or expired, by state, as applied on this node."
+        "Jobs that were finished, paused, canceled or expired, by state, as applied on this node."
     );
     describe_counter!("ringfence_job_attempts_total", "Attempts at jobs, as applied on this node.");
 
