@@ -15,7 +15,7 @@ UNSTATED = re.compile(
     "|choose a tenant role|`tenant` is required when|listed twice|name a single action"
     "|cannot be combined|overlaps|(256|512) bytes|one to three of|either `person` or `tokens`"
     "|segment \\d+ is empty|the (job|step) has no name|only a strict job|a step has a key of its own"
-    "|describe what you have checked|expected JSON text|returns its own result"
+    "|describe what you have checked|expected JSON text|returns its own result|a further action cannot be"
     # Rules between the fields of a policy.
     "|retention class .* is not defined|cannot be approved|would lift the limit|to a later rule"
     # JSON Schema cannot exclude the timestamps before 1970.

@@ -79,6 +79,7 @@ const PATTERNS: &[(&str, &str)] = &[
     ("PolicyRule/properties/exact/items", POINTER),
     ("PolicyRule/properties/immutable/items", POINTER),
     ("PolicyRule/properties/show/items", POINTER),
+    ("ReadPositions", r"^[\t -~]{1,8192}$"),
     ("Reason", r"^[^\x00-\x1f\x7f-\x9f]{0,256}$"),
     ("ResourceId", "^[A-Za-z0-9._~:@+-]{1,128}(/[A-Za-z0-9._~:@+-]{1,128}){0,15}$"),
     ("Scope", r"^[A-Za-z0-9._~:@+-]{1,128}(/[A-Za-z0-9._~:@+-]{1,128}){0,15}(/\*\*)?$"),
