@@ -366,7 +366,7 @@ JUSTIFIED = [
             release,
             suite,
             f"{module}.test_steps.test_reworded_retry_has_one_effect_and_learns_its_id"
-            f"[{case}-{has_arrived}-refund?reason={reason}]",
+            f"[{case}-{has_arrived}-{retry}]",
             "DID NOT RAISE",
             PROBE_GETS_FAULT,
         )
@@ -375,7 +375,7 @@ JUSTIFIED = [
             *((release, "jobs-test_steps", "jobs", f"guard-{sdk}") for release, sdk in PROBING),
         ]
         for has_arrived in (True, False)
-        for reason in ("late", "delayed")
+        for retry in ("refund?reason=late", "refund?reason=delayed", "credit")
     ),
     *(
         ExpectedFailure(
