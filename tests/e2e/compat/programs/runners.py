@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from xml.etree import ElementTree
 
-# With the cleanup, this stays below the limit of each test in pyproject.toml.
-TIMEOUT_S = 840
+# The check of a release runs four suites at once. On two slow cores, one of them can take a quarter hour.
+TIMEOUT_S = 1800
 CLEANUP_TIMEOUT_S = 30
 
 

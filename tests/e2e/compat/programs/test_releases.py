@@ -4,6 +4,7 @@ import pytest
 
 from ..releases import matrix_since
 from .exceptions import EXCEPTIONS, problems
+from .runners import CLEANUP_TIMEOUT_S, TIMEOUT_S
 from .suites import SUITES
 from .tree import extract
 
@@ -12,6 +13,7 @@ CASES = {(release.version, suite.name): (release, suite) for suite in SUITES for
 IN_CI = {("0.1.1", "python-once")}
 
 
+@pytest.mark.timeout(TIMEOUT_S + 2 * CLEANUP_TIMEOUT_S)
 @pytest.mark.parametrize(
     ("release", "suite"),
     [
