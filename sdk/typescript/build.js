@@ -37,7 +37,7 @@ const scripts = filesIn(SQL)
   .sort()
   .map((path) => [relative(SQL, path), readFileSync(path, "utf8")]);
 files.set(
-  resolve("dist/guard/scripts.js"),
+  resolve("dist/guard/database/scripts.js"),
   `exports.SCRIPTS = ${JSON.stringify(Object.fromEntries(scripts))};\n`,
 );
 // npm does not pack symlinks, so the files that the package shares with the repository are copied.

@@ -22,7 +22,7 @@ NOT_ADAPTERS = {
     *("agents", "anyio", "asgiref", "cryptography", "langchain_core", "pydantic", "pydantic_core", "pytest"),
     *("rfc8785", "ringfence", "typing_extensions", "werkzeug"),
     # Modules of the TypeScript SDK.
-    *(".", "guard", "modules", "package.json", "testing"),
+    *(".", "guard", "package.json", "testing"),
     # Features of the Rust guard.
     *("cluster", "cluster-no-provider", "default", "planted", "tracing"),
 }
@@ -36,7 +36,7 @@ def read(path: str) -> str:
 def adapters_in_sources() -> set[str]:
     sdk = REPOSITORY / "sdk/python/src/ringfence"
     imports = {"".join(names) for file in sdk.rglob("*.py") for names in IMPORT.findall(file.read_text())}
-    modules = [*sdk.glob("*/[!_]*.py"), *REPOSITORY.glob("sdk/typescript/src/guard/patches/*.ts")]
+    modules = [*sdk.glob("*/[!_]*.py"), *REPOSITORY.glob("sdk/typescript/src/guard/database/patches/*.ts")]
     package = json.loads(read("sdk/typescript/package.json"))
     return {
         *(imports - sys.stdlib_module_names),

@@ -4,7 +4,7 @@ import { createRequire } from "node:module";
 import { relative, resolve } from "node:path";
 
 const ts = createRequire(new URL("../../../sdk/typescript/", import.meta.url))("typescript");
-const JSON_OBJECTS = "types.ts";
+const JSON_OBJECTS = "common/types.ts";
 
 const root = resolve(process.argv[2]);
 const src = resolve(root, "src");

@@ -1,5 +1,5 @@
 /** BullMQ processors that run as jobs. This module does not import `bullmq`. */
-import { checkId, type TakeOptions } from "./assignments.js";
+import { checkId, type TakeOptions } from "./job/assignments.js";
 import type { Client } from "./client.js";
 import {
   AssignmentFinished,
@@ -10,8 +10,8 @@ import {
   RingfenceError,
   Unavailable,
   warnOnce,
-} from "./errors.js";
-import type { TakenLease } from "./lease/lease.js";
+} from "./common/errors.js";
+import type { TakenLease } from "./lease.js";
 
 const MIN_POLL_MS = 1000;
 const MAX_POLL_MS = 15_000;

@@ -6,9 +6,9 @@
  * - For one function, use `Client.once`.
  * - For a service, add the guard from `ringfence/guard`, and `protect` its tables.
  */
-export type { Api, WriteOptions } from "./api.js";
-export type { AssignJobOptions, AssignOptions, TakeOptions } from "./assignments.js";
-export type { CancelOptions } from "./cancel.js";
+export type { Api, WriteOptions } from "./transport/api.js";
+export type { AssignJobOptions, AssignOptions, TakeOptions } from "./job/assignments.js";
+export type { CancelOptions } from "./job/cancel.js";
 export { Client, type ClientOptions, type RunOptions } from "./client.js";
 export {
   AlreadyWritten,
@@ -40,21 +40,21 @@ export {
   Unavailable,
   WriteLost,
   WriteRejected,
-} from "./errors.js";
+} from "./common/errors.js";
 export { type FetchOptions, gatewayFetch, type GatewayOptions, guardFetch } from "./fetch.js";
-export { canonicalJson, fingerprint } from "./fingerprint.js";
-export type { Job, JobOptions, JobResults, PlannedJob } from "./planned-jobs.js";
+export { canonicalJson, fingerprint } from "./common/fingerprint.js";
+export type { Job, JobOptions, JobResults, PlannedJob } from "./superseded/run-jobs.js";
 export type { LeaseOptions } from "./lease/holder.js";
-export type { Lease, StepOptions, TakenLease } from "./lease/lease.js";
-export { isResourceId, resourceId, scopeFromName } from "./names.js";
+export type { Lease, StepOptions, TakenLease } from "./lease.js";
+export { isResourceId, resourceId, scopeFromName } from "./common/names.js";
 export type { Attempt } from "./once/attempt.js";
 export type { OnceFunction, OnceOptions, OnceWork } from "./once/once.js";
-export { IntentStore } from "./once/store.js";
-export type { Scope, Scopes } from "./options.js";
-export type { JobWaitOptions } from "./readiness.js";
+export { IntentStore } from "./superseded/intent-store.js";
+export type { Scope, Scopes } from "./common/options.js";
+export type { JobWaitOptions } from "./job/readiness.js";
 export type { Run } from "./run.js";
 export type { History, HistoryWrite } from "./job/history.js";
 export type { CallOptions } from "./transport/session.js";
 export type { Batch } from "./transport/stream.js";
-export type * from "./types.js";
-export type { StreamOptions, Watch } from "./watch.js";
+export type * from "./common/types.js";
+export type { StreamOptions, Watch } from "./transport/watch.js";

@@ -139,8 +139,8 @@ def test_changes_to_the_python_api_are_reported(baseline, tmp_path):
 def test_changes_to_the_typescript_api_are_reported(baseline, tmp_path):
     edits = [
         ("dist/index.d.ts", "canonicalJson, ", "", "*: removed or changed: *canonicalJson*"),
-        ("dist/guard/index.d.ts", 'export { migrate } from "./migrate.js";', "", "*: removed*migrate*"),
-        ("dist/once/store.d.ts", "key(slot: string)", "key(slot: number)", "IntentStore: removed*key(*"),
+        ("dist/guard/index.d.ts", 'export { migrate } from "./database/migrate.js";', "", "*: removed*migrate*"),
+        ("dist/superseded/intent-store.d.ts", "key(slot: string)", "key(slot: number)", "IntentStore: removed*key(*"),
         ("dist/once/once.d.ts", "idempotent?: boolean;", "", "OnceOptions: removed*idempotent*"),
         (
             "dist/once/once.d.ts",

@@ -1,6 +1,6 @@
 /** Runs an agent of the Vercel AI SDK as a job. */
-import { InvalidRequest, messageOf } from "../errors.js";
-import type { TakenLease } from "../lease/lease.js";
+import { InvalidRequest, messageOf } from "../common/errors.js";
+import type { TakenLease } from "../lease.js";
 import { type Message, type ModelOutput, Replies, withReceipt } from "./ai-messages.js";
 import type { FailedCall, UnappliedCall } from "./calls.js";
 import { unsentCall } from "./finishing.js";

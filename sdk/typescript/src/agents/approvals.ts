@@ -1,7 +1,7 @@
 /** Asks the cluster what has become of the requests for approval of a job's calls. */
-import { Gone, LeaseLost, NotFound, STOP_ATTEMPT } from "../errors.js";
+import { Gone, LeaseLost, NotFound, STOP_ATTEMPT } from "../common/errors.js";
 import { isRunOver } from "../lease/keeper.js";
-import type { TakenLease } from "../lease/lease.js";
+import type { TakenLease } from "../lease.js";
 import type { CallRecord } from "./ledger.js";
 import { PositionHeader } from "./position-header.js";
 import { type ApprovalRequest, operationsOf, type Row, rowOf } from "./table.js";

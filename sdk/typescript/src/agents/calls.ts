@@ -1,6 +1,6 @@
 /** The records that pass between a framework's adapter and the rule. */
 import { createHash } from "node:crypto";
-import { NoEffect, RingfenceError } from "../errors.js";
+import { NoEffect, RingfenceError } from "../common/errors.js";
 
 const MAX_ARGUMENTS_BYTES = 4000;
 

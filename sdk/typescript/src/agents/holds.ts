@@ -1,6 +1,6 @@
 /** Answers a call that does not run with the job's earlier calls. */
-import type { TakenLease } from "../lease/lease.js";
-import { debugJob } from "../log.js";
+import type { TakenLease } from "../lease.js";
+import { debugJob } from "../common/log.js";
 import { rowsOf } from "./approvals.js";
 import type { Call, Outcome } from "./calls.js";
 import { type CallRecord, latest, type Ledger, readReceipt, readWindows } from "./ledger.js";

@@ -1,5 +1,5 @@
 /** The rule's decisions, from a job's history and a conversation's receipts. This module does no I/O. */
-import type { HistoryEntry } from "../types.js";
+import type { HistoryEntry } from "../common/types.js";
 import { type Call, type FailedCall, shortHash, summaryOf, type ToolCall } from "./calls.js";
 import { type Failure, isFinal } from "./failures.js";
 import { type Label, parseLabel } from "./label.js";

@@ -1,5 +1,5 @@
 /** The steps that a tool names inside its call, each for one write. */
-import { StepError } from "../errors.js";
+import { StepError } from "../common/errors.js";
 import type { Begin } from "../job/events.js";
 import { type StepCall, stepCalls, type StepRules } from "../job/step.js";
 import type { Worker } from "../job/worker.js";

@@ -1,5 +1,5 @@
 /** Follows the requests of a tool call: notes what its reads have seen, and makes its writes require that. */
-import { Stale, warnOnce } from "../errors.js";
+import { Stale, warnOnce } from "../common/errors.js";
 import { READ_POSITION, targetOf } from "../job/events.js";
 import type { Observer, Resend } from "../job/observer.js";
 import { isSuccess, problemOf } from "../request/evidence.js";

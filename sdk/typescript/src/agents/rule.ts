@@ -1,12 +1,12 @@
 /** The rule: a tool call may write only if its conversation has seen the job's latest writes. */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { Conflict, LeaseLost, OutcomeUnknown, StepError, warnOnce, WriteLost } from "../errors.js";
+import { Conflict, LeaseLost, OutcomeUnknown, StepError, warnOnce, WriteLost } from "../common/errors.js";
 import { resolveCommand } from "../job/advice.js";
 import type { Worker } from "../job/worker.js";
-import type { TakenLease } from "../lease/lease.js";
-import { debugJob } from "../log.js";
-import { rejectUnknown } from "../options.js";
-import type { HistoryEntry } from "../types.js";
+import type { TakenLease } from "../lease.js";
+import { debugJob } from "../common/log.js";
+import { rejectUnknown } from "../common/options.js";
+import type { HistoryEntry } from "../common/types.js";
 import { rowsOf } from "./approvals.js";
 import {
   type Call,

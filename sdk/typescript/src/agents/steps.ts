@@ -8,15 +8,15 @@ import {
   RingfenceError,
   StepError,
   WriteRejected,
-} from "../errors.js";
+} from "../common/errors.js";
 import type { Begin } from "../job/events.js";
 import { observers } from "../job/observer.js";
 import { stepCalls } from "../job/step.js";
 import type { Worker } from "../job/worker.js";
-import type { TakenLease } from "../lease/lease.js";
-import { debugJob } from "../log.js";
-import { decodeResult, encodeResult } from "../once/values.js";
-import type { HistoryEntry } from "../types.js";
+import type { TakenLease } from "../lease.js";
+import { debugJob } from "../common/log.js";
+import { decodeResult, encodeResult } from "../common/values.js";
+import type { HistoryEntry } from "../common/types.js";
 import { requestedPositions } from "./approvals.js";
 import { type Call, digestOf, type Outcome, Refused, shorten, shortHash } from "./calls.js";
 import { type Failure, isOutage, REFUSING_STATUSES } from "./failures.js";

@@ -12,17 +12,17 @@ import {
   type RequestBody,
   bodyTooLarge,
   incompleteBody,
-} from "./body.js";
-import { answerLookups, routeLookups, routeOuterLookups } from "./express-lookups.js";
-import { hiddenParameters } from "./express-mounts.js";
-import { carryPositions, runOrdinary, tagReads } from "./express-protected.js";
-import { checkUndeclared, declareRoute } from "./express-undeclared.js";
+} from "./route/body.js";
+import { answerLookups, routeLookups, routeOuterLookups } from "./express/lookups.js";
+import { hiddenParameters } from "./express/mounts.js";
+import { carryPositions, runOrdinary, tagReads } from "./express/protected.js";
+import { checkUndeclared, declareRoute } from "./express/undeclared.js";
 import type { Guard } from "./guard.js";
-import { sendResponse } from "./held.js";
-import type { ReadOptions } from "./position-options.js";
-import { ReadPositions } from "./positions.js";
-import type { Rejection } from "./rejection.js";
-import { type WriteResult, encodeRejection } from "./response.js";
+import { sendResponse } from "./common/held.js";
+import type { ReadOptions } from "./route/position-options.js";
+import { ReadPositions } from "./protection/positions.js";
+import type { Rejection } from "./common/rejection.js";
+import { type WriteResult, encodeRejection } from "./common/response.js";
 import {
   type CommonRouteOptions,
   type EffectRouteOptions,
@@ -34,9 +34,9 @@ import {
   parameters,
   templateOf,
   wildcardOf,
-} from "./route.js";
+} from "./route/route.js";
 import { DISCOVERY_PATH, type EffectHandler, type Endpoint, RouteTable } from "./table.js";
-import type { Write } from "./write.js";
+import type { Write } from "./write/write.js";
 
 export * from "./index.js";
 export type { GuardedRoutes };

@@ -1,19 +1,19 @@
 /** Guarded routes for Fastify 5. */
 import type { FastifyInstance, FastifyReply, FastifyRequest, RouteShorthandOptions } from "fastify";
-import type { BodyOptions } from "./body.js";
-import type { Claim } from "./claim.js";
-import { SECRET_NAME } from "./command.js";
-import { LookupRouter } from "./fastify-lookups.js";
-import { carryPositions, runOrdinary, tagReads } from "./fastify-protected.js";
-import { HeldReply, send } from "./fastify-reply.js";
-import { describeRequest, useParser } from "./fastify-request.js";
-import { DECLARED, checkUndeclared } from "./fastify-undeclared.js";
+import type { BodyOptions } from "./route/body.js";
+import type { Claim } from "./write/claim.js";
+import { SECRET_NAME } from "./route/command.js";
+import { LookupRouter } from "./fastify/lookups.js";
+import { carryPositions, runOrdinary, tagReads } from "./fastify/protected.js";
+import { HeldReply, send } from "./fastify/reply.js";
+import { describeRequest, useParser } from "./fastify/request.js";
+import { DECLARED, checkUndeclared } from "./fastify/undeclared.js";
 import type { Guard } from "./guard.js";
-import { rootOf } from "./patches/fastify.js";
-import type { ReadOptions } from "./position-options.js";
-import { ReadPositions } from "./positions.js";
-import { Rejection } from "./rejection.js";
-import { type HandlerResult, encodeRejection } from "./response.js";
+import { rootOf } from "./fastify/patches.js";
+import type { ReadOptions } from "./route/position-options.js";
+import { ReadPositions } from "./protection/positions.js";
+import { Rejection } from "./common/rejection.js";
+import { type HandlerResult, encodeRejection } from "./common/response.js";
 import {
   type EffectRouteOptions,
   type Method,
@@ -24,9 +24,9 @@ import {
   isProtected,
   joinPaths,
   wildcardOf,
-} from "./route.js";
+} from "./route/route.js";
 import { DISCOVERY_PATH, type Endpoint, RouteTable } from "./table.js";
-import type { Write } from "./write.js";
+import type { Write } from "./write/write.js";
 
 export * from "./index.js";
 export type { FastifyRoutes };

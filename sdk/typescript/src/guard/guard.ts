@@ -1,22 +1,22 @@
 /** The guard of one tenant in one PostgreSQL database. */
 import type { ClientBase, Pool } from "pg";
-import { logError } from "../log.js";
-import { Accounts } from "./accounts.js";
-import { evaluate, inTransaction } from "./database.js";
-import { Engine } from "./engine.js";
-import type { Settings } from "./execution.js";
-import type { Realm } from "./fences.js";
-import { type Reseeded, decideCluster, reseed } from "./history.js";
-import { Link } from "./link.js";
-import { Lookups } from "./lookup.js";
-import { type GuardOptions, resolveSettings } from "./options.js";
-import { observe } from "./records.js";
-import type { Rejection } from "./rejection.js";
-import type { HandlerResult } from "./response.js";
-import { checkDatabase } from "./setup.js";
-import { UndeclaredRoutes } from "./undeclared.js";
-import { type UnknownOperation, listUnknown, resolveUnknown } from "./unknown.js";
-import type { Verifier } from "./verifier.js";
+import { logError } from "../common/log.js";
+import { Accounts } from "./route/accounts.js";
+import { evaluate, inTransaction } from "./database/database.js";
+import { Engine } from "./write/engine.js";
+import type { Settings } from "./write/execution.js";
+import type { Realm } from "./cluster/fences.js";
+import { type Reseeded, decideCluster, reseed } from "./cluster/history.js";
+import { Link } from "./cluster/link.js";
+import { Lookups } from "./route/lookup.js";
+import { type GuardOptions, resolveSettings } from "./common/options.js";
+import { observe } from "./write/records.js";
+import type { Rejection } from "./common/rejection.js";
+import type { HandlerResult } from "./common/response.js";
+import { checkDatabase } from "./database/setup.js";
+import { UndeclaredRoutes } from "./route/undeclared.js";
+import { type UnknownOperation, listUnknown, resolveUnknown } from "./write/unknown.js";
+import type { Verifier } from "./cluster/verifier.js";
 
 /** Rejects stale, out-of-scope and unapproved writes, and replays retries. */
 export class Guard {

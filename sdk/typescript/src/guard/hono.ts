@@ -1,20 +1,20 @@
 /** Guarded routes for Hono 4 and 5. */
 import { ServerResponse } from "node:http";
 import type { Context, Env, Handler, Hono, MiddlewareHandler } from "hono";
-import { type BodyOptions, type RequestBody, readBytes } from "./body.js";
-import type { Claim } from "./claim.js";
-import { warnAboutSetup } from "./diagnostics.js";
+import { type BodyOptions, type RequestBody, readBytes } from "./route/body.js";
+import type { Claim } from "./write/claim.js";
+import { warnAboutSetup } from "./common/diagnostics.js";
 import type { Guard } from "./guard.js";
-import { PASSED_ON, addedHeaders, merge } from "./held.js";
-import { tagReads } from "./hono-etags.js";
-import { answerLookups, hasLookups, routeLookups } from "./hono-lookups.js";
-import { carryPositions } from "./hono-positions.js";
-import { checkUndeclared, isServed } from "./hono-undeclared.js";
-import type { ReadOptions } from "./position-options.js";
-import { ReadPositions } from "./positions.js";
-import type { Rejection } from "./rejection.js";
-import type { GuardRequest } from "./request.js";
-import { type GuardResponse, type HandlerResult, encodeRejection } from "./response.js";
+import { PASSED_ON, addedHeaders, merge } from "./common/held.js";
+import { tagReads } from "./hono/etags.js";
+import { answerLookups, hasLookups, routeLookups } from "./hono/lookups.js";
+import { carryPositions } from "./hono/positions.js";
+import { checkUndeclared, isServed } from "./hono/undeclared.js";
+import type { ReadOptions } from "./route/position-options.js";
+import { ReadPositions } from "./protection/positions.js";
+import type { Rejection } from "./common/rejection.js";
+import type { GuardRequest } from "./route/request.js";
+import { type GuardResponse, type HandlerResult, encodeRejection } from "./common/response.js";
 import {
   type EffectRouteOptions,
   type Method,
@@ -24,10 +24,10 @@ import {
   isProtected,
   joinPaths,
   wildcardOf,
-} from "./route.js";
+} from "./route/route.js";
 import { DISCOVERY_PATH, type EffectHandler, type Endpoint, RouteTable, type WriteHandler } from "./table.js";
-import { NOT_SERVED } from "./undeclared.js";
-import type { Write } from "./write.js";
+import { NOT_SERVED } from "./route/undeclared.js";
+import type { Write } from "./write/write.js";
 
 export * from "./index.js";
 export type { HonoRoutes };

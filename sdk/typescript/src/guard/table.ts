@@ -1,26 +1,26 @@
 /** Guarded routes without a framework. Every adapter is built on them. */
 import type { ServerResponse } from "node:http";
-import { isResourceId } from "../names.js";
-import { type Attempt, type Change, type HeaderRules, authenticate, buildAttempt } from "./attempt.js";
-import type { Claim } from "./claim.js";
-import { readCommand } from "./command.js";
-import { performEffect } from "./effect.js";
-import { matchReads, readEtag } from "./etags.js";
-import { furtherOf } from "./further.js";
+import { isResourceId } from "../common/names.js";
+import { type Attempt, type Change, type HeaderRules, authenticate, buildAttempt } from "./write/attempt.js";
+import type { Claim } from "./write/claim.js";
+import { readCommand } from "./route/command.js";
+import { performEffect } from "./write/effect.js";
+import { matchReads, readEtag } from "./protection/etags.js";
+import { furtherOf } from "./route/further.js";
 import type { Guard } from "./guard.js";
-import type { RequestHeaders } from "./headers.js";
-import { HeldResponse } from "./held.js";
-import { GUARD_HEADER, lookupMethods } from "./lookup.js";
-import { checkNames } from "./options.js";
-import { type PositionOptions, type ReadOptions, independenceOf } from "./position-options.js";
-import { ReadPositions } from "./positions.js";
-import { arrivalOf } from "./recent.js";
-import { installRedirection } from "./redirect.js";
-import type { Rejection } from "./rejection.js";
-import { namingResource, rejectionResponse } from "./route-responses.js";
-import { routeId } from "./replays.js";
-import type { GuardRequest } from "./request.js";
-import { type GuardResponse, type HandlerResult, type WriteResult, asResult } from "./response.js";
+import type { RequestHeaders } from "./common/headers.js";
+import { HeldResponse } from "./common/held.js";
+import { GUARD_HEADER, lookupMethods } from "./route/lookup.js";
+import { checkNames } from "./common/options.js";
+import { type PositionOptions, type ReadOptions, independenceOf } from "./route/position-options.js";
+import { ReadPositions } from "./protection/positions.js";
+import { arrivalOf } from "./write/recent.js";
+import { installRedirection } from "./superseded/redirect.js";
+import type { Rejection } from "./common/rejection.js";
+import { namingResource, rejectionResponse } from "./route/responses.js";
+import { routeId } from "./common/replays.js";
+import type { GuardRequest } from "./route/request.js";
+import { type GuardResponse, type HandlerResult, type WriteResult, asResult } from "./common/response.js";
 import {
   type CommonRouteOptions,
   EFFECT_KINDS,
@@ -35,10 +35,10 @@ import {
   resourceOf,
   templateOf,
   validResourceOf,
-} from "./route.js";
-import { isSchema } from "./schema.js";
-import { SharedApprovals } from "./shared-approvals.js";
-import type { Write } from "./write.js";
+} from "./route/route.js";
+import { isSchema } from "./route/schema.js";
+import { SharedApprovals } from "./route/shared-approvals.js";
+import type { Write } from "./write/write.js";
 
 /** The path at which a service publishes {@link RouteTable.discovery}. */
 export const DISCOVERY_PATH = "/.well-known/ringfence-guard";

@@ -1,6 +1,6 @@
 /** The advice and the warnings that a worker gives about its job. */
-import { isError, warn } from "../errors.js";
-import type { AssignedJob, HistoryEntry } from "../types.js";
+import { isError, warn } from "../common/errors.js";
+import type { AssignedJob, HistoryEntry } from "../common/types.js";
 import type { HistoryUpdate } from "./events.js";
 
 export function resolveCommand(job: string, step: string | HistoryEntry, outcome: string): string {

@@ -1,6 +1,6 @@
 /** Saves a request for each new step, by sending its `begin` with its next event. */
-import { StepError } from "../errors.js";
-import type { AssignedJob, HistoryEntry } from "../types.js";
+import { StepError } from "../common/errors.js";
+import type { AssignedJob, HistoryEntry } from "../common/types.js";
 import type { Begin } from "./events.js";
 
 const MAX_NAME_BYTES = 256;

@@ -1,5 +1,5 @@
 /** The history as data and as text, for an agent that plans afresh. */
-import type { AssignedJob, HistoryEntry, HistoryOutcome } from "../types.js";
+import type { AssignedJob, HistoryEntry, HistoryOutcome } from "../common/types.js";
 import type { Recorder } from "./recorder.js";
 import { storedResponses } from "./responses.js";
 

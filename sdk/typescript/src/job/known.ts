@@ -1,4 +1,4 @@
-import type { HistoryEntry } from "../types.js";
+import type { HistoryEntry } from "../common/types.js";
 
 /** The entries as the cluster last returned them, which can save the read of the history before a job finishes. */
 export class KnownEntries {

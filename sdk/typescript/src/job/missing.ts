@@ -1,7 +1,7 @@
-import { debugJob } from "../log.js";
-import type { HistoryEntry } from "../types.js";
+import { debugJob } from "../common/log.js";
+import type { HistoryEntry } from "../common/types.js";
 import type { Recorder } from "./recorder.js";
-import { hasMark, SELECTS } from "./route.js";
+import { hasMark, SELECTS } from "../request/route.js";
 
 /** The named, resumed writes that no lookup has found. An undeclared route can hide one, so its repeat keeps its key. */
 export class MissingWrites {

@@ -4,9 +4,9 @@
  * A probe must not spend a single-use token. Before a write, the worker therefore sends its credential only to a
  * service that has answered without any. Otherwise it probes after the write, which has used the token.
  */
-import { Unavailable } from "../errors.js";
-import type { TakenLease } from "../lease/lease.js";
-import { debugJob } from "../log.js";
+import { Unavailable } from "../common/errors.js";
+import type { TakenLease } from "../lease.js";
+import { debugJob } from "../common/log.js";
 import type { Fetch } from "../request/prepare.js";
 import { type Access, lookUp, originOf } from "./lookup.js";
 import {
@@ -21,7 +21,7 @@ import {
   type Route,
   routeOf,
   SELECTS,
-} from "./route.js";
+} from "../request/route.js";
 
 /** After this many probes have found nothing at an origin, the IDs in its responses show when to probe again. */
 const MAX_IDLE_PROBES = 3;

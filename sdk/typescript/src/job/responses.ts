@@ -1,6 +1,6 @@
 /** The responses that guards and operations have stored for a job's writes. */
-import { Forbidden, Gone, NotFound } from "../errors.js";
-import type { HistoryEntry, Operation } from "../types.js";
+import { Forbidden, Gone, NotFound } from "../common/errors.js";
+import type { HistoryEntry, Operation } from "../common/types.js";
 import type { Recorder } from "./recorder.js";
 
 const WITHOUT_BODY = [204, 205, 304];

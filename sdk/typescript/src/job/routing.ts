@@ -1,9 +1,9 @@
 /** Sends each lookup to the database of its write, and knows when it cannot show that it has. */
 import { isDeepStrictEqual } from "node:util";
-import { warnOnce } from "../errors.js";
-import type { TakenLease } from "../lease/lease.js";
+import { warnOnce } from "../common/errors.js";
+import type { TakenLease } from "../lease.js";
 import type { Fetch, Prepared } from "../request/prepare.js";
-import type { HistoryEntry } from "../types.js";
+import type { HistoryEntry } from "../common/types.js";
 import { type Access, lookUp, type LookupResult, originOf } from "./lookup.js";
 import { databaseOf, ignoreOutage, Probes } from "./probes.js";
 import {
@@ -21,7 +21,7 @@ import {
   routeOf,
   SELECTS,
   storedParts,
-} from "./route.js";
+} from "../request/route.js";
 
 const MAX_KEYS = 50;
 const CREDENTIAL_HEADER = /^(?!\?).*(auth|cookie|key|secret|session|token)/;

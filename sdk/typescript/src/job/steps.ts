@@ -1,6 +1,6 @@
-import { hasCode, RingfenceError, StepError, warn } from "../errors.js";
-import { debugJob } from "../log.js";
-import type { HistoryEntry } from "../types.js";
+import { hasCode, RingfenceError, StepError, warn } from "../common/errors.js";
+import { debugJob } from "../common/log.js";
+import type { HistoryEntry } from "../common/types.js";
 import type { Begin, HistoryUpdate } from "./events.js";
 import type { Recorder } from "./recorder.js";
 import { StepCall, type StepResult, type StepRules } from "./step.js";

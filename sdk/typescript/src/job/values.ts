@@ -1,9 +1,9 @@
 /** The stored forms of a step's input and result, which use the encoding of run-once functions. */
 import { createHash } from "node:crypto";
-import { messageOf, StepError, warn } from "../errors.js";
-import { canonicalJson } from "../fingerprint.js";
-import type { Lease } from "../lease/lease.js";
-import { decodeResult, encodeCommand, encodeResult } from "../once/values.js";
+import { messageOf, StepError, warn } from "../common/errors.js";
+import { canonicalJson } from "../common/fingerprint.js";
+import type { Lease } from "../lease.js";
+import { decodeResult, encodeCommand, encodeResult } from "../common/values.js";
 
 const MAX_RESULT_BYTES = 32 << 10;
 

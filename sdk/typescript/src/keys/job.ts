@@ -1,6 +1,6 @@
 /** The idempotency keys of a job, which every worker and SDK derives alike. */
 import { createHash } from "node:crypto";
-import { InvalidRequest } from "../errors.js";
+import { InvalidRequest } from "../common/errors.js";
 import type { Usage } from "./usage.js";
 
 /** Returns the key of one step of a job. */

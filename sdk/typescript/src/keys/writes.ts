@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
-import { InvalidRequest, warnOnce } from "../errors.js";
-import { counted, type Declared, isShard, isTenant, partsOf } from "../job/route.js";
-import { invocations } from "../once/invocation.js";
+import { InvalidRequest, warnOnce } from "../common/errors.js";
+import { counted, type Declared, isShard, isTenant, partsOf } from "../request/route.js";
+import { invocations } from "../request/invocation.js";
 import { type Evidence, evidenceOf, evidenceOfError } from "../request/evidence.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";

@@ -1,5 +1,5 @@
-import { hasCode, Unauthorized } from "../errors.js";
-import { now, timerMs } from "../time.js";
+import { hasCode, Unauthorized } from "../common/errors.js";
+import { now, timerMs } from "../common/time.js";
 import type { Session } from "../transport/session.js";
 import { type RevocationListener, Revocations } from "./revocations.js";
 import type { LeaseState } from "./state.js";

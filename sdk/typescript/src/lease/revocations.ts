@@ -1,4 +1,4 @@
-import { now } from "../time.js";
+import { now } from "../common/time.js";
 import { Session } from "../transport/session.js";
 import { follow } from "../transport/stream.js";
 import type { LeaseState } from "./state.js";

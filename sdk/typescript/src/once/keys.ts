@@ -1,6 +1,6 @@
 /** Idempotency keys that every process and SDK derives alike. */
 import { createHash } from "node:crypto";
-import { canonicalJson } from "../fingerprint.js";
+import { canonicalJson } from "../common/fingerprint.js";
 
 /** Returns the key of a slot that has no intent store. */
 export function slotKey(action: string, slot: string): string {

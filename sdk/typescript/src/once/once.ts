@@ -1,14 +1,14 @@
-import { ConfigurationError, InvalidRequest, NoEffect, warn } from "../errors.js";
+import { ConfigurationError, InvalidRequest, NoEffect, warn } from "../common/errors.js";
 import type { LeaseOptions } from "../lease/holder.js";
-import { rejectUnknown } from "../options.js";
-import { checkDuration } from "../time.js";
-import type { Approval } from "../types.js";
+import { rejectUnknown } from "../common/options.js";
+import { checkDuration } from "../common/time.js";
+import type { Approval } from "../common/types.js";
 import type { Attempt } from "./attempt.js";
 import { Execution } from "./execution.js";
 import { usesInstance } from "./instance.js";
 import type { Context } from "./intent.js";
-import { IntentStore } from "./store.js";
-import { encodeCommand, hasCommand } from "./values.js";
+import { IntentStore } from "../superseded/intent-store.js";
+import { encodeCommand, hasCommand } from "../common/values.js";
 
 /** A field of a Python template, such as `{alert}` or `{order.id}`. */
 const PLACEHOLDER = /\{[a-z_]\w*(\.\w+|\[\w+\])*(![rsa])?\}/i;

@@ -1,11 +1,11 @@
-import type { Api } from "../api.js";
-import { Conflict } from "../errors.js";
-import { fingerprint } from "../fingerprint.js";
-import type { Operation } from "../types.js";
+import type { Api } from "../transport/api.js";
+import { Conflict } from "../common/errors.js";
+import { fingerprint } from "../common/fingerprint.js";
+import type { Operation } from "../common/types.js";
 import { findByKey, hasStarted } from "./claims.js";
 import type { Intent } from "./intent.js";
 import type { Outcome } from "./outcome.js";
-import type { Binding, IntentStore, LaneId, Stored } from "./store.js";
+import type { Binding, IntentStore, LaneId, Stored } from "../superseded/intent-store.js";
 
 interface Lane extends LaneId {
   key: string;

@@ -5,9 +5,9 @@
  * has found its object would be rejected again, and would only repeat the function's other effects. Its operation
  * therefore fails with that status, and keeps the result for a call that accepts it.
  */
-import { WriteRejected } from "../errors.js";
+import { WriteRejected } from "../common/errors.js";
 import type { Rejection } from "../request/send.js";
-import type { Operation } from "../types.js";
+import type { Operation } from "../common/types.js";
 
 export const EXISTS = 412;
 

@@ -1,6 +1,6 @@
-import { hasCode, isError, messageOf, OutcomeUnknown } from "../errors.js";
-import type { Lease } from "../lease/lease.js";
-import { noteWrite } from "../once/invocation.js";
+import { hasCode, isError, messageOf, OutcomeUnknown } from "../common/errors.js";
+import type { Lease } from "../lease.js";
+import { noteWrite } from "./invocation.js";
 import { evidenceOf, markUnsent } from "./evidence.js";
 import { type Fetch, isWrite, keyOf, labelOf, type Prepared, READS } from "./prepare.js";
 

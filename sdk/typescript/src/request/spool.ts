@@ -2,7 +2,7 @@ import { randomUUID } from "node:crypto";
 import { type FileHandle, open, unlink } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { warnOnce } from "../errors.js";
+import { warnOnce } from "../common/errors.js";
 
 const MAX_MEMORY_BYTES = 8 << 20;
 const READ_BYTES = 1 << 16;

@@ -1,5 +1,5 @@
 import type { Dispatcher } from "undici";
-import { now } from "../time.js";
+import { now } from "../common/time.js";
 
 const decoder = new TextDecoder();
 

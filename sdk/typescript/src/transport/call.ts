@@ -1,6 +1,6 @@
-import { fromProblem, messageOf, OutcomeUnknown, Unavailable } from "../errors.js";
-import { backoffMs, now, timerMs } from "../time.js";
-import type { Problem } from "../types.js";
+import { fromProblem, messageOf, OutcomeUnknown, Unavailable } from "../common/errors.js";
+import { backoffMs, now, timerMs } from "../common/time.js";
+import type { Problem } from "../common/types.js";
 import { Attempt } from "./attempt.js";
 import { type Nodes, NotSent } from "./nodes.js";
 import { isCertificateRejected } from "./tls.js";

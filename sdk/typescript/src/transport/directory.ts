@@ -1,7 +1,7 @@
 /** The directory that `RINGFENCE_DIR` names: a client profile, or a local cluster of `ringfence up`. */
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { ConfigurationError, messageOf } from "../errors.js";
+import { ConfigurationError, messageOf } from "../common/errors.js";
 
 const PROFILE = "profile.json";
 const PROFILE_FORMAT = 1;

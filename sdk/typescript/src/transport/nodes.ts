@@ -4,7 +4,7 @@ import type { Agent } from "undici";
 import request from "undici/lib/api/api-request.js";
 import buildConnector from "undici/lib/core/connect.js";
 import BareAgent from "undici/lib/dispatcher/agent.js";
-import { messageOf, RingfenceError } from "../errors.js";
+import { messageOf, RingfenceError } from "../common/errors.js";
 import type { Settings } from "./settings.js";
 import { isCertificateRejected, type Tls } from "./tls.js";
 

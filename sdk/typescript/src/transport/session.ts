@@ -1,5 +1,5 @@
-import { ApiError, ConfigurationError, InvalidRequest, RingfenceError } from "../errors.js";
-import { checkDuration } from "../time.js";
+import { ApiError, ConfigurationError, InvalidRequest, RingfenceError } from "../common/errors.js";
+import { checkDuration } from "../common/time.js";
 import { Call, type Reply } from "./call.js";
 import { closedError, type Nodes } from "./nodes.js";
 import type { TokenSource } from "./settings.js";

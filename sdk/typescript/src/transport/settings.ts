@@ -1,7 +1,7 @@
 import { resolve } from "node:path";
-import { ConfigurationError } from "../errors.js";
-import { rejectUnknown } from "../options.js";
-import { checkDuration } from "../time.js";
+import { ConfigurationError } from "../common/errors.js";
+import { rejectUnknown } from "../common/options.js";
+import { checkDuration } from "../common/time.js";
 import { findCa, readToken, readUrls } from "./directory.js";
 import { Tls } from "./tls.js";
 

@@ -1,7 +1,7 @@
 import type { Readable } from "node:stream";
 import { createParser } from "eventsource-parser";
-import { fromProblem, hasCode, messageOf, RingfenceError, Unavailable } from "../errors.js";
-import { backoffMs, now, sleep, timerMs } from "../time.js";
+import { fromProblem, hasCode, messageOf, RingfenceError, Unavailable } from "../common/errors.js";
+import { backoffMs, now, sleep, timerMs } from "../common/time.js";
 import type { Session } from "./session.js";
 import { checkHeader, locate, parseProblem } from "./wire.js";
 

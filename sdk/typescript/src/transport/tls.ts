@@ -3,8 +3,8 @@ import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
 import { resolve } from "node:path";
 import { createSecureContext, type SecureContext } from "node:tls";
-import { ConfigurationError, isError, messageOf, warn } from "../errors.js";
-import { now } from "../time.js";
+import { ConfigurationError, isError, messageOf, warn } from "../common/errors.js";
+import { now } from "../common/time.js";
 
 const CERTIFICATE = /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g;
 const UNFINISHED = /-----BEGIN CERTIFICATE|\n-{1,5}[A-Z ]*$/;

@@ -1,7 +1,7 @@
 import { types } from "node:util";
-import { InvalidRequest, messageOf } from "../errors.js";
-import { className, isOpaque } from "../opaque.js";
-import type { Problem } from "../types.js";
+import { InvalidRequest, messageOf } from "../common/errors.js";
+import { className, isOpaque } from "../common/opaque.js";
+import type { Problem } from "../common/types.js";
 
 export type Query = Record<string, string | number | boolean | null | undefined>;
 

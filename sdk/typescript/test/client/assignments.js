@@ -10,7 +10,7 @@ import {
   ForeignAssignment,
   guardFetch,
 } from "ringfence";
-import { FailedTakes } from "../../dist/cancel.js";
+import { FailedTakes } from "../../dist/job/cancel.js";
 import { serve } from "../support/servers.js";
 import {
   agent,

@@ -4,7 +4,7 @@ import { AsyncResource } from "node:async_hooks";
 import { readFileSync } from "node:fs";
 import { describe, it } from "node:test";
 import { AlreadyWritten, gatewayFetch, guardFetch, StepError, WriteRejected } from "ringfence";
-import { declare, partsOf, routeOf } from "../../dist/job/route.js";
+import { declare, partsOf, routeOf } from "../../dist/request/route.js";
 import { until } from "../support/wait.js";
 import {
   client,

@@ -4,7 +4,7 @@ import { mkdtempSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { Guard } from "ringfence/guard";
-import { deliverReceipts } from "../../../dist/guard/receipts.js";
+import { deliverReceipts } from "../../../dist/guard/cluster/receipts.js";
 import { Cluster } from "../../support/cluster.js";
 import { until } from "../../support/wait.js";
 import { postgres } from "../support/postgres.js";

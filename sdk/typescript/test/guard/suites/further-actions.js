@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Rejection } from "ringfence/guard";
-import { furtherOf } from "../../../dist/guard/further.js";
+import { furtherOf } from "../../../dist/guard/route/further.js";
 import { FRAMEWORKS } from "../support/frameworks.js";
 import { serveNotes } from "../support/notes.js";
 import { CREATE, PREVIEW, ROUTE, newKey, save, serve } from "../support/service.js";

@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
-import { controlOf } from "../../../dist/guard/statements.js";
+import { controlOf } from "../../../dist/guard/database/statements.js";
 import { postgres } from "../support/postgres.js";
 import { CREATE, newKey, saveThen, serve } from "../support/service.js";
 

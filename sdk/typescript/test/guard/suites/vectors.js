@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { canonicalJson, fingerprint } from "../../../dist/fingerprint.js";
-import { stableKey } from "../../../dist/guard/claim.js";
-import { CODES } from "../../../dist/guard/codes.js";
-import { parseJson } from "../../../dist/guard/json.js";
-import { STORED_HEADERS, routeId } from "../../../dist/guard/replays.js";
-import { resourceId, scopeFromName } from "../../../dist/names.js";
+import { canonicalJson, fingerprint } from "../../../dist/common/fingerprint.js";
+import { stableKey } from "../../../dist/guard/write/claim.js";
+import { CODES } from "../../../dist/guard/common/codes.js";
+import { parseJson } from "../../../dist/guard/route/json.js";
+import { STORED_HEADERS, routeId } from "../../../dist/guard/common/replays.js";
+import { resourceId, scopeFromName } from "../../../dist/common/names.js";
 import { FRAMEWORKS } from "../support/frameworks.js";
 import { postgres } from "../support/postgres.js";
 import { newKey, serve } from "../support/service.js";

@@ -1,7 +1,7 @@
 // A guarded service in the test's process, and an issuer of grants that needs no cluster.
 import { generateKeyPairSync, randomUUID } from "node:crypto";
 import { Guard } from "ringfence/guard";
-import { signToken } from "../../../dist/guard/jws.js";
+import { signToken } from "../../../dist/guard/cluster/jws.js";
 import { EXPRESS } from "./frameworks.js";
 import { postgres } from "./postgres.js";
 

@@ -1,0 +1,103 @@
+/** Storage of the fences stream, so that revoked leases and withdrawn approvals fail before they expire. */
+import type { Pool } from "pg";
+import type { FenceEvent, Withdrawal } from "../../common/types.js";
+import type { Attempt } from "../write/attempt.js";
+import { DEADLINE_MS, evaluate, inTransaction } from "../database/database.js";
+import type { Refusal } from "../database/verdict.js";
+
+/** Longer than any grant or approval statement is valid. */
+const RETENTION_MS = 2 * 3_600_000;
+/** Lets a large snapshot meet the deadline. */
+const MAX_BATCH_EVENTS = 2000;
+const IDENTITY =
+  "concat(extract(epoch FROM pg_postmaster_start_time()), '/', 'ringfence.marks'::regclass::oid)";
+
+export interface Realm {
+  cluster: string;
+  tenant: string;
+}
+
+type StreamEvent = FenceEvent | Withdrawal;
+
+/** The events that the stream has delivered and the database has not yet stored. */
+export class PendingEvents {
+  readonly #entries = new Map<string, { event: StreamEvent; receivedAt: number }>();
+
+  get isEmpty(): boolean {
+    return this.#entries.size === 0;
+  }
+
+  /** The number of calls of `store` that cover the current events. */
+  get batches(): number {
+    return Math.ceil(this.#entries.size / MAX_BATCH_EVENTS) || 1;
+  }
+
+  add(events: StreamEvent[]): void {
+    for (const event of events) {
+      const id = "withdrawn" in event ? event.withdrawn : event.lease;
+      const known = this.#entries.get(id)?.event;
+      // The snapshot of a lagging node can show a revoked lease as held.
+      if (id && !(known && revokes(known))) this.#entries.set(id, { event, receivedAt: performance.now() });
+    }
+  }
+
+  /** Returns the refusal that the database will give an attempt once it has these events, if any. */
+  refusalOf({ grant, approval }: Attempt): Refusal | undefined {
+    const event = this.#entries.get(grant.lease)?.event as FenceEvent | undefined;
+    if (event?.end_fence && revokes(event) && event.end_fence > grant.fence) {
+      return {
+        verdict: "refused",
+        error: "stale_fence",
+        fence: grant.fence,
+        newer: { fence: event.end_fence },
+      };
+    }
+    if (!approval?.approval || !this.#entries.has(approval.approval)) return undefined;
+    return { verdict: "refused", error: "approval_expired", withdrawn: true };
+  }
+
+  /** Stores a batch, which may be empty. Returns a value that changes with the server, or if the tables are recreated. */
+  async store(pool: Pool, realm: Realm): Promise<string> {
+    const batch = [...this.#entries].slice(0, MAX_BATCH_EVENTS);
+    const identity = await storeEvents(
+      pool,
+      realm,
+      batch.map(([, { event }]) => event),
+    );
+    for (const [id, entry] of batch) if (this.#entries.get(id) === entry) this.#entries.delete(id);
+    return identity;
+  }
+
+  /** Limits the memory that an outage takes. The snapshot after it has the other events that matter. */
+  keepOnlyRevocations(): void {
+    for (const [id, { event, receivedAt }] of this.#entries) {
+      if (!revokes(event) || performance.now() - receivedAt > RETENTION_MS) this.#entries.delete(id);
+    }
+  }
+}
+
+function revokes(event: StreamEvent): boolean {
+  return "withdrawn" in event || (event.ended ?? "released") !== "released";
+}
+
+function storeEvents(pool: Pool, { cluster, tenant }: Realm, events: StreamEvent[]): Promise<string> {
+  const withdrawals = events.filter((event) => "withdrawn" in event);
+  const fences = events.filter((event) => "lease" in event);
+  return inTransaction(
+    pool,
+    async (db) => {
+      // Even without events, this call notices a new timeline.
+      await db.query("SELECT ringfence.learn($1, $2, $3, ringfence.now_of('{}'))", [
+        cluster,
+        tenant,
+        JSON.stringify(fences),
+      ]);
+      if (withdrawals.length > 0) {
+        const values = [cluster, JSON.stringify(withdrawals)];
+        await db.query("SELECT ringfence.withdraw($1, $2, ringfence.now_of('{}'))", values);
+      }
+      return evaluate<string>(db, IDENTITY);
+    },
+    DEADLINE_MS,
+  );
+}

@@ -1,0 +1,76 @@
+/** The headers of a stored response, and the route that it belongs to. All guards share these rules. */
+import { createHash } from "node:crypto";
+import { unescape } from "node:querystring";
+import { POSITION_HEADER } from "./headers.js";
+import type { GuardResponse } from "./response.js";
+import type { Verdict } from "../database/verdict.js";
+
+/** Stored among the headers, but never sent. The fingerprint omits the route, so that approvers can compute it. */
+export const ROUTE_HEADER = "ringfence-route";
+
+/** The fingerprint of the command's full form. It is stored in the same way, on routes that have short forms. */
+export const COMMAND_HEADER = "ringfence-command";
+
+/** Names the resource of a response's version. A protected route stores it, because it can be that of a new row. */
+export const RESOURCE_HEADER = "ringfence-resource";
+
+/** Cookies, credentials and request IDs apply only to the first request. */
+export const STORED_HEADERS = [
+  "cache-control",
+  "content-disposition",
+  "content-encoding",
+  "content-language",
+  "content-location",
+  "content-type",
+  "etag",
+  "last-modified",
+  "link",
+  "location",
+  "preference-applied",
+  "ringfence-version",
+];
+
+/** Identifies a route by its method and literal segments. A retry may move to another version of the API. */
+export function routeId(method: string, path: string, params: string[]): string {
+  const segments = segmentsOf(unescape(path.replace(/^\w+:\/\/[^/]*/, ""))).filter(
+    (segment) => !/^(api|v\d+)?$/.test(segment),
+  );
+  for (const value of params.flatMap(segmentsOf)) {
+    if (segments.includes(value)) segments.splice(segments.indexOf(value), 1);
+  }
+  return createHash("sha256")
+    .update(`${method} ${segments.join("/")}`)
+    .digest("hex")
+    .slice(0, 16);
+}
+
+function segmentsOf(text: string): string[] {
+  return text.replace(/[A-Z]/g, (letter) => letter.toLowerCase()).split("/");
+}
+
+export function storedHeaders(
+  { headers }: GuardResponse,
+  route?: string,
+  command?: string,
+): [string, string][] {
+  const kept = headers.filter(([name]) => name === POSITION_HEADER || STORED_HEADERS.includes(name));
+  if (route) kept.push([ROUTE_HEADER, route]);
+  if (command) kept.push([COMMAND_HEADER, command]);
+  return kept;
+}
+
+/** Removes the pairs that a guard of any language stores for its own use. */
+export function sentHeaders(stored: [string, string][]): [string, string][] {
+  const sent = [RESOURCE_HEADER, POSITION_HEADER, ...STORED_HEADERS];
+  return stored.filter(([name]) => !name.startsWith("ringfence-") || sent.includes(name));
+}
+
+/** Turns the replay of another route's response into a refusal. */
+export function checkRoute(verdict: Verdict, route: string | undefined): Verdict {
+  if (verdict.verdict !== "done") return verdict;
+  const { headers, outcome, state } = verdict;
+  if (outcome === "replayed" && (new Map(headers).get(ROUTE_HEADER) ?? route) !== route) {
+    return { verdict: "refused", error: "fingerprint_conflict", state };
+  }
+  return verdict;
+}

@@ -1,0 +1,140 @@
+/** The results of `ringfence.judge`, and the messages for its refusals. */
+import { type Attempt, claimMembers } from "../write/attempt.js";
+import { CODES, type RejectionCode } from "../common/codes.js";
+import { Rejection } from "../common/rejection.js";
+
+export type Verdict = Permit | StoredResult | Refusal;
+
+export interface Permit {
+  verdict: "permitted";
+  /** The number of claims of the key, including this one. */
+  begun: number;
+  deadline_unix_ms: number | null;
+  needs_approval?: boolean;
+  version_floor?: number;
+  /** Whether the record is still to be inserted. */
+  record_deferred?: true;
+  /** Whether any table is protected. */
+  tracked?: true;
+  /** Whether the resource belongs to a protected table, and its version has been compared. */
+  protected?: boolean;
+  version?: number | null;
+  /** The read position for the response. */
+  position?: string;
+}
+
+export interface StoredResult {
+  verdict: "done";
+  outcome: "replayed" | "reused";
+  state: string;
+  status: number;
+  headers: [string, string][];
+  /** Base64. */
+  body: string;
+}
+
+export interface Refusal {
+  verdict: "refused";
+  error: RejectionCode;
+  state?: string;
+  lease?: string;
+  fence?: number;
+  newer?: { fence: number; duplicate?: boolean };
+  left_ms?: number | null;
+  what?: string;
+  withdrawn?: boolean;
+  failover?: boolean;
+  other_cluster?: string;
+  other_account?: true;
+  /** The next four members come from the checks of protected tables. */
+  resource?: string;
+  resources?: string[];
+  version?: number | null;
+  detail?: string;
+  /** Set by the guard itself, for an attempt's `failure`. */
+  rejection?: Rejection;
+}
+
+const DETAILS: Partial<Record<RejectionCode, string>> = {
+  out_of_scope: "no scope of the grant covers this resource; acquire a lease that includes it",
+  action_not_permitted:
+    "the grant does not allow this action; check the lease's mode and actions, and the run's authority",
+  stale_fence: "the lease has ended or was superseded; acquire a new lease and reread the resource",
+  grant_expired: "the grant has expired; renew the lease or acquire a new one, and send the new grant",
+  fingerprint_conflict:
+    "the idempotency key was used for a different command or route; resend the original request, or use a new key",
+  operation_in_progress: "an operation on this resource is in progress; retry with the same idempotency key",
+  outcome_unknown: "an operation on this resource has an unknown outcome; resolve that operation first",
+  answer_too_large: "the operation has ended, but its response was too large to store; read the resource",
+  key_retired: "the operation has ended, and its response is no longer retained; read the resource",
+  approval_required: "this action requires an approval; send its statement in `Ringfence-Approval`",
+  approval_expired: "the approval has expired; request a new approval",
+  approval_consumed: "another operation has used this approval; request a new approval",
+  invalid_transition: "nothing to compensate: the step did not change this resource",
+  stale_version: "compensating the step could undo later changes; review them and start a new operation",
+};
+
+/** Throws if a route relies on the database for a check that the database has not made. */
+export function checkProtection(permit: Permit, attempt: Attempt): void {
+  const { protection, versioned, resource, checkPositions, expected } = attempt;
+  if (!protection || permit.protected) return;
+  // The resource of a create route, such as `notes/new`, is not that of a row.
+  if (permit.tracked && !versioned && checkPositions !== "direct") {
+    if (!expected) return;
+    throw new Rejection("invalid_precondition", `${resource} has no version; remove the precondition`);
+  }
+  throw new Error(
+    `no protected table has the resource ${resource}; call \`ringfence.protect\` with the route's template`,
+  );
+}
+
+/** Returns whether the caller must read the listed resources, which sending a version would not replace. */
+export function isAboutPositions({ members }: Rejection): boolean {
+  return "resources" in members;
+}
+
+export function rejectionFor(refusal: Refusal, attempt?: Attempt): Rejection {
+  if (refusal.rejection) return refusal.rejection;
+  if (refusal.failover) {
+    return new Rejection("busy", "the database has failed over; retry with the grant of the next renewal");
+  }
+  const { error, state, lease, fence, newer } = refusal;
+  const members: Record<string, unknown> = { state, lease, fence, current_fence: newer?.fence };
+  if (refusal.resources) members.resources = refusal.resources;
+  else if (error === "stale_version") members.expected_etag = attempt?.expected?.etag;
+  if (refusal.version != null) members.current_etag = `"${refusal.version}"`;
+  if (refusal.resource) members.resource = refusal.resource;
+  // An approval of this command would not cover another row that the handler has changed.
+  if (
+    error === "approval_required" &&
+    attempt &&
+    (refusal.resource ?? attempt.resource) === attempt.resource
+  ) {
+    members.action = attempt.action;
+    members.command = attempt.command ?? null;
+    Object.assign(members, claimMembers(attempt));
+  }
+  if (error === "outcome_unknown") members.state = "unknown";
+  if (error === "operation_in_progress") {
+    members.state = "running";
+    members.retry_after_ms = Math.min(Math.max(refusal.left_ms ?? 1000, 100), 1000);
+  }
+  return new Rejection(error, refusal.detail ?? detail(refusal), members);
+}
+
+function detail({ error, what, withdrawn, newer, other_cluster, other_account }: Refusal): string {
+  if (other_account) return "another account has used this idempotency key or business key; use a new one";
+  if (other_cluster) {
+    return `the operation is recorded under another cluster, ${other_cluster}; the service's owner must adopt or discard its records`;
+  }
+  if (withdrawn) return "the approval was withdrawn; request a new approval if it is still needed";
+  if (newer?.duplicate) {
+    return "another lease used this fence; acquire a new lease, and check the cluster for a rolled-back node";
+  }
+  if (what === undefined) return DETAILS[error] ?? CODES[error][3];
+  const advice =
+    what === "the command"
+      ? "send `Ringfence-Preview: true` to get the exact command to submit for approval"
+      : "request approval for this exact write";
+  return `the approval is not valid for this request: ${what} does not match; ${advice}`;
+}

@@ -1,0 +1,58 @@
+/** Ordinary Fastify handlers on protected tables. */
+import type { FastifyInstance, FastifyReply, FastifyRequest } from "fastify";
+import { send } from "./reply.js";
+import { prependHook } from "./patches.js";
+import type { ReadOptions } from "../route/position-options.js";
+import type { ReadPositions } from "../protection/positions.js";
+import { encodeRejection } from "../common/response.js";
+import type { RouteTable } from "../table.js";
+
+/** Runs a handler until it has both returned and responded. The reply must be held. */
+export async function runOrdinary(handler: () => unknown, reply: FastifyReply): Promise<void> {
+  const responded = new Promise<void>((resolve) => {
+    const original = reply.send.bind(reply);
+    reply.send = (body) => (resolve(), original(body));
+  });
+
+  // As in Fastify, the result is the response, unless it is the reply or a synchronous `undefined`.
+  const returned = handler();
+  const body: unknown = await returned;
+  if (returned !== undefined && body !== reply) reply.send(body);
+  await responded;
+}
+
+export function carryPositions(root: FastifyInstance, positions: ReadPositions): void {
+  const take = (request: FastifyRequest, reply: FastifyReply, done: (error?: Error) => void) => {
+    if (!positions.isWanted(request)) return done();
+    positions
+      .addTo(reply.raw, request)
+      .then((rejection) => (rejection ? void send(reply, encodeRejection(rejection)) : done()), done);
+  };
+
+  // Any other hook may load a row. Later ones are appended, and later plugins copy this one.
+  prependHook(root, take);
+}
+
+export function tagReads(
+  app: FastifyInstance,
+  table: Pick<RouteTable, "etag" | "addRead">,
+  path: string,
+  template: string,
+  options: ReadOptions,
+): void {
+  const resourceOf = table.addRead(path, template, options);
+  const versions = new WeakMap<FastifyRequest, Record<string, string>>();
+  const read = async (request: FastifyRequest) => {
+    const resource = resourceOf(request.method, request.url);
+    if (resource) versions.set(request, await table.etag(resource));
+  };
+
+  // An earlier hook may load the row.
+  void app.after(() => prependHook(app, read));
+  app.addHook("onSend", (request, reply, _payload, done) => {
+    for (const [name, value] of Object.entries(versions.get(request) ?? {})) {
+      if (reply.statusCode < 300 && !reply.hasHeader(name)) reply.header(name, value);
+    }
+    done();
+  });
+}

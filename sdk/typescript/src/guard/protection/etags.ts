@@ -1,0 +1,42 @@
+/** The versions of protected resources in the responses to reads. */
+import { unescape } from "node:querystring";
+import { evaluate } from "../database/database.js";
+import type { Engine } from "../write/engine.js";
+import { RESOURCE_HEADER } from "../common/replays.js";
+import { pathOf, patternOf, validResourceOf, wrongPath } from "../route/route.js";
+
+/** Returns no headers if the resource is absent, or if its version cannot be read. The read is served anyway. */
+export async function readEtag(engine: Engine, resource: string): Promise<Record<string, string>> {
+  try {
+    const version = await evaluate<number | null>(engine.pool, "ringfence.version($1)", [resource]);
+    if (version === null) return {};
+    return { etag: `"${version}"`, "ringfence-version": String(version), [RESOURCE_HEADER]: resource };
+  } catch (error) {
+    engine.report(`failed to read the version of ${resource}, so the response has none`, error);
+    return {};
+  }
+}
+
+/**
+ * Returns a function that gives the resource that a request reads, if it has this path. The framework's router
+ * cannot be asked, because the version must be read before any middleware can load the row.
+ */
+export function matchReads(
+  path: string,
+  resource: string,
+): (method?: string, url?: string) => string | undefined {
+  const problem = wrongPath(path, resource);
+  if (problem) throw new TypeError(`GET ${path}: ${problem}`);
+  const pattern = patternOf(path);
+
+  return (method, url = "") => {
+    if (method !== "GET" && method !== "HEAD") return undefined;
+    const match = pattern.exec(pathOf(url));
+    if (!match) return undefined;
+
+    const params = Object.entries(match.groups ?? {}).map(
+      ([name, value]) => [name, value.split("/").map((segment) => unescape(segment))] as const,
+    );
+    return validResourceOf(Object.fromEntries(params), { resource, escape: true });
+  };
+}

@@ -1,0 +1,68 @@
+/** A route's use of read positions. */
+import type { Attempt } from "../write/attempt.js";
+import type { Report } from "../cluster/background.js";
+import { Rejection } from "../common/rejection.js";
+
+/** The options of a protected route that concern read positions. */
+export interface PositionOptions<Command> {
+  /**
+   * Checks every resource that the write changes against the caller's read positions. This needs `protected`, and
+   * makes the version optional. `"direct"` also requires a direct read of the route's own resource. Default: false.
+   */
+  positions?: boolean | "direct";
+  /**
+   * Declares that the command neither sets nor depends on the independent columns. A function returns the
+   * declaration for one command. This needs `positions`. Default: false.
+   */
+  disregardsIndependent?: boolean | ((command: Command) => boolean);
+}
+
+/** The options of a read that names its resource. */
+export interface ReadOptions {
+  /** Declares that the route shows all of the resource, which then gets its own read position. Default: false. */
+  direct?: boolean;
+}
+
+type Declaration = PositionOptions<never> & { protected?: boolean; versioned?: boolean; deadlineMs?: number };
+
+export function wrongPositions(options: Declaration): string | undefined {
+  const { positions, disregardsIndependent } = options;
+  if (!positions) {
+    if (!disregardsIndependent) return undefined;
+    return "`disregardsIndependent` applies to read positions; add `positions: true`";
+  }
+  if (positions !== true && positions !== "direct") return '`positions` must be true, false or "direct"';
+  if (options.deadlineMs !== undefined)
+    return "`positions` checks the rows after the handler, which is too late for an external effect; remove it, and use versions on this route";
+  if (!options.protected) return "`positions` checks only protected tables; add `protected: true`";
+  if (options.versioned)
+    return '`positions` makes the version optional; remove `versioned`, and use `positions: "direct"` to require a read of the resource';
+  return undefined;
+}
+
+/** Returns a failure instead of throwing it, because a finished write must still be replayed. */
+export async function independenceOf<Command>(
+  { resource, disregardsIndependent }: PositionOptions<Command> & { resource: string },
+  command: Command,
+  report: Report,
+): Promise<Pick<Attempt, "disregardsIndependent" | "failure">> {
+  if (typeof disregardsIndependent !== "function") return { disregardsIndependent };
+
+  let result: unknown;
+  try {
+    // JavaScript callers can pass an async function, whose promise must not count as true.
+    result = await Promise.resolve(disregardsIndependent(command));
+  } catch (error) {
+    if (error instanceof Rejection) return { failure: error };
+    report(`\`disregardsIndependent\` of a write to ${resource} failed`, error);
+    const detail =
+      "the route's `disregardsIndependent` failed for this command; correct the command, or ask the service's owner to check the log";
+    return { failure: new Rejection("invalid_field", detail) };
+  }
+
+  if (typeof result === "boolean") return { disregardsIndependent: result };
+  const problem = "did not return a boolean";
+  report(`\`disregardsIndependent\` of a write to ${resource} ${problem}`, undefined);
+  const detail = `the route's \`disregardsIndependent\` ${problem}; ask the service's owner to correct it`;
+  return { failure: new Rejection("forbidden", detail) };
+}

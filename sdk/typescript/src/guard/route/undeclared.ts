@@ -1,0 +1,111 @@
+/** Agents' writes to the routes that are not guarded. */
+import type { Accounts } from "./accounts.js";
+import { debugGuard, warnAboutSetup } from "../common/diagnostics.js";
+import { type RequestHeaders, header } from "../common/headers.js";
+import { Rejection } from "../common/rejection.js";
+import { pathOf, templateOf } from "./route.js";
+
+const ENTRY = /^([A-Z]+) (?=\/)((?:\/(?:\{\w+\}|[^\s/{}*?#]*))*(?:\/\{\*\w+\})?)$/;
+const NO_LIST =
+  "agents can write unchecked through every route that is not guarded; list the write routes that they may " +
+  'use in the guard\'s option `unguarded`, such as ["POST /login"] or []';
+export const NOT_SERVED =
+  "`unguarded` covers only the requests that enter through the application of `guardRoutes`; pass the one " +
+  "that you serve, and add the routes of others with `under`";
+
+/** A method, and a path template with parameters in braces. */
+export interface RoutePattern {
+  method: string;
+  path: string;
+}
+
+export interface RequestHead {
+  method?: string;
+  url?: string;
+  headers: RequestHeaders;
+}
+
+export class UndeclaredRoutes {
+  readonly #listed: RoutePattern[] | undefined;
+  /** The writes that have passed because they had not authenticated as an agent. */
+  readonly #passed = new WeakMap<object, RequestHead>();
+
+  constructor(
+    entries: string[] | undefined,
+    private readonly accounts: Accounts,
+  ) {
+    if (entries === undefined) warnAboutSetup(NO_LIST);
+    else if (!Array.isArray(entries))
+      throw new TypeError('`unguarded` must be an array, such as ["POST /login"]');
+    this.#listed = entries?.map(parseEntry);
+  }
+
+  get isEnabled(): boolean {
+    return this.#listed !== undefined;
+  }
+
+  /** Returns whether an agent's request is rejected unless a guarded route serves it. */
+  needsGuard({ method = "", url = "" }: RequestHead): boolean {
+    return this.isEnabled && isWrite(method) && !this.#isListed(method, pathOf(url));
+  }
+
+  #isListed(method: string, path: string): boolean {
+    return this.#listed?.some((route) => matchesRoute(route, method, path)) ?? false;
+  }
+
+  /** Returns the rejection, if any, for a request that no guarded route serves. */
+  check(head: RequestHead, request: unknown): Rejection | undefined {
+    const { method = "", url = "", headers } = head;
+    if (!this.#listed || !isWrite(method)) return undefined;
+
+    const path = pathOf(url);
+    if (this.#isListed(method, path)) {
+      if ((header(headers, "Ringfence-Preview") ?? "false") === "false") return undefined;
+      return new Rejection(
+        "invalid_precondition",
+        "this route does not support `Ringfence-Preview`; the request was not executed",
+      );
+    }
+    if (!this.accounts.isKnownAgent(headers, request)) {
+      if (request && typeof request === "object") this.#passed.set(request, head);
+      return undefined;
+    }
+
+    debugGuard("rejected an agent's write to the undeclared route %s %s", method, path);
+    return new Rejection(
+      "forbidden",
+      `${method} ${path} is not guarded, so agents cannot write to it; the service's owner must guard the ` +
+        "route or list it in `unguarded`",
+      { field: "route" },
+    );
+  }
+
+  /** Throws if a request that has passed has since authenticated as an agent, as it can inside its handler. */
+  checkAgain(request: object): void {
+    const head = this.#passed.get(request);
+    const rejection = head && this.check(head, request);
+    if (rejection) throw rejection;
+  }
+}
+
+export function isWrite(method: string): boolean {
+  return method !== "GET" && method !== "HEAD" && method !== "OPTIONS";
+}
+
+export function matchesRoute(route: RoutePattern, method: string, path: string): boolean {
+  if (route.method !== method) return false;
+  const [expected, sent] = [route.path.split("/"), path.split("/")];
+  if (sent.length > expected.length && !expected.at(-1)?.startsWith("{*")) return false;
+  return expected.every((segment, index) =>
+    segment.startsWith("{") ? sent[index] : segment === sent[index],
+  );
+}
+
+function parseEntry(entry: string): RoutePattern {
+  // The application's routes spell a parameter as `:name`, so an entry may too.
+  const [, method, path] = ENTRY.exec(String(entry).replace(/\/[:*]\w+/g, templateOf)) ?? [];
+  if (method && path) return { method, path };
+  throw new TypeError(
+    `\`unguarded\` has the invalid entry ${JSON.stringify(entry)}; use a method and a path, such as "POST /hooks/{name}"`,
+  );
+}

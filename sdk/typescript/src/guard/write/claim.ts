@@ -1,0 +1,40 @@
+/** The handler's view of a claimed external effect. */
+import { createHash } from "node:crypto";
+import type { Attempt } from "./attempt.js";
+import type { GrantClaims } from "../cluster/verifier.js";
+
+/** The permission to perform an external effect once. It was committed before the handler was called. */
+export class Claim {
+  /** The idempotency key to send to the provider. Every attempt at the operation has the same one. */
+  readonly stableKey: string;
+  /** The verified claims of the caller's grant. */
+  readonly grant: GrantClaims;
+  /** The ID of the resource. Other guarded writes to it are rejected until the outcome is known. */
+  readonly resource: string;
+  /** The provider's ID for the effect. Set it to have it recorded with the outcome and in the receipt. */
+  reference: string | undefined;
+
+  /** @internal */
+  constructor(
+    attempt: Attempt,
+    /** Whether an earlier attempt was claimed and has no recorded outcome. */
+    readonly inDoubt: boolean,
+    /** Aborts halfway to the deadline, so that a later look-up finds a slow call. Pass it to the provider. */
+    readonly signal: AbortSignal,
+  ) {
+    this.grant = attempt.grant;
+    this.resource = attempt.resource;
+    this.stableKey = stableKey(attempt.grant, attempt.key);
+  }
+}
+
+/** Equals the Rust guard's key. Length prefixes keep the parts unambiguous. */
+export function stableKey({ iss, tenant, principal }: GrantClaims, key: string): string {
+  const hash = createHash("sha256").update("ringfence/stable-key/1\n");
+  for (const part of [iss, tenant, principal, key]) {
+    const length = Buffer.alloc(8);
+    length.writeBigUInt64BE(BigInt(Buffer.byteLength(part)));
+    hash.update(length).update(part);
+  }
+  return hash.digest("hex").slice(0, 32);
+}

@@ -1,0 +1,352 @@
+/** One attempt within its transaction: admission, the handler, the stored response and the receipt. */
+import type { KeyObject } from "node:crypto";
+import type { ClientBase } from "pg";
+import { type Attempt, claimMembers } from "./attempt.js";
+import { Batch } from "../database/batch.js";
+import { type Commit, asRejection, evaluate, raisedRefusal } from "../database/database.js";
+import type { PendingEvents } from "../cluster/fences.js";
+import { type HandlerServices, runHandler } from "./handler.js";
+import { type Decision, queueReceipt, receiptStep, rejected } from "../cluster/receipts.js";
+import type { RecentWrites } from "./recent.js";
+import { type Ending, OperationRecord, type RecordSettings, observe } from "./records.js";
+import { FinalRejection, Rejection } from "../common/rejection.js";
+import { sentHeaders } from "../common/replays.js";
+import {
+  type GuardResponse,
+  type WriteResult,
+  changedFields,
+  encodeRejection,
+  encodeResult,
+  withOutcome,
+  withPosition,
+} from "../common/response.js";
+import { Session } from "../database/session.js";
+import { enterEitherForm } from "./short-form.js";
+import {
+  type Permit,
+  type Refusal,
+  type StoredResult,
+  type Verdict,
+  checkProtection,
+  isAboutPositions,
+  rejectionFor,
+} from "../database/verdict.js";
+import { Write } from "./write.js";
+
+export type Handler = (write: Write) => Promise<WriteResult>;
+
+/** The committed claim of an external effect. `deadline` is on the clock of `performance.now()`. */
+export interface Claimed {
+  permit: Permit;
+  deadline: number;
+}
+
+/** An error is a value here, because the transaction must still commit the high-water marks. */
+export type Outcome = { response: GuardResponse; stored?: true } | { error: unknown } | Claimed;
+
+export interface Settings extends RecordSettings {
+  receiptKey?: KeyObject;
+  redirect: boolean;
+  prepare?: (db: ClientBase, request: unknown) => unknown;
+}
+
+interface Services extends HandlerServices {
+  recent: RecentWrites;
+  pending: PendingEvents;
+  warnOnce(message: string): void;
+}
+
+type Completion = Ending & { response: GuardResponse };
+
+const NO_STATEMENT = "the handler sent no statement to the guard's transaction";
+const CHANGED_OUTSIDE = "the resource changed while its handler wrote nothing in the guard's transaction";
+
+/** The handler has succeeded without the transaction, so it may have written past it. */
+class EscapedWrite extends Rejection {
+  constructor(evidence: string) {
+    super(
+      "internal",
+      `${evidence}, so the handler's changes, if any, were not checked; it and its helpers must take their ` +
+        "database from `guard.db`, with the request that it was given",
+    );
+  }
+}
+
+export class Execution {
+  readonly #record: OperationRecord;
+  readonly #session: Session;
+  readonly #write: Write;
+  /** Whether the handler may also use the client of the application's helper. */
+  readonly #hasHelper: boolean;
+
+  constructor(
+    private readonly db: ClientBase,
+    private readonly attempt: Attempt,
+    private readonly services: Services,
+    /** Absent if the application's helper began the transaction. */
+    private readonly commit: Commit | undefined,
+    private readonly committed: Promise<boolean>,
+  ) {
+    this.#record = new OperationRecord(db, attempt, services.settings);
+    this.#hasHelper = !commit;
+    this.#session = new Session(db, () => this.#record.role, attempt.protection);
+    this.#session.isPrepared = this.#hasHelper || services.settings.prepare !== undefined;
+    this.#write = new Write(this.#session, attempt);
+  }
+
+  /** Commits, leaves the transaction ready to commit, or throws. For an effect, `handler` checks the version. */
+  async run(handler: Handler): Promise<Outcome> {
+    await this.services.settings.prepare?.(this.db, this.attempt.request);
+    if (this.attempt.preview) return this.#preview(handler);
+    if (this.#hasHelper && this.attempt.versioned) {
+      // A transaction gets its ID with its first row lock, such as that of the helper's `FOR UPDATE`.
+      this.#session.mayHaveRead = await evaluate(this.db, "txid_current_if_assigned() IS NOT NULL");
+    }
+    const verdict = await this.#judge();
+    if (verdict.verdict === "done") return this.#replay(verdict);
+    if (verdict.verdict !== "permitted") return this.#reject(rejectionFor(verdict, this.attempt));
+    // The first claim has checked the version, and has blocked the resource since.
+    if (verdict.begun > 1) return this.#claim(verdict);
+
+    try {
+      checkProtection(verdict, this.attempt);
+      await this.#checkSpellings();
+      const completion = await this.#call(handler, verdict);
+      if (completion.response.status >= 400) return await this.#decline(completion.response);
+      if (this.#write.earlyRead || !this.#record.isDeferred || this.attempt.protection) {
+        await new Batch([this.#record.roleReset()]).run(this.db);
+      }
+      await this.#checkEarlyRead(completion.response);
+      return await (this.attempt.effect ? this.#claim(verdict) : this.#finish(completion));
+    } catch (error) {
+      if (this.commit?.mayHaveRun) throw error;
+      await this.db.query("ROLLBACK TO ringfence_write");
+      if (error instanceof EscapedWrite) return this.#leaveUnknown(error);
+      if (error instanceof FinalRejection) {
+        return this.#finish({ state: "failed", response: encodeRejection(await this.#describe(error)) });
+      }
+      await this.#record.free();
+      return this.#reject(error);
+    }
+  }
+
+  async #judge(): Promise<Verdict> {
+    const { failure } = this.attempt;
+    const failed: Refusal | undefined = failure && {
+      verdict: "refused",
+      error: failure.code,
+      rejection: failure,
+    };
+    // Memory comes first, because an event leaves it only after the database has it.
+    const refusal = failed ?? this.services.pending.refusalOf(this.attempt);
+    if (refusal) await this.db.query("SAVEPOINT ringfence_pending");
+    const verdict = await enterEitherForm(
+      this.attempt,
+      () => this.#record.enter(["SAVEPOINT ringfence_write"]),
+      (message) => this.services.warnOnce(message),
+    );
+    if ("version" in verdict) this.#write.seenVersion = verdict.version?.toString() ?? null;
+    // Any other refusal holds whatever the actions are, and may describe an earlier write with this key.
+    if (failed && verdict.verdict === "refused" && verdict.error.startsWith("approval_")) return failed;
+    if (verdict.verdict !== "permitted") return verdict;
+    if (refusal && (!refusal.withdrawn || verdict.needs_approval)) {
+      // Freeing the key instead would delete the record of an unknown effect.
+      await this.db.query("ROLLBACK TO ringfence_pending");
+      await observe(this.db, this.attempt.grant);
+      return refusal;
+    }
+    this.#write.versionFloor = verdict.version_floor ?? 0;
+    this.services.recent.noteFloor(this.#write.versionFloor);
+    return verdict;
+  }
+
+  async #call(handler: Handler, permit: Permit): Promise<Completion> {
+    const session = this.#session;
+    // A read that the guard cannot see still takes a turn of the event loop, unlike a value from middleware.
+    if (this.#hasHelper || this.attempt.alone) setImmediate(() => (session.mayHaveRead = true));
+    if (this.#hasHelper) session.protectClient();
+
+    // For an external effect, this is only the version check. The route's handler runs after the claim.
+    const route: Partial<Attempt> = this.attempt.effect ? {} : this.attempt;
+    const completion = await runHandler<Completion>(
+      this.services,
+      session,
+      route,
+      this.committed,
+      async () => {
+        const result = await handler(this.#write);
+        const response = withPosition(await encodeResult(result), permit.position);
+        return { state: "succeeded", response, changed: changedFields(result) };
+      },
+    );
+    if (completion.response.status < 400) this.#checkSuccess(permit);
+    return completion;
+  }
+
+  /** After a failure, a job would send the write again under a new key. */
+  async #leaveUnknown({ message }: EscapedWrite): Promise<Outcome> {
+    const { resource, action } = this.attempt;
+    this.services.warnOnce(
+      `a write with the action \`${action}\` has an unknown outcome, because ${message}`,
+    );
+    await this.#record.recordUnknown();
+    await this.#receipt({ stage: "accepted", state: "unknown", status: 409, error: "outcome_unknown" });
+    const detail = `the service's owner must resolve this write, because ${message}`;
+    return {
+      error: new Rejection("outcome_unknown", detail, { resource, state: "unknown", applied: "unknown" }),
+    };
+  }
+
+  /** An effect outlasts the resource's lock, and its claim blocks only the exact ID. */
+  async #checkSpellings(): Promise<void> {
+    if (this.attempt.effect && this.attempt.versioned && (await this.#record.isSpellingClaimed())) {
+      throw rejectionFor({ verdict: "refused", error: "operation_in_progress" }, this.attempt);
+    }
+  }
+
+  async #checkEarlyRead({ headers }: GuardResponse): Promise<void> {
+    const read = this.#write.earlyRead;
+    const newer = read && (await this.services.recent.newerVersion(this.db, this.attempt, read));
+    if (!newer) return;
+    // A creation that continues after the version of a deleted row has seen that row.
+    if (read.version === null && BigInt(new Map(headers).get("ringfence-version") ?? 0) > BigInt(newer))
+      return;
+    throw this.#write.mismatch(newer);
+  }
+
+  #checkFloor({ headers }: GuardResponse): void {
+    const { versionFloor, versions } = this.#write;
+    const version = versionFloor > 0 && new Map(headers).get("ringfence-version");
+    if (!version || Number(version) > versionFloor || versions.includes(version)) return;
+    this.services.warnOnce(
+      "a write issued a version that a restore may have lost, so an outdated read can match it; count with " +
+        `\`write.nextVersion\` or \`ringfence.next_version\`, or add ${versionFloor} to every stored version`,
+    );
+  }
+
+  /** Runs the database's last checks. A conflict that they find may be the handler's own write past the guard. */
+  async #settle<Result>(checks: () => Promise<Result>): Promise<Result> {
+    const { protection, effect, checkPositions } = this.attempt;
+    // A claim keeps a retry from repeating the write. So do read positions, because such a change has no writer.
+    const mayRepeat = protection && !effect && !checkPositions;
+    const wroteNothing = mayRepeat && !this.#session.hasWritten && (await this.#record.isUnchanged());
+    try {
+      return await checks();
+    } catch (error) {
+      const code = raisedRefusal(error)?.error;
+      if (wroteNothing && (code === "stale_version" || code === "busy"))
+        throw new EscapedWrite(CHANGED_OUTSIDE);
+      throw error;
+    }
+  }
+
+  #checkSuccess(permit: Permit): void {
+    // If the database has no row to compare, nothing else would reveal a write past the transaction.
+    if (this.attempt.protection && !this.attempt.effect && !permit.protected && !this.#session.hasQueries)
+      throw new EscapedWrite(NO_STATEMENT);
+    if (this.attempt.versioned && !this.attempt.protection && !this.#write.versionChecked) {
+      throw new Error(
+        "the handler did not check the version; call `write.fencedUpdate` or `write.checkVersion`, " +
+          "or set `versioned: false` on the route",
+      );
+    }
+  }
+
+  async #finish(completion: Completion): Promise<Outcome> {
+    const { state, response, changed } = completion;
+    if (this.attempt.protection && state === "succeeded") return this.#conclude(completion);
+    const decision: Decision = { stage: "completed", state, changed, ...response };
+    this.#checkFloor(response);
+    if (this.#record.isDeferred) await this.#complete(completion, decision);
+    else if (await this.#record.finish(completion)) await this.#receipt(decision);
+    else throw new Error("the handler ended the transaction; remove its COMMIT or ROLLBACK");
+    return { response: withOutcome(response, "created"), stored: true };
+  }
+
+  async #conclude(completion: Completion): Promise<Outcome> {
+    const response = await this.#settle(() => this.#record.conclude(completion));
+    await this.#receipt({ stage: "completed", state: "succeeded", changed: completion.changed, ...response });
+    return { response: withOutcome(response, "created"), stored: true };
+  }
+
+  #complete(completion: Completion, decision: Decision): Promise<unknown> {
+    const { receiptKey } = this.services.settings;
+    const steps = [this.#record.roleReset(), this.#record.completion(completion)];
+    if (receiptKey) steps.push(receiptStep(receiptKey, this.attempt, decision));
+    return this.commit ? this.commit.after(this.db, steps) : new Batch(steps).run(this.db);
+  }
+
+  async #decline(response: GuardResponse): Promise<Outcome> {
+    await this.db.query("ROLLBACK TO ringfence_write");
+    await this.#record.free();
+    await this.#receipt({ stage: "rejected", status: response.status });
+    return { response };
+  }
+
+  async #claim(permit: Permit): Promise<Claimed> {
+    const fromState = permit.begun > 1 ? "unknown" : undefined;
+    await this.#receipt({ stage: "accepted", fromState, state: "running" });
+    // The local clock is read first, so that the local deadline is never later than the stored one.
+    return { permit, deadline: performance.now() + (await this.#record.timeUntil(permit.deadline_unix_ms!)) };
+  }
+
+  async #replay({ status, headers: stored, body, state, outcome }: StoredResult): Promise<Outcome> {
+    const headers = sentHeaders(stored);
+    await this.#receipt({ stage: "replayed", state, status, headers });
+    return { response: withOutcome({ status, headers, body: Buffer.from(body, "base64") }, outcome) };
+  }
+
+  async #reject(error: unknown): Promise<Outcome> {
+    const rejection = asRejection(error, this.attempt);
+    await this.#receipt(rejected(rejection));
+    return { error: rejection ? await this.#describe(rejection) : error };
+  }
+
+  /** A preview admits propose-only grants, so nothing of it may be committed, not even marks. */
+  async #preview(handler: Handler): Promise<Outcome> {
+    let refused: Rejection | undefined;
+    await this.db.query("SAVEPOINT ringfence_preview");
+    try {
+      const verdict = await this.#judge();
+      if (verdict.verdict === "refused") refused = rejectionFor(verdict, this.attempt);
+      if (verdict.verdict === "permitted") {
+        checkProtection(verdict, this.attempt);
+        const { response } = await this.#call(handler, verdict);
+        if (response.status >= 400) return { response };
+        if (verdict.tracked) await this.#settle(() => this.#record.checkChanges());
+      }
+    } catch (error) {
+      refused = asRejection(error, this.attempt);
+      if (!refused || refused.status >= 500) return { error: refused ?? error };
+    } finally {
+      await this.db.query("ROLLBACK TO ringfence_preview");
+    }
+    const { command, fingerprint, resource, action } = this.attempt;
+    const body = {
+      command,
+      fingerprint,
+      resource,
+      action,
+      ...claimMembers(this.attempt),
+      version: this.#write.seenVersion,
+      refused: refused ? await this.#describe(refused) : null,
+    };
+    const response = await encodeResult({ body, headers: { "cache-control": "no-store" } });
+    return { response: withOutcome(response, "previewed") };
+  }
+
+  async #describe(rejection: Rejection): Promise<Rejection> {
+    const { code, message, members } = rejection;
+    const isAboutVersion = code === "stale_version" && !isAboutPositions(rejection);
+    const changed = isAboutVersion ? await this.#record.changedFields() : undefined;
+    return new Rejection(code, message, {
+      resource: this.attempt.resource,
+      changed_fields: changed,
+      ...members,
+    });
+  }
+
+  #receipt(decision: Decision): Promise<void> {
+    return queueReceipt(this.db, this.services.settings.receiptKey, this.attempt, decision);
+  }
+}

@@ -1,0 +1,51 @@
+/** The handler of an external effect on a protected route. Its changes commit together with the outcome. */
+import type { Attempt } from "./attempt.js";
+import { Batch } from "../database/batch.js";
+import type { Claim } from "./claim.js";
+import { inTransaction } from "../database/database.js";
+import type { Engine } from "./engine.js";
+import { runHandler } from "./handler.js";
+import { queueReceipt } from "../cluster/receipts.js";
+import { OperationRecord } from "./records.js";
+import { type GuardResponse, type WriteResult, encodeResult, withPosition } from "../common/response.js";
+import { Session } from "../database/session.js";
+import type { Permit } from "../database/verdict.js";
+
+/** Returns the recorded response. An error does not show whether the handler has called its provider. */
+export async function performProtected(
+  engine: Engine,
+  attempt: Attempt,
+  permit: Permit,
+  claim: Claim,
+  perform: (claim: Claim) => Promise<WriteResult>,
+): Promise<GuardResponse> {
+  const { pool, settings } = engine;
+  const recorded = inTransaction(pool, async (db) => {
+    await settings.prepare?.(db, attempt.request);
+    const record = new OperationRecord(db, attempt, settings, permit);
+    await record.resume();
+
+    const session = new Session(db, () => record.role, attempt.protection);
+    session.isPrepared = settings.prepare !== undefined;
+    const { response: result } = await runHandler(engine, session, attempt, committed, async () => ({
+      response: withPosition(await encodeResult(await perform(claim)), permit.position),
+    }));
+    if (result.status >= 400) throw new Error(`the handler responded with status ${result.status}`);
+
+    const ending = { state: "succeeded", reference: claim.reference?.toString() } as const;
+    await new Batch([record.roleReset()]).run(db);
+    const response = await record.conclude({ ...ending, response: result });
+    await queueReceipt(db, settings.receiptKey, attempt, {
+      stage: "completed",
+      fromState: "running",
+      ...ending,
+      ...response,
+    });
+    return response;
+  });
+  const committed: Promise<boolean> = recorded.then(
+    () => true,
+    () => false,
+  );
+  return recorded;
+}

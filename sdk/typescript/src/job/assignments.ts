@@ -1,0 +1,241 @@
+import { randomUUID } from "node:crypto";
+import type { Client } from "../client.js";
+import {
+  ForeignAssignment,
+  hasCode,
+  InvalidRequest,
+  LeaseLost,
+  STOP_ATTEMPT,
+  warnOnce,
+} from "../common/errors.js";
+import { declare } from "../request/route.js";
+import { Worker } from "./worker.js";
+import type { LeaseOptions } from "../lease/holder.js";
+import { isRunOver } from "../lease/keeper.js";
+import type { TakenLease } from "../lease.js";
+import { Revocations } from "../lease/revocations.js";
+import { takeovers } from "./takeover.js";
+import { rejectUnknown, type Scopes, writeSet } from "../common/options.js";
+import type { Run, Work } from "../run.js";
+import { checkDuration, now, sleep } from "../common/time.js";
+import type { Reply } from "../transport/call.js";
+import type { RunInfo } from "../common/types.js";
+
+const MAX_QUEUE_WAIT_MS = 300_000;
+const RETRY_MS = 250;
+const MAX_TAKE_PAUSE_MS = 1000;
+
+/** The options of `assignJob`. */
+export interface AssignJobOptions {
+  /**
+   * Whether to reopen a job that has finished or was canceled, and to let it repeat the writes that a restore of
+   * a service's database has lost. Default: false.
+   */
+  redo?: boolean;
+  /** The names of other tokens that may take the job. A final `*` matches any rest. Default: none. */
+  workers?: readonly string[];
+  /** Time for which the job waits for a worker, also after one has failed. At most 1 hour. Default: 10 minutes. */
+  expiresInMs?: number;
+  /** Time to wait for the write set. Default: a conflict fails immediately. */
+  waitMs?: number;
+  /** Time for the whole job, including its retries. Default: 1 day. */
+  lifetimeMs?: number;
+  /** The scopes within which the workers may act. Default: any. */
+  allow?: readonly string[];
+  /** Stops waiting. If the assignment was made meanwhile, it expires. */
+  signal?: AbortSignal;
+}
+
+/** The options of `assign`, which is superseded by `assignJob`. */
+export interface AssignOptions extends AssignJobOptions {
+  /** Whether to act as `assignJob`. Otherwise, a retry can skip or repeat a write. Default: false. */
+  strict?: boolean;
+}
+
+/** The options of `take`. */
+export interface TakeOptions extends Pick<LeaseOptions, "ttlMs" | "maxHoldMs" | "stallMs" | "signal"> {
+  /** Time to wait while another worker holds the job. Default: 60 s. */
+  waitMs?: number;
+  /**
+   * The queue's own count of attempts, such as BullMQ's `job.attemptsStarted`. A worker that gave a lower number is
+   * replaced without waiting, even if it hangs and still renews. Default: none.
+   */
+  attempt?: number;
+  /**
+   * The function that asks guarded services about a job's writes. Pass one that adds their credentials, if they
+   * need any. Default: the function and credentials of this attempt's last write to that origin, or the global `fetch`.
+   */
+  fetch?: typeof globalThis.fetch;
+  /**
+   * The names of the headers and query parameters that select a service's database, besides the usual ones such as
+   * `X-Tenant` and `region`. List a credential too if it selects one. With any list, even an empty one, the worker
+   * sends no probes. Default: it probes for such names.
+   */
+  routing?: readonly string[];
+}
+
+export async function assignJob(
+  client: Client,
+  name: string,
+  scopes: Scopes,
+  options: AssignJobOptions,
+): Promise<string> {
+  // Overriding `strict: false` silently would leave the caller's worker unable to write.
+  if ("strict" in options) {
+    throw new InvalidRequest("unknown_field", "`assignJob` has no option `strict`; remove it");
+  }
+  return assign(client, name, scopes, { ...options, strict: true });
+}
+
+export async function assign(
+  client: Client,
+  job: string,
+  scopes: Scopes,
+  options: AssignOptions,
+): Promise<string> {
+  const {
+    workers,
+    expiresInMs,
+    waitMs: totalMs = 0,
+    lifetimeMs,
+    allow,
+    strict,
+    redo,
+    signal,
+    ...rest
+  } = options;
+  rejectUnknown(rest);
+  if (!strict) warnNotStrict();
+  const request = {
+    job,
+    write_set: writeSet(scopes),
+    workers,
+    expires_in_ms: expiresInMs,
+    lifetime_ms: lifetimeMs,
+    allow,
+    // Older nodes reject these fields.
+    strict: strict || undefined,
+    redo: redo || undefined,
+  };
+  return reserve(client, "/v1/assignments", request, { totalMs, strict, signal });
+}
+
+/** Sends a request that opens a job until it has the write set, and returns the job's ID. */
+export async function reserve(
+  client: Client,
+  path: string,
+  request: { redo?: boolean },
+  { totalMs, strict, signal }: { totalMs: number; strict?: boolean; signal?: AbortSignal },
+): Promise<string> {
+  const deadline = now() + checkDuration("waitMs", totalMs);
+  for (;;) {
+    const waitMs = Math.ceil(Math.min(Math.max(0, deadline - now()), MAX_QUEUE_WAIT_MS));
+    // A resend with `redo` would revive a job that was canceled during the wait. So that request waits only as long as
+    // it must to reopen the job, and the next one continues without `redo`.
+    const isReopening = request.redo && waitMs > 0;
+    const call = { body: { ...request, wait_ms: isReopening ? 1 : waitMs }, waitMs, signal };
+    try {
+      return (await client.session.send<{ id: string }>("POST", path, call)).body.id;
+    } catch (error) {
+      // If the assignment ended while it waited, the next response shows whether it was canceled.
+      const hasEnded = strict && waitMs > 0 && hasCode(error, "run_ended", "canceled");
+      const mayWait = hasCode(error, "write_set_conflict") && (isReopening || now() + RETRY_MS < deadline);
+      if (!hasEnded && !mayWait) throw error;
+
+      if (isReopening) request.redo = undefined;
+      else await sleep(RETRY_MS, signal);
+    }
+  }
+}
+
+export async function take<T>(
+  client: Client,
+  assignment: string,
+  options: TakeOptions,
+  work: Work<TakenLease, T>,
+): Promise<T> {
+  const { fetch, routing, ...terms } = options;
+  const declared = routing === undefined ? undefined : declare(routing);
+  client.failedTakes.add(checkId(assignment));
+  const { body, sentAt } = await takeWhenFree(client, assignment, terms);
+  const info = body.leases?.[0];
+  // The response to a resend can come after the next takeover.
+  if (!info || !body.token) throw new LeaseLost(info?.id ?? `of ${assignment}`, "run_ended", STOP_ATTEMPT);
+  const attempt = Number(body.labels.strict_attempt ?? 0);
+  if (!attempt) warnNotStrict();
+
+  // Only a job that is not strict derives its keys by counting its writes.
+  const countingJob = attempt ? undefined : body.name;
+  const run = client.track(body.id, body.token, countingJob, Revocations.sharedBy(client.session));
+  return run.endAfter(async () => {
+    const lease = run.adopt({ body: { ...info, waited_ms: 0 }, sentAt }, body.name, options);
+    const takeover = { client, run, lease, writeSet: info.write_set, isFinished: false };
+    const job = () => takeovers.run(takeover, () => lease.during(() => work(lease)));
+    if (attempt) run.worker = new Worker(assignment, body.labels, lease, { fetch, declared });
+
+    const result = await (run.worker ? run.worker.run(job) : job());
+    if (!run.worker) await finish(run, lease, assignment);
+    client.failedTakes.delete(assignment);
+    takeover.isFinished = run.worker?.isFinished ?? true;
+    return result;
+  });
+}
+
+async function takeWhenFree(
+  client: Client,
+  assignment: string,
+  {
+    ttlMs,
+    maxHoldMs,
+    stallMs,
+    waitMs = 60_000,
+    attempt,
+    signal,
+    ...rest
+  }: Omit<TakeOptions, "fetch" | "routing">,
+): Promise<Reply<RunInfo & { token: string }>> {
+  rejectUnknown(rest);
+  const deadline = now() + checkDuration("waitMs", waitMs);
+  const terms = { ttl_ms: ttlMs, max_hold_ms: maxHoldMs, stall_ms: stallMs };
+  const call = {
+    body: { ...terms, strict: true, queue_attempt: attempt } as object,
+    key: randomUUID(),
+    signal,
+  };
+
+  for (let pauseMs = 100; ; pauseMs = Math.min(2 * pauseMs, MAX_TAKE_PAUSE_MS)) {
+    try {
+      return await client.session.send("POST", `/v1/assignments/${assignment}/take`, call);
+    } catch (error) {
+      // The node is too old to have strict assignments.
+      if (hasCode(error, "unknown_field") && call.body !== terms) call.body = terms;
+      else if (!hasCode(error, "write_set_conflict") || now() >= deadline) throw error;
+      else await sleep(Math.min(pauseMs, deadline - now()), signal);
+    }
+  }
+}
+
+function warnNotStrict(): void {
+  warnOnce(
+    "a retry of a job that is not strict can skip or repeat a write",
+    "assign it with `assignJob`, and make its writes in `step` or after `resume`",
+  );
+}
+
+async function finish(run: Run, lease: TakenLease, assignment: string): Promise<void> {
+  // The work may have returned early because the lease's signal aborted.
+  lease.check();
+  try {
+    await run.session.send("POST", `/v1/assignments/${assignment}/finish`);
+  } catch (error) {
+    throw isRunOver(error) ? new LeaseLost(lease.id, "run_ended", STOP_ATTEMPT) : error;
+  }
+}
+
+export function checkId(assignment: string): string {
+  if (typeof assignment === "string" && /^run_[0-9A-Z]{26}$/i.test(assignment)) return assignment;
+  throw new ForeignAssignment(
+    "foreign_assignment",
+    "the assignment is malformed; pass the ID that assignJob() returned",
+  );
+}

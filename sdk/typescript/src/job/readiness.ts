@@ -1,0 +1,87 @@
+/** Waiting until a job that has paused for approval is ready, and continuing it. */
+import { checkId, reserve } from "./assignments.js";
+import type { Client } from "../client.js";
+import {
+  ApprovalPending,
+  AssignmentCanceled,
+  AssignmentExpired,
+  AssignmentFinished,
+  AssignmentPaused,
+  Busy,
+  Conflict,
+  NotFound,
+  Unavailable,
+} from "../common/errors.js";
+import { rejectUnknown } from "../common/options.js";
+import { checkDuration, now, sleep } from "../common/time.js";
+import type { AssignedJob } from "../common/types.js";
+
+const MIN_POLL_MS = 50;
+const MAX_POLL_MS = 2000;
+
+/** The options of `waitUntilReady` and `continueJob`. */
+export interface JobWaitOptions {
+  /** Time to wait. Default: no limit in `waitUntilReady`, and 0 in `continueJob`. */
+  waitMs?: number;
+  /** Stops waiting. */
+  signal?: AbortSignal;
+}
+
+export function throwIfNeverReady({ job, state, is_paused, waits_for }: AssignedJob): void {
+  if (state === "finished") throw new AssignmentFinished("assignment_finished", `job "${job}" has finished`);
+  if (state === "canceled") throw new AssignmentCanceled("assignment_expired", `job "${job}" was canceled`);
+  // An open job can still pause or end.
+  if (state !== "expired" || waits_for?.length) return;
+
+  const problem = "waits for no approval, so it will not become ready; continue it with `continueJob`";
+  if (is_paused) throw new AssignmentPaused("assignment_expired", `job "${job}" is paused and ${problem}`);
+  throw new AssignmentExpired("assignment_expired", `job "${job}" has expired and ${problem}`);
+}
+
+export async function waitUntilReady(
+  client: Client,
+  assignment: string,
+  { waitMs = Infinity, signal, ...rest }: JobWaitOptions,
+): Promise<AssignedJob> {
+  rejectUnknown(rest);
+  const deadline = now() + checkDuration("waitMs", waitMs);
+  // Only the first read gives up early, so a wrong address fails, and a later outage does not end the wait.
+  let job = await client.getJob(checkId(assignment), { signal });
+  for (let pauseMs = MIN_POLL_MS; !job.is_ready; pauseMs = Math.min(2 * pauseMs, MAX_POLL_MS)) {
+    throwIfNeverReady(job);
+    if (now() >= deadline)
+      throw new ApprovalPending(
+        "approval_pending",
+        `job "${job.job}" is not ready; call again after the decision`,
+      );
+
+    await sleep(Math.min(pauseMs, deadline - now()), signal);
+    try {
+      job = await client.getJob(assignment, { signal });
+    } catch (error) {
+      if (!(error instanceof Unavailable || error instanceof Busy) || now() >= deadline) throw error;
+    }
+  }
+  return job;
+}
+
+export async function continueJob(
+  client: Client,
+  assignment: string,
+  { waitMs = 0, signal, ...rest }: JobWaitOptions,
+): Promise<string> {
+  rejectUnknown(rest);
+  const path = `/v1/assignments/${checkId(assignment)}/continue`;
+  try {
+    return await reserve(client, path, {}, { totalMs: waitMs, strict: true, signal });
+  } catch (cause) {
+    if (!(cause instanceof NotFound)) throw cause;
+    // If the job exists, the node lacks the route.
+    const { job } = await client.getJob(assignment, { signal });
+    throw new Conflict(
+      "invalid_transition",
+      `continuing job "${job}" needs a cluster at feature level 14; upgrade it, or assign the job again`,
+      { cause },
+    );
+  }
+}

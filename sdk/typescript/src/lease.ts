@@ -1,0 +1,285 @@
+import { ConfigurationError, isError, StepError } from "./common/errors.js";
+import type { History } from "./job/history.js";
+import { unrecordedWrite } from "./job/refusals.js";
+import type { Worker } from "./job/worker.js";
+import { stepKey } from "./keys/job.js";
+import { noteWrite } from "./request/invocation.js";
+import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
+import { rejectUnknown } from "./common/options.js";
+import type { Run, Work } from "./run.js";
+import { now } from "./common/time.js";
+import { readGatewayUrl } from "./transport/directory.js";
+import { quoteKey } from "./transport/wire.js";
+import type { LeaseInfo, PreviousHolder } from "./common/types.js";
+import type { Holder } from "./lease/holder.js";
+import type { LeaseState } from "./lease/state.js";
+
+/** These would give a child process the worker's own tokens, or the run or the keys of another job. */
+const NOT_INHERITED = ["RINGFENCE_DIR", "RINGFENCE_JOIN", "RINGFENCE_JOB", "RINGFENCE_HISTORY_FILE"];
+
+/** A lease that is renewed in the background until it is released or lost. */
+export class Lease {
+  /** The lease's ID. */
+  readonly id: string;
+  /** The fencing token. */
+  readonly fence: number;
+  /** Earlier holders that ended uncleanly, with their unknown operations. */
+  readonly previous: readonly PreviousHolder[];
+  readonly #run: Run;
+  readonly #holder: Holder;
+  readonly #state: LeaseState;
+  #released?: Promise<string>;
+
+  /** @internal */
+  constructor(run: Run, holder: Holder, state: LeaseState, info: LeaseInfo) {
+    this.id = state.id;
+    this.fence = state.fence;
+    this.previous = info.previous;
+    this.#run = run;
+    this.#holder = holder;
+    this.#state = state;
+  }
+
+  /** Aborts with `LeaseLost` once the lease is unusable, also by its release. */
+  get signal(): AbortSignal {
+    return this.#state.signal;
+  }
+
+  /** Why the lease is unusable, or `undefined` while it is held. */
+  get reason(): string | undefined {
+    return this.#state.reason();
+  }
+
+  /** Time until the local deadline, or 0 after a loss. */
+  get remainingMs(): number {
+    const at = now();
+    return this.#state.reason(at) ? 0 : this.#state.deadline - at;
+  }
+
+  /**
+   * The latest grant. Throws `LeaseLost` after a loss, and `ConfigurationError` with `grant: false`.
+   *
+   * In a job, use it only for reads, because the history does not see a request that you build yourself.
+   */
+  get grant(): string {
+    this.check();
+    if (this.#state.grant) return this.#state.grant;
+    throw new ConfigurationError(`lease ${this.id} has no grant; acquire it without \`grant: false\``);
+  }
+
+  /** Throws `LeaseLost` after a loss, even if the event loop has been blocked since. */
+  check(): void {
+    const { reason } = this;
+    if (reason) throw this.#state.lossError(reason);
+  }
+
+  /**
+   * Returns the headers for a request to a guarded target. Throws `LeaseLost` after a loss, and `StepError` in a job.
+   *
+   * @param key - The idempotency key, without which a write is rejected. Use a new one for each intended write, and
+   * the same one for its retries.
+   */
+  headers(key?: string): Record<string, string> {
+    if (this.worker) throw this.worker.refuse(unrecordedWrite("headers"));
+    if (key !== undefined) this.#run.keys.noteWrite(this.id);
+    noteWrite();
+    return { "Ringfence-Grant": this.grant, ...(key !== undefined && { "Idempotency-Key": quoteKey(key) }) };
+  }
+
+  /** Reports progress with the next renewal. With `stallMs`, call it well within that time. */
+  progress(): void {
+    this.#state.progress = (this.#state.progress ?? 0) + 1;
+  }
+
+  /** Like `Client.once`, under this lease. */
+  once<Input = void, Result = unknown>(
+    options: OnceOptions<Input>,
+    work: OnceWork<Input, Result>,
+  ): OnceFunction<Input, Result> {
+    return once({ client: this.#run.client, run: this.#run, lease: this }, options, work);
+  }
+
+  /** Releases the lease. If the cluster is unreachable, emits a warning and lets it expire. */
+  async release(): Promise<void> {
+    await this.#release();
+  }
+
+  /** Releases the lease, and throws `LeaseLost` if it was lost first. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    const reason = await this.#release();
+    if (reason !== "released") throw this.#state.lossError(reason);
+  }
+
+  /** @internal */
+  lossError(): Error {
+    return this.#state.lossError(this.reason ?? "ended");
+  }
+
+  /** @internal */
+  get run(): Run {
+    return this.#run;
+  }
+
+  /** @internal */
+  get worker(): Worker | undefined {
+    return this.#run.worker;
+  }
+
+  /** Runs a callback that works under this lease. @internal */
+  async during<T>(work: () => T | PromiseLike<T>): Promise<T> {
+    this.#state.callbacks++;
+    try {
+      return await work();
+    } catch (error) {
+      // Node's own APIs wrap the reason of an aborted signal.
+      const aborted = isError(error) && error.name === "AbortError" && this.signal.aborted;
+      throw aborted && error.cause === this.signal.reason ? error.cause : error;
+    } finally {
+      this.#state.callbacks--;
+    }
+  }
+
+  /** @internal */
+  interrupt(): void {
+    this.#state.lose("aborted");
+  }
+
+  #release(): Promise<string> {
+    return (this.#released ??= this.#holder.release(this.#state));
+  }
+}
+
+/** The options of a step. */
+export interface StepOptions {
+  /** The name of the step that this one reverses. Afterwards, both can run again under new keys. */
+  undoes?: string;
+  /** Whether the step is safe to run again, which it then does after a later step's write was rejected as stale. Default: false. */
+  rerunnable?: boolean;
+}
+
+/** The lease of a worker that has taken an assignment. */
+export class TakenLease extends Lease {
+  /** The job's name. */
+  readonly job: string;
+
+  /** @internal */
+  constructor(job: string, ...lease: ConstructorParameters<typeof Lease>) {
+    super(...lease);
+    this.job = job;
+  }
+
+  /** The cluster's number for this attempt, starting at 1, or `undefined` for a superseded, non-strict assignment. */
+  get attempt(): number | undefined {
+    return this.worker?.attempt;
+  }
+
+  /**
+   * Runs `work` as a named step of a job. If an attempt has finished the step, returns that result instead.
+   *
+   * `work` may read, call a model and make one write, with `guardFetch`, `gatewayFetch` or a run-once function. `input`
+   * identifies the effect, and must be the same in every attempt. Input and result can have the types that `once`
+   * accepts. The cluster stores the result, so it must be at most 32 KiB and contain no secret.
+   *
+   * An interrupted step runs again under the same key. If its first request took effect and the new one differs, that
+   * `fetch` throws `AlreadyWritten` with the first response. If `work` returns although its write was not confirmed,
+   * the step throws `WriteRejected` or `OutcomeUnknown`. After any error, the step can be called again.
+   *
+   * Throws `StepError` for another input, a name that this attempt has finished, a nested step, a second write, or a
+   * job that has called `resume`.
+   *
+   * @example
+   * for (const user of users) await lease.step(`notify-${user}`, user, notify);
+   */
+  step<Input, Result>(
+    name: string,
+    input: Input,
+    work: Work<Input, Result>,
+    options?: StepOptions & { undoes?: undefined },
+  ): Promise<Result>;
+  /**
+   * Runs a step that undoes another. Returns `undefined` without running if the original has had no effect, and throws
+   * `OutcomeUnknown` if that cannot be determined.
+   */
+  step<Input, Result>(
+    name: string,
+    input: Input,
+    work: Work<Input, Result>,
+    options: StepOptions,
+  ): Promise<Result | undefined>;
+  async step<Input>(
+    name: string,
+    input: Input,
+    work: Work<Input, unknown>,
+    { undoes, rerunnable, ...rest }: StepOptions = {},
+  ): Promise<unknown> {
+    rejectUnknown(rest);
+    if (typeof name !== "string" || typeof work !== "function")
+      throw new StepError(
+        "invalid_field",
+        'a step needs a name, an input and a function, as in `lease.step("notify-ann", "ann", notify)`',
+      );
+    return this.strictWorker("step").step(name, input, work, { undoes, rerunnable });
+  }
+
+  /**
+   * Returns the writes of a job so far, for an agent that plans afresh. Every later write is a new one.
+   *
+   * An unknown outcome is first looked up at the guard or the gateway, if that is possible. A write that is shown as not
+   * done can no longer take effect. Throws `StepError` if this attempt has called a step.
+   */
+  async resume(): Promise<History> {
+    return this.strictWorker("resume").resume();
+  }
+
+  /**
+   * Returns the environment in which `ringfence exec` and `ringfence mcp` act for this attempt.
+   *
+   * It is that of this process, with the attempt's credential as `RINGFENCE_TOKEN`. From now on, any client's gateway
+   * write with that credential is the write of the running step. It is rejected unless exactly one step is running.
+   * Throws `StepError` if the cluster needs an upgrade.
+   */
+  async env(): Promise<Record<string, string> & { RINGFENCE_TOKEN: string }> {
+    const worker = this.strictWorker("env");
+    worker.requireLevel12("`lease.env()`");
+    this.check();
+    await worker.adopt();
+
+    const { urls, dir, tls } = this.run.session.nodes;
+    const { ca, cert, key } = tls.files;
+    const gateway = process.env.RINGFENCE_GATEWAY_URL ?? (dir && readGatewayUrl(dir));
+    const files = { RINGFENCE_CA_FILE: ca, RINGFENCE_CLIENT_CERT_FILE: cert, RINGFENCE_CLIENT_KEY_FILE: key };
+    const variables = Object.entries({ ...process.env, ...files, RINGFENCE_GATEWAY_URL: gateway }).filter(
+      (pair): pair is [string, string] => pair[1] !== undefined && !NOT_INHERITED.includes(pair[0]),
+    );
+    return { ...Object.fromEntries(variables), RINGFENCE_URL: urls.join(), RINGFENCE_TOKEN: this.run.token };
+  }
+
+  /**
+   * Ends this attempt and frees the write set. `Client.continueJob` continues the job from its history.
+   *
+   * `approvals` are the requests that the job waits for, from `ApprovalPending` or `Unfinished`. The job is ready once
+   * any of them is no longer pending. Without the option it never becomes ready, and an empty list throws `InvalidRequest`.
+   *
+   * Return from the callback of `take` afterwards. Another `take` of this assignment throws `AssignmentPaused`. Throws
+   * `StepError` while a step is running or if the cluster needs an upgrade, and `OutcomeUnknown` while
+   * a step's write is unknown.
+   */
+  async pause(options?: { approvals?: readonly string[] }): Promise<void> {
+    return this.strictWorker("pause").pause(options?.approvals);
+  }
+
+  /** Superseded by `step`. Returns a key that all workers of a non-strict assignment share. A job throws `StepError`. */
+  key(step: string): string {
+    if (this.worker) throw this.worker.refuse(unrecordedWrite("key"));
+    return stepKey(this.job, step);
+  }
+
+  /** @internal */
+  strictWorker(method: string): Worker {
+    if (this.worker) return this.worker;
+    throw new StepError(
+      "invalid_transition",
+      `the job ${this.job} has no history, which \`lease.${method}()\` needs; assign it with \`assignJob\`, which sets \`strict: true\``,
+    );
+  }
+}
