@@ -9,7 +9,7 @@ import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from first_use.user import User
+from gateway.first_use.user import User
 from gateway.presets.git_servers import HttpBackend
 from harness import Binaries
 

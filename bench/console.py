@@ -28,13 +28,13 @@ from bench.gateway import BenchmarkError, Client, heading, row
 from bench.gateway_site import CLIENTS
 from playwright.sync_api import Browser, Page, Request
 
-from approvals.tenant import GATED, Run, Tenant
-from console.browser import DESKTOP, launch, sign_in_code
+from approvals.console.browser import DESKTOP, launch, sign_in_code
+from approvals.console_sessions.support import enqueue
+from approvals.rules.tenant import GATED, Run, Tenant
+from approvals.webhooks.receiver import Receiver
+from approvals.webhooks.support import count
 from harness import Binaries, Cluster, ConsoleClient, Process, wait_until
 from harness.console import CSRF_HEADER
-from sessions.support import enqueue
-from webhooks.receiver import Receiver
-from webhooks.support import count
 
 BASE_LEASES = 1000
 MAX_LEASES = 600_000

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from guard.proxies import nginx
+from guard.sql.proxies import nginx
 from harness import REPOSITORY, Api, Binaries, Cluster, Node, wait_until
 from harness.gateway import Gateway
 from harness.process import Process

@@ -9,10 +9,10 @@ from contextlib import ExitStack, closing
 
 import psycopg
 
-from guard.grants import COMPLETE
-from guard.support import migrations, value
+from guard.protected_tables.support import CONCLUDE, SCHEMA_0_1_5, admit, request, version
+from guard.sql.grants import COMPLETE
+from guard.sql.support import migrations, value
 from harness import Postgres
-from protect.support import CONCLUDE, SCHEMA_0_1_5, admit, request, version
 
 from .sdk_guard import TABLES, Cost, cpu_ms, mean, measure, report, serve
 

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import psycopg
 
-from guard.examples import Example
-from guard.grants import Grant, announce, observe
-from guard.support import CREATE, Releases, error_of, judge, migrations, value
+from guard.python_sdk.support import revoke
+from guard.sql.examples import Example
+from guard.sql.grants import Grant, announce, observe
+from guard.sql.support import CREATE, Releases, error_of, judge, migrations, value
 from harness import Binaries, Cluster, Postgres, wait_until
-from sdk_guard.support import revoke
 
 from .sdk_guard import TABLES, Cost, cpu_ms, mean, report
 

@@ -17,10 +17,10 @@ from pathlib import Path
 
 import psycopg
 
-from guard.examples import database_url
+from guard.python_sdk.library.support import JWKS, grant_for
+from guard.sql.examples import database_url
 from harness import REPOSITORY, Postgres, Process, reserve_port, wait_until
 from harness.api import HTTP
-from sdk_guard.library.support import JWKS, grant_for
 
 # A round alternates between the routes this often, so that both see the same machine load.
 TURNS_PER_ROUND = 4

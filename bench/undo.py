@@ -17,7 +17,7 @@ from email.utils import formatdate
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 from harness import Binaries, Cluster, Process
 from harness.gateway import Gateway, MockUpstream, Received, Reply
 

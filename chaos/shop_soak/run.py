@@ -14,7 +14,7 @@ import psycopg
 from harness import Api, Binaries, Cluster, Postgres, reserve_port, wait_until
 from harness.api import HTTP
 from harness.cluster import IDLE_TIMERS
-from queues.servers import redis_server
+from jobs.queues.servers import redis_server
 
 from . import faults, people
 from .checker import Change, History, Request, excess_attempts

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154
-# Builds the virtual machine of tests/e2e/systemd: a Debian 12 disk image and its kernel.
+# Builds the virtual machine of tests/e2e/operating/systemd: a Debian 12 disk image and its kernel.
 
 vm_packages=systemd-sysv,udev,dbus,sudo,procps,curl,ca-certificates,jq,nodejs
 

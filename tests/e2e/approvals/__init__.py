@@ -1,1 +1,1 @@
-"""Approvals and policies, from the cluster to the example targets."""
+"""Rules, approvals, the audit journal, and the console and webhooks that show them."""

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from guard.support import claims_of, set_rules
+from guard.sql.support import claims_of, set_rules
 from harness import wait_until
 
 from .levels import wait_level_raised

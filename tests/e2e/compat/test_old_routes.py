@@ -6,13 +6,13 @@ from contextlib import closing
 import pytest
 import ringfence
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import REPOSITORY, Cluster
 from harness.gateway import DROP, MockUpstream, Reply
-from jobs.driver import Driver, Lease
-from jobs.order import Order
-from jobs.sdks import SDKS
-from jobs.shop import GuardedShop
+from jobs.workers.driver import Driver, Lease
+from jobs.workers.order import Order
+from jobs.workers.sdks import SDKS
+from jobs.workers.shop import GuardedShop
 
 from .releases import RELEASES
 
@@ -41,7 +41,8 @@ def drivers(request, binaries, tmp_path_factory):
         subprocess.run(["node", "build.js"], cwd=tree / "sdk/typescript", check=True)
 
     program, script = SDKS[sdk].command(binaries)
-    released = ["env", f"PYTHONPATH={tree}/sdk/python/src", program, tree / script.relative_to(REPOSITORY)]
+    drivers = tree / "tests/e2e/jobs/drivers"
+    released = ["env", f"PYTHONPATH={tree}/sdk/python/src", program, drivers / script.name]
     with (
         closing(Driver(released, tree / "old.log")) as old,
         closing(Driver([program, script], tree / "new.log")) as new,

@@ -6,8 +6,8 @@ import psycopg
 import pytest
 from ringfence.guard import migrate
 
-from guard.support import judge
-from protect.support import OK, edit, request, version, write
+from guard.protected_tables.support import OK, edit, request, version, write
+from guard.sql.support import judge
 
 from .releases import matrix_since
 

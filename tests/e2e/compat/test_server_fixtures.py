@@ -6,10 +6,10 @@ from contextlib import closing
 
 import pytest
 
-from data_files.damage import is_compressed
 from harness import Api, wait_until
 from harness.gateway import MockUpstream
 from harness.selection import first_in_ci
+from operating.data_files.damage import is_compressed
 
 from .levels import HOLD, levels, wait_level_raised
 from .releases import RELEASES, matrix_since, oldest_and_newest_in_ci, since

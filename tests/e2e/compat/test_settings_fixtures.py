@@ -11,7 +11,7 @@ import yaml
 
 from gateway.real.support import program
 from harness import reserve_port
-from helm.chart import CHART
+from operating.helm.chart import CHART
 
 from .clock import SOON_AFTER_S, backdated
 from .releases import matrix_since

@@ -14,6 +14,7 @@ from .transparent.history import History
 from .transparent.jobs import StrictJobs
 from .transparent.owners import Owners
 from .transparent.protections import Protections
+from .transparent.ready_jobs import ReadyJobs
 from .transparent.undos import Undos
 from .transparent.upstreams import TOOLS, Upstreams
 from .transparent.waiting_jobs import WaitingJobs
@@ -65,6 +66,13 @@ def test_paused_and_stuck_jobs_continue(resume, release):
 @at_both_levels
 def test_jobs_keep_their_ids_budgets_approvals_and_private_scopes(resume, release):
     resume(ContinuedJobs, release.read_json("continued-jobs.json.xz"))
+
+
+@pytest.mark.matrix
+@matrix_since("0.1.7")
+@at_both_levels
+def test_ready_jobs_keep_their_options_and_approvals_keep_their_positions(resume, release):
+    resume(ReadyJobs, release.read_json("ready-jobs.json.xz"))
 
 
 @matrix_since("0.1.4")

@@ -20,6 +20,7 @@ from .transparent.jobs import StrictJobs
 from .transparent.load import TransparentLoad
 from .transparent.owners import Owners
 from .transparent.protections import Protections
+from .transparent.ready_jobs import ReadyJobs
 from .transparent.undos import Undos
 from .transparent.upstreams import Upstreams
 from .transparent.waiting_jobs import WaitingJobs
@@ -33,6 +34,7 @@ KINDS = {
     Owners: 11,
     WaitingJobs: 12,
     ContinuedJobs: 13,
+    ReadyJobs: 14,
 }
 
 

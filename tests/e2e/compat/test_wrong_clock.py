@@ -2,8 +2,8 @@
 
 import pytest
 
-from maintenance.clock import Clock
-from maintenance.restores import back_up_after_a_wrong_clock, lose_data, next_fence, restore
+from operating.maintenance.clock import Clock
+from operating.maintenance.restores import back_up_after_a_wrong_clock, lose_data, next_fence, restore
 
 
 @pytest.mark.parametrize("source", ["backup", "data directory"])

@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from first_use.user import User
+from gateway.first_use.user import User
 from gateway.presets.git_servers import OWNER, HttpBackend
 from harness import wait_until
 

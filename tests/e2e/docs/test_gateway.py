@@ -46,7 +46,7 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
         assert shell.wait(120) == 0, shell.stderr
         return shell.stdout
 
-    # The part about presets is in test_exec.py, and tests/e2e/together drafts the guarded service.
+    # The part about presets is in test_exec.py, and tests/e2e/jobs/together drafts the guarded service.
     api, check, up, *commands, _, init = guide("sh")[3:]
     transparent, explicit = guide("toml")
     cleanup.callback(start(api).kill)

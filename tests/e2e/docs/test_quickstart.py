@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from first_use.project import Project
 from gateway.collisions.runner import finish
+from gateway.first_use.project import Project
 from harness import REPOSITORY
 
 from .pages import blocks, read

@@ -7,7 +7,7 @@ from threading import Thread
 import pytest
 from playwright.sync_api import expect
 
-from console.browser import Pages, launch
+from approvals.console.browser import Pages, launch
 from harness import wait_until
 from harness.api import HTTP
 from harness.selection import first_in_ci

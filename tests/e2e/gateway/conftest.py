@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 from harness import Binaries, Cluster
 from harness.cluster import IDLE_TIMERS
 from harness.gateway import Gateway, MockUpstream

@@ -7,7 +7,7 @@ from typing import Any
 
 import httpx
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 from harness import wait_until
 from harness.gateway import Gateway
 

@@ -2,7 +2,7 @@
 
 import httpx
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import wait_until
 from harness.gateway import DROP, Reply
 

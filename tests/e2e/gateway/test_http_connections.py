@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 import httpx
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness import wait_until
 from harness.api import HTTP
 from harness.gateway import MockUpstream, Reply

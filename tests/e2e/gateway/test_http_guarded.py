@@ -2,7 +2,7 @@
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness.api import HTTP
 from harness.gateway import DROP, Reply
 

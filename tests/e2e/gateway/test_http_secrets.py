@@ -6,8 +6,8 @@ import json
 from contextlib import closing
 from urllib.parse import quote, quote_plus
 
-from approvals.tenant import Tenant
-from audit.exports import export, records
+from approvals.audit.exports import export, records
+from approvals.rules.tenant import Tenant
 from harness.gateway import MockUpstream, Reply
 
 from .http_support import SECRET, masked

@@ -8,10 +8,10 @@ from contextlib import closing
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness import holds_for, wait_until
 from harness.gateway import DROP, Reply
-from holders.mcp_host import McpHost
+from leases.holders.mcp_host import McpHost
 
 from .http_support import masked
 from .real.sshd import Sshd

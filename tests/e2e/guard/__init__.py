@@ -1,1 +1,1 @@
-"""The guard with real PostgreSQL, nginx and PgBouncer."""
+"""The guard in each language, on real databases and web frameworks."""

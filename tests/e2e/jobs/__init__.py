@@ -1,1 +1,1 @@
-"""Scenarios that the worker of a strict job must pass in every SDK."""
+"""Jobs and agents, on real workers, queues and agent frameworks."""

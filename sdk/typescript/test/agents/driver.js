@@ -1,4 +1,4 @@
-// Runs the rule for the scenarios in tests/e2e/agent_jobs, whose drivers.py has the same driver for Python.
+// Runs the rule for the scenarios in tests/e2e/jobs/agents, whose drivers.py has the same driver for Python.
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 import { Client, gatewayFetch, guardFetch, NoEffect } from "ringfence";

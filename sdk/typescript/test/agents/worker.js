@@ -1,4 +1,4 @@
-// The AI SDK's worker for tests/e2e/agent_jobs/test_frameworks.py. It prints the outcome of one attempt.
+// The AI SDK's worker for tests/e2e/jobs/agents/test_frameworks.py. It prints the outcome of one attempt.
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { Client, gatewayFetch } from "ringfence";
 import { AgentJob, isRefusal, Unfinished } from "ringfence/ai";

@@ -1,4 +1,4 @@
-// The parts of a strict job that depend on JavaScript. The scenarios in tests/e2e/jobs cover the rest.
+// The parts of a strict job that depend on JavaScript. The scenarios in tests/e2e/jobs/workers cover the rest.
 import assert from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
 import { readFileSync } from "node:fs";

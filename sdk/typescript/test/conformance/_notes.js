@@ -1,4 +1,4 @@
-// The parts of the notes service that do not depend on its framework. See tests/e2e/conformance/README.md.
+// The parts of the notes service that do not depend on its framework. See tests/e2e/guard/conformance/README.md.
 import { Readable } from "node:stream";
 import { setTimeout as sleep } from "node:timers/promises";
 import pg from "pg";

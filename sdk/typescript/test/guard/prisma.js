@@ -1,9 +1,9 @@
-// tests/e2e/prisma runs this file.
+// tests/e2e/guard/prisma runs this file.
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 import { migrate } from "ringfence/guard";
 // This client has its own copy of Prisma's runtime.
-import { PrismaClient as OutputClient } from "../../../../tests/e2e/prisma/stack/node_modules/.prisma-output/index.js";
+import { PrismaClient as OutputClient } from "../../../../tests/e2e/guard/prisma/stack/node_modules/.prisma-output/index.js";
 import { TABLES } from "../conformance/_notes.js";
 import { PrismaClient, PrismaPg, pg } from "../conformance/_prisma.js";
 import { until } from "../support/wait.js";

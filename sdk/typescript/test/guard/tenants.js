@@ -1,5 +1,5 @@
 // Overlapping requests of people and agents in two tenants, with and without the guard. The rows judge the result.
-// tests/e2e/prisma runs this file as `node tenants.js FRAMEWORK LIBRARY FORM SEED`.
+// tests/e2e/guard/prisma runs this file as `node tenants.js FRAMEWORK LIBRARY FORM SEED`.
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";

@@ -1,4 +1,4 @@
-// The handlers of tests/e2e/habits/table.py on Express and `pg`. See the README in that directory.
+// The handlers of tests/e2e/guard/handler_habits/table.py on Express and `pg`. See the README in that directory.
 import express from "express";
 import pg from "pg";
 import { Guard, guardRoutes } from "ringfence/express";

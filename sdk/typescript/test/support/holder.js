@@ -1,4 +1,4 @@
-// The counterpart of tests/e2e/sdk_rotation/holder.py.
+// The counterpart of tests/e2e/operating/sdk_rotation/holder.py.
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, gatewayFetch } from "ringfence";

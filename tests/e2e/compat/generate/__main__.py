@@ -31,7 +31,6 @@ GROUPS = {
     "compressed": compressed.write,
     "settling": transparent.write_settling,
     "archived-jobs": archived_jobs.write,
-    "renewed-jobs": archived_jobs.write_renewed,
     "protected": protected.write,
     "up": up.write,
     "added": added.write,

@@ -1,64 +1,48 @@
-"""Writes nodes with paused and stuck jobs in the archive."""
+"""Writes a node with paused and stuck jobs in the archive."""
 
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from harness import Cluster, wait_until
+from harness import Cluster
 
-from ..levels import HOLD
-from ..replication import CONFIG, snapshots
+from ..replication import CONFIG, append_entries
 from ..transparent.actors import Actors, new_record
 from ..transparent.continued_jobs import ContinuedJobs
+from ..transparent.ready_jobs import ReadyJobs
 from ..transparent.upstreams import Upstreams
-from ..transparent.waiting_jobs import PAUSED, WaitingJobs
+from ..transparent.waiting_jobs import WaitingJobs
 from ..workload import Json
 from .build import Build
 from .files import pack_node, write_json
 
-# An ended job moves to the archive once this many others have ended after it.
-RECENT_JOBS = 1000
-# The last level at which the archive does not keep a paused job beyond its retention.
-EXPIRING_LEVEL = 12
-ARCHIVED = "ringfence_archived_operations"
+# By the name of their file.
+KINDS: dict[str, type[Actors]] = {"jobs": WaitingJobs, "continued-jobs": ContinuedJobs, "ready-jobs": ReadyJobs}
+# A test build then archives a job as soon as it ends, instead of after a thousand others that would fill the fixture.
+SMALL_CACHE = "RINGFENCE_SMALL_ARCHIVE_CACHE"
 
 
 def write(build: Build, scratch: Path, output: Path) -> None:
     """Write a node and its backup, with the same jobs in the archive and in memory."""
-    with ExitStack() as stack:
-        cluster = stack.enter_context(closing(Cluster(scratch, build.binaries, 1, CONFIG))).start()
-        waiting = {"archived": _leave(cluster, WaitingJobs, "archived")}
-        continued = {"archived": _leave(cluster, ContinuedJobs, "continued-archived")}
-        _end_other_jobs(cluster)
-        waiting["recent"] = _leave(cluster, WaitingJobs, "recent")
-        continued["recent"] = _leave(cluster, ContinuedJobs, "continued-recent")
+    with closing(Cluster(scratch, build.binaries, 1, CONFIG)) as cluster:
+        [node] = cluster.nodes
+        node.env[SMALL_CACHE] = "1"
+        cluster.start()
+        archived = {name: _leave(cluster, kind, f"{name}-archived") for name, kind in KINDS.items()}
+        assert node.metric("ringfence_archived_operations"), "no job has left memory; build with --all-features"
+
+        # The log of those jobs would replay differently without the variable, so a snapshot must cover it.
+        append_entries(cluster, cluster.run(), 250)
+        node.stop()
+        del node.env[SMALL_CACHE]
+        node.start().wait_ready()
+
+        for name, kind in KINDS.items():
+            records = {"archived": archived[name], "recent": _leave(cluster, kind, f"{name}-recent")}
+            write_json(scratch / f"{name}.json", records)
         cluster.cli("cluster", "backup", scratch / "cluster.backup")
 
-    files = [scratch / name for name in ("jobs.json", "continued-jobs.json", "cluster.backup")]
-    write_json(files[0], waiting)
-    write_json(files[1], continued)
-    pack_node(output / "archived-jobs.tar.xz", cluster, *files)
-
-
-def write_renewed(build: Build, scratch: Path, output: Path) -> None:
-    """Write a node whose log moves archived jobs to the end of the archive.
-
-    The leader does that after a job's retention, and also when the level rises, which takes no week.
-    """
-    with closing(Cluster(scratch, build.binaries, 1, CONFIG | {HOLD: EXPIRING_LEVEL})) as cluster:
-        [node] = cluster.start().nodes
-        write_json(scratch / "jobs.json", _leave(cluster, WaitingJobs, "renewed"))
-        _end_other_jobs(cluster)
-        archived = node.metrics()[ARCHIVED]
-        node.stop()
-
-        before = snapshots(node)
-        del node.config[HOLD]
-        node.config["raft.snapshot_every"] = 200_000
-        node.start().wait_ready()
-        goal = archived + len(PAUSED)
-        wait_until("the jobs are renewed", lambda: node.metrics()[ARCHIVED] > goal)
-    assert snapshots(node) == before, "the renewals must be in the log only"
-    pack_node(output / "renewed-jobs.tar.xz", cluster, scratch / "jobs.json")
+    files = [scratch / f"{name}.json" for name in KINDS]
+    pack_node(output / "archived-jobs.tar.xz", cluster, *files, scratch / "cluster.backup")
 
 
 def _leave(cluster: Cluster, kind: type[Actors], prefix: str) -> Json:
@@ -67,12 +51,3 @@ def _leave(cluster: Cluster, kind: type[Actors], prefix: str) -> Json:
         upstreams = Upstreams(cluster, stack, directory)
         gateway = upstreams.gateway("gateway", upstreams.new_config()).start()
         return kind(cluster, gateway, upstreams, new_record(cluster, "default", prefix)).leave()
-
-
-def _end_other_jobs(cluster: Cluster) -> None:
-    filler = cluster.role("orchestrator", tenant="filler")
-    for number in range(RECENT_JOBS):
-        body = {"job": str(number), "strict": True, "write_set": [{"scope": "a/b", "mode": "exclusive"}]}
-        job = filler.call("POST", "/v1/assignments", body)["id"]
-        filler.call("POST", f"/v1/runs/{job}/end", {"reason": "canceled"})
-    assert cluster.nodes[0].metric(ARCHIVED), "no job has left memory"

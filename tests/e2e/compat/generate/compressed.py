@@ -7,10 +7,10 @@ would not shrink in the fixture.
 from contextlib import closing
 from pathlib import Path
 
-from capacity.history import finish_many
-from data_files.damage import is_compressed
-from data_files.populated import finish_bulky, segments
 from harness import Api, Cluster, Node, wait_until
+from operating.capacity.history import finish_many
+from operating.data_files.damage import is_compressed
+from operating.data_files.populated import finish_bulky, segments
 
 from ..replication import CONFIG, append_entries
 from ..state import visible_state

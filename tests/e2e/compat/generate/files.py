@@ -10,10 +10,12 @@ from typing import Any
 from harness import Cluster
 
 SECRETS = ("signing.pem", "audit.key", "operator.token")
+# Its dictionary spans the padding of the log segments, so it finds the IDs that a snapshot repeats.
+PRESET = 9
 
 
 def write_bytes(file: Path, data: bytes) -> None:
-    file.write_bytes(lzma.compress(data) if file.suffix == ".xz" else data)
+    file.write_bytes(lzma.compress(data, preset=PRESET) if file.suffix == ".xz" else data)
 
 
 def write_json(file: Path, value: Any) -> None:
@@ -28,7 +30,7 @@ def pack(file: Path, paths: Iterable[Path]) -> None:
         member.uname = member.gname = ""
         return None if member.name.endswith(".log") else member
 
-    with tarfile.open(file, "w:xz") as archive:
+    with tarfile.open(file, "w:xz", preset=PRESET) as archive:
         for path in sorted(paths):
             archive.add(path, path.name, filter=anonymise)
 

@@ -4,9 +4,9 @@ import json
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from capacity.history import finish_many
 from harness import Api, Cluster, Node, wait_until
 from harness.gateway import MockUpstream
+from operating.capacity.history import finish_many
 
 from .. import client_frames
 from ..framing import frame, varint

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import psycopg
 
-from guard.support import value
+from guard.protected_tables import support
+from guard.protected_tables.support import edit, request, version
+from guard.sql.support import value
 from harness import Postgres
-from protect import support
-from protect.support import edit, request, version
 
 from .build import Build
 from .files import write_bytes, write_json

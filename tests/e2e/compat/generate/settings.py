@@ -6,7 +6,7 @@ import shutil
 from pathlib import Path
 
 from gateway.real.sshd import KeyPair
-from helm.chart import variants
+from operating.helm.chart import variants
 
 from ..transparent.presets import PRESETS, SECRET_FILES, preset_writes
 from ..transparent.upstreams import preset_config

@@ -11,6 +11,7 @@ from ..transparent.history import History
 from ..transparent.jobs import StrictJobs
 from ..transparent.owners import Owners
 from ..transparent.protections import Protections
+from ..transparent.ready_jobs import ReadyJobs
 from ..transparent.undos import Undos
 from ..transparent.upstreams import Upstreams
 from ..transparent.waiting_jobs import WaitingJobs
@@ -26,6 +27,7 @@ KINDS: dict[str, type[Actors]] = {
     "owners": Owners,
     "waiting-jobs": WaitingJobs,
     "continued-jobs": ContinuedJobs,
+    "ready-jobs": ReadyJobs,
 }
 
 

@@ -36,6 +36,7 @@ class Suite:
         return run_pytest(tree, [*files, "-k", keyword], bin_dir)
 
 
+# These paths are in a release's tree. Up to 0.1.7, its tests were not grouped by the manual's parts.
 ADDITIONS = "tests/e2e/additions"
 CLIENT = "tests/e2e/sdk_python"
 CONFORMANCE = "tests/e2e/conformance"

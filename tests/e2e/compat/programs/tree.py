@@ -20,8 +20,9 @@ CURRENT = (
     # Installed by scripts/setup.
     "sdk/typescript/node_modules",
     "target",
-    "tests/e2e/prisma/stack/node_modules",
 )
+# Releases up to 0.1.7 look for Prisma in the first place.
+PRISMA = ("tests/e2e/prisma/stack/node_modules", "tests/e2e/guard/prisma/stack/node_modules")
 # These tests reach into a private package that has moved. They follow it, so that their checks still run.
 MOVED = {
     "tests/e2e/sdk_python/strict/test_*.py": ("ringfence._strict.", "ringfence._job."),
@@ -41,9 +42,9 @@ def extract(release: Release, tree: Path) -> Path:
     # Some tests read an earlier release from the history.
     subprocess.run(["git", "clone", "--quiet", "--shared", "--no-checkout", REPOSITORY, tree], check=True)
     subprocess.run(["tar", "-x"], cwd=tree, input=archive.stdout, check=True)
-    for path in CURRENT:
+    for path, current in (*zip(CURRENT, CURRENT, strict=True), PRISMA):
         (tree / path).parent.mkdir(parents=True, exist_ok=True)
-        (tree / path).symlink_to(REPOSITORY / path)
+        (tree / path).symlink_to(REPOSITORY / current)
     for pattern, (old, new) in MOVED.items():
         for file in tree.glob(pattern):
             file.write_text(file.read_text().replace(old, new))

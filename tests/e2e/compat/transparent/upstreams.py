@@ -17,6 +17,7 @@ from ..shop import SECRETS, Shop
 from .presets import PRESETS, SECRET_FILES
 
 STATEFUL_LEVEL = 11
+GUARDED_LEVEL = 14
 # The fixtures pin the digest of `write`, so its definition must not change.
 TOOLS = [
     {"name": "read", "inputSchema": {"type": "object"}},
@@ -66,6 +67,8 @@ class Upstreams:
         binaries, config = self._cluster.binaries, Path(__file__).with_name("gateway.toml").read_text()
         if min(levels(self._cluster)) >= STATEFUL_LEVEL:
             config += Path(__file__).with_name("stateful.toml").read_text()
+        if min(levels(self._cluster)) >= GUARDED_LEVEL:
+            config += Path(__file__).with_name("guarded.toml").read_text()
         for preset in PRESETS:
             text = preset_config(binaries, preset)
             config += text[text.index("\n[upstreams.") :]
@@ -79,7 +82,7 @@ class Upstreams:
         assert self.notes.http
         files = dict.fromkeys(["docs.secret", *SECRET_FILES], SECRETS["shop.token"])
         gateway = Gateway(self._directory / name, self._cluster, "", files, tenant)
-        ports = {f"{host}.test:80": self.shop.port for host in ("docs", "gated", *PRESETS.values())}
+        ports = {f"{host}.test:80": self.shop.port for host in ("docs", "gated", "guarded", *PRESETS.values())}
         if "[upstreams.forge]" in config:
             gateway.write_file("forge.secret", HttpBackend.password)
             ports |= {f"{host}.test:80": store.relay.port for host, store in self.stores.items()}

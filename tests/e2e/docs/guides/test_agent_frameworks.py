@@ -1,4 +1,4 @@
-"""The programs in docs/guides/agent-frameworks.md. tests/e2e/sdk_examples runs its commands."""
+"""The programs in docs/guides/agent-frameworks.md. tests/e2e/jobs/examples runs its commands."""
 
 import pytest
 

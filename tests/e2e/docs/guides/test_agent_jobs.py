@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from agent_jobs.shop import OFFLINE
 from harness import REPOSITORY, wait_until
 from harness.api import HTTP
+from jobs.agents.shop import OFFLINE
 
 from ..pages import blocks
 from . import runs

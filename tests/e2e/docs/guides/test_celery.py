@@ -1,6 +1,6 @@
 """The programs in docs/guides/celery.md."""
 
-from queues.servers import redis_server
+from jobs.queues.servers import redis_server
 
 from . import runs
 

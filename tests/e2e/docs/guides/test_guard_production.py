@@ -2,7 +2,7 @@
 
 import json
 
-from guard.support import attempt_for
+from guard.sql.support import attempt_for
 
 from . import runs
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from queues.servers import temporal_server
+from jobs.queues.servers import temporal_server
 
 from . import runs
 

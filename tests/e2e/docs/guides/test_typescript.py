@@ -6,7 +6,7 @@ import pytest
 
 from harness import wait_until
 from harness.gateway import Reply
-from queues.servers import redis_server
+from jobs.queues.servers import redis_server
 
 from . import runs
 

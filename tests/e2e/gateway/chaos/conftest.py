@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness.gateway import Gateway, MockUpstream
 
 from ..real.sshd import Sshd

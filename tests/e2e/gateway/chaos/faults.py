@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Protocol
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import wait_until
 from harness.gateway import Gateway
 

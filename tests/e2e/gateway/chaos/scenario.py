@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from gateway.real.sshd import Sshd
 from harness import Proxy, wait_until
 from harness.gateway import Gateway, MockUpstream, Received, Reply

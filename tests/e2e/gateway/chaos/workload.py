@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 import httpx
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 from harness import Api
 from harness.api import HTTP
 

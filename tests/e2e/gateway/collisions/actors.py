@@ -10,7 +10,7 @@ from subprocess import CompletedProcess
 
 import pytest
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 from harness import Process
 from harness.gateway import Gateway
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import Process
 from harness.gateway import Gateway
 

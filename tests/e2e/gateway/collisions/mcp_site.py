@@ -10,7 +10,7 @@ from subprocess import CompletedProcess
 from typing import Any
 from uuid import uuid4
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 from harness import Cluster
 from harness.gateway import Gateway
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness.gateway import Gateway
 
 from ..presets.github_stripe_support import Start, direct_starter

@@ -10,7 +10,7 @@ from functools import cached_property
 from pathlib import Path
 from subprocess import CompletedProcess
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 from harness import Process, reserve_port
 from harness.gateway import Gateway
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness.selection import first_in_ci
 
 from ..presets.exec_support import operations

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from harness.gateway import Received
-from maintenance.files import replace
+from operating.maintenance.files import replace
 
 CONVENTIONS = ("kubernetes", "aws")
 LIFETIME_S = 3600

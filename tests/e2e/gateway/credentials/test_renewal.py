@@ -4,8 +4,8 @@ import pytest
 
 from harness import wait_until
 from harness.gateway import Reply
-from maintenance.clock import Clock
-from maintenance.doctor import Doctor
+from operating.maintenance.clock import Clock
+from operating.maintenance.doctor import Doctor
 
 from ..http_support import BEARER, masked, result
 from ..presets.conftest import launch as launch

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Self
 
-from confine.account import plain
-from first_use.project import Project
+from gateway.confine.account import plain
+from gateway.first_use.project import Project
 from harness import Binaries, wait_until
 
 from ..presets.git_servers import ENV, HOST, OWNER

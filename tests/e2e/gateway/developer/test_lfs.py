@@ -4,7 +4,7 @@ import base64
 
 import pytest
 
-from confine.account import CURL
+from gateway.confine.account import CURL
 from harness.selection import first_in_ci
 
 from ..faults.injector import Fault

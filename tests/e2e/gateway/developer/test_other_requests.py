@@ -2,7 +2,7 @@
 
 import pytest
 
-from confine.account import CURL
+from gateway.confine.account import CURL
 from harness import wait_until
 
 from .developer import CONFINE

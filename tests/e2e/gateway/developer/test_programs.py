@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from confine.account import plain
+from gateway.confine.account import plain
 from harness import wait_until
 from harness.selection import in_ci
 

@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from confine.account import plain
+from gateway.confine.account import plain
 from harness.selection import in_ci
 
 from ..faults.injector import Injector, error

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from confine.account import plain
+from gateway.confine.account import plain
 from harness import wait_until
 from harness.selection import in_ci
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from confine.account import plain
+from gateway.confine.account import plain
 from harness.gateway import Reply
 from harness.selection import in_ci
 

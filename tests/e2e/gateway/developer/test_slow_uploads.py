@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from confine.account import plain
+from gateway.confine.account import plain
 
 from ..faults.injector import Fault, matching
 from ..presets.slow_link import SlowLink

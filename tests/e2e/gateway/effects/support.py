@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Any
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import Process
 
 from ..presets.github_stripe_support import approve, output, wait_while_running

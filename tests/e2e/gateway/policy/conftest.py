@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness.gateway import Gateway, MockUpstream
 
 from ..transparent.support import FILES

@@ -6,7 +6,7 @@ from typing import Any
 
 import httpx
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 from harness import Api
 from harness.gateway import Gateway, Received, Reply
 

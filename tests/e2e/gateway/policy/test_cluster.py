@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from compat.replication import append_entries, snapshots
 from harness import wait_until
 from harness.selection import first_in_ci

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import Binaries, Process
 from harness.gateway import Gateway
 from harness.process import NO_SYSTEM_CAS, QUICK_GO

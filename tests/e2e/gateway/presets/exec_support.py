@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import Process, wait_until
 from harness.gateway import Gateway
 

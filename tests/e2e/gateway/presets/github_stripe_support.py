@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import Process, wait_until
 from harness.process import QUICK_GO
 

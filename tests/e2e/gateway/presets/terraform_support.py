@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import Process, wait_until
 from harness.gateway import Gateway, MockUpstream, Received, Reply
 

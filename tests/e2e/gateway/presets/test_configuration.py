@@ -6,7 +6,7 @@ import tomllib
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness.selection import in_ci
 
 from ..http_support import BEARER, SECRET, aws_auth, result

@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness import Api, Process, wait_until
 from harness.api import HTTP
 from harness.gateway import Reply

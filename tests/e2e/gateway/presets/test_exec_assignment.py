@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from approvals.tenant import RELEASE, Run
+from approvals.rules.tenant import RELEASE, Run
 from harness import wait_until
 
 from .exec_support import output, runs

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 from harness import Api, wait_until
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness import holds_for, wait_until
 from harness.gateway import MockUpstream, Reply
 from harness.selection import first_in_ci, in_ci

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from approvals.tenant import GATED, RELEASE, Run
+from approvals.rules.tenant import GATED, RELEASE, Run
 from harness import wait_until
 from harness.selection import in_ci
 from harness.wait import holds_for

@@ -21,7 +21,7 @@ from harness import wait_until
 from harness.gateway import Reply
 from harness.selection import first_in_ci, in_ci
 from harness.wait import holds_for
-from maintenance.clock import DAY_S, Clock
+from operating.maintenance.clock import DAY_S, Clock
 
 from ..http_support import SECRET
 from ..transparent.support import FILES, MIB

@@ -9,7 +9,7 @@ import textwrap
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness import reserve_port, wait_until
 from harness.selection import in_ci
 

@@ -7,7 +7,7 @@ from botocore.serialize import create_serializer
 from botocore.session import Session
 from botocore.utils import ArgumentGenerator
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness.gateway import Reply
 
 from .exec_support import operations

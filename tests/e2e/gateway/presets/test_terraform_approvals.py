@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness import holds_for, wait_until
 from harness.selection import first_in_ci
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import httpx
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 from harness import REPOSITORY, Process, wait_until
 from harness.gateway import DROP, Received, Reply
 from harness.process import QUICK_GO

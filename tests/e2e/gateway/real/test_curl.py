@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness import wait_until
 from harness.gateway import MockUpstream, Reply
 from harness.selection import first_in_ci

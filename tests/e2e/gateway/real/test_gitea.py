@@ -6,7 +6,7 @@ import tomllib
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness import wait_until
 
 from .gitea import create_token, run_gitea

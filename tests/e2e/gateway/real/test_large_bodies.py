@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness import wait_until
 from harness.api import HTTP
 

@@ -6,7 +6,7 @@ from contextlib import closing
 import httpx
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness.api import HTTP
 from harness.selection import in_ci
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import Process
 
 from ..presets.github_stripe_support import deny, pending_approval, wait_while_running

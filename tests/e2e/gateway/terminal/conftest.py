@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import Binaries, Cluster
 from harness.gateway import Gateway, MockUpstream
 

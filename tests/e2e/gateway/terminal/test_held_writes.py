@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness import holds_for, wait_until
 
 from ..presets.exec_support import (

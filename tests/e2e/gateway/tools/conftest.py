@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import Binaries, Cluster
 from harness.gateway import Gateway
 

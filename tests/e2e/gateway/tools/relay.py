@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from harness import Binaries
-from holders.mcp_host import McpHost
+from leases.holders.mcp_host import McpHost
 
 from .hosts import MODERN_META
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 from harness import wait_until
 from harness.gateway import Gateway
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness.gateway import Reply
 
 from ..real.support import on_free_port

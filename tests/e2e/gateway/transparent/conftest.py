@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import Cluster
 from harness.gateway import Gateway, MockUpstream
 

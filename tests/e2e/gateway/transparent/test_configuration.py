@@ -6,7 +6,7 @@ import tomllib
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness.gateway import Reply
 
 from ..http_support import SECRET, result

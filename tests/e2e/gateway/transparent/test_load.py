@@ -5,7 +5,7 @@ import threading
 import httpx
 import pytest
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness.gateway import Reply
 
 from ..http_support import result

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 
 from ..presets.conftest import launch as launch
 from .controllers import controllers as controllers

@@ -10,7 +10,7 @@ from typing import Any
 
 import httpx
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 from harness import Process
 from harness.gateway import Gateway
 

@@ -5,9 +5,9 @@ import json
 
 import pytest
 
-from approvals.tenant import Run, Tenant
-from capacity.history import ENOUGH_TO_ARCHIVE, finish_many
+from approvals.rules.tenant import Run, Tenant
 from harness import wait_until
+from operating.capacity.history import ENOUGH_TO_ARCHIVE, finish_many
 
 from ..faults.injector import error, matching
 from .site import Report, Site

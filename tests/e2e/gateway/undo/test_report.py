@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness import wait_until
 
 from ..presets.exec_support import output

@@ -4,8 +4,8 @@ from contextlib import closing
 
 import pytest
 
-from confine.account import CURL
-from first_use.project import SECRET, Project
+from gateway.confine.account import CURL
+from gateway.first_use.project import SECRET, Project
 from harness.selection import first_in_ci
 
 from ..terminal.shell import Shell

@@ -1,4 +1,4 @@
-// Approvals, `collide` and the comparison with the Rust guard are in tests/e2e/sdk_guard.
+// Approvals, `collide` and the comparison with the Rust guard are in tests/e2e/guard/python_sdk.
 import assert from "node:assert/strict";
 import { mkdtempSync, writeFileSync } from "node:fs";
 import { join } from "node:path";

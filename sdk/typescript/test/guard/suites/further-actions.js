@@ -1,4 +1,4 @@
-// A route's `furtherActions`, `addActions` and `covers`. tests/e2e/protect has their rules in the database.
+// A route's `furtherActions`, `addActions` and `covers`. tests/e2e/guard/protected_tables has their rules in the database.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Rejection } from "ringfence/guard";

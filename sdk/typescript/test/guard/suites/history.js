@@ -1,4 +1,4 @@
-// Real restores and promotions are in tests/e2e/conformance.
+// Real restores and promotions are in tests/e2e/guard/conformance.
 import assert from "node:assert/strict";
 import { before, test } from "node:test";
 import { postgres } from "../support/postgres.js";

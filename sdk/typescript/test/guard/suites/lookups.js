@@ -1,4 +1,4 @@
-// The answer to a lookup. The rules that all guards share are tested in tests/e2e/conformance.
+// The answer to a lookup. The rules that all guards share are tested in tests/e2e/guard/conformance.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { RouteTable } from "ringfence/guard";

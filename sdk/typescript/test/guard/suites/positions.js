@@ -1,4 +1,4 @@
-// Routes with `positions`. tests/e2e/protect tests their SQL.
+// Routes with `positions`. tests/e2e/guard/protected_tables tests their SQL.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { drizzle } from "drizzle-orm/node-postgres";

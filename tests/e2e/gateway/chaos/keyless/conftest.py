@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness.gateway import Gateway, MockUpstream
 
 from .scenario import Scenario

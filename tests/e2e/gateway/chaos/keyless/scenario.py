@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 
-from approvals.tenant import Tenant
+from approvals.rules.tenant import Tenant
 from harness import wait_until
 from harness.gateway import Gateway, MockUpstream
 

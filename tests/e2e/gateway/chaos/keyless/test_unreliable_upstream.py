@@ -8,7 +8,7 @@ from itertools import groupby
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness.api import HTTP
 from harness.gateway import Reply
 

@@ -17,7 +17,7 @@ from contextlib import closing, suppress
 
 import httpx
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 
 from .checker import COUNTER, JOURNAL, TICKETS, Outcome
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from approvals.tenant import Run, Tenant
+from approvals.rules.tenant import Run, Tenant
 from harness import Binaries
 from harness.gateway import Gateway
 

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from approvals.tenant import Run
+from approvals.rules.tenant import Run
 from harness import wait_until
 from harness.selection import in_ci
 

@@ -1,0 +1,210 @@
+"""The list of jobs, and a job's attempts and history, and the resolution of its steps."""
+
+import pytest
+from playwright.sync_api import expect
+
+from approvals.rules.tenant import GATED, RELEASE, Run
+from jobs.workers.plain_worker import TARGET, Worker, assign, change_arguments, end, expire_half_done
+
+from .browser import check_appearance
+from .history import HOSTILE, HOSTILE_SHOWN, ORDER
+from .scenarios import definition
+from .tab import navigate
+
+
+def rows(page, table):
+    return page.locator(f'table[aria-label="{table}"] tbody tr')
+
+
+def test_a_job_shows_its_attempts_and_history(tenant, open_console):
+    earlier = assign(tenant, HOSTILE, ORDER)
+    first = Worker(tenant, earlier)
+    first.begin("plan")
+    first.record(end={"step": "plan", "result": "1"})
+    first.write("reserve")
+    first.write("release", undoes="reserve")
+    end(tenant, first.id, HOSTILE)
+    end(tenant, earlier, "canceled")
+    job = assign(tenant, HOSTILE, ORDER, redo=True)
+    second = Worker(tenant, job)
+    second.send(HOSTILE)
+    second.begin("charge")
+    second.record(send={"step": "charge", "key": "charge-7f3a9c1e"})
+    charge = {"resource": ORDER, "action": "charge", "command": 1}
+    operation = second.api.send("POST", "/v1/operations", charge, "charge-7f3a9c1e").json()["id"]
+    lenient = assign(tenant, "W" * 200, "orders/7", strict=False)
+
+    page = open_console("/ui/jobs", "auditor")
+    content = page.locator("#content")
+    expect(rows(page, "Jobs")).to_contain_text(["Reserved", HOSTILE_SHOWN])
+    check_appearance(page, "jobs")
+    page.get_by_role("link", name="Taken").click()
+    expect(rows(page, "Jobs")).to_have_count(1)
+    rows(page, "Jobs").get_by_role("link").click()
+
+    expect(rows(page, "Attempts")).to_contain_text([second.id[-6:], HOSTILE_SHOWN])
+    expect(rows(page, "History").locator("td:last-child")).to_have_text(
+        ["Not done", "Unknown", "Done status 201 · undoes entry 2", "Undone by entry 3", "No write"]
+    )
+    expect(rows(page, "History")).to_contain_text([operation[-6:], HOSTILE_SHOWN, TARGET])
+    expect(content.locator("img, .notice")).to_have_count(0)
+    assert not {"\u202e", "\u200b"} & set(page.content())
+    check_appearance(page, "job")
+
+    show_job = page.get_by_role("link", name="Show job")
+    for run in (earlier, first.id, second.id, job):
+        navigate(page, f"/ui/runs/{run}")
+        expect(show_job).to_have_attribute("href", f"/ui/jobs/{job}")
+    expect(rows(page, "Audit records")).to_contain_text(["name: charge", "Step called", "for a redo"])
+
+    namesake = Run(tenant, name=HOSTILE).id
+    with page.expect_response(f"**/v1/assignments/{namesake}"):
+        navigate(page, f"/ui/runs/{namesake}")
+    expect(content).to_contain_text("Run created")
+    expect(show_job).to_have_count(0)
+
+    for other, notice in ((earlier, "was assigned again"), (lenient, "is not strict")):
+        navigate(page, f"/ui/jobs/{other}")
+        expect(content.locator(".notice")).to_contain_text(notice)
+        expect(page.get_by_role("region", name="History")).to_have_count(0)
+
+
+@pytest.mark.matrix
+def test_a_full_history_is_paged_and_filtered(tenant, open_console):
+    job = assign(tenant, "import")
+    Worker(tenant, job).write("row")
+    # Recording this many steps would take minutes.
+    body = tenant.auditor.call("GET", f"/v1/assignments/{job}") | {"may_be_incomplete": True}
+    body["history"] = [body["history"][0] | {"number": n, "name": f"row-{n}"} for n in range(1, 20_001)]
+    body["history"][76]["outcome"] = "lost"
+
+    page = open_console("/ui/jobs", "approver")
+    page.route(f"**/v1/assignments/{job}", lambda route: route.fulfill(json=body))
+    page.get_by_role("link", name="import").click()
+    names = rows(page, "History").locator('[data-label="Name"]')
+    expect(names).to_have_text([f"row-{n}" for n in range(20_000, 19_950, -1)])
+    expect(page.locator("#content .notice")).to_contain_text("may lack writes")
+    page.get_by_role("button", name="Next").click()
+    expect(names.first).to_have_text("row-19950")
+
+    page.get_by_role("button", name="Lost 1").click()
+    expect(names).to_have_text(["row-77"])
+    page.get_by_label("Filter by name or target").fill("ROW-19999")
+    expect(page.get_by_text("No entry matches")).to_be_visible()
+    page.get_by_role("button", name="All 20,000").click()
+    expect(names).to_have_text(["row-19999"])
+
+
+def test_paused_and_stuck_jobs_are_listed_with_their_cause(tenant, open_console):
+    Worker(tenant, assign(tenant, "waits")).release("pause")
+    expire_half_done(tenant, "abandoned")
+    change_arguments(tenant, "deployed")
+
+    page = open_console("/ui/jobs", "auditor")
+    states, notice = rows(page, "Jobs").locator('[data-label="State"]'), page.locator("#content .notice")
+    page.get_by_role("link", name="Stuck").click()
+    expect(states).to_have_text(["Reserved Stuck: other arguments", "Expired Stuck: half done"])
+    page.get_by_role("link", name="Paused").click()
+    expect(states).to_have_text(["Paused"])
+
+    for name, text in (("waits", "is paused"), ("abandoned", "half done"), ("deployed", "An approver can")):
+        navigate(page, "/ui/jobs")
+        page.get_by_role("link", name=name).click()
+        expect(notice).to_contain_text(text)
+        expect(page.get_by_role("button", name="Resolve")).to_have_count(0)
+
+
+def test_a_job_shows_what_it_waits_for_and_what_it_has_not_applied(tenant, open_console):
+    tenant.set_rules(GATED)
+    job = assign(tenant, "roll-out", f"{RELEASE}/**")
+    for _ in range(2):
+        Worker(tenant, job).fail()
+    worker = Worker(tenant, job)
+    extent = {"further_actions": ["restart"], "covers": [f"{RELEASE}/**"]}
+    operation = worker.request_approval("deploy", RELEASE, **extent)
+    worker.begin("refund-1", tool={"name": "refund", "conversation": "", "reply": "1", "arguments": "{}"})
+    worker.record(end={"step": "refund-1"})
+    worker.release("pause", approvals=[operation["approval"]])
+
+    page = open_console(f"/ui/jobs/{job}", "approver")
+    requests = page.get_by_role("region", name="Waits for").get_by_role("listitem")
+    expect(requests).to_have_text([f"deploy {RELEASE} Pending"])
+    expect(page.locator("#content .notice")).to_contain_text(["last 3 attempts", "waits for an approver"])
+    requests.get_by_role("link").click()
+    expect(definition(page, "Further actions")).to_have_text("restart")
+    expect(definition(page, "Also covers")).to_have_text(f"{RELEASE}/**")
+
+    tenant.approve(operation)
+    navigate(page, "/ui/jobs")
+    page.get_by_role("link", name="Ready").click()
+    expect(rows(page, "Jobs").locator('[data-label="State"]')).to_have_text(
+        ["Paused Ready Stuck: no progress"]
+    )
+
+    job = tenant.orchestrator.call("POST", f"/v1/assignments/{job}/continue", {})["id"]
+    Worker(tenant, job).release("finish")
+    navigate(page, f"/ui/jobs/{job}")
+    expect(page.locator(".page-title .badge")).to_have_text(["Finished", "1 not applied"])
+    expect(rows(page, "Tool calls that were not applied")).to_contain_text(["Call of refund"])
+
+
+@pytest.mark.matrix
+def test_an_unknown_tool_call_is_resolved_as_done(tenant, open_console):
+    job = assign(tenant, "refund")
+    worker = Worker(tenant, job)
+    tool = dict.fromkeys(("name", "conversation", "reply", "arguments"), HOSTILE)
+    worker.write("reserve")
+    worker.begin(HOSTILE, tool=tool, unguarded=True)
+    worker.fail()
+
+    page = open_console(f"/ui/jobs/{job}", "approver", "auditor")
+    row, dialog = rows(page, "History").first, page.get_by_role("dialog")
+    row.get_by_text("Arguments").click()
+    expect(row.locator(".text")).to_have_text([HOSTILE_SHOWN] * 4)
+    page.get_by_role("button", name="Resolve this step").click()
+    dialog.get_by_role("radio", name="Done").check()
+    dialog.get_by_label("Evidence").fill("the ledger has it")
+    dialog.get_by_label("Result").fill("re_81")
+    dialog.get_by_role("button", name="Resolve step").click()
+    expect(dialog.get_by_role("alert")).to_contain_text("expected JSON")
+    expect(page.locator("#content img")).to_have_count(0)
+    assert not {"\u202e", "\u200b"} & set(page.content())
+    check_appearance(page, "resolve-step")
+
+    dialog.get_by_label("Result").fill("9007199254740993")
+    dialog.get_by_role("button", name="Resolve step").click()
+    expect(row.locator('[data-label="Outcome"]')).to_have_text("Done resolved as done")
+    expect(page.locator("#content .notice")).to_have_count(0)
+    assert Worker(tenant, job).begin(HOSTILE, tool=tool)["result"] == "9007199254740993"
+
+    navigate(page, f"/ui/runs/{job}")
+    expect(rows(page, "Audit records")).to_contain_text(["the ledger has it", "Job needs a person"])
+
+
+def test_a_step_runs_again_only_as_the_person_has_seen_it(tenant, open_console):
+    job = assign(tenant, "ship")
+    worker = Worker(tenant, job)
+    entry = worker.send("pay")
+
+    page = open_console(f"/ui/jobs/{job}", "approver")
+    dialog, confirm = page.get_by_role("dialog"), page.get_by_role("button", name="Resolve step")
+    page.get_by_role("button", name="Resolve entry 1").click()
+    expect(dialog.get_by_role("alert")).to_contain_text("A worker holds the job")
+    worker.confirm(entry)
+    worker.fail()
+    page.evaluate("import('/ui/assets/lib/poll.js').then((poll) => poll.refreshAll())")
+    expect(dialog.get_by_role("alert")).to_contain_text("The step has changed")
+    expect(confirm).to_be_disabled()
+    dialog.get_by_role("button", name="Cancel").click()
+    expect(page.locator("dialog")).to_have_count(0)
+
+    # The result of the abandoned decision must not be sent.
+    page.get_by_role("button", name="Resolve entry 1").click()
+    dialog.get_by_role("radio", name="Done").check()
+    dialog.get_by_label("Result").fill("1")
+    dialog.get_by_role("radio", name="Run again").check()
+    expect(dialog).to_contain_text("makes a second one")
+    dialog.get_by_label("Evidence").fill("refunded by hand")
+    confirm.click()
+    expect(rows(page, "History")).to_contain_text(["resolved to run again"])
+    assert Worker(tenant, job).begin("pay")["result"] is None

@@ -1,0 +1,181 @@
+"""The resource tree, the wait queue, and the actions that end leases."""
+
+import re
+
+import pytest
+from playwright.sync_api import expect
+
+from approvals.rules.tenant import Run, Tenant
+
+from .browser import check_appearance
+from .history import audited, enqueue, holder, read_lease
+from .scenarios import RULE, approval_page
+from .tab import navigate
+
+RELEASE = "release/prod-eu"
+
+
+def confirm(page, button, reason):
+    """Confirm the open dialog, after checking that it insists on a reason."""
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_role("button", name=button).click()
+    expect(dialog.locator("input:invalid")).to_have_count(1)
+    dialog.get_by_label("Reason").fill(reason)
+    dialog.get_by_role("button", name=button).click()
+    expect(dialog).to_have_count(0)
+
+
+def test_tree_expands_by_keyboard_searches_and_pages(tenant, open_console):
+    bulk = Run(tenant, name="importer")
+    write_set = [{"scope": f"orders/eu/{number:03}", "mode": "shared"} for number in range(120)]
+    bulk.api.call("POST", "/v1/leases", {"write_set": write_set, "ttl_ms": 300_000})
+    deployer = holder(tenant, "deployer", RELEASE, purpose="roll out 1.4.2")
+    page = open_console("/ui/leases", "approver")
+    requests = []
+    page.on("request", lambda request: requests.append(request.url))
+    leaves = page.locator(".tree-leaf")
+
+    expect(page.locator(".tree-group").first).to_contain_text("100+ held")
+    page.get_by_role("button", name="orders/").focus()
+    page.keyboard.press("ArrowDown")
+    page.keyboard.press("ArrowRight")
+    for text in (
+        "prod-eu",
+        "deployer",
+        f"fence {deployer.lease['fence']}",
+        "exclusive",
+        "roll out 1.4.2",
+        "left",
+    ):
+        expect(leaves).to_contain_text(text)
+    page.reload()
+    page.get_by_role("link", name="prod-eu").focus()
+    page.keyboard.press("ArrowLeft")
+    page.keyboard.press("Enter")
+    expect(leaves).to_have_count(0)
+
+    page.get_by_label("Search scopes").fill("EU/0")
+    expect(page).to_have_url(re.compile(r"\?q=EU%2F0$"))
+    expect(leaves).to_have_count(50)
+    page.get_by_role("button", name="Next").click()
+    expect(leaves.first).to_contain_text("orders/eu/050")
+    page.get_by_label("Search scopes").fill("eu/117")
+    expect(leaves).to_have_count(1)
+    page.get_by_role("link", name="orders/eu/117").click()
+    expect(page.get_by_role("region", name="Holders and waiters")).to_contain_text("importer")
+    assert [url for url in requests if "/v1/leases" in url] == []
+
+
+@pytest.mark.matrix
+def test_a_root_blocker_links_to_the_approval_that_it_waits_for(tenant, open_console, cleanup):
+    tenant.set_rules(RULE)
+    deployer = holder(tenant, "deployer", RELEASE)
+    waiting = enqueue(tenant, Run(tenant, name="hotfix"), RELEASE, cleanup)
+    holder(tenant, "migration", "db/orders")
+    enqueue(tenant, Run(tenant, name="backup"), "db/orders", cleanup)
+    operation = deployer.claim()
+    page = open_console("/ui/leases", "approver")
+    marked = page.locator(".blocker", has_text="Waiting for approval")
+    expect(page.locator(".blocker")).to_have_count(2)
+    for path in ("/ui/leases", f"/ui/leases/{waiting['id']}"):
+        navigate(page, path)
+        expect(marked).to_contain_text(re.compile("Root blocker.*deployer"))
+        link = marked.get_by_role("link", name=f"deploy {RELEASE}")
+        expect(link).to_have_attribute("href", approval_page(operation))
+    check_appearance(page, "blocker-awaiting-approval")
+    tenant.approve(operation)
+    expect(marked).to_have_count(0)
+    expect(page.locator(".blocker")).to_contain_text("Root blocker")
+
+
+def test_root_blocker_is_the_holder_that_waits_for_nothing(tenant, open_console, cleanup):
+    deployer = holder(tenant, "deployer", RELEASE)
+    for name in ("hotfix", "canary"):
+        enqueue(tenant, Run(tenant, name=name), RELEASE, cleanup)
+    holder(tenant, "migration", "db/orders/**")
+    waiting = enqueue(tenant, deployer, "db/orders/schema", cleanup)
+    page = open_console("/ui/leases", "auditor")
+
+    root, other = page.locator(".blocker").nth(0), page.locator(".blocker").nth(1)
+    expect(root).to_contain_text(re.compile(r"Root blocker.*migration.*holds db/orders/\*\*"))
+    expect(root.locator(".blocked")).to_have_text([re.compile("deployer.*wants db/orders/schema")])
+    expect(other).to_contain_text(re.compile("Also waiting.*deployer.*waits for migration"))
+    expect(other.locator(".blocked")).to_contain_text(["hotfix", "canary"])
+
+    root.get_by_role("link", name="waiting for").click()
+    expect(page).to_have_url(re.compile(waiting["id"]))
+    expect(page.get_by_role("region", name="Who blocks whom")).to_contain_text("migration")
+
+
+def test_revoke_ends_the_displayed_lease_and_not_its_successor(tenant, open_console):
+    first = holder(tenant, "first", RELEASE)
+    page = open_console(f"/ui/resources/{RELEASE}", "admin")
+    page.get_by_role("button", name="Revoke").click()
+    first.api.call("DELETE", f"/v1/leases/{first.lease['id']}")
+    second = holder(tenant, "second", RELEASE)
+    expect(page.locator(".holder")).to_contain_text("second")
+    expect(page.get_by_role("dialog")).to_contain_text("first")
+    with page.expect_request("**/revoke") as request:
+        confirm(page, "Revoke lease", "too late")
+    assert request.value.post_data_json == {"fence": first.lease["fence"], "reason": "too late"}
+    assert read_lease(tenant, second.lease)["state"] == "held"
+
+
+def test_revoke_needs_confirmation_and_is_audited(tenant, open_console):
+    lease = holder(tenant, "deployer", RELEASE).lease
+    page = open_console("/ui/leases?open=release/", "admin")
+    revoke = page.get_by_role("button", name="Revoke the lease")
+    revoke.press("Enter")
+    expect(page.get_by_label("Reason")).to_be_focused()
+    page.keyboard.press("Escape")
+    expect(revoke).to_be_focused()
+    assert read_lease(tenant, lease)["state"] == "held"
+
+    revoke.click()
+    confirm(page, "Revoke lease", "hung deploy")
+    expect(page.get_by_text("No leases are held")).to_be_visible()
+    assert read_lease(tenant, lease)["reason"] == "revoked"
+    record = audited(tenant, "lease.revoke")
+    assert (record["principal"], record["reason"]) == ("admin:admin", "hung deploy")
+
+
+def test_break_glass_names_the_holders_and_can_be_released(tenant, open_console):
+    ended = [
+        holder(tenant, "inner", "db/orders/eu/7", "shared"),
+        holder(tenant, "outer", "db/orders/**", "shared"),
+    ]
+    spared = holder(tenant, "bystander", "db/orders/europe", "shared")
+    page = open_console("/ui/resources/db/orders/eu/**", "admin")
+    page.get_by_role("button", name="Break glass").click()
+    expect(page.get_by_role("dialog").get_by_role("listitem")).to_contain_text(["outer", "inner"])
+    expect(page.get_by_role("dialog")).to_contain_text("This ends 2 leases")
+    confirm(page, "Break glass", "incident 42")
+
+    record = audited(tenant, "lease.break_glass")
+    assert record["reason"] == "incident 42"
+    expect(page.get_by_text("You hold this lease")).to_contain_text(f"fence {record['fence']}")
+    assert [read_lease(tenant, run.lease)["reason"] for run in ended] == ["break_glass"] * 2
+    assert read_lease(tenant, spared.lease)["state"] == "held"
+
+    page.get_by_role("button", name="Release").click()
+    page.get_by_role("button", name="Release lease").click()
+    expect(page.get_by_role("region", name="Details")).to_contain_text("released")
+    assert read_lease(tenant, {"id": record["lease"]})["reason"] == "released"
+
+
+def test_freeze_and_unfreeze_record_their_reasons(tenant, open_console):
+    page = open_console("/ui/leases", "approver")
+    for action, reason, frozen in (("Freeze", "incident 42", True), ("Unfreeze", "run revoked", False)):
+        page.locator("#content").get_by_role("button", name=f"{action} gateway", exact=True).click()
+        confirm(page, action, reason)
+        assert audited(tenant, f"gateway.{action.lower()}")["reason"] == reason
+        assert (tenant.admin.call("GET", "/v1/summary")["freeze_reason"] is not None) == frozen
+
+
+@pytest.mark.matrix
+def test_unavailable_lease_points_to_the_journal(cluster, open_console):
+    lease = holder(Tenant(cluster), "stranger", RELEASE).lease
+    page = open_console(f"/ui/leases/{lease['id']}", "auditor")
+    expect(page.get_by_text("This lease is not available")).to_be_visible()
+    page.locator("#content").get_by_role("link", name="Activity").click()
+    expect(page.get_by_role("heading", name="Activity")).to_be_visible()

@@ -1,0 +1,1 @@
+"""Approvals and policies, from the cluster to the example targets."""

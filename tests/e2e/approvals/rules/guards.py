@@ -1,0 +1,68 @@
+"""The same guarded routes in each language, with the current guard or a released one."""
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from guard.sql.examples import database_url
+from harness import REPOSITORY, Binaries, Process, Service, wait_until
+
+from .tenant import Tenant
+
+SERVICES = Path(__file__).with_name("services")
+
+
+@dataclass(frozen=True)
+class Guards:
+    files: Service
+    policies: Service
+
+
+@contextmanager
+def rust_guards(binaries: Binaries, tenant: Tenant, directory: Path) -> Iterator[Guards]:
+    with ExitStack() as cleanup:
+
+        def start(name: str, *args: str) -> Service:
+            service = Service(name, directory, binaries, tenant.cluster.urls)
+            cleanup.callback(service.kill)
+            return service.start("--tenant", tenant.name, *args)
+
+        yield Guards(start("files", "--root", str(directory)), start("notification-policy"))
+
+
+@contextmanager
+def sdk_guards(
+    language: str, source: Path, tenant: Tenant, directory: Path, dsn: str, name: str = "service"
+) -> Iterator[Guards]:
+    service = Service(language, directory, Binaries.from_environment(), tenant.cluster.urls)
+    env = {
+        "DATABASE_URL": database_url(dsn),
+        "PORT": service.url.rpartition(":")[2],
+        "PYTHONPATH": str(source / "sdk/python/src"),
+        "RINGFENCE_URL": ",".join(tenant.cluster.urls),
+        "SOURCE": str(source),
+        "TENANT": tenant.name,
+    }
+    program, file = (sys.executable, f"{name}.py") if language == "python" else ("node", f"{name}.mjs")
+    process = Process([program, SERVICES / file], directory / language, env)
+    try:
+        wait_until("the service responds", lambda: not process.running or service.get("/"), 120)
+        assert process.running, process.stderr
+        yield Guards(service, service)
+    finally:
+        process.kill()
+
+
+def released_source(language: str, commit: str, directory: Path) -> Path:
+    """Extract a release's SDK from Git history, and build it."""
+    paths = [f"sdk/{language}", "crates/guard/sql", "LICENSE-APACHE", "LICENSE-MIT"]
+    archive = subprocess.check_output(["git", "archive", commit, *paths], cwd=REPOSITORY)
+    subprocess.run(["tar", "-x"], cwd=directory, input=archive, check=True)
+    if language == "typescript":
+        package = directory / "sdk/typescript"
+        (package / "node_modules").symlink_to(REPOSITORY / "sdk/typescript/node_modules")
+        subprocess.run(["node", "build.js"], cwd=package, check=True)
+    return directory

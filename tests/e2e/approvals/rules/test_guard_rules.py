@@ -1,0 +1,136 @@
+"""`deny`, `*` and `when: [delete]` bind a guarded service in each language, also with the SDKs of 0.1.2."""
+
+import uuid
+
+import pytest
+
+from compat.releases import RELEASES
+from guard.python_sdk.support import temporary_database
+from harness import REPOSITORY
+
+from .guards import released_source, rust_guards, sdk_guards
+from .tenant import CREATE, Run, Tenant, outcome
+from .workflow import Write, execute
+
+LANGUAGES = ("rust", "python", "typescript")
+RELEASED = [
+    pytest.param(f"{language}-0.1.2", marks=pytest.mark.long) for language in ("python", "typescript")
+]
+HELD, FORBIDDEN = (409, "approval_required"), (403, "forbidden")
+TEXT = {"text": "a"}
+DENY_SECRETS = {"scope": "file/*/*/secret", "deny": True}
+
+
+@pytest.fixture(scope="module")
+def tenant(cluster):
+    return Tenant(cluster)
+
+
+@pytest.fixture(scope="module", params=[*LANGUAGES, *RELEASED])
+def build(request):
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def guards(build, tenant, binaries, postgres, tmp_path_factory):
+    language, _, version = build.partition("-")
+    commit = {release.version: release.commit for release in RELEASES}.get(version)
+    directory = tmp_path_factory.mktemp(build)
+    if language == "rust":
+        with rust_guards(binaries, tenant, directory) as guards:
+            yield guards
+        return
+    source = released_source(language, commit, directory) if commit else REPOSITORY
+    with temporary_database(postgres) as dsn, sdk_guards(language, source, tenant, directory, dsn) as guards:
+        yield guards
+
+
+@pytest.fixture
+def site():
+    return uuid.uuid4().hex
+
+
+@pytest.fixture
+def put(guards, site):
+    def put(run, path):
+        grant = run.lease["grant"]
+        return outcome(guards.files.write("PUT", f"/v1/files/{site}/{path}", grant, TEXT, CREATE))
+
+    return put
+
+
+def renew(run):
+    run.lease |= run.api.call("POST", f"/v1/leases/{run.lease['id']}/renew", {})
+
+
+@pytest.mark.parametrize("lease", ["exact", "subtree"])
+@pytest.mark.parametrize(
+    "rules",
+    [
+        [DENY_SECRETS],
+        [{"scope": "*/*/*/secret/**", "actions": ["write"], "deny": True}],
+        [{"scope": "file/*/*/secrets", "approval": "none"}, {"scope": "file/**", "deny": True}],
+    ],
+    ids=["pattern", "leading star", "exception"],
+)
+def test_a_denied_write_is_rejected_and_its_neighbour_passes(tenant, build, put, site, rules, lease):
+    tenant.set_rules(*rules)
+    denied, safe = (
+        Run(tenant).acquire(f"file/{site}/{path if lease == 'exact' else '**'}")
+        for path in ("prod/secret", "prod/secrets")
+    )
+    assert put(denied, "prod/secret") == HELD
+    assert outcome(denied.try_claim(resource=f"file/{site}/prod/secret", action="write")) == FORBIDDEN
+    # A released guard cannot match a `*` below the leased scope.
+    assert put(safe, "prod/secrets") == (200 if build in LANGUAGES or lease == "exact" else HELD)
+
+
+def test_a_star_within_the_leased_scope_is_exact_in_every_release(tenant, put, site):
+    tenant.set_rules({"scope": "file/*/prod/**", "deny": True})
+    run = Run(tenant).acquire(f"file/{site}/**")
+    assert (put(run, "prod/a"), put(run, "dev/a")) == (HELD, 200)
+
+
+@pytest.mark.parametrize(
+    "hold", [{"approval": "per_operation"}, {"approval_after": 5}], ids=["each", "budget"]
+)
+def test_an_approval_admits_a_write_under_a_pattern(tenant, guards, site, hold):
+    tenant.set_rules({"scope": "file/*/*/secret", **hold})
+    run = Run(tenant).acquire(f"file/{site}/**")
+    assert execute(tenant, run, guards.files, Write("PUT", f"/v1/files/{site}/prod/secret", TEXT, CREATE))
+
+
+def test_an_earlier_lease_is_bound_from_its_renewal(tenant, put, site):
+    tenant.set_rules()
+    run = Run(tenant).acquire(f"file/{site}/**")
+    tenant.set_rules(DENY_SECRETS)
+    assert put(run, "dev/secret") == 200
+    renew(run)
+    assert put(run, "prod/secret") == HELD
+    tenant.set_rules()
+    renew(run)
+    assert put(run, "prod/secret") == 200
+
+
+@pytest.mark.parametrize("suffix", ["", "/**"], ids=["exact", "subtree"])
+def test_when_delete_holds_only_deletions(tenant, guards, site, suffix):
+    rule = {"scope": "notification-policy/*", "when": ["force", "delete"]}
+    tenant.set_rules(rule | {"deny": True})
+    resource, path = f"notification-policy/{site}", f"/v1/notification-policies/{site}"
+    run, current = Run(tenant).acquire(resource + suffix), {"If-Match": '"1"'}
+    create = Write("PUT", path, {"destinations": [], "severity": "low"}, CREATE)
+    assert not execute(tenant, run, guards.policies, create)
+    assert outcome(guards.policies.write("DELETE", path, run.lease["grant"], None, current)) == HELD
+    assert outcome(run.try_claim(resource=resource, action="delete")) == FORBIDDEN
+    tenant.set_rules(rule | {"approval": "per_operation"})
+    assert execute(tenant, run, guards.policies, Write("DELETE", path, None, current))
+
+
+def test_the_rust_guard_passes_a_pattern_to_postgresql(tenant, make_target):
+    releases = make_target("releases")
+    for scope, expected in (("release/*", HELD), ("release/*/*", 200)):
+        tenant.set_rules({"scope": scope, "deny": True})
+        assert (
+            outcome(Run(tenant).acquire("release/prod-eu/**").deploy(releases, {"key": None}, None))
+            == expected
+        )

@@ -1,5 +1,0 @@
-"""Each module shares a cluster, and each test has its own tenant."""
-
-from holders.fixtures import cluster, tenant
-
-__all__ = ["cluster", "tenant"]

@@ -1,0 +1,181 @@
+"""Denials and concurrent jobs on protected tables, with a real cluster and the same shop in each language."""
+
+import sys
+import threading
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import httpx
+import psycopg
+import pytest
+import ringfence
+from psycopg.conninfo import conninfo_to_dict
+
+from approvals.rules.tenant import outcome
+from guard.python_sdk.support import temporary_database
+from guard.sql.support import migrations, set_rules, value
+from harness import Cluster, Process, wait_until
+from harness.api import HTTP
+from harness.ports import reserve_port
+
+SERVICES = Path(__file__).with_name("shops")
+AGENT = {"Authorization": "Bearer bot-token"}
+DENIED = (403, "action_not_permitted")
+JOBS = 8
+# The Rust shop has no route that deletes, so a new price also cascades.
+# An update lasts for as long as the test holds the advisory lock 1.
+SCHEMA = """
+    CREATE TABLE products (id serial PRIMARY KEY, cents integer NOT NULL, UNIQUE (id, cents));
+    CREATE TABLE parts (id serial, product_id integer, cents integer,
+        FOREIGN KEY (product_id, cents) REFERENCES products (id, cents) ON DELETE CASCADE ON UPDATE CASCADE);
+    CREATE INDEX ON parts (product_id, id);
+    SELECT ringfence.protect('parts', 'product/{product_id}/part/{id}');
+    SELECT ringfence.protect('products', 'product/{id}');
+    CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        WHILE NOT pg_try_advisory_xact_lock_shared(1) LOOP PERFORM pg_sleep(0.05); END LOOP;
+        RETURN NULL;
+    END $$;
+    CREATE TRIGGER hold AFTER UPDATE ON products FOR EACH ROW EXECUTE FUNCTION hold();"""
+
+
+@dataclass(frozen=True)
+class Shop:
+    language: str
+    url: str
+    db: psycopg.Connection
+
+    def add_product(self):
+        return value(
+            self.db,
+            """WITH product AS (INSERT INTO products (cents) VALUES (1) RETURNING *)
+            INSERT INTO parts (product_id, cents) TABLE product RETURNING product_id""",
+        )
+
+    def rows(self):
+        return [self.db.execute(f"TABLE {table} ORDER BY id").fetchall() for table in ("products", "parts")]
+
+    def read(self, product):
+        return HTTP.get(f"{self.url}/products/{product}", headers=AGENT).headers.get("etag")
+
+    def write(self, method, path, lease, headers=()):
+        guarded = {"Ringfence-Grant": lease["grant"], "Idempotency-Key": str(uuid.uuid4())}
+        body = None if method == "DELETE" else {"cents": 2}
+        return HTTP.request(method, self.url + path, headers=AGENT | guarded | dict(headers), json=body)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory, binaries):
+    """These tests change the policy, so they have their own node."""
+    with closing(Cluster(tmp_path_factory.mktemp("shops"), binaries, 1)) as cluster:
+        yield cluster.start()
+
+
+@pytest.fixture(scope="module", params=["rust", "python", "typescript"])
+def shop(request, cluster, binaries, postgres, tmp_path_factory):
+    with ExitStack() as cleanup:
+        dsn, port = cleanup.enter_context(temporary_database(postgres)), reserve_port()
+        postgres.sql(dsn, migrations() + SCHEMA)
+        url = "postgres:///{dbname}?host={host}&user={user}".format(**conninfo_to_dict(dsn))
+        command = {
+            "rust": [binaries.example("shop"), "serve", url, "--listen", f"127.0.0.1:{port}"],
+            "python": [sys.executable, SERVICES / "shop_service.py"],
+            "typescript": ["node", SERVICES / "shop_service.mjs"],
+        }[request.param]
+        env = cluster.cli_env(cluster.role("target").token)
+        env |= {"DATABASE_URL": url, "PORT": str(port)}
+        process = Process(command, tmp_path_factory.mktemp(request.param) / "shop", env)
+        cleanup.callback(process.kill)
+        db = cleanup.enter_context(psycopg.connect(dsn, autocommit=True))
+        shop = Shop(request.param, f"http://127.0.0.1:{port}", db)
+        product = shop.add_product()
+
+        def is_ready():
+            assert process.running, process.stderr
+            with suppress(httpx.TransportError):
+                return shop.read(product)
+
+        wait_until("the shop reports versions", is_ready, 120)
+        yield shop
+
+
+def approved_write(cluster, shop, method, product):
+    """Send a write, get the approval that it asks for, and send it again."""
+    run, key, path = cluster.run(), str(uuid.uuid4()), f"/products/{product}"
+    lease = run.acquire(f"product/{product}/**", "optimistic")
+    headers = {"If-Match": shop.read(product), "Idempotency-Key": key}
+    held = shop.write(method, path, lease, headers)
+    assert outcome(held) == (409, "approval_required")
+
+    claim = {name: held.json()[name] for name in ("resource", "action", "command")}
+    operation = run.call("POST", "/v1/operations", claim | {"lease": lease["id"]}, key)
+    approval = f"/v1/approvals/{operation['approval']}"
+    cluster.role("approver").call("POST", f"{approval}/approve", {"fingerprint": operation["fingerprint"]})
+    run.call("POST", f"/v1/operations/{operation['id']}/start", {})
+    return shop.write(
+        method, path, lease, headers | {"Ringfence-Approval": run.call("GET", approval)["statement"]}
+    )
+
+
+def test_approval_does_not_extend_to_denied_rows(cluster, shop):
+    method, action = ("PUT", "edit") if shop.language == "rust" else ("DELETE", "delete")
+    approve = {"scope": "product/**", "actions": [action], "approval": "per_operation"}
+    set_rules(cluster, {"scope": "product/*/part/*", "actions": [action], "deny": True}, approve)
+    product = shop.add_product()
+    before = shop.rows()
+
+    response = approved_write(cluster, shop, method, product)
+    assert (outcome(response), shop.rows()) == (DENIED, before)
+    assert f"product/{product}/part/" in response.json()["detail"]
+    assert f"a rule denies the action `{action}`" in response.json()["detail"]
+
+    set_rules(cluster, {"scope": "product/*/manual/*", "deny": True}, approve)
+    product = shop.add_product()
+    assert approved_write(cluster, shop, method, product).is_success
+    assert value(shop.db, f"SELECT count(*) FROM parts WHERE product_id = {product} AND cents = 1") == 0
+
+
+def test_create_route_inserts_no_denied_row(cluster, shop):
+    for action, expected in (("create", DENIED), ("delete", 200)):
+        set_rules(cluster, {"scope": "product/*", "actions": [action], "deny": True})
+        before, lease = shop.rows(), cluster.run().acquire("products/new", "optimistic")
+        assert outcome(shop.write("POST", "/products", lease)) == expected
+        assert (shop.rows() == before) == (expected == DENIED)
+
+
+@pytest.mark.matrix_except("rust")
+def test_eight_jobs_on_one_collection_write_at_once(cluster, shop, cleanup):
+    set_rules(cluster)
+    # The first write that a database sees from a cluster runs alone.
+    assert shop.write("POST", "/products", cluster.run().acquire("products/new", "optimistic")).is_success
+    client = cleanup.enter_context(ringfence.Client(cluster.urls, cluster.role("orchestrator").token))
+    products, may_write = [shop.add_product() for _ in range(JOBS)], threading.Event()
+    last_fence = value(shop.db, "SELECT max(fence) FROM ringfence.fence_holders")
+    announced = f"""SELECT count(*) FROM ringfence.marks
+        WHERE is_announced AND starts_with(scope, 'ringfence-job/') AND exclusive > {last_fence}"""
+    writing = """SELECT count(*) FROM pg_locks JOIN pg_database ON pg_database.oid = database
+        WHERE datname = current_database() AND relation = 'products'::regclass
+            AND mode = 'RowExclusiveLock'"""
+
+    def reprice(product):
+        url, auth = f"{shop.url}/products/{product}", ringfence.GuardAuth()
+        headers = AGENT | {"If-Match": HTTP.get(url, headers=AGENT, auth=auth).headers["etag"]}
+        return HTTP.put(url, headers=headers, json={"cents": 2}, auth=auth).status_code
+
+    def work(product):
+        collection = ringfence.Scope("product/**", "optimistic")
+        with client.take(client.assign_job(f"{shop.language}-{product}", [collection])) as job:
+            may_write.wait(60)
+            return job.step("reprice", reprice, product)
+
+    with ThreadPoolExecutor(JOBS) as pool, shop.db.transaction():
+        shop.db.execute("SELECT pg_advisory_xact_lock(1)")
+        jobs = [pool.submit(work, product) for product in products]
+        wait_until("the guard knows all leases", lambda: value(shop.db, announced) == JOBS)
+        may_write.set()
+        wait_until(
+            "all jobs write", lambda: value(shop.db, writing) == JOBS or any(job.done() for job in jobs)
+        )
+    assert [job.result() for job in jobs] == [200] * JOBS

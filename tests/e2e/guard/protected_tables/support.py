@@ -1,0 +1,135 @@
+"""An application's tables, and an agent that calls the SQL functions as a guard does."""
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import psycopg
+from psycopg.types.json import Jsonb
+
+from guard.python_sdk.support import temporary_database
+from guard.sql.grants import Grant
+from guard.sql.support import Json, migrations, value
+from harness import Postgres
+
+TABLES = """
+    CREATE TABLE notes (id integer PRIMARY KEY, body text DEFAULT '', meta json DEFAULT '{}', last_seen date,
+        parent integer REFERENCES notes ON DELETE CASCADE ON UPDATE CASCADE DEFERRABLE INITIALLY DEFERRED);
+    CREATE TABLE comments (id integer PRIMARY KEY,
+        note_id integer REFERENCES notes ON DELETE CASCADE ON UPDATE CASCADE DEFERRABLE INITIALLY DEFERRED,
+        body text DEFAULT '');
+    INSERT INTO notes VALUES (1), (2), (3);
+    INSERT INTO comments VALUES (11, 1), (12, 1), (21, 2), (22, 2);"""
+PROTECT = """
+    SELECT ringfence.protect('notes', 'note/{id}', ignore => '{last_seen}');
+    SELECT ringfence.protect('comments', 'note/{note_id}');"""
+CONCLUDE = """SELECT ringfence.conclude(%s, 200, '[["ETag", "own"], ["link", "a"]]', '', NULL, '[]',
+    %s ? 'record_deferred')"""
+OK = "succeeded"
+SCHEMA_0_1_5 = migrations("000[1-9]*") + migrations("001[0-5]*")
+
+
+@contextmanager
+def owned_database(postgres: Postgres) -> Iterator[str]:
+    """Yield the DSN of a new database for its owner, who has no other privilege."""
+    setup = """
+        DO $$ BEGIN IF to_regrole('app_owner') IS NULL THEN CREATE ROLE app_owner LOGIN; END IF; END $$;
+        ALTER DATABASE :DBNAME OWNER TO app_owner; ALTER SCHEMA public OWNER TO app_owner"""
+    with temporary_database(postgres) as dsn:
+        postgres.sql(dsn, setup)
+        yield dsn.replace("user=postgres", "user=app_owner")
+
+
+def dsn_of(database: psycopg.Connection, user: str = "app_owner") -> str:
+    """Unlike `info.dsn`, this has no option that an older libpq rejects."""
+    return f"host={database.info.host} user={user} dbname={database.info.dbname}"
+
+
+def warnings_of(database: psycopg.Connection, script: str) -> str:
+    messages: list[str] = []
+    database.add_notice_handler(lambda notice: messages.append(str(notice.message_primary)))
+    database.execute(script)
+    return "\n".join(messages)
+
+
+def begin(database: psycopg.Connection, level: str, compacts: bool = True) -> None:
+    """Begin a transaction with an ID that `append_change` chooses for compaction, or does not."""
+    while True:
+        database.execute(f"BEGIN ISOLATION LEVEL {level}; SET LOCAL lock_timeout = '5s'")
+        if value(database, "SELECT hashint8(txid_current()) & 15 = 0") == compacts:
+            return
+        database.execute("ROLLBACK")
+
+
+def edit(row: int, table: str = "notes") -> str:
+    return f"UPDATE {table} SET body = body || 'x' WHERE id = {row};"
+
+
+def version(database: psycopg.Connection, resource: str = "note/1") -> Any:
+    [(found,)] = database.execute("SELECT ringfence.version(%s)", [resource])
+    return found
+
+
+def grant_for(*scopes: str) -> Grant:
+    return Grant("cluster", 1, dict.fromkeys(scopes, "x"))
+
+
+def request(seen: int | None, resource: str = "note/1", *other_scopes: str, **fields: Any) -> Json:
+    """Return an attempt that expects the version `seen`, or an absent resource."""
+    expected = [str(seen)] if seen else []
+    return grant_for(resource, *other_scopes).attempt(compare=True, expected_versions=expected) | fields
+
+
+def admit(database: psycopg.Connection, attempt: Json) -> Any:
+    verdict = value(database, "SELECT ringfence.enter(%s, %s->>'resource')", attempt, attempt)
+    if verdict["verdict"] == "refused":
+        value(database, "SELECT ringfence.reject(%s)", verdict)
+    return verdict
+
+
+def admit_on_fast_path(database: psycopg.Connection, grant: Grant, attempt: Json) -> Any:
+    arguments = [Jsonb(attempt), *grant.pass_arguments(key=attempt["key"])]
+    [(verdict,)] = database.execute(
+        f"SELECT ringfence.judge_at_once(%s::text, {'%s, ' * 16}false)", arguments
+    )
+    return verdict
+
+
+@contextmanager
+def transaction(database: psycopg.Connection) -> Iterator[Json]:
+    """Yield a result whose `outcome` becomes `OK`, or the error code of a rejection."""
+    result: Json = {"outcome": OK}
+    try:
+        with database.transaction():
+            yield result
+    except psycopg.errors.LockNotAvailable:
+        result["outcome"] = "busy"
+    except psycopg.DatabaseError as error:
+        if not (str(error.sqlstate).startswith("RF") and error.diag.message_detail):
+            raise
+        result |= json.loads(error.diag.message_detail)
+        result |= {"outcome": result["error"], "sqlstate": error.sqlstate}
+
+
+@contextmanager
+def guarded(database: psycopg.Connection, attempt: Json) -> Iterator[Json]:
+    """Run the block as the handler of an attempt that admission permits."""
+    with transaction(database) as result:
+        verdict = admit(database, attempt)
+        yield result
+        result |= value(database, CONCLUDE, attempt, verdict)
+
+
+def write(database: psycopg.Connection, attempt: Json, handler: str = edit(1)) -> Json:
+    with transaction(database) as result:
+        verdict = admit(database, attempt)
+        database.execute(handler)
+        result |= value(database, CONCLUDE, attempt, verdict)
+    if result["outcome"] != OK:
+        value(database, "SELECT ringfence.observe(%s)", attempt["grant"])
+    return result
+
+
+def rows(database: psycopg.Connection) -> list[Any]:
+    return [database.execute(f"TABLE {table} ORDER BY id").fetchall() for table in ("notes", "comments")]

@@ -1,0 +1,239 @@
+"""Every change advances a version, and the guard compares it."""
+
+import pytest
+
+from guard.sql.grants import Grant, by_pass, observe
+from guard.sql.support import judge, value
+
+from .support import (
+    CONCLUDE,
+    OK,
+    PROTECT,
+    admit,
+    admit_on_fast_path,
+    edit,
+    grant_for,
+    guarded,
+    request,
+    rows,
+    transaction,
+    version,
+    write,
+)
+
+CHANGES = {
+    "edit": edit(1),
+    "json": "UPDATE notes SET meta = '[]', last_seen = now()",
+    "old copy": edit(1) + "UPDATE notes SET body = ''",
+    "child": edit(11, "comments"),
+    "new child": "INSERT INTO comments VALUES (13, 1)",
+    "deleted child": "DELETE FROM comments WHERE id = 11",
+    "child moved in": "UPDATE comments SET note_id = 1 WHERE id = 21",
+    "child moved out": "UPDATE comments SET note_id = NULL WHERE id = 11",
+    "recreated": "DELETE FROM notes; INSERT INTO notes VALUES (1)",
+    "changed key": "UPDATE notes SET id = 9 WHERE id = 1; UPDATE notes SET id = 1 WHERE id = 3",
+    "truncated children": "TRUNCATE comments",
+    "flush": "TRUNCATE notes, comments RESTART IDENTITY; INSERT INTO notes VALUES (1)",
+    "replica role": "SET session_replication_role = replica;" + edit(1),
+    "protected again": "SELECT ringfence.unprotect('notes'), ringfence.unprotect('comments');" + PROTECT,
+}
+
+
+@pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
+def test_change_by_a_person_makes_the_version_stale(agent, person, superuser, change):
+    seen = write(agent, request(version(agent)))["version"]
+    (superuser if change == CHANGES["replica role"] else person).execute(change)
+    current = version(agent)
+    assert current > seen
+
+    result = write(agent, request(seen))
+    assert (result["sqlstate"], result["version"]) == ("RF412", current)
+    assert write(agent, request(current))["outcome"] == OK
+
+
+def test_copy_advances_the_version(person):
+    seen = version(person)
+    with person.cursor().copy("COPY comments (id, note_id) FROM STDIN") as copy:
+        copy.write_row((13, 1))
+    assert version(person) > seen
+
+
+def test_other_statements_keep_the_version(agent, person):
+    seen = version(agent)
+    person.execute("UPDATE notes SET body = body, meta = '{}'; UPDATE notes SET last_seen = now();" + edit(2))
+    person.execute(f"BEGIN; {edit(1)} ROLLBACK")
+    assert write(agent, request(seen), "UPDATE notes SET last_seen = NULL")["version"] == seen
+
+
+def test_write_advances_by_one_and_replays_its_version(agent):
+    seen = version(agent)
+    attempt = request(seen)
+    assert write(agent, attempt, edit(1) + edit(11, "comments"))["version"] == version(agent) == seen + 1
+    headers = admit(agent, attempt)["headers"]
+    assert dict(headers) == {"link": "a", "etag": f'"{seen + 1}"', "ringfence-version": str(seen + 1)}
+
+
+def test_replay_of_a_create_names_the_new_resource(agent):
+    attempt, conclude = (
+        request(None, "notes"),
+        CONCLUDE.replace('"link", "a"', '"Ringfence-Resource", "notes"'),
+    )
+    with agent.transaction():
+        verdict = admit(agent, attempt)
+        agent.execute("INSERT INTO notes VALUES (9)")
+        assert value(agent, conclude, attempt, verdict)["created"] == "note/9"
+    headers = admit(agent, attempt)["headers"]
+    assert [text for name, text in headers if name.lower() == "ringfence-resource"] == ["note/9"]
+
+
+def test_stale_write_is_not_asked_for_an_approval(agent, person):
+    attempt = request(version(agent))
+    attempt["grant"]["scopes"][0]["apr"] = ["put"]
+    assert write(agent, attempt)["outcome"] == "approval_required"
+    person.execute(edit(1))
+    assert write(agent, attempt)["outcome"] == "stale_version"
+
+
+def test_versions_settle_the_conflicts_of_optimistic_holders_of_a_collection(agent):
+    older, newer = (Grant("cluster", fence, {"note/**": "o"}).claims for fence in (1, 2))
+    seen = version(agent)
+    assert write(agent, request(seen, grant=newer))["outcome"] == OK
+    assert write(agent, request(seen, grant=older))["outcome"] == "stale_version"
+    assert write(agent, request(seen + 1, grant=older), edit(1) + edit(2))["outcome"] == OK
+    assert write(agent, request(None, "notes/1", grant=older))["outcome"] == "out_of_scope"
+    observe(agent, Grant("cluster", 3, {"note/3": "x"}))
+    assert write(agent, request(seen + 2, grant=newer))["outcome"] == "stale_fence"
+
+
+@pytest.mark.parametrize("admission", [None, admit, judge])
+def test_rolled_back_write_blocks_only_its_key_until_it_is_resolved(agent, admission):
+    attempt, successor = request(version(agent)), Grant("cluster", 2, {"note/1": "x"})
+    record = "SELECT ringfence.record_unknown(%s)"
+    with agent.transaction():
+        if admission:
+            admission(agent, attempt)
+        else:
+            observe(agent, successor)
+        assert value(agent, record, attempt)
+
+    retry = attempt | {"grant": successor.claims}
+    assert judge(agent, retry) == "outcome_unknown"
+    assert write(agent, retry | {"key": "other"}, "SELECT")["outcome"] == OK
+    assert value(agent, "SELECT ringfence.free(%s)", attempt)
+    assert write(agent, retry)["outcome"] == OK
+    assert not value(agent, record, attempt) and judge(agent, retry) == "done"
+
+
+@pytest.mark.parametrize("resource", ["note/1", "note/2"])
+def test_rolled_back_write_neither_blocks_a_row_nor_hides_an_effect_on_it(agent, resource):
+    def change_first_note():
+        return write(agent, request(version(agent, resource), resource, "note/**"))["outcome"]
+
+    assert value(agent, "SELECT ringfence.record_unknown(%s)", request(version(agent)))
+    assert change_first_note() == OK
+
+    effect = request(version(agent), deadline_ms=60_000)
+    admit(agent, effect)
+    assert value(agent, "SELECT ringfence.finish(%s, NULL, of_state => 'unknown')", effect)
+    assert change_first_note() == "outcome_unknown"
+
+
+def test_only_a_resource_with_a_row_has_a_version(agent):
+    seen, upsert = version(agent), "INSERT INTO notes VALUES (1) ON CONFLICT (id) DO UPDATE SET body = 'new'"
+    assert write(agent, request(None), upsert)["outcome"] == "stale_version"
+    assert write(agent, request(seen, "note/9"))["outcome"] == "stale_version"
+
+    deleted = write(agent, request(seen), "DELETE FROM notes WHERE id = 1")
+    assert (deleted["outcome"], deleted["version"], version(agent)) == (OK, None, None)
+    assert write(agent, request(None), upsert)["version"] == version(agent) > seen
+
+
+def test_transaction_that_began_first_and_commits_last_counts(agent, person):
+    with person.transaction():
+        person.execute(edit(11, "comments"))
+        seen = write(agent, request(version(agent)))["version"]
+    assert write(agent, request(seen))["outcome"] == "stale_version"
+
+
+@pytest.mark.parametrize(
+    ("fields", "outcome"), [({}, "stale_version"), ({"expected_versions": None}, "busy")]
+)
+def test_commit_during_the_handler_is_not_overwritten(agent, person, fields, outcome):
+    with guarded(agent, request(version(agent), **fields)) as result:
+        person.execute(edit(1))
+        before = rows(person)
+        agent.execute("UPDATE notes SET body = 'agent' WHERE id = 1")
+    assert (result["outcome"], rows(person)) == (outcome, before)
+
+
+def test_returned_version_omits_a_change_just_before_the_commit(agent, person):
+    with agent.transaction():
+        returned = write(agent, request(version(agent)))["version"]
+        person.execute(edit(11, "comments"))
+    assert returned < version(agent)
+
+
+def test_agents_that_change_different_rows_take_turns(agent, connect):
+    other, grant, seen = connect(), grant_for("note/1"), version(agent)
+    observe(agent, grant)
+    other.execute("SET lock_timeout = 10")
+    with agent.transaction(), transaction(other) as result:
+        admit_on_fast_path(agent, grant, request(seen))
+        admit_on_fast_path(other, grant, request(seen))
+    assert result["outcome"] == "busy"
+
+
+def test_fast_path_compares(agent):
+    grant, seen = grant_for("note/1"), version(agent)
+    attempt = request(seen)
+    observe(agent, grant)
+    assert not by_pass(agent, grant)
+    with agent.transaction():
+        assert admit_on_fast_path(agent, grant, attempt)["verdict"] == "passed"
+        agent.execute(edit(1))
+        value(agent, "SELECT ringfence.conclude(%s, 200, '[]', '', NULL, NULL, NULL)", attempt)
+    assert judge(agent, attempt) == "done"
+    assert admit_on_fast_path(agent, grant, request(seen))["error"] == "stale_version"
+
+
+def test_route_with_its_own_version_column_is_not_compared(agent):
+    seen = version(agent)
+    result = write(agent, request(7, compare=False))
+    assert (result["outcome"], result["protected"], version(agent)) == (OK, False, seen + 1)
+
+
+def test_reseed_skips_the_lost_versions(agent):
+    with agent.transaction(force_rollback=True):
+        agent.execute(edit(1) * 3)
+        lost = version(agent)
+    agent.execute("SELECT ringfence.accept_partial_restore()")
+    value(agent, "SELECT ringfence.reseed(%s)", Grant("cluster", 2, {"any": "x"}).claims)
+    assert version(agent) > lost + 2**29
+
+
+@pytest.mark.parametrize(
+    ("change", "handler", "outcome", "step"),
+    [("", edit(1), OK, 1), (edit(1), "", OK, 0), (edit(1), edit(1), "stale_version", 1)],
+)
+def test_external_effect_compares_across_its_transactions(agent, person, change, handler, outcome, step):
+    seen = version(agent)
+    attempt = request(seen, deadline_ms=60_000)
+    verdict = admit(agent, attempt)
+    person.execute(change)
+    with transaction(agent) as result:
+        value(agent, "SELECT ringfence.resume(%s, %s)", attempt, verdict)
+        agent.execute(handler)
+        result |= value(agent, CONCLUDE, attempt, verdict)
+    assert (result["outcome"], result["version"]) == (outcome, seen + step)
+
+
+@pytest.mark.parametrize(
+    ("change", "second_step", "outcome"),
+    [("", edit(1) * 2, OK), ("", "", OK), (edit(1), "", "stale_version")],
+)
+def test_compensation_undoes_no_change_of_a_person(agent, person, change, second_step, outcome):
+    operation = "op_" + "0" * 26
+    write(agent, request(version(agent), key=f"{operation}.1"))
+    person.execute(change)
+    write(agent, request(version(agent), key=f"{operation}.2"), second_step)
+    assert write(agent, request(version(agent), key=f"{operation}.1.undo"))["outcome"] == outcome

@@ -1,0 +1,1 @@
+"""The guard with real PostgreSQL, nginx and PgBouncer."""

@@ -1,5 +1,0 @@
-"""Each module shares a cluster, and each test has its own tenant."""
-
-from holders.fixtures import cluster, mcp, tenant
-
-__all__ = ["cluster", "mcp", "tenant"]

@@ -1,0 +1,360 @@
+"""Run-once functions as the tools of real frameworks, with their contexts and their ways to retry a call.
+
+The imports are inside the tests, because they take seconds.
+"""
+
+import asyncio
+import functools
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Annotated
+
+import httpx
+import pytest
+import ringfence
+
+from approvals.rules.tenant import Tenant
+from harness import Cluster
+from harness.gateway import DROP, MockUpstream, Reply
+from harness.selection import first_in_ci
+from leases.python_client.senders import SENDERS
+
+
+@dataclass
+class Refund:
+    amount: Decimal
+
+
+@pytest.fixture(autouse=True)
+def offline(monkeypatch, tmp_path):
+    for name in ("DO_NOT_TRACK", "PYDANTIC_AI_NO_BANNER", "OPENAI_AGENTS_DISABLE_TRACING"):
+        monkeypatch.setenv(name, "1")
+    for name in ("LANGSMITH_TRACING", "LANGSMITH_TRACING_V2", "LANGCHAIN_TRACING_V2"):
+        monkeypatch.setenv(name, "false")
+    monkeypatch.setenv("HOME", str(tmp_path))
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory, binaries):
+    with closing(Cluster(tmp_path_factory.mktemp("frameworks"), binaries, 1)) as cluster:
+        yield cluster.start()
+
+
+@pytest.fixture
+def tenant(cluster):
+    return Tenant(cluster)
+
+
+@pytest.fixture
+def client(cluster, tenant):
+    with ringfence.Client(cluster.urls, tenant.orchestrator.token) as client:
+        yield client
+
+
+@pytest.fixture
+def once(client):
+    return functools.partial(client.once, "order/{order}", "refund", slot="{order}")
+
+
+def recorded(client):
+    return [(operation["state"], operation["command"]) for operation in client.operations()]
+
+
+def tool_call(**arguments):
+    from langchain_core.messages import AIMessage
+
+    call = {"name": "refund", "args": arguments, "id": uuid.uuid4().hex}
+    return {"messages": [AIMessage("", tool_calls=[call])]}
+
+
+def tool_graph(tool):
+    from langgraph.checkpoint.memory import InMemorySaver
+    from langgraph.graph import START, MessagesState, StateGraph
+    from langgraph.prebuilt import ToolNode
+    from langgraph.store.memory import InMemoryStore
+
+    builder = StateGraph(MessagesState).add_node("tools", ToolNode([tool])).add_edge(START, "tools")
+    return builder.compile(checkpointer=InMemorySaver(), store=InMemoryStore())
+
+
+def test_langgraph_interrupt_keeps_the_slot_and_approval(client, tenant, once):
+    from langgraph.types import Command, interrupt
+
+    tenant.set_rules({"scope": "order/**", "approval": "per_operation"})
+    effects = []
+
+    @once(on_approval=lambda approval: tenant.approve(client.get_operation(approval["operation_id"])))
+    def refund(order: str) -> str:
+        """Refund an order."""
+        effects.append(interrupt("To which account?"))
+        return "refunded"
+
+    graph, config = tool_graph(refund), {"configurable": {"thread_id": "1"}}
+    assert graph.invoke(tool_call(order="7"), config)["__interrupt__"][0].value == "To which account?"
+    assert recorded(client) == [("queued", {"order": "7"})]
+    assert graph.invoke(Command(resume="savings"), config)["messages"][-1].text == "refunded"
+    assert effects == ["savings"] and len(list(client.approvals())) == 1
+
+
+def test_langgraph_contexts_stay_out_of_the_command(client, once):
+    from langchain_core.runnables import RunnableConfig
+    from langchain_core.tools import InjectedToolCallId
+    from langgraph.prebuilt import InjectedState, InjectedStore, ToolRuntime
+
+    @once()
+    def refund(
+        order: str,
+        details: Refund,
+        config: RunnableConfig,
+        runtime: ToolRuntime,
+        state: Annotated[dict, InjectedState],
+        store: Annotated[object, InjectedStore()],
+        call_id: Annotated[str, InjectedToolCallId],
+    ) -> str:
+        """Refund an order."""
+        return config["configurable"]["thread_id"]
+
+    for thread in ("first", "second"):
+        config = {"configurable": {"thread_id": thread}}
+        result = tool_graph(refund).invoke(tool_call(order="7", details={"amount": "5"}), config)
+        assert result["messages"][-1].text == "first"
+    assert recorded(client) == [("succeeded", {"order": "7", "details": {"amount": "5"}})]
+
+
+def test_data_that_a_langchain_application_injects_is_part_of_the_command(client, once):
+    from langchain_core.tools import InjectedToolArg
+
+    @once()
+    def refund(order: str, user: Annotated[str, InjectedToolArg], db: Annotated[object, InjectedToolArg]):
+        return user
+
+    refund("7", "ann", object())
+    assert recorded(client) == [("succeeded", {"order": "7", "user": "ann"})]
+
+
+def pydantic_agent(tool, *amounts, **options):
+    """Return an agent whose model tries the amounts in turn."""
+    from pydantic_ai import Agent
+    from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart, ToolReturnPart
+    from pydantic_ai.models.function import FunctionModel
+
+    def reply(messages, _):
+        if isinstance(last := messages[-1].parts[-1], ToolReturnPart) and last.outcome == "success":
+            return ModelResponse([TextPart(repr(last.content))])
+        return ModelResponse([ToolCallPart("refund", {"order": "7", "amount": amounts[len(messages) // 2]})])
+
+    return Agent(FunctionModel(reply), tools=[tool], retries=3, **options)
+
+
+def test_pydantic_ai_model_retry_allows_corrected_arguments(client, once):
+    from pydantic_ai import ModelRetry, RunContext
+
+    effects = []
+
+    @once()
+    async def refund(context: RunContext[None], order: str, amount: Decimal) -> Refund:
+        if amount > 10:
+            raise ModelRetry("the order cost 10")
+        effects.append(amount)
+        return Refund(amount)
+
+    for amounts in (["500", "500", "5"], ["5"]):
+        assert pydantic_agent(refund, *amounts).run_sync("refund").output == repr(Refund(Decimal(5)))
+    assert effects == [5]
+    assert recorded(client) == [
+        ("canceled", {"order": "7", "amount": "500"}),
+        ("succeeded", {"order": "7", "amount": "5"}),
+    ]
+
+
+def runs_again(decorator, order, work=lambda: None):
+    """Return whether a function runs again after it did `work` and raised `ModelRetry`."""
+    from pydantic_ai import ModelRetry
+
+    calls = []
+
+    @decorator
+    def refund(order):
+        calls.append(order)
+        try:
+            work()
+        finally:
+            raise ModelRetry("try again") from None
+
+    with pytest.raises(ModelRetry):
+        refund(order)
+    with pytest.raises((ModelRetry, ringfence.OutcomeUnknown)):
+        refund(order)
+    return len(calls) == 2
+
+
+def test_model_retry_follows_the_callers_choice(once, tmp_path, caplog):
+    from pydantic_ai import ApprovalRequired, ModelRetry
+
+    cases = [
+        ({"store": tmp_path}, False, 0),
+        ({"store": tmp_path, "no_effect": ModelRetry}, True, 0),
+        ({}, True, 1),
+        ({"no_effect": KeyError}, True, 1),
+        ({"no_effect": ModelRetry}, True, 0),
+        ({"no_effect": ApprovalRequired}, False, 0),
+        ({"no_effect": (KeyError, ringfence.NoEffect)}, False, 0),
+        ({"no_effect": ()}, False, 0),
+    ]
+    for order, (options, *expected) in enumerate(cases):
+        caplog.clear()
+        assert [runs_again(once(**options), order), caplog.text.count("`no_effect`")] == expected, options
+
+
+def test_model_retry_after_a_sign_of_an_effect_leaves_the_outcome_unknown(client, once, cleanup):
+    upstream, pool, run, http = map(
+        cleanup.enter_context,
+        (closing(MockUpstream()), ThreadPoolExecutor(), client.run(), httpx.Client(trust_env=False)),
+    )
+    url = upstream.url
+    gateway = functools.partial(ringfence.GatewayAuth, run, url=url)
+    signs = {
+        "timeout": lambda: asyncio.run(asyncio.wait_for(asyncio.Event().wait(), 0)),
+        "lost": lambda: (upstream.script(DROP), http.post(url)),
+        "guard": lambda: http.post(url, auth=ringfence.GuardAuth()),
+        "gateway": lambda: http.post(url, auth=gateway()),
+        "thread": lambda: pool.submit(http.post, url, auth=gateway()).result(),
+        "headers": lambda: pool.submit(ringfence.current_attempt().headers).result(),
+    }
+    harmless = {"read": lambda: http.get(url, auth=gateway()), "invalid": lambda: int("five")}
+    assert [name for name, work in (signs | harmless).items() if runs_again(once(), name, work)] == [
+        *harmless
+    ]
+    try:
+        raise TimeoutError
+    except TimeoutError:
+        assert runs_again(once(), "earlier")
+
+
+@pytest.mark.parametrize("library", first_in_ci("httpx", "httpx2-async", "requests"))
+def test_model_retry_after_only_rejected_writes_leaves_the_slot_open(
+    client, once, cleanup, monkeypatch, library
+):
+    monkeypatch.setenv("no_proxy", "*")
+    upstream, run = map(cleanup.enter_context, (closing(MockUpstream()), client.run()))
+    gateway = functools.partial(ringfence.GatewayAuth, run, url=upstream.url)
+    failed = {"Ringfence-State": "failed"}
+    cases = [
+        (ringfence.GuardAuth, [Reply(400)], True),
+        (gateway, [Reply(422, {}, failed), Reply(404)], True),
+        (lambda: gateway(add_key=False), [Reply(400)], True),
+        (ringfence.GuardAuth, [Reply(201), Reply(400)], False),
+        (ringfence.GuardAuth, [Reply(504), Reply(400)], False),
+        (ringfence.GuardAuth, [Reply(303, headers={"Location": "/next"}), Reply(404)], False),
+        (ringfence.GuardAuth, [Reply(409, {"error": "operation_in_progress"})], False),
+        (gateway, [Reply(422, {"exit_status": 1}, failed)], False),
+    ]
+
+    def write(adapter, replies):
+        upstream.reset()
+        upstream.script(*replies)
+        while len(upstream.requests) < len(replies):
+            SENDERS[library]("POST", upstream.url, auth=adapter())
+
+    for order, (adapter, replies, expected) in enumerate(cases):
+        assert runs_again(once(), order, functools.partial(write, adapter, replies)) == expected, replies
+
+
+def test_langgraph_interrupt_after_the_effect_does_not_repeat_it(once, tmp_path):
+    from langgraph.types import Command, interrupt
+
+    effects = []
+
+    @once(store=tmp_path)
+    def refund(order: str) -> str:
+        """Refund an order."""
+        effects.append(order)
+        return interrupt("Send a receipt?")
+
+    graph, config = tool_graph(refund), {"configurable": {"thread_id": "1"}}
+    assert graph.invoke(tool_call(order="7"), config)["__interrupt__"]
+    with pytest.raises(ringfence.OutcomeUnknown):
+        graph.invoke(Command(resume="yes"), config)
+    assert effects == ["7"]
+
+
+def test_pydantic_ai_deferred_call_may_have_had_its_effect(client, once):
+    from pydantic_ai import CallDeferred, DeferredToolRequests
+
+    @once()
+    def refund(order: str, amount: int) -> int:
+        raise CallDeferred
+
+    assert pydantic_agent(refund, 5, output_type=[str, DeferredToolRequests]).run_sync("refund").output.calls
+    assert recorded(client) == [("unknown", {"order": "7", "amount": 5})]
+
+
+def test_pydantic_ai_approval_keeps_the_slot(client, once):
+    from pydantic_ai import ApprovalRequired, DeferredToolRequests, DeferredToolResults, RunContext
+
+    @once()
+    def refund(context: RunContext[None], order: str, amount: int) -> int:
+        if not context.tool_call_approved:
+            raise ApprovalRequired
+        return amount
+
+    agent = pydantic_agent(refund, 5, output_type=[str, DeferredToolRequests])
+    paused = agent.run_sync("refund")
+    assert recorded(client) == [("queued", {"order": "7", "amount": 5})]
+    approvals = DeferredToolResults(approvals={paused.output.approvals[0].tool_call_id: True})
+    assert (
+        agent.run_sync(message_history=paused.all_messages(), deferred_tool_results=approvals).output == "5"
+    )
+
+
+@pytest.mark.matrix
+def test_openai_agents_contexts_stay_out_of_the_command(client, once):
+    from agents import Agent, RunContextWrapper, Runner, function_tool
+    from agents.testing import ModelStep, ScriptedModel, assistant_message, function_call
+    from agents.tool_context import ToolContext
+
+    for annotation in (RunContextWrapper[str], ToolContext[str]):
+
+        @once()
+        def refund(context: annotation, order: str) -> str:
+            return context.context
+
+        call = function_call("refund", {"order": "7"}, call_id=uuid.uuid4().hex)
+        model = ScriptedModel([ModelStep([call]), ModelStep([assistant_message("done")])])
+        agent = Agent(name="billing", model=model, tools=[function_tool(refund, failure_error_function=None)])
+        assert asyncio.run(Runner.run(agent, "refund", context=uuid.uuid4().hex)).final_output == "done"
+    assert recorded(client) == [("succeeded", {"order": "7"})]
+
+
+def test_mcp_context_stays_out_of_the_command(client, once):
+    from mcp import Client
+    from mcp.server.mcpserver import Context, MCPServer
+
+    server = MCPServer("billing")
+
+    @server.tool()
+    @once()
+    async def refund(order: str, amount: Decimal, context: Context) -> Refund:
+        return Refund(amount)
+
+    async def call():
+        async with Client(server) as session:
+            return (await session.call_tool("refund", {"order": "7", "amount": "5"})).structured_content
+
+    assert asyncio.run(call()) == asyncio.run(call()) == {"amount": "5"}
+    assert recorded(client) == [("succeeded", {"order": "7", "amount": "5"})]
+
+
+def test_bound_celery_task_stays_out_of_the_command(client, once):
+    from celery import Celery
+
+    @Celery("billing", broker="memory://", set_as_current=False).task(bind=True, shared=False)
+    @once()
+    def refund(self, order: str) -> str:
+        return self.request.id
+
+    results = [refund.apply(["7"], task_id=task, throw=True).result for task in ("first", "second")]
+    assert results == ["first", "first"] and recorded(client) == [("succeeded", {"order": "7"})]

@@ -1,0 +1,265 @@
+//! Runs the commands of the job scenarios with the Rust client. The README describes them.
+use bytes::Bytes;
+use http::{HeaderName, Request, Response};
+use http_body_util::{BodyExt, Full};
+use hyper_util::{client::legacy, rt::TokioExecutor};
+use ringfence_client::{
+    Client, Error, SendError,
+    job::{JobError, JobWrite, StrictJob, describe},
+};
+use ringfence_protocol::{ErrorCode, Reason, RunId, api::HistoryOutcome};
+use serde_json::{Value, from_value, json};
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    io::{self, Write},
+    rc::Rc,
+    time::Duration,
+};
+use tokio::task::block_in_place;
+
+/// An error in the form that the scenarios read.
+struct Failure(Value);
+
+impl Failure {
+    fn new(class: &str, message: &str) -> Self {
+        Self(json!({"error": class, "message": message}))
+    }
+}
+
+fn class_of(problem: &Value) -> &'static str {
+    match (text(&problem["error"]), text(&problem["field"])) {
+        ("outcome_unknown", _) => "OutcomeUnknown",
+        ("limit_exceeded", _) => "Error",
+        (_, "redo") => "WriteLost",
+        (_, "paused") => "AssignmentPaused",
+        (_, "step" | "result") => "StepError",
+        ("assignment_expired", _) if problem["state"] == "canceled" => "AssignmentCanceled",
+        ("assignment_expired", _) => "AssignmentExpired",
+        ("assignment_finished", _) => "AssignmentFinished",
+        ("write_set_conflict", _) => "Conflict",
+        ("forbidden", _) => "Forbidden",
+        ("run_ended" | "credential_revoked", _) => "LeaseLost",
+        _ => "Error",
+    }
+}
+
+impl From<JobError> for Failure {
+    fn from(error: JobError) -> Self {
+        let (class, code, response) = match &error {
+            JobError::Cluster(Error::Invalid(_)) => ("StepError", None, None),
+            JobError::Cluster(error) => (class_of(&json!(error.problem())), error.code(), None),
+            JobError::Lost(_) => ("LeaseLost", None, None),
+            JobError::ApprovalPending(_) => ("ApprovalPending", None, None),
+            JobError::ApprovalDenied(_) => ("ApprovalDenied", None, None),
+            JobError::Send(_) => ("Unavailable", None, None),
+            JobError::AlreadyWritten(first) => {
+                ("AlreadyWritten", None, first.as_deref().map(describe_response))
+            }
+            JobError::Unconfirmed(_) | JobError::Status(_) | _ => ("WriteRejected", None, None),
+        };
+        Self(json!({"error": class, "code": code, "message": error.to_string(), "response": response}))
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn reply(line: &Value) {
+    writeln!(io::stdout(), "{line}").expect("the scenario reads each reply");
+}
+
+fn describe_response(response: &Response<Bytes>) -> Value {
+    let headers: BTreeMap<_, _> =
+        response.headers().iter().map(|(name, value)| (name.as_str(), value.to_str().ok())).collect();
+    json!({"status": response.status().as_u16(), "headers": headers, "body": String::from_utf8_lossy(response.body())})
+}
+
+fn with_headers(mut request: Request<Bytes>, headers: &Value) -> Request<Bytes> {
+    for (name, value) in headers.as_object().into_iter().flatten() {
+        let name = HeaderName::try_from(name).expect("a header's name");
+        request.headers_mut().entry(name).or_insert(text(value).parse().expect("a header's value"));
+    }
+    request
+}
+
+async fn exchange(request: Request<Bytes>) -> Result<Response<Bytes>, SendError> {
+    let http = legacy::Client::builder(TokioExecutor::new()).build_http();
+    let (head, body) = match http.request(request.map(Full::new)).await {
+        Ok(response) => response.into_parts(),
+        Err(error) if error.is_connect() => return Err(SendError::NotSent(error.to_string())),
+        Err(error) => return Err(SendError::NoAnswer(error.to_string())),
+    };
+    let body = body.collect().await.map_err(|error| SendError::NoAnswer(error.to_string()))?;
+    Ok(Response::from_parts(head, body.to_bytes()))
+}
+
+async fn send(job: &StrictJob, write: Option<&mut JobWrite<'_>>, command: &Value) -> Result<Value, Failure> {
+    let request = Request::builder().method(text(&command["method"])).uri(text(&command["url"]));
+    let request = request.body(text(&command["body"]).to_owned().into()).expect("a request");
+    let (request, is_gateway) = (with_headers(request, &command["headers"]), command["via"] == "gateway");
+
+    let result = match write {
+        _ if request.method().is_safe() => {
+            let token = job.lease().run().token.as_ref().filter(|_| is_gateway);
+            let headers = token.map(|token| json!({"authorization": format!("Bearer {token}")}));
+            exchange(with_headers(request, &headers.unwrap_or_default())).await.map_err(JobError::from)
+        }
+        Some(write) if is_gateway => write.to_gateway(request).await,
+        Some(write) => {
+            let wait = Duration::from_millis(command["wait_ms"].as_u64().unwrap_or(0));
+            write.request_approval(command["request_approval"] != false);
+            write.wait_for_approval(wait).to_guard(request).await
+        }
+        None => {
+            let mut write = job.resume().await?.write(command["name"].as_str().unwrap_or("write"))?;
+            return Box::pin(send(job, Some(&mut write), command)).await;
+        }
+    };
+
+    match result {
+        Ok(response) => Ok(describe_response(&response)),
+        Err(JobError::Status(response)) => Ok(describe_response(&response)),
+        Err(JobError::Send(error)) => Err(Failure::new("OutcomeUnknown", &error.to_string())),
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[derive(Default)]
+struct Driver {
+    workers: RefCell<BTreeMap<String, Rc<(RunId, StrictJob)>>>,
+    /// The client of the latest `take`.
+    client: RefCell<Option<Client>>,
+}
+
+impl Driver {
+    /// Executes commands until one ends the function that is running.
+    async fn serve(&self, mut write: Option<&mut JobWrite<'_>>) -> Result<Value, Failure> {
+        while let Some(Ok(line)) = block_in_place(|| io::stdin().lines().next()) {
+            let command: Value = serde_json::from_str(&line).expect("a command");
+            let result = match text(&command["do"]) {
+                "return" => return Ok(command["value"].clone()),
+                "raise" => break,
+                "cancel" => Box::pin(self.cancel(&command)).await,
+                "take" => self.take(&command).await,
+                "finish" | "pause" | "release" => self.end(&command).await,
+                _ => Box::pin(self.execute(write.as_deref_mut(), &command)).await,
+            };
+            reply(&result.map_or_else(|failure| failure.0, |value| json!({"ok": value})));
+        }
+        Err(Failure::new("Crash", "the function has failed"))
+    }
+
+    async fn cancel(&self, command: &Value) -> Result<Value, Failure> {
+        let client = self.client.borrow().clone().expect("an earlier take");
+        let id = text(&command["assignment"]).parse().expect("an assignment");
+        match client.api().end_run(id, Reason::shortened("canceled"), None).await {
+            Err(error) if error.code() != Some(ErrorCode::InvalidTransition) => {
+                Err(JobError::from(error).into())
+            }
+            Ok(_) | Err(_) => Ok(Value::Null),
+        }
+    }
+
+    async fn take(&self, command: &Value) -> Result<Value, Failure> {
+        let client = Client::new([text(&command["url"])], text(&command["token"])).expect("a client");
+        *self.client.borrow_mut() = Some(client.clone());
+        let id = text(&command["assignment"]).parse().expect("an assignment");
+        let terms = from_value(json!({"ttl_ms": command["ttl_ms"], "queue_attempt": command["attempt"]}))
+            .expect("terms");
+        let (wait, headers) =
+            (Duration::from_millis(command["wait_ms"].as_u64().unwrap_or(0)), command["headers"].clone());
+
+        let routing: Vec<_> = command["routing"].as_array().into_iter().flatten().map(text).collect();
+        let http = move |request| exchange(with_headers(request, &headers));
+        let taken = if command["routing"].is_null() {
+            Box::pin(client.take_job(id, &terms, wait, http)).await
+        } else {
+            Box::pin(client.take_job_with_routing(id, &terms, wait, &routing, http)).await
+        };
+        if taken.is_err() {
+            client.settled().await;
+        }
+
+        let job = taken?;
+        let attempt = json!(job.lease().strict_attempt());
+        self.workers.borrow_mut().insert(command["worker"].to_string(), Rc::new((id, job)));
+        Ok(attempt)
+    }
+
+    async fn end(&self, command: &Value) -> Result<Value, Failure> {
+        let worker =
+            self.workers.borrow_mut().remove(&command["worker"].to_string()).and_then(Rc::into_inner);
+        let (_, job) = worker.ok_or_else(|| Failure::new("StepError", "a step is still running"))?;
+        let client = job.lease().client().clone();
+
+        let result = match text(&command["do"]) {
+            "finish" => job.finish().await,
+            "pause" => job.pause().await,
+            _ => {
+                drop(job);
+                Ok(())
+            }
+        };
+        client.settled().await;
+        Ok(result.map(|()| Value::Null)?)
+    }
+
+    async fn execute(&self, write: Option<&mut JobWrite<'_>>, command: &Value) -> Result<Value, Failure> {
+        let worker = self.workers.borrow().get(&command["worker"].to_string()).cloned();
+        let (id, job) = &*worker.ok_or_else(|| Failure::new("LeaseLost", "the attempt has ended"))?;
+
+        match text(&command["do"]) {
+            "step" => self.step(*id, job, command).await,
+            "send" => send(job, write, command).await,
+            "resume" => {
+                let job = job.resume().await?.job;
+                let writes: Vec<_> = job.history.iter().filter(|entry| entry.target.is_some()).collect();
+                Ok(
+                    json!({"text": describe(&job), "may_be_incomplete": job.may_be_incomplete, "writes": writes}),
+                )
+            }
+            other => Err(Failure::new("Unsupported", other)),
+        }
+    }
+
+    async fn step(&self, id: RunId, job: &StrictJob, command: &Value) -> Result<Value, Failure> {
+        let (name, arguments) = (text(&command["name"]), &command["arguments"]);
+        let function = async |write: &mut JobWrite<'_>| {
+            reply(&json!({"running": true}));
+            self.serve(Some(write)).await
+        };
+        let mut result = match command["undoes"].as_str() {
+            Some(original) => {
+                job.undo(name, original, arguments, function).await.map(Option::unwrap_or_default)
+            }
+            None if command["rerunnable"] == true => job.rerunnable_step(name, arguments, function).await,
+            None => job.step(name, arguments, function).await,
+        };
+
+        // `JobError::Unconfirmed` stands for two classes of the other SDKs.
+        if let Err(Failure(error)) = &mut result
+            && error["error"] == "WriteRejected"
+        {
+            let history = job.lease().client().job(id).await.map_err(JobError::from)?.body.history;
+            if history
+                .iter()
+                .any(|entry| json!(entry.name) == name && entry.outcome == HistoryOutcome::Unknown)
+            {
+                error["error"] = "OutcomeUnknown".into();
+            }
+        }
+        result
+    }
+}
+
+#[tokio::main(worker_threads = 1)]
+async fn main() {
+    tracing_subscriber::fmt()
+        .with_env_filter("warn,ringfence_client::job=debug")
+        .with_ansi(false)
+        .with_writer(io::stderr)
+        .init();
+    Driver::default().serve(None).await.ok();
+}

@@ -1,0 +1,1 @@
+"""Installing, running, monitoring and restoring a cluster."""

@@ -1,0 +1,1 @@
+"""Raft on real processes, with slow links, lost logs and restores."""
