@@ -29,9 +29,9 @@ the fields of its JSON objects; see the [HTTP API](http-api.md)."""
 
 PROTOCOLS = {"__enter__": "with", "__aenter__": "async with", "__iter__": "for", "__aiter__": "async for"}
 # A method with one of these decorators blocks, unless its class derives from AWAITING.
-DUAL = {"ringfence._dual.dual", "ringfence._dual.dual_iterator"}
-AWAITING = "ringfence._dual.Awaiting"
-JSON_OBJECTS = "ringfence._types"
+DUAL = {"ringfence._common.dual.dual", "ringfence._common.dual.dual_iterator"}
+AWAITING = "ringfence._common.dual.Awaiting"
+JSON_OBJECTS = "ringfence._common.types"
 
 Annotation = str | griffe.Expr | None
 

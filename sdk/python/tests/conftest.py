@@ -2,9 +2,10 @@ import socket
 
 import pytest
 
-from ringfence import _execution, _executor, _resends
-from ringfence._callers import LOCAL_CALLS
 from ringfence._job import lookup
+from ringfence._once import execution, executor
+from ringfence._once.callers import LOCAL_CALLS
+from ringfence._request import resends
 
 from .support import Cluster
 
@@ -21,8 +22,8 @@ def no_connections(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     cluster = Cluster()
-    for module in (_execution, _executor, _resends, lookup):
+    for module in (execution, executor, resends, lookup):
         monkeypatch.setattr(module, "now", cluster.clock.now)
-    monkeypatch.setattr(_resends, "time", cluster.clock)
+    monkeypatch.setattr(resends, "time", cluster.clock)
     LOCAL_CALLS.requeued.clear()
     return cluster

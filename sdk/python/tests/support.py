@@ -8,11 +8,11 @@ from typing import Any, NamedTuple, cast
 
 import httpx
 
-from ringfence._credential import Credential
-from ringfence._io import BlockingIo
-from ringfence._lease import LeaseState
-from ringfence._run import RunState
-from ringfence._session import Call, Nodes, Reply, Session
+from ringfence._common.io import BlockingIo
+from ringfence._lease.lease import LeaseState
+from ringfence._lease.run import RunState
+from ringfence._transport.credential import Credential
+from ringfence._transport.session import Call, Nodes, Reply, Session
 from ringfence.errors import Error, from_problem
 
 URL = "http://shop.test/orders"

@@ -3,9 +3,9 @@
 import pytest
 
 from ringfence import Conflict
-from ringfence._dual import block
-from ringfence._resends import MAX_RESENDS, Resends
-from ringfence._write_keys import job_key
+from ringfence._common.dual import block
+from ringfence._keys.write_keys import job_key
+from ringfence._request.resends import MAX_RESENDS, Resends
 
 from .support import problem, response
 

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import httpx
 import pytest
 
-from ringfence._redirects import RedirectTrace
-from ringfence._responses import deciding_response, evidence_in, guard_of, is_gateway_read, is_success
+from ringfence._request.redirects import RedirectTrace
+from ringfence._request.responses import deciding_response, evidence_in, guard_of, is_gateway_read, is_success
 
 from .support import URL, response
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from ringfence import InvalidRequest
-from ringfence._job.route import Part
-from ringfence._write_keys import Identity, Outcome, WriteKeys, job_key
+from ringfence._keys.route import Part
+from ringfence._keys.write_keys import Identity, Outcome, WriteKeys, job_key
 
 POST = Identity("POST", "/orders", "body", operation="", tenant=(), route=(), location=(), shard=())
 PUT = replace(POST, method="PUT")
@@ -211,6 +211,6 @@ def test_writes_that_move_between_shards_leave_each_other_in_doubt(keys):
 
 
 def test_only_the_oldest_write_beyond_the_limit_is_evicted(keys, monkeypatch):
-    monkeypatch.setattr("ringfence._write_keys.MAX_UNSETTLED", 2)
+    monkeypatch.setattr("ringfence._keys.write_keys.MAX_UNSETTLED", 2)
     lost = [send(keys, Outcome.UNKNOWN, replace(POST, content=each)) for each in "abc"]
     assert [bool(keys.resume(each.key)) for each in lost] == [False, True, True]

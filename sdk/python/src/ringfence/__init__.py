@@ -7,15 +7,16 @@
 """
 
 from ._adapters import GatewayAuth, GuardAuth
-from ._attempt import Attempt, current_attempt
 from ._client import AsyncClient, Client
+from ._common.released_names import keep_module as _keep_module
+from ._common.types import Approval, Operation, Plan, Scope
 from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, Lease, Run, TakenLease
 from ._job.history import History, HistoryWrite
-from ._planned_jobs import Job, PlannedJob
-from ._store import IntentStore
-from ._stream import AsyncStream, Batch, Stream
-from ._types import Approval, Operation, Plan, Scope
-from ._view import LeaseView
+from ._lease.view import LeaseView
+from ._request.attempt import Attempt, current_attempt
+from ._superseded.planned_jobs import Job, PlannedJob
+from ._superseded.store import IntentStore
+from ._transport.stream import AsyncStream, Batch, Stream
 from .errors import (
     AlreadyWritten,
     ApprovalDenied,
@@ -102,3 +103,10 @@ __all__ = [
     "WriteRejected",
     "current_attempt",
 ]
+
+_keep_module("ringfence._attempt", Attempt)
+_keep_module("ringfence._planned_jobs", Job, PlannedJob)
+_keep_module("ringfence._store", IntentStore)
+_keep_module("ringfence._stream", Batch)
+_keep_module("ringfence._strict.history", History, HistoryWrite)
+_keep_module("ringfence._types", Approval, Operation, Plan, Scope)

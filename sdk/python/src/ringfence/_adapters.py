@@ -7,12 +7,19 @@ from typing import TYPE_CHECKING, Any
 
 import httpx
 
-from ._assignment import current_takeover
-from ._attempt import CURRENT, Attempt, current_attempt
-from ._bodies import keep_async_body, keep_body
-from ._dual import block
-from ._evidence import CURRENT_WRITES
-from ._exchange import (
+from ._common.dual import block
+from ._common.io import has_running_loop
+from ._common.time import Duration, seconds
+from ._handles import AsyncRun, BaseLease, Run
+from ._job.assignment import current_takeover
+from ._job.context import RUNNING_STEPS, current_step, note_request, refuse_unnamed, step_of, unnamed
+from ._job.exchanges import JobExchange, exchange_for
+from ._job.observer import note_read
+from ._lease.evidence import CURRENT_WRITES
+from ._lease.view import LeaseView
+from ._request.attempt import CURRENT, Attempt, current_attempt
+from ._request.bodies import keep_async_body, keep_body
+from ._request.exchange import (
     CODED,
     KEY,
     READS,
@@ -23,16 +30,9 @@ from ._exchange import (
     resend_prepared,
     settle_prepared,
 )
-from ._gateway import Gateway, PreparedProbe
-from ._handles import AsyncRun, BaseLease, Run
-from ._io import has_running_loop
-from ._job.context import RUNNING_STEPS, current_step, note_request, refuse_unnamed, step_of, unnamed
-from ._job.exchanges import JobExchange, exchange_for
-from ._job.observer import note_read
-from ._redirects import RedirectTrace, strip_on_redirect
-from ._resends import Resends
-from ._time import Duration, seconds
-from ._view import LeaseView
+from ._request.gateway import Gateway, PreparedProbe
+from ._request.redirects import RedirectTrace, strip_on_redirect
+from ._request.resends import Resends
 
 # The request extension in which `auth_flow`, which cannot await, hands an exchange to `async_auth_flow`.
 _DEFERRED = "ringfence_deferred"

@@ -8,24 +8,25 @@ from typing import Any, Generic, Literal, TypeVar
 
 from typing_extensions import Self
 
-from . import _assignment, _readiness
-from ._api import Api, AsyncApi, BlockingApi
-from ._assignment_ids import path_of
-from ._cancel import FailedTakes, cancel
-from ._config import File, locate, token_directory, variable
-from ._credential import Credential
-from ._dual import Blocking, dual, dual_iterator
-from ._execution import Owner
-from ._exit import handle_sigterm
+from ._common.dual import Blocking, dual, dual_iterator
+from ._common.time import Duration, millis, seconds
+from ._common.types import Json, WriteSet, entries, grant_field, present, strings
 from ._handles import AsyncLease, AsyncRun, AsyncTakenLease, BaseRun, BaseTakenLease, Lease, Run, TakenLease
-from ._job.route import RoutingNames
-from ._once import RunsOnce
-from ._planned_jobs import PlannedJob, Scheduler
-from ._run import RunState
-from ._session import Nodes, Session
-from ._time import Duration, millis, seconds
-from ._tls import TlsFiles, tls_context
-from ._types import Json, WriteSet, entries, grant_field, present, strings
+from ._job import assignment as _assignment
+from ._job import readiness
+from ._job.assignment_ids import path_of
+from ._job.cancel import FailedTakes, cancel
+from ._keys.route import RoutingNames
+from ._lease.process_exit import handle_sigterm
+from ._lease.run import RunState
+from ._once.decorator import RunsOnce
+from ._once.execution import Owner
+from ._superseded.planned_jobs import PlannedJob, Scheduler
+from ._transport.api import Api, AsyncApi, BlockingApi
+from ._transport.config import File, locate, token_directory, variable
+from ._transport.credential import Credential
+from ._transport.session import Nodes, Session
+from ._transport.tls import TlsFiles, tls_context
 
 R = TypeVar("R", bound=BaseRun[Any])
 T = TypeVar("T", bound=BaseTakenLease)
@@ -299,7 +300,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             AssignmentError: The job has finished or was canceled, or has paused or expired without a request.
         """
         timeout_s = math.inf if timeout is None else seconds("timeout", timeout)
-        return await _readiness.wait_until_ready(self._root, assignment, timeout_s)
+        return await readiness.wait_until_ready(self._root, assignment, timeout_s)
 
     @dual
     async def continue_job(self, assignment: str, *, wait: Duration = 0) -> str:
@@ -319,7 +320,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             AssignmentFinished: A worker has already finished the job.
             AssignmentCanceled: The job was canceled.
         """
-        return await _readiness.continue_job(self._root, assignment, seconds("wait", wait))
+        return await readiness.continue_job(self._root, assignment, seconds("wait", wait))
 
     @dual
     async def cancel_assignment(self, assignment: str, *, only_this_id: bool | None = None) -> None:

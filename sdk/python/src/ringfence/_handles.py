@@ -6,21 +6,21 @@ from typing import Any, Generic, TypeVar, overload
 
 from typing_extensions import Self
 
-from ._api import Api, AsyncApi, BlockingApi
-from ._assignment import Takeover
-from ._dual import block, dual
-from ._execution import Owner
-from ._hold import AsyncLostEvent
+from ._common.dual import block, dual
+from ._common.time import Duration, millis, seconds
+from ._common.types import WriteSet, entries, grant_field, present
+from ._job.assignment import Takeover
 from ._job.call import run_step
 from ._job.history import History
-from ._lease import LeaseState
-from ._once import RunsOnce
-from ._run import RunState
-from ._session import Session
-from ._time import Duration, millis, seconds
-from ._types import WriteSet, entries, grant_field, present
-from ._view import LeaseView
-from ._write_keys import job_key
+from ._keys.write_keys import job_key
+from ._lease.hold import AsyncLostEvent
+from ._lease.lease import LeaseState
+from ._lease.run import RunState
+from ._lease.view import LeaseView
+from ._once.decorator import RunsOnce
+from ._once.execution import Owner
+from ._transport.api import Api, AsyncApi, BlockingApi
+from ._transport.session import Session
 
 T = TypeVar("T")
 

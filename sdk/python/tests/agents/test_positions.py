@@ -5,10 +5,10 @@ import re
 import httpx
 import pytest
 
-from ringfence._exchange import identity_of
-from ringfence._job.route import RoutingNames, parts_of
 from ringfence._job.step import stale_condition
-from ringfence._responses import READ_POSITION
+from ringfence._keys.route import RoutingNames, parts_of
+from ringfence._request.exchange import identity_of
+from ringfence._request.responses import READ_POSITION
 from ringfence.agents._label import Label
 from ringfence.agents._position_header import FOREIGN, PositionHeader
 from ringfence.agents._positions import Positions

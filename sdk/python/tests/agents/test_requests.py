@@ -3,8 +3,8 @@
 import httpx
 import pytest
 
-from ringfence._job.route import RoutingNames, parts_of
-from ringfence._responses import READ_POSITION
+from ringfence._keys.route import RoutingNames, parts_of
+from ringfence._request.responses import READ_POSITION
 from ringfence.agents import _requests
 from ringfence.agents._positions import Positions
 from ringfence.agents._requests import RESOURCE, WANT_RESOURCE, Reading, Writing

@@ -3,7 +3,7 @@
 import pytest
 
 from ringfence.guard import Rejection, Request, Response
-from ringfence.guard._replays import route_digest, stored_headers, stored_response
+from ringfence.guard._write.replays import route_digest, stored_headers, stored_response
 
 from ..support import vectors
 

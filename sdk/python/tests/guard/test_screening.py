@@ -4,8 +4,8 @@ import pytest
 
 from ringfence import ConfigurationError
 from ringfence.guard import Guard, Request, Route
-from ringfence.guard._screening import Screening, require_screened, screeners_among
-from ringfence.guard._startup import Endpoint
+from ringfence.guard._web.screening import Screening, require_screened, screeners_among
+from ringfence.guard._web.startup import Endpoint
 
 LISTED = ("POST /login", "PUT /drafts/{id}", "POST /auth/{*rest}")
 GRANT = {"ringfence-grant": "grant"}

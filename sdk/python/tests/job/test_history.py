@@ -8,12 +8,12 @@ import httpx
 import pytest
 
 from ringfence import History
-from ringfence._dual import block
-from ringfence._encoding import Encoder
+from ringfence._common.dual import block
 from ringfence._job.history import history_of
 from ringfence._job.lookup import GuardRecord
 from ringfence._job.records import Entry, JobRecord
 from ringfence._job.responses import stored_responses
+from ringfence._values.encoding import Encoder
 
 from ..support import URL, problem
 

@@ -7,10 +7,10 @@ import httpx
 import pytest
 
 from ringfence import Unavailable
-from ringfence._dual import block
+from ringfence._common.dual import block
 from ringfence._job import lookup
 from ringfence._job.lookup import GuardRecord, Lookups
-from ringfence._job.route import Part, RoutingNames
+from ringfence._keys.route import Part, RoutingNames
 
 from ..support import URL, response
 

@@ -6,10 +6,10 @@ import httpx
 import pytest
 
 from ringfence import OutcomeUnknown, StepError, WriteRejected
-from ringfence._dual import block
+from ringfence._common.dual import block
 from ringfence._job.records import Entry, JobRecord, Write
-from ringfence._job.route import Route
 from ringfence._job.step import UNRECORDED, Step, stale_condition
+from ringfence._keys.route import Route
 
 from ..support import URL, response
 

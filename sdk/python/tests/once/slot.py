@@ -8,13 +8,13 @@ from typing import Any, NoReturn, cast
 import httpx
 
 from ringfence import NoEffect, current_attempt
-from ringfence._dual import block
-from ringfence._evidence import count_write
-from ringfence._execution import Execution, Owner
-from ringfence._intent import Intent, Options, derive_key
-from ringfence._log import log
-from ringfence._records import Records
-from ringfence._types import Json
+from ringfence._common.dual import block
+from ringfence._common.log import log
+from ringfence._common.types import Json
+from ringfence._lease.evidence import count_write
+from ringfence._once.execution import Execution, Owner
+from ringfence._once.intent import Intent, Options, derive_key
+from ringfence._superseded.store_records import Records
 from ringfence.fingerprint import fingerprint
 
 from ..support import Cluster

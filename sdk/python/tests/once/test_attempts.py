@@ -6,8 +6,8 @@ import httpx
 import pytest
 
 from ringfence import Failed, LeaseLost, NoEffect, OutcomeUnknown, Unavailable, WriteRejected, current_attempt
-from ringfence._evidence import count_write
-from ringfence._records import History
+from ringfence._lease.evidence import count_write
+from ringfence._superseded.store_records import History
 
 from ..support import CREATOR_TOKEN, URL, problem, response
 from .slot import (

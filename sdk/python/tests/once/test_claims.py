@@ -212,6 +212,6 @@ def test_a_step_records_the_key_before_the_claim(cluster, slot, monkeypatch):
     async def announce(session, key):
         announced.append((session.token, key, cluster.writes))
 
-    monkeypatch.setattr("ringfence._claim.current_step", lambda: SimpleNamespace(announce=announce))
+    monkeypatch.setattr("ringfence._once.claim.current_step", lambda: SimpleNamespace(announce=announce))
     slot.call()
     assert announced == [(RUN_TOKEN, KEY, [])]

@@ -4,7 +4,7 @@ import httpx
 import pytest
 
 from ringfence import OutcomeUnknown
-from ringfence._evidence import Evidence, Writes, count_write
+from ringfence._lease.evidence import Evidence, Writes, count_write
 
 # Python 3.10 has this class only in a backport.
 Group = type("BaseExceptionGroup", (Exception,), {"__module__": "exceptiongroup"})

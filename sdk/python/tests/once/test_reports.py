@@ -5,7 +5,7 @@ from decimal import Decimal
 import pytest
 
 from ringfence import Failed, Gone, OutcomeUnknown
-from ringfence._results import NOT_STORED
+from ringfence._values.results import NOT_STORED
 
 from ..support import CREATOR_TOKEN, RUN_TOKEN, problem
 from .slot import CHARGED, CLAIM, COMPLETE, KEY, RESOLVE, operation, raising

@@ -9,12 +9,12 @@ import re
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from .._api import wait_for_approval
-from .._lease import RETRY_S
-from .._responses import field_of
-from .._session import Session
-from .._time import now
-from .._types import Json, present
+from .._common.time import now
+from .._common.types import Json, present
+from .._lease.lease import RETRY_S
+from .._request.responses import field_of
+from .._transport.api import wait_for_approval
+from .._transport.session import Session
 from ..errors import ApprovalDenied, ApprovalPending, Error, Forbidden, Stale, Unauthorized
 from .job import StrictJob
 

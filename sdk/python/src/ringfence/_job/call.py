@@ -5,10 +5,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from .._log import log
-from .._session import Session
-from .._types import Json
-from .._uninterrupted import uninterrupted
+from .._common.log import log
+from .._common.types import Json
+from .._transport.session import Session
+from .._transport.uninterrupted import uninterrupted
 from ..errors import Error, InvalidRequest, OutcomeUnknown, StepError
 from .advice import add_advice, stale_advice
 from .context import CURRENT_STEP, RUNNING_STEPS, current_step

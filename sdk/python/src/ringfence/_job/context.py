@@ -7,7 +7,7 @@ from ..errors import Error, StepError
 from .observer import OBSERVER
 
 if TYPE_CHECKING:
-    from .._run import RunState
+    from .._lease.run import RunState
     from .step import Step
 
 CURRENT_STEP: ContextVar["Step | None"] = ContextVar("ringfence_step", default=None)

@@ -7,17 +7,25 @@ from typing import Any, NoReturn
 
 import httpx
 
-from .._claim import find
-from .._dual import block
-from .._exchange import KEY, Exchange, identity_of, is_write, key_of, watch_send
-from .._io import has_running_loop
-from .._lease import RETRY_S
-from .._log import warn_once
-from .._redirects import trace_of
-from .._responses import deciding_response, evidence_in, field_of, guard_of, is_gateway_read, is_success
-from .._session import key_header, new_key
-from .._time import now
-from .._types import Json
+from .._common.dual import block
+from .._common.io import has_running_loop
+from .._common.log import warn_once
+from .._common.time import now
+from .._common.types import Json
+from .._keys.route import Route, parts_of
+from .._lease.lease import RETRY_S
+from .._once.claim import find
+from .._request.exchange import KEY, Exchange, identity_of, is_write, key_of, watch_send
+from .._request.redirects import trace_of
+from .._request.responses import (
+    deciding_response,
+    evidence_in,
+    field_of,
+    guard_of,
+    is_gateway_read,
+    is_success,
+)
+from .._transport.session import key_header, new_key
 from ..errors import (
     AlreadyWritten,
     ApprovalDenied,
@@ -35,7 +43,6 @@ from .job import StrictJob
 from .lookup import origin_of
 from .observer import OBSERVER, Resend, note_read
 from .records import Entry, Finding, FindingKind, Outcome, Write
-from .route import Route, parts_of
 from .step import UNRECORDED, Send, Step, stale_condition
 
 # Marks the key of an httpx request as the SDK's, in case the caller sends that object again.

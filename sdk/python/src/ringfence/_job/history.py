@@ -1,7 +1,6 @@
 """The history of a job, as data and as text."""
 
 import json
-import sys
 from dataclasses import dataclass, fields
 from typing import Literal
 
@@ -74,12 +73,6 @@ class History:
 
     def __str__(self) -> str:
         return self.text
-
-
-# A class's module is part of pickles, of stored results and of the digest of a step's arguments, so these
-# public classes keep the one with which they were released.
-History.__module__ = HistoryWrite.__module__ = "ringfence._strict.history"
-sys.modules[History.__module__] = sys.modules[__name__]
 
 
 def history_of(job: JobRecord, responses: dict[int, httpx.Response]) -> History:

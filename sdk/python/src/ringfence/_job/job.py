@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 import httpx
 
-from .._log import log
-from .._session import Call, Session
-from .._time import now
-from .._types import Json, present
+from .._common.log import log
+from .._common.time import now
+from .._common.types import Json, present
+from .._transport.session import Call, Session
 from ..errors import Error, OutcomeUnknown, StepError
 from .advice import finish_warnings, resolve_command
 from .deferral import DeferredBegins
@@ -21,7 +21,7 @@ from .responses import stored_responses
 from .routing import Found, Routing
 
 if TYPE_CHECKING:
-    from .._assignment import Takeover
+    from .assignment import Takeover
     from .call import StepResult
 
 # The time that a gateway gets to report a write that was in flight during the takeover.

@@ -11,14 +11,14 @@ from typing import Any, NamedTuple
 
 import httpx
 
-from .._green import has_green_threads
-from .._hints import lineage
-from .._lease import RETRY_S, LeaseState
-from .._responses import field_of, guard_of
-from .._session import TLS_FAILURE, Session
-from .._time import now
+from .._common.green import has_green_threads
+from .._common.time import now
+from .._keys.route import Parts, RoutingNames, parts_of
+from .._lease.lease import RETRY_S, LeaseState
+from .._request.responses import field_of, guard_of
+from .._transport.session import TLS_FAILURE, Session
+from .._values.hints import lineage
 from ..errors import InvalidRequest, Unavailable
-from .route import Parts, RoutingNames, parts_of
 
 PATIENCE_S = 3
 # The guard first waits for any open write of an earlier attempt.

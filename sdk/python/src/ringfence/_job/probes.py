@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple
 
-from .._log import log
-from .._session import Session
+from .._common.log import log
+from .._keys.route import DATABASE, GUARD, SELECTS, Part, Parts, Route
+from .._transport.session import Session
 from ..errors import Unavailable
 from .lookup import Lookups, origin_of, url_of
-from .route import DATABASE, GUARD, SELECTS, Part, Parts, Route
 
 # After this many probes have found nothing at an origin, the IDs in its responses show when to probe again.
 MAX_IDLE_PROBES = 3

@@ -3,8 +3,8 @@
 from dataclasses import dataclass, fields, is_dataclass
 from typing import Any, Literal, TypeVar
 
-from .._types import Json
-from .route import SELECTS, Route
+from .._common.types import Json
+from .._keys.route import SELECTS, Route
 
 T = TypeVar("T")
 Outcome = Literal["done", "not_done", "unknown", "failed", "lost"]

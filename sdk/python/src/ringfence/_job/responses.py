@@ -5,8 +5,8 @@ from contextlib import suppress
 
 import httpx
 
-from .._session import Session
-from .._types import Json
+from .._common.types import Json
+from .._transport.session import Session
 from ..errors import Forbidden, Gone, NotFound
 from .records import Entry
 from .routing import Routing

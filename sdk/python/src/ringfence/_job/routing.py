@@ -7,14 +7,14 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
-from .._log import warn_once
-from .._session import Session
+from .._common.log import warn_once
+from .._keys.route import DATABASE, GUARD, SELECTS, Part, Parts, Route
+from .._transport.session import Session
 from ..errors import Unavailable
 from .advice import resolve_command
 from .lookup import GuardRecord, LookupResult, Lookups, origin_of, url_of
 from .probes import Probes, Verdict, database_of
 from .records import Entry
-from .route import DATABASE, GUARD, SELECTS, Part, Parts, Route
 
 MAX_KEYS = 50
 _CREDENTIAL_HEADER = re.compile(r"(?!\?).*(auth|cookie|key|secret|session|token)")

@@ -7,14 +7,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from .._responses import READ_POSITION
-from .._session import Session
+from .._keys.route import Route
+from .._request.responses import READ_POSITION
+from .._transport.session import Session
 from ..errors import Error, OutcomeUnknown, StepError, WriteRejected
 from .context import unnamed
 from .job import StrictJob
 from .observer import StepRunner
 from .records import Entry, Finding, Write
-from .route import Route
 
 # Stands for the entry of a step whose `begin` is deferred, until the first response of the cluster.
 UNRECORDED = Entry(number=0, key="", outcome="not_done")

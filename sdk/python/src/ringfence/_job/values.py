@@ -8,11 +8,11 @@ from typing import Any
 
 import rfc8785
 
-from .._encoding import Unencodable
-from .._results import Unreadable, result_of, value_of
-from .._signature import Signature
-from .._types import Json
-from .._view import LeaseView
+from .._common.types import Json
+from .._lease.view import LeaseView
+from .._values.encoding import Unencodable
+from .._values.results import Unreadable, result_of, value_of
+from .._values.signature import Signature
 from ..errors import InvalidRequest, StepError
 
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from .._job.job import StrictJob
-from .._session import Session, route
+from .._transport.session import Session, route
 from ..errors import Error, Gone, NotFound
 from ._failures import PENDING
 from ._ledger import Record

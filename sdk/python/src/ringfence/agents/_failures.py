@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any
 
-from .._responses import field_of
+from .._request.responses import field_of
 
 REFUSED, DENIED, PENDING, STALE, OTHER = "refused", "denied", "pending", "stale", "other"
 # Without `allow_unapplied`, these two count as `OTHER`, so that no program finishes a job that it left open.

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from .._session import Session
+from .._transport.session import Session
 from ._calls import FailedCall, State, ToolCall, UnappliedCall, Unfinished
 from ._ledger import Ledger
 from ._steps import Steps

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from itertools import dropwhile
 
 from .._job.job import StrictJob
-from .._session import Session
+from .._transport.session import Session
 from . import _receipts, _texts
 from ._approvals import rows_of
 from ._calls import Call, Outcome

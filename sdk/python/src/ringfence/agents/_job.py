@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection, Coroutine, Iterable
 from typing import Any, ClassVar, Generic, TypeVar, overload
 
-from .._dual import block
+from .._common.dual import block
 from .._handles import AsyncTakenLease, TakenLease
 from ..errors import InvalidRequest
 from ._calls import Ending, FailedCall, Framework, UnappliedCall

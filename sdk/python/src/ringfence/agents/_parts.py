@@ -4,14 +4,14 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from .._dual import block
+from .._common.dual import block
 from .._job.call import call_step
 from .._job.context import CURRENT_STEP, current_step
 from .._job.observer import setting
 from .._job.records import Begin, End
 from .._job.step import Step
-from .._session import Session
-from .._uninterrupted import uninterrupted
+from .._transport.session import Session
+from .._transport.uninterrupted import uninterrupted
 from ..errors import StepError
 from ._calls import short_hash
 from ._label import Label

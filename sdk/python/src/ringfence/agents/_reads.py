@@ -7,7 +7,7 @@ from typing import Any
 
 from .._job.job import StrictJob
 from .._job.observer import OBSERVER, setting
-from .._session import Session
+from .._transport.session import Session
 from . import _receipts
 from ._calls import Call, Outcome, short_hash
 from ._conflicts import Conflicts

@@ -4,11 +4,11 @@ import re
 from typing import Any
 from urllib.parse import urlsplit
 
+from .._common.log import log, warn_once
 from .._job.context import current_step
 from .._job.lookup import origin_of
 from .._job.observer import Observer, Resend
-from .._log import log, warn_once
-from .._responses import READ_POSITION, field_of, is_success
+from .._request.responses import READ_POSITION, field_of, is_success
 from ..errors import Stale
 from . import _receipts, _texts
 from ._conflicts import PositionConflict

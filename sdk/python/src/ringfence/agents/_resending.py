@@ -7,12 +7,12 @@ from contextlib import suppress
 from typing import Any
 
 from .._adapters import GuardAuth
-from .._exchange import KEY
 from .._job.exchanges import MAX_RESENDS
 from .._job.lookup import is_http_error
 from .._job.step import Step
-from .._lease import RETRY_S
-from .._session import Session
+from .._lease.lease import RETRY_S
+from .._request.exchange import KEY
+from .._transport.session import Session
 from ._requests import Writing
 
 _SET_AGAIN = (KEY.lower(), "content-length", "transfer-encoding")

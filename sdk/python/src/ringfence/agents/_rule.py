@@ -8,11 +8,11 @@ from functools import partial
 from itertools import compress
 from typing import Any, NoReturn
 
+from .._common.log import warn_once
 from .._job.advice import resolve_command
 from .._job.job import StrictJob
 from .._job.records import Entry
-from .._log import warn_once
-from .._session import Session
+from .._transport.session import Session
 from ..errors import Conflict, Error, LeaseLost, OutcomeUnknown, StepError, WriteLost
 from . import _finishing, _receipts, _texts
 from ._approvals import rows_of

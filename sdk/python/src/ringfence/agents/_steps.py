@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from .._dual import block
+from .._common.dual import block
 from .._job import records
 from .._job.call import call_step
 from .._job.context import current_step
@@ -15,7 +15,7 @@ from .._job.job import StrictJob
 from .._job.lookup import is_http_error
 from .._job.observer import OBSERVER, setting
 from .._job.step import Step
-from .._session import Session
+from .._transport.session import Session
 from ..errors import (
     AlreadyWritten,
     ApprovalDenied,

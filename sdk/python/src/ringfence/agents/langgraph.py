@@ -14,8 +14,8 @@ from langgraph.prebuilt.tool_node import ToolCallRequest
 from langgraph.types import Command, GraphOutput, StateSnapshot
 from pydantic import ValidationError
 
-from .._dual import block
-from .._log import warn_once
+from .._common.dual import block
+from .._common.log import warn_once
 from ..errors import InvalidRequest
 from ._calls import Call, Ending, ErrorResult, Framework, Outcome, position_of, short_hash
 from ._job import BaseAgentJob, L

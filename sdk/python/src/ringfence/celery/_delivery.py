@@ -9,14 +9,14 @@ from typing import Any, NoReturn
 from celery import states
 from celery.exceptions import Ignore, Reject, Retry
 
-from .._approval_waits import MAX_POLL_S, MIN_POLL_S, pause_if_pending
 from .._client import Client
-from .._dual import block
+from .._common.dual import block
+from .._common.log import log
+from .._common.time import now
+from .._common.types import Json
 from .._handles import TakenLease
-from .._job_kind import has_history
-from .._log import log
-from .._time import now
-from .._types import Json
+from .._job.approval_waits import MAX_POLL_S, MIN_POLL_S, pause_if_pending
+from .._superseded.job_kind import has_history
 from ..errors import (
     AssignmentError,
     AssignmentExpired,

@@ -9,8 +9,8 @@ from celery import Celery, Task, signals
 from celery.exceptions import Reject
 
 from .._client import Client
+from .._common.time import Duration, seconds
 from .._handles import TakenLease
-from .._time import Duration, seconds
 from ..errors import AssignmentError, AssignmentPaused, ConfigurationError, StepError, WriteLost
 from ._delivery import Delivery, is_held_error
 

@@ -4,14 +4,15 @@ The decorators are in `ringfence.guard.fastapi`, `.starlette`, `.django` and `.f
 See docs/guides/guard-python.md.
 """
 
-from ._claim import Claim, ExternalEffect, UnknownEffect
+from .._common.released_names import keep_module as _keep_module
+from ._common.messages import Request, Response, version_headers
+from ._common.rejection import Rejection
+from ._database.migrations import migrate
 from ._guard import Guard
-from ._messages import Request, Response, version_headers
-from ._migrations import migrate
-from ._recovery import Reseeded
-from ._rejection import Rejection
-from ._route import DISCOVERY_PATH, Route
-from ._write import Write
+from ._route.claim import Claim, ExternalEffect, UnknownEffect
+from ._route.route import DISCOVERY_PATH, Route
+from ._write.recovery import Reseeded
+from ._write.write import Write
 
 __all__ = [
     "DISCOVERY_PATH",
@@ -28,3 +29,9 @@ __all__ = [
     "migrate",
     "version_headers",
 ]
+
+_keep_module("ringfence.guard._claim", Claim, ExternalEffect, UnknownEffect)
+_keep_module("ringfence.guard._messages", Request, Response)
+_keep_module("ringfence.guard._recovery", Reseeded)
+_keep_module("ringfence.guard._rejection", Rejection)
+_keep_module("ringfence.guard._route", Route)

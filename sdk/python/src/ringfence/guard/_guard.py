@@ -15,35 +15,38 @@ from typing import Any
 import psycopg
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from .. import Client, _fork
-from .._time import Duration, seconds
+from .. import Client
+from .._common import fork
+from .._common.log import guard_log as log
+from .._common.time import Duration, seconds
 from ..errors import ConfigurationError, InvalidRequest, Unavailable
 from ..names import is_resource_id
-from . import _migrations, _recovery
-from ._attempt import Attempt
-from ._background import Background
-from ._claim import UnknownEffect
-from ._connection import Source, require_source, transact
-from ._database import Database, run_blocking
-from ._drivers import adapt, explain_misuse, transient_rejection
-from ._effects import EffectExecution
-from ._execution import OBSERVE, Execution, Services
-from ._keys import APPROVAL, GRANT, Keys, log
-from ._link import LinkPool
-from ._lookup import GUARD_HEADER, GUARD_ID, Lookup
-from ._messages import Request, Response, problem_response
-from ._overrides import overridden
-from ._positions import READ_POSITION, unavailable
-from ._receipts import Receipts
-from ._recent import RecentWrites
-from ._recovery import Reseeded
-from ._rejection import Json, Rejection
-from ._revocations import Revocations
-from ._route import Route
-from ._setup import DatabaseCheck
-from ._starter import Starter
-from ._unguarded import UnguardedRoutes
-from ._write import Write
+from ._cluster.background import Background
+from ._cluster.keys import APPROVAL, GRANT, Keys
+from ._cluster.link import LinkPool
+from ._cluster.receipts import Receipts
+from ._cluster.revocations import Revocations
+from ._cluster.starter import Starter
+from ._common.messages import Request, Response, problem_response
+from ._common.overrides import overridden
+from ._common.rejection import Json, Rejection
+from ._database import migrations
+from ._database.connection import Source, require_source, transact
+from ._database.database import Database, run_blocking
+from ._database.drivers import adapt, explain_misuse, transient_rejection
+from ._database.setup import DatabaseCheck
+from ._protection.positions import READ_POSITION, unavailable
+from ._route.claim import UnknownEffect
+from ._route.route import Route
+from ._route.unguarded import UnguardedRoutes
+from ._write import recovery
+from ._write.attempt import Attempt
+from ._write.effects import EffectExecution
+from ._write.execution import OBSERVE, Execution, Services
+from ._write.lookup import GUARD_HEADER, GUARD_ID, Lookup
+from ._write.recent import RecentWrites
+from ._write.recovery import Reseeded
+from ._write.write import Write
 
 _CLUSTER_TIMEOUT_S = 5
 _MAX_OBSERVED_LEASES = 1024
@@ -131,7 +134,7 @@ class Guard:
         self._observe_once = functools.lru_cache(_MAX_OBSERVED_LEASES)(self._observe)
         self._background: Background | None = None
         self._lock = threading.Lock()
-        _fork.register(self)
+        fork.register(self)
 
     def start(self) -> None:
         """Migrate, fetch the keys and fences, and start the threads. Otherwise the first write does this."""
@@ -147,7 +150,7 @@ class Guard:
             self._starter.begin()
 
     def _prepare_schema(self) -> None:
-        (_migrations.migrate if self._migrate else _migrations.require_migrated)(self._database)
+        (migrations.migrate if self._migrate else migrations.require_migrated)(self._database)
 
     def _start(self) -> None:
         with self._lock:
@@ -160,7 +163,7 @@ class Guard:
             self._read_id()
             self._keys.refresh()
             realm = (str(self._keys.cluster), self._keys.tenant)
-            transact(self._database, lambda db: _recovery.warn_of_other_clusters(db, realm))
+            transact(self._database, lambda db: recovery.warn_of_other_clusters(db, realm))
             background = Background(self._database, self._keys)
             if self._client and self._client.has_token:
                 background.follow(self._client, self._services.revocations)
@@ -294,8 +297,8 @@ class Guard:
                 f'invalid scopes {scopes!r}; omit them, or pass a list such as ["release/**"]'
             )
         claims = self._claims(grant)
-        report = transact(self._database, lambda db: _recovery.reseed(db, claims, names))
-        _recovery.log_reseed(report, names)
+        report = transact(self._database, lambda db: recovery.reseed(db, claims, names))
+        recovery.log_reseed(report, names)
         self._observe_once.cache_clear()
         if self._background and self._client:
             # The restore has also lost revocations and withdrawn approvals.
@@ -305,19 +308,19 @@ class Guard:
     def adopt(self, cluster: str) -> None:
         """Honour the records of a cluster that this one replaces, so that their keys are replayed. Blocks."""
         realm = self._realm()
-        transact(self._database, lambda db: _recovery.decide_cluster(db, realm, cluster, "adopt"))
+        transact(self._database, lambda db: recovery.decide_cluster(db, realm, cluster, "adopt"))
 
     def discard(self, cluster: str) -> None:
         """Ignore another cluster's records, without deleting them. Their keys can run again. Blocks."""
         realm = self._realm()
-        transact(self._database, lambda db: _recovery.decide_cluster(db, realm, cluster, "discard"))
+        transact(self._database, lambda db: recovery.decide_cluster(db, realm, cluster, "discard"))
 
     def unknown(self, limit: int = 100) -> list[UnknownEffect]:
         """List up to `limit` external effects whose outcome is unknown, earliest deadline first. Blocks."""
         if limit < 1:
             raise InvalidRequest(f"`limit` is {limit}; use at least 1")
         realm = self._realm()
-        return self._services.transact(lambda db: _recovery.unknown(db, realm, limit))
+        return self._services.transact(lambda db: recovery.unknown(db, realm, limit))
 
     def resolve(self, effect: UnknownEffect, response: Response | None, *, evidence: str) -> None:
         """Record the outcome of an unknown effect, which unblocks its resource. Blocks.
@@ -339,7 +342,7 @@ class Guard:
                 f"`response` is {response!r}; pass `Response.json(…)`, or `None` for no effect"
             )
         realm, receipts = self._realm(), self._services.receipts
-        self._services.transact(lambda db: _recovery.resolve(db, realm, receipts, effect, response, evidence))
+        self._services.transact(lambda db: recovery.resolve(db, realm, receipts, effect, response, evidence))
 
     def execute(
         self, db: Any, route: Route, request: Request, handler: Callable[[Write], Any], *, commit: bool = True
@@ -461,7 +464,7 @@ class Guard:
             self._keys.refetch()
         return self._keys.verify(GRANT, grant)
 
-    def _realm(self) -> _recovery.Realm:
+    def _realm(self) -> recovery.Realm:
         self._start()
         assert self._keys.cluster
         return self._keys.cluster, self._keys.tenant

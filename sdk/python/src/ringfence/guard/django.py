@@ -15,20 +15,22 @@ from django.utils.deprecation import MiddlewareMixin
 from django.utils.module_loading import import_string
 from typing_extensions import Unpack
 
+from .._common.log import guard_log as log
 from ..errors import ConfigurationError
-from . import _messages
-from ._connection import Connection, open_with_timeout
-from ._discovery import discovery_document
-from ._django_database import Django, connection_of
-from ._django_etags import arrival_headers, read_value
-from ._django_messages import from_native, hide_version, read_request, request_among, to_native
-from ._django_models import protect_models, require_protected
-from ._django_positions import accept_arrival, add_position, databases_with_positions, environment_of
-from ._django_router import PrimaryRouter, has_primary_router, route_reads, warn_of_other_routers
-from ._django_screening import screen, screeners_of, screening_of
-from ._django_tests import support_tests
-from ._django_view_sets import Selector, ViewSets
-from ._django_views import (
+from ._common import messages
+from ._common.messages import Response
+from ._common.rejection import Rejection
+from ._database.connection import Connection, open_with_timeout
+from ._django.database import Django, connection_of
+from ._django.etags import arrival_headers, read_value
+from ._django.messages import from_native, hide_version, read_request, request_among, to_native
+from ._django.models import protect_models, require_protected
+from ._django.positions import accept_arrival, add_position, databases_with_positions, environment_of
+from ._django.router import PrimaryRouter, has_primary_router, route_reads, warn_of_other_routers
+from ._django.screening import screen, screeners_of, screening_of
+from ._django.tests import support_tests
+from ._django.view_sets import Selector, ViewSets
+from ._django.views import (
     METHODS,
     declared_by,
     endpoint_for,
@@ -37,18 +39,16 @@ from ._django_views import (
     reads_of,
     writes_of,
 )
-from ._etags import VERSION, TaggedRead
 from ._guard import Guard
-from ._keys import log
-from ._lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
-from ._messages import Response
-from ._positions import require_arrival
-from ._rejection import Rejection
-from ._route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
-from ._screening import require_screened, warn_unless_listed
-from ._sharing import READ_METHODS, wants_position
-from ._startup import Endpoint, answer_lookup, checking, endpoint_of
-from ._write import Write
+from ._protection.etags import VERSION, TaggedRead
+from ._protection.positions import require_arrival
+from ._route.route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
+from ._route.sharing import READ_METHODS, wants_position
+from ._web.discovery import discovery_document
+from ._web.screening import require_screened, warn_unless_listed
+from ._web.startup import Endpoint, answer_lookup, checking, endpoint_of
+from ._write.lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
+from ._write.write import Write
 
 __all__ = [
     "LookupMiddleware",
@@ -381,7 +381,7 @@ def _require_async_support(callback: Any) -> None:
 
 def problem_response(rejection: Rejection) -> HttpResponse:
     """Return the response for a rejection outside a guarded view."""
-    return to_native(_messages.problem_response(rejection))
+    return to_native(messages.problem_response(rejection))
 
 
 def _discovery_view(request: HttpRequest) -> HttpResponse:

@@ -19,19 +19,23 @@ from starlette.types import Scope
 from typing_extensions import Unpack
 
 from ..errors import ConfigurationError
-from . import _asgi, _asgi_screening, _fastapi_database, _fastapi_inputs, _fastapi_patches
-from ._asgi_lookups import Flatten
-from ._database import resolved, run_blocking
-from ._etags import etag
+from ._asgi import app as asgi
+from ._asgi import screening as asgi_screening
+from ._asgi.lookups import Flatten
+from ._common.messages import RECEIVED_AT, Response, problem_response
+from ._common.rejection import Json, Rejection
+from ._database.database import resolved, run_blocking
+from ._fastapi import database as fastapi_database
+from ._fastapi import inputs as fastapi_inputs
+from ._fastapi import patches as fastapi_patches
 from ._guard import Guard
-from ._messages import RECEIVED_AT, Response, problem_response
-from ._positions import require_arrival
-from ._rejection import Json, Rejection
-from ._route import Route, RouteOptions
-from ._screening import SCREENING, Screening, require_screened
-from ._sharing import account_from
-from ._startup import Endpoint
-from ._write import Write
+from ._protection.etags import etag
+from ._protection.positions import require_arrival
+from ._route.route import Route, RouteOptions
+from ._route.sharing import account_from
+from ._web.screening import SCREENING, Screening, require_screened
+from ._web.startup import Endpoint
+from ._write.write import Write
 
 __all__ = ["etag", "guarded", "install"]
 
@@ -60,22 +64,22 @@ def guarded(
         declared = Endpoint(guard, plain_route, handler)
         write_name, signature = _public_signature(declared)
         is_async = inspect.iscoroutinefunction(handler)
-        inputs: _fastapi_inputs.Inputs | None = None
+        inputs: fastapi_inputs.Inputs | None = None
 
         @functools.wraps(handler)
         async def endpoint(**arguments: Any) -> Any:
             nonlocal inputs
             exchange: _Exchange = arguments.pop(write_name)
             account = arguments.pop(_ACCOUNT, None)
-            if _asgi.is_unguarded(declared, exchange.request, account):
+            if asgi.is_unguarded(declared, exchange.request, account):
                 return await exchange.call_unguarded(handler, arguments)
 
-            db, dependant = _fastapi_database.find_database(arguments), exchange.route.dependant
+            db, dependant = fastapi_database.find_database(arguments), exchange.route.dependant
             # A function can serve several routes, each with its own dependencies.
             if not (own := inputs) or own.tree[0] is not dependant:
-                own = inputs = _fastapi_inputs.Inputs(dependant)
+                own = inputs = fastapi_inputs.Inputs(dependant)
             route = form_route if own.takes_form else plain_route
-            request = await _fastapi_inputs.read_request(exchange.request, own, arguments, route.form)
+            request = await fastapi_inputs.read_request(exchange.request, own, arguments, route.form)
             request.account = account
             require_screened(guard, request, exchange.request.scope.get(SCREENING))
             require_arrival(route, request.headers, exchange.request.scope)
@@ -92,7 +96,7 @@ def guarded(
                 response = await guard.execute_async(db, route, request, call)
             else:
                 response = await run_in_threadpool(execute)
-            native = _asgi.to_native(response)
+            native = asgi.to_native(response)
             if not response.native:
                 # The dependencies have also run for a replay or a rejection.
                 native.headers.raw.extend(
@@ -113,12 +117,12 @@ def install(app: fastapi.FastAPI) -> None:
     When the application starts, it then checks the database of each guarded route. The validation errors of
     guarded routes get ringfence's error codes, unless the application has its own handler for them.
     """
-    _asgi.install(app, _flatten, _check, _lookup_account, _screen_after_dependencies)
+    asgi.install(app, _flatten, _check, _lookup_account, _screen_after_dependencies)
     plain_openapi = app.openapi
 
     def openapi() -> Json:
         document = plain_openapi()
-        for declared in _asgi.describe(app, _flatten)["routes"]:
+        for declared in asgi.describe(app, _flatten)["routes"]:
             method, path = declared.pop("method"), declared.pop("path")
             if operation := document["paths"].get(path.replace("{*", "{"), {}).get(method.lower()):
                 operation["x-ringfence"] = declared
@@ -131,16 +135,16 @@ def install(app: fastapi.FastAPI) -> None:
 
 async def _check(endpoint: Endpoint, route: Any, scope: Any) -> None:
     if endpoint.guard._unguarded and endpoint.guard._agent:
-        _fastapi_patches.wrap_dependencies()
+        fastapi_patches.wrap_dependencies()
 
     # A FastAPI application can also mount Starlette's routes.
-    await (_fastapi_database.check if endpoint.database is None else _asgi.check_factory)(
+    await (fastapi_database.check if endpoint.database is None else asgi.check_factory)(
         endpoint, route, scope
     )
 
 
 async def _invalid(request: fastapi.Request, error: Any) -> fastapi.Response:
-    if not _asgi.expects_guard_errors(request.scope) or not error.errors():
+    if not asgi.expects_guard_errors(request.scope) or not error.errors():
         return await request_validation_exception_handler(request, error)
     first = error.errors()[0]
     code = _VALIDATION_CODES.get(first["type"], "invalid_field")
@@ -148,7 +152,7 @@ async def _invalid(request: fastapi.Request, error: Any) -> fastapi.Response:
     rejection = Rejection(code, first["msg"], field=field)
     if isinstance(error.body, bytes):  # FastAPI parses only JSON media types.
         rejection = Rejection("unsupported_media_type", "send `Content-Type: application/json`")
-    return _asgi.to_native(problem_response(rejection))
+    return asgi.to_native(problem_response(rejection))
 
 
 class _Exchange:
@@ -176,8 +180,8 @@ class _Exchange:
     async def serialize(self, result: Any) -> Response:
         """Serialize as FastAPI would, but before the commit, to store the response with the write."""
         if isinstance(result, fastapi.Response | Response):
-            return _asgi.from_native(result)
-        return _asgi.from_native(await self._render(result))
+            return asgi.from_native(result)
+        return asgi.from_native(await self._render(result))
 
     async def _render(self, result: Any) -> Any:
         route = self.route
@@ -206,7 +210,7 @@ def _account_dependency(endpoint: Endpoint, agent: Callable[..., Any]) -> Callab
     """Wrap `agent` in a function of this package, whose inputs are left out of the command."""
 
     async def from_request(request: fastapi.Request) -> str | None:
-        return await _asgi.account_of(endpoint, request)
+        return await asgi.account_of(endpoint, request)
 
     async def from_dependency(result: Annotated[object, fastapi.Depends(agent)]) -> str | None:
         return account_from(result)
@@ -231,17 +235,17 @@ def _taking_account(endpoint: Endpoint) -> Callable[..., None]:
 
 
 def _screen_after_dependencies(scope: Scope, screening: Screening) -> None:
-    async def screen(request: fastapi.Request, solve: _fastapi_patches.Solve) -> None:
+    async def screen(request: fastapi.Request, solve: fastapi_patches.Solve) -> None:
         async def account_of(endpoint: Endpoint) -> str | None:
             arguments = await solve(_taking_account(endpoint))
             return arguments["account"] if arguments else None
 
-        await _asgi_screening.ask(screening, request, account_of)
+        await asgi_screening.ask(screening, request, account_of)
         if screening.rejection:
             # A mounted application may not handle a `Rejection`, so the middleware replaces this response.
             raise fastapi.HTTPException(403)
 
-    _fastapi_patches.after_dependencies(scope, screen)
+    fastapi_patches.after_dependencies(scope, screen)
 
 
 async def _lookup_account(endpoint: Endpoint, request: fastapi.Request) -> str | None:

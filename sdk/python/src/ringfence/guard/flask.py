@@ -14,14 +14,8 @@ from werkzeug.exceptions import HTTPException
 from werkzeug.routing import Rule
 
 from ..errors import ConfigurationError
-from ._discovery import ReadRoute, discovery_document
-from ._drivers import is_scoped_session, outage_response
-from ._etags import etag, read_of
-from ._flask_restful import represent
-from ._guard import Guard
-from ._headers import move_if_match
-from ._lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
-from ._messages import (
+from ._common.headers import move_if_match
+from ._common.messages import (
     RECEIVED_AT,
     Request,
     Response,
@@ -31,13 +25,19 @@ from ._messages import (
     problem_response,
     require_complete,
 )
-from ._positions import ARRIVAL, arrive, require_arrival
-from ._rejection import Json, Rejection
-from ._route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
-from ._screening import SCREENING, Screening, require_screened, screeners_among, warn_unless_listed
-from ._sharing import READ_METHODS, handlers_own, is_read, wants_position
-from ._startup import Endpoint, answer_lookup, checking, endpoint_of
-from ._write import Write
+from ._common.rejection import Json, Rejection
+from ._database.drivers import is_scoped_session, outage_response
+from ._flask.restful import represent
+from ._guard import Guard
+from ._protection.etags import etag, read_of
+from ._protection.positions import ARRIVAL, arrive, require_arrival
+from ._route.route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
+from ._route.sharing import READ_METHODS, handlers_own, is_read, wants_position
+from ._web.discovery import ReadRoute, discovery_document
+from ._web.screening import SCREENING, Screening, require_screened, screeners_among, warn_unless_listed
+from ._web.startup import Endpoint, answer_lookup, checking, endpoint_of
+from ._write.lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
+from ._write.write import Write
 
 __all__ = ["etag", "guarded", "install"]
 

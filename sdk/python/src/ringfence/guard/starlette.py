@@ -10,23 +10,23 @@ from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
 from typing_extensions import Unpack
 
-from . import _asgi
-from ._etags import etag
+from ._asgi import app as asgi
+from ._common.messages import Request, Response
 from ._guard import Guard
-from ._messages import Request, Response
-from ._positions import require_arrival
-from ._route import Route, RouteOptions
-from ._screening import SCREENING, require_screened
-from ._sharing import handlers_own
-from ._startup import Endpoint
-from ._write import Write
+from ._protection.etags import etag
+from ._protection.positions import require_arrival
+from ._route.route import Route, RouteOptions
+from ._route.sharing import handlers_own
+from ._web.screening import SCREENING, require_screened
+from ._web.startup import Endpoint
+from ._write.write import Write
 
 __all__ = ["etag", "guarded", "install"]
 
 
 def install(app: Starlette) -> None:
     """Serve lookups and discovery, enforce `unguarded`, respond to a `Rejection`, and check the set-up."""
-    _asgi.install(app, list, _asgi.check_factory)
+    asgi.install(app, list, asgi.check_factory)
 
 
 def guarded(
@@ -54,29 +54,29 @@ def guarded(
                     db,
                     route,
                     request,
-                    lambda write: _asgi.from_native(handler(*args, *declared.arguments(write))),
+                    lambda write: asgi.from_native(handler(*args, *declared.arguments(write))),
                 )
 
         async def execute_async(request: Request, *args: Any) -> Response:
             async def call(write: Write) -> Response:
-                return _asgi.from_native(await handler(*args, *declared.arguments(write)))
+                return asgi.from_native(await handler(*args, *declared.arguments(write)))
 
             async with opened(args[-1]) as db:
                 return await guard.execute_async(db, route, request, call)
 
         @functools.wraps(handler)
         async def endpoint(*args: Any) -> Any:
-            account = await _asgi.account_of(declared, args[-1])
-            if _asgi.is_unguarded(declared, args[-1], account):
-                return await _asgi.call(handler, *args)
+            account = await asgi.account_of(declared, args[-1])
+            if asgi.is_unguarded(declared, args[-1], account):
+                return await asgi.call(handler, *args)
 
-            request = await _asgi.read_request(args[-1], route.form)
+            request = await asgi.read_request(args[-1], route.form)
             request.account = account
             require_screened(guard, request, args[-1].scope.get(SCREENING))
             require_arrival(route, request.headers, args[-1].scope)
             if inspect.iscoroutinefunction(handler):
-                return _asgi.to_native(await execute_async(request, *args))
-            return _asgi.to_native(await run_in_threadpool(execute, request, *args))
+                return asgi.to_native(await execute_async(request, *args))
+            return asgi.to_native(await run_in_threadpool(execute, request, *args))
 
         declared.attach(endpoint)
         return endpoint

@@ -8,12 +8,12 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, get_type_hints, overloa
 
 from temporalio import activity
 
-from .._approval_waits import pause_if_pending
 from .._client import AsyncClient, Client
-from .._dual import block
+from .._common.dual import block
+from .._common.time import Duration
 from .._handles import AsyncTakenLease, TakenLease
-from .._job_kind import has_history, has_history_async
-from .._time import Duration
+from .._job.approval_waits import pause_if_pending
+from .._superseded.job_kind import has_history, has_history_async
 from ..errors import AssignmentCanceled, ConfigurationError
 from ._assigner import WAITS_SUFFIX
 from ._failures import cancellation, classified_errors, classified_job_errors

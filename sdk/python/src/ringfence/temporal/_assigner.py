@@ -10,10 +10,10 @@ from temporalio import activity
 from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 from temporalio.worker import Worker
 
-from .._assignment import raise_if_canceled
 from .._client import AsyncClient
-from .._time import Duration
-from .._types import Scope
+from .._common.time import Duration
+from .._common.types import Scope
+from .._job.assignment import raise_if_canceled
 from ..errors import ApprovalPending, AssignmentFinished, AssignmentPaused, ConfigurationError, Conflict
 from ._failures import classified_errors
 from ._heartbeats import heartbeats_in_task

@@ -10,8 +10,8 @@ from temporalio import workflow
 from temporalio.common import RetryPolicy
 from temporalio.exceptions import ActivityError, ApplicationError
 
-from .._approval_waits import MAX_POLL_S, MIN_POLL_S
-from .._types import WriteSet, entries
+from .._common.types import WriteSet, entries
+from .._job.approval_waits import MAX_POLL_S, MIN_POLL_S
 from ._assigner import ASSIGN, ATTEMPT_WAIT_S, CANCEL, CONTINUE, QUEUE_SUFFIX, WAITS_SUFFIX
 from ._heartbeats import DEFAULT_TIMEOUT_S
 

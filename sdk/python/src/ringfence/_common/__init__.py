@@ -1,0 +1,1 @@
+"""Time, logs, shared types, and the differences between threads, asyncio and green threads."""

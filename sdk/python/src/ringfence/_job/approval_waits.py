@@ -1,0 +1,45 @@
+"""The part of `wait_for_approval` that the queues share: pausing a job whose function awaits an approver."""
+
+from collections.abc import Sequence
+
+from .._common.log import warn_once
+from .._request.responses import field_of
+from .._transport.session import route
+from ..errors import ApprovalPending, Error
+from .assignment import Takeover
+
+MIN_POLL_S = 1
+MAX_POLL_S = 15
+
+
+async def pause_if_pending(takeover: Takeover, error: Exception) -> bool:
+    """Pause the job if its function has failed only for lack of a decision, and return whether it waits."""
+    if takeover.outcome or takeover.ending_error:
+        return bool(takeover.waits_for) and _is_pending(error)
+    if not (takeover.run.job and _is_pending(error)):
+        return False
+    if not takeover.run.job.has_readiness:
+        warn_once("`wait_for_approval` needs a cluster at feature level 14, so the task fails instead")
+        return False
+
+    if approvals := await _approvals_of(takeover, error):
+        await takeover.pause(approvals)
+    return bool(approvals)
+
+
+def _is_pending(error: Exception) -> bool:
+    if isinstance(error, Error) and error.code in (ApprovalPending.code, "job_unfinished"):
+        return True
+    # A gateway's rejection arrives as `WriteRejected`, or as the error of `raise_for_status`.
+    headers = getattr(getattr(error, "response", None), "headers", None) or {}
+    return bool(headers.get("Ringfence-Error") == ApprovalPending.code)
+
+
+async def _approvals_of(takeover: Takeover, error: Exception) -> Sequence[str]:
+    response = getattr(error, "response", None)
+    if response is None:
+        return getattr(error, "approvals", ())
+    if not isinstance(operation := field_of(response, "operation"), str):
+        return ()
+    approval = (await takeover.run.session.get(route("/v1/operations/{}", operation))).get("approval")
+    return [approval] if approval else ()

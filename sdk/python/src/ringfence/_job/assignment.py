@@ -1,0 +1,258 @@
+"""Reserving a job's write set, and taking it over in a worker."""
+
+import math
+import os
+from collections.abc import Awaitable, Callable, Sequence
+from contextvars import ContextVar
+from typing import Any, Literal
+
+from .._common.log import log, warn_once
+from .._common.time import now
+from .._common.types import Json, present, strings
+from .._keys.route import RoutingNames
+from .._lease import process_exit
+from .._lease.keeper import loss_reason
+from .._lease.lease import MAX_WAIT_S, POLL_S, RETRY_S, LeaseState
+from .._lease.run import RunState
+from .._transport.directory import read_gateway_url
+from .._transport.session import Call, Reply, Session, new_key
+from ..errors import AssignmentCanceled, AssignmentPaused, Error, InvalidRequest, StepError
+from .assignment_ids import path_of
+from .cancel import FailedTakes
+from .context import current_step
+from .job import StrictJob
+from .lookup import Lookups
+
+MIN_PAUSE_S = 0.1
+MAX_PAUSE_S = 1.0
+MAX_AWAITED_APPROVALS = 100
+_USE_ASSIGN_JOB = "assign it with `assign_job` (in Temporal, `execute_job`), which sets `strict=True`"
+_NOT_STRICT = f"a retry of a job that is not strict can skip or repeat a write; {_USE_ASSIGN_JOB}"
+# These would give a child process the worker's own tokens, or the run or the keys of another job.
+_NOT_INHERITED = ("RINGFENCE_DIR", "RINGFENCE_JOIN", "RINGFENCE_JOB", "RINGFENCE_HISTORY_FILE")
+_TAKEN: ContextVar["Takeover | None"] = ContextVar("ringfence_takeover", default=None)
+
+
+async def assign(session: Session, request: Json, wait_s: float) -> str:
+    if "strict" not in request:
+        warn_once(_NOT_STRICT)
+    # Programs without `strict` expect `Conflict`, and may assign again after `AssignmentExpired`.
+    strict_job = request["job"] if "strict" in request else None
+    return await reserve(session, "/v1/assignments", request, wait_s, strict_job)
+
+
+async def reserve(session: Session, path: str, request: Json, wait_s: float, strict_job: str | None) -> str:
+    """Send a request that opens a job until it has the write set, and return the job's ID."""
+    deadline = now() + wait_s
+    while True:
+        left_s = min(max(deadline - now(), 0), MAX_WAIT_S)
+        # A resend with `redo` would revive a job that was canceled during the wait. So that request waits
+        # only as long as it must to reopen the job, and the next one continues without `redo`.
+        is_reopening = "redo" in request
+        wait_ms = min(math.ceil(left_s), 1) if is_reopening else round(left_s * 1000)
+
+        # A resend keeps the queue position, so a short timeout detects a hung node at no cost.
+        call = Call("POST", path, {**request, "wait_ms": wait_ms}, poll_s=POLL_S)
+        try:
+            return str((await session.send(call, left_s)).body["id"])
+        except Error as error:
+            if strict_job:
+                await raise_if_canceled(session, strict_job, error)
+            if now() >= deadline or error.code not in ("write_set_conflict", "approval_pending"):
+                raise
+
+        if is_reopening:
+            request = {name: value for name, value in request.items() if name != "redo"}
+        else:
+            await session.io.sleep(min(RETRY_S, deadline - now()))
+
+
+async def raise_if_canceled(session: Session, job: str, error: Error) -> None:
+    """Raise `AssignmentCanceled` if a cancellation has caused the error of a waiting `assign`."""
+    if error.code != "run_ended" or not (run := error.problem.get("run")):
+        return
+    if (await session.get(f"/v1/runs/{run}"))["state"] != "expired":
+        raise AssignmentCanceled(f"job {job!r} was canceled while it waited for its write set") from error
+
+
+def current_takeover() -> "Takeover | None":
+    """Return the takeover of the running step, or else the one that this thread or task has made."""
+    return step.job.lease if (step := current_step()) else _TAKEN.get()
+
+
+class Takeover(LeaseState):
+    """A lease that comes with its own run. Ending that run returns the write set to the assignment."""
+
+    _LOSS_ADVICE = "stop this attempt, because the job may have been canceled or taken by another worker"
+
+    def __init__(
+        self,
+        worker: Session,
+        assignment: str,
+        request: Json,
+        queue_attempt: int | None,
+        http: Any,
+        routing: RoutingNames,
+        failed_takes: FailedTakes,
+    ) -> None:
+        super().__init__(RunState(worker, {}), request, worker.blocking)
+        self._path, self._queue_attempt = path_of(assignment), queue_attempt
+        self._assignment, self._failed_takes = assignment, failed_takes
+        self._lookups = Lookups(self, http, routing)
+        self._name = ""
+        self._outer: Takeover | None = None
+        self._has_tried_to_pause = False
+        self.outcome: Literal["finished", "paused"] | None = None
+        self.waits_for: list[str] = []
+        """The approvals that the job has paused for."""
+        self.ending_error: Error | None = None
+        """The reason that the job could not finish or pause."""
+
+    @property
+    def job(self) -> str:
+        if not self._name:
+            raise InvalidRequest("the assignment has not been taken; use `with client.take(...)`")
+        return self._name
+
+    @property
+    def strict_job(self) -> StrictJob:
+        if not self.run.job:
+            raise StepError(f"job {self.job!r} has no steps and no history; {_USE_ASSIGN_JOB}")
+        return self.run.job
+
+    async def acquire(self, wait_s: float, wait_for_own_run: bool = False) -> None:
+        if self.run.id:
+            raise InvalidRequest(f"job {self.job!r} was already taken; call client.take() to take it again")
+        self._failed_takes.add(self._assignment)
+        run, sent = await self._take_when_free(wait_s)
+        self._adopt(run)
+        try:
+            process_exit.track(
+                self.hold,
+                process_exit.Release(self._session, self.run.ending("exited"), self.release_at_exit),
+            )
+            self._keep(await self._wait_for_grant(Reply(run["leases"][0], sent), now()))
+            if self.run.job and self.run.job.attempt > 1:
+                await self.run.job.settle(self._session)
+        except BaseException as error:
+            if not isinstance(error, GeneratorExit):
+                await self._end_run("failed")
+            self.raise_if_lost(error)
+            raise
+        self._outer = _TAKEN.get()
+        _TAKEN.set(self)
+
+    async def _take_when_free(self, wait_s: float) -> Reply:
+        worker, deadline, pause_s = self.run.creator, now() + wait_s, MIN_PAUSE_S
+        strict = present(strict=True, queue_attempt=self._queue_attempt)
+        while True:
+            try:
+                return await worker.send(
+                    Call("POST", f"{self._path}/take", self._request | strict, new_key())
+                )
+            except Error as error:
+                if error.code == "unknown_field" and strict:
+                    # The node is too old to have strict assignments.
+                    strict = {}
+                    continue
+                if error.code != "write_set_conflict" or now() >= deadline:
+                    raise
+            await worker.io.sleep(min(pause_s, deadline - now()))
+            pause_s = min(pause_s * 2, MAX_PAUSE_S)
+
+    def _adopt(self, run: Json) -> None:
+        self.run.adopt(run)
+        self._name = run["name"]
+        if run["labels"].get("strict_attempt"):
+            self.run.job = StrictJob(self, self._path, run["labels"], self._lookups)
+        else:
+            self.run.keys.job = self._name
+            warn_once(_NOT_STRICT)
+
+    async def release(self, check: bool = False) -> None:
+        """With `check`, finish the job or raise. Otherwise, leave it to the next worker."""
+        # The job's code has caught the error of `pause`, and a normal exit would pass for a finished job.
+        if check and self._has_tried_to_pause and self.ending_error:
+            raise self.ending_error
+        await self._end(self._finish if check else None)
+
+    async def pause(self, approvals: Sequence[str] | None = None) -> None:
+        self.strict_job.require_level_12("`pause()`")
+        if approvals is not None and not approvals:
+            raise InvalidRequest(
+                f"job {self.job!r} would never become ready, because `approvals` is empty; let the attempt "
+                "fail so that it is retried, or call `pause()` without the argument"
+            )
+        if step := current_step():
+            message = f"the step {step.name!r} is still running; call `pause()` after it has returned"
+            raise StepError(message, code="invalid_transition")
+        if self.outcome != "paused":
+            self.grant()
+            self._has_tried_to_pause = True
+            await self._end(lambda: self._pause(strings(approvals) or []))
+
+    def raise_if_paused(self) -> None:
+        """Keep a queue from taking the return of a paused job for its completion."""
+        if self.outcome == "paused":
+            raise AssignmentPaused(f"job {self.job!r} is paused; assign it again to continue it")
+
+    async def _finish(self) -> None:
+        if job := self.run.job:
+            await job.prepare_finish(self._session)
+        body = {"withdraw": True} if job and job.should_withdraw and job.has_readiness else None
+        await self._session.post(f"{self._path}/finish", body)
+        self.outcome = "finished"
+
+    async def _pause(self, approvals: list[str]) -> None:
+        named = approvals[:MAX_AWAITED_APPROVALS] if self.strict_job.has_readiness else []
+        await self.strict_job.prepare_end(self._session)
+        await self._session.post(f"{self._path}/pause", {"approvals": named} if named else None)
+        self.outcome, self.waits_for = "paused", named
+        if approvals and not named:
+            log.warning(
+                "job %r will not become ready, because that needs a cluster at feature level 14; assign it "
+                "again after the decision",
+                self.job,
+            )
+
+    async def _end(self, conclude: Callable[[], Awaitable[None]] | None) -> None:
+        if self._owner_pid != os.getpid():
+            return
+        self._owner_pid = None
+        if _TAKEN.get() is self:
+            _TAKEN.set(self._outer)
+
+        try:
+            if conclude:
+                self.grant()
+                await conclude()
+                self._failed_takes.discard(self._assignment)
+        except Error as error:
+            self.ending_error = error
+            self.raise_if_lost(error)
+            raise
+        finally:
+            log.debug("job %r: the attempt has %s", self.job, self.outcome or "failed")
+            await self._end_run(self.outcome or "failed")
+
+    async def env(self, blocking: bool) -> dict[str, str]:
+        job, nodes = self.strict_job, self._session.nodes
+        job.require_level_12("`env()`")
+        self.grant()
+        await job.adopt(job.session(blocking))
+
+        inherited = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
+        if nodes.directory and (gateway := read_gateway_url(nodes.directory)):
+            inherited.setdefault("RINGFENCE_GATEWAY_URL", gateway)
+        own = {"RINGFENCE_URL": ",".join(nodes.urls), "RINGFENCE_TOKEN": str(self._session.token)}
+        return inherited | nodes.variables | own
+
+    def raise_if_lost(self, error: BaseException) -> None:
+        if isinstance(error, Error) and (reason := loss_reason(error)):
+            self.hold.end(reason)
+            raise self.lost(reason) from error
+
+    async def _end_run(self, reason: str) -> None:
+        self.hold.end("released")
+        await self.run.end(reason)
+        process_exit.untrack(self.hold)

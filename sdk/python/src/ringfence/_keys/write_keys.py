@@ -1,0 +1,246 @@
+"""Chooses the idempotency key of a write that has none.
+
+An `auth=` cannot see whether its caller is retrying. A write therefore keeps its key until a response settles
+it, and an equal request continues that write unless it is still in flight. After another write or under
+another lease, an equal request can just as well be a new action, so the caller must choose its key.
+
+An equal request for another shard keeps the key, which suits both of its meanings. In the same database it is
+replayed as a retry, and in another one it is executed as a write of its own.
+"""
+
+import hashlib
+import threading
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
+
+from .._common import fork
+from .._common.log import warn_once
+from .._superseded.job_numbers import Position, Series
+from .._transport.session import new_key
+from ..errors import InvalidRequest
+from .route import Parts
+
+MAX_UNSETTLED = 1024
+
+
+def job_key(job: str, step: str) -> str:
+    digest = hashlib.sha256(b"ringfence/derived-key/1\n")
+    for part in (b"job", job.encode(), step.encode()):
+        digest.update(len(part).to_bytes(8, "big") + part)
+    return digest.hexdigest()[:32]
+
+
+class Outcome(Enum):
+    RECORDED = auto()
+    """The target has a result for the key."""
+    CONFLICT = auto()
+    """The key belongs to another write."""
+    SPENT = auto()
+    """The key belongs to another write, which failed."""
+    REJECTED = auto()
+    """The key is unused."""
+    PENDING = auto()
+    """The write awaits approval, and takes effect only when it is sent again."""
+    UNKNOWN = auto()
+
+
+@dataclass(frozen=True)
+class Identity:
+    method: str
+    target: str
+    """The path and the query."""
+    content: str
+    """A digest of the rest of the request."""
+    operation: str
+    """The key of the run-once function that sends it, if any."""
+    tenant: Parts
+    route: Parts
+    """The tenant's headers, and those that a job has declared."""
+    location: Parts = field(compare=False)
+    """All routing headers."""
+    shard: Parts = field(compare=False)
+
+    @property
+    def series(self) -> str:
+        # A redelivered job skips its finished run-once functions, which must not shift the later numbers.
+        return f"{self.operation} {self.method} {self.target}".lstrip()
+
+
+@dataclass(eq=False)
+class Write:
+    identity: Identity
+    key: str
+    position: Position | None = None
+    id: object = field(default_factory=object)
+    """Shared with its retries. A job's write can change its key, and several can try the same one."""
+    is_retry: bool = False
+    is_lost: Callable[[], bool] = lambda: False
+    overwrites: tuple[object, ...] = ()
+    """The IDs of lost writes whose effect this one replaces, so that sending them again is a new write."""
+    context: str = ""
+    """The lease under which it was sent, or its name in a resumed job."""
+    later_writes: int = 0
+    """The number of writes that were sent after its loss, and may have taken effect."""
+    is_pending: bool = False
+    has_passed_key_on: bool = False
+    """Whether a request for another shard has taken its key, and may not have settled it."""
+    key_source: object = None
+    """The ID of the write for another shard from which this request has taken the key."""
+
+    def may_be_meant_by(self, identity: Identity) -> bool:
+        is_elsewhere = self.has_passed_key_on and self.identity.shard != identity.shard
+        return self.identity.target == identity.target and self.is_lost() and not is_elsewhere
+
+    def retry(self, identity: Identity) -> "Write":
+        if self.position and identity != self.identity:
+            self.position.is_rebuilt = True
+        return Write(identity, self.key, self.position, self.id, is_retry=True, context=self.context)
+
+
+def _key_at(job: str, identity: Identity, position: Position) -> str:
+    return job_key(job, f"{identity.series} {position.number}")
+
+
+def _ambiguous(earlier: Write, identity: Identity) -> InvalidRequest:
+    method, path = earlier.identity.method, earlier.identity.target.partition("?")[0]
+    cause = "another write has followed it" if earlier.later_writes else "it had another lease or name"
+    if earlier.identity.route != identity.route:
+        cause = "it had other routing headers"
+    error = InvalidRequest(
+        f"{method} {path} was not sent, because an equal request may have taken effect and {cause}; set "
+        f"Idempotency-Key to {earlier.key} to retry that request, or to a new value to write again",
+        code="idempotency_key_missing",
+    )
+    error.key, error.in_doubt = earlier.key, True
+    return error
+
+
+class WriteKeys:
+    """The unsettled writes of one run. With a `job`, every worker derives the same keys."""
+
+    def __init__(self) -> None:
+        self.job: str | None = None
+        self._series: defaultdict[str, Series] = defaultdict(Series)
+        self.after_fork()
+        fork.register(self)
+
+    def after_fork(self) -> None:
+        self._lock = threading.RLock()
+        self._unsettled: dict[object, Write] = {}
+
+    def begin(self, identity: Identity, context: str) -> tuple[Write, bool]:
+        """Return the write of a request, and whether that is the immediate retry of a lost one."""
+        with self._lock:
+            writes = self._unsettled.values()
+            on_any_route = [it for it in writes if it.may_be_meant_by(identity)]
+            lost = [each for each in on_any_route if each.identity.route == identity.route]
+            if earlier := self._retried(identity, lost):
+                # A run-once function names its write, although each of its attempts has a new lease.
+                has_moved_on = earlier.later_writes or (earlier.context != context and not identity.operation)
+                if has_moved_on and earlier.identity == identity and not earlier.is_pending:
+                    raise _ambiguous(earlier, identity)
+                if earlier.identity.location != identity.location:
+                    warn_once(
+                        "a write with another region, host or shard header was taken for the retry of an "
+                        "equal one; if they are separate writes, give each its own Idempotency-Key"
+                    )
+                retry = earlier.retry(identity)
+                retry.context = context
+                if earlier.identity.shard != identity.shard and not earlier.is_pending:
+                    retry.key_source = self._leave_behind(earlier, identity).id
+                return self._add(retry), not has_moved_on
+
+            # For the same tenant, another route can lead to the same database or to another one.
+            for earlier in on_any_route:
+                if replace(earlier.identity, route=identity.route) == identity and not earlier.is_pending:
+                    raise _ambiguous(earlier, identity)
+
+            write = self._new(identity)
+            write.context = context
+            if identity.method != "POST":
+                updates = [each for each in lost if each.identity.method != "POST"]
+                write.overwrites = tuple(each.id for each in updates if each.identity.shard == identity.shard)
+            return self._add(write), False
+
+    def overtake(self, own: Write | None = None) -> list[Write]:
+        """Note that another write follows the lost ones, and return those."""
+        with self._lock:
+            writes = [each for each in self._unsettled.values() if each is not own]
+            lost = [each for each in writes if each.later_writes or each.is_lost()]
+            for write in lost:
+                write.later_writes += 1
+            return lost
+
+    def retract(self, overtaken: list[Write]) -> None:
+        """Reverse `overtake` for a request that has had no effect."""
+        with self._lock:
+            while overtaken:
+                overtaken.pop().later_writes -= 1
+
+    def resume(self, key: str) -> Write | None:
+        """Continue the write of a request that still has its key from an earlier send."""
+        with self._lock:
+            writes = [each for each in self._unsettled.values() if each.key == key]
+            earlier = max(writes, key=lambda each: each.is_lost(), default=None)
+            return earlier and self._add(earlier.retry(earlier.identity))
+
+    def renumber(self, write: Write, outcome: Outcome) -> bool:
+        """Return whether a job's write must be resent, and if so give it the next key to try."""
+        is_key_used = outcome in (Outcome.RECORDED, Outcome.CONFLICT, Outcome.SPENT)
+        if not (self.job and (position := write.position) and is_key_used):
+            return False
+        with self._lock:
+            if outcome is Outcome.RECORDED:
+                has_moved = position.on_result()
+            else:
+                has_moved = position.on_conflict(has_failed=outcome is Outcome.SPENT)
+            if has_moved:
+                write.key, write.is_retry = _key_at(self.job, write.identity, position), False
+            return has_moved
+
+    def settle(self, write: Write, outcome: Outcome) -> None:
+        with self._lock:
+            if outcome in (Outcome.UNKNOWN, Outcome.PENDING):
+                write.is_lost, write.is_pending = lambda: True, outcome is Outcome.PENDING
+                self._add(write)
+                return
+            if not self._unsettled.pop(write.id, None):
+                return
+            if outcome is not Outcome.REJECTED:
+                for overwritten in write.overwrites:
+                    self._unsettled.pop(overwritten, None)
+            elif write.position:
+                write.position.release()
+
+    def note_replay(self, write: Write) -> None:
+        """A replay shows that the write for another shard went to the same database."""
+        with self._lock:
+            self._unsettled.pop(write.key_source, None)
+
+    def _leave_behind(self, earlier: Write, identity: Identity) -> Write:
+        """Keep a write in doubt on its own shard, where a retry with a new key could repeat it."""
+        for each in list(self._unsettled.values()):
+            if each.key == earlier.key and each.identity.shard == identity.shard:
+                del self._unsettled[each.id]
+        return self._add(replace(earlier, id=object(), later_writes=1, has_passed_key_on=True))
+
+    def _retried(self, identity: Identity, lost: list[Write]) -> Write | None:
+        matches = [each for each in lost if each.identity == identity]
+        if self.job and identity.method != "POST":
+            # The retry of a read-modify-write has another body if the lost write has landed.
+            matches += [each for each in lost if each.identity.series == identity.series]
+        return matches[0] if matches else None
+
+    def _new(self, identity: Identity) -> Write:
+        if not self.job:
+            return Write(identity, new_key())
+        position = Position(self._series[identity.series])
+        return Write(identity, _key_at(self.job, identity, position), position)
+
+    def _add(self, write: Write) -> Write:
+        self._unsettled[write.id] = write
+        if len(self._unsettled) > MAX_UNSETTLED:
+            del self._unsettled[next(iter(self._unsettled))]
+        return write

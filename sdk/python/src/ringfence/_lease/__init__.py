@@ -1,0 +1,1 @@
+"""Runs and their leases: acquisition, renewal, revocation and release."""

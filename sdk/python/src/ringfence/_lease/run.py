@@ -1,0 +1,90 @@
+"""The lifecycle of a run."""
+
+import base64
+import json
+import os
+from typing import TYPE_CHECKING
+
+from .._common.types import Json
+from .._keys.write_keys import WriteKeys
+from .._transport.config import variable
+from .._transport.session import Call, Session, new_key
+from ..errors import InvalidRequest
+from .evidence import Writes
+from .keeper import Keeper
+from .process_exit import handle_sigterm
+from .revocations import shared_by
+
+if TYPE_CHECKING:
+    from .._job.job import StrictJob
+
+
+def run_of(token: str | None) -> str | None:
+    """Return the run ID of a run credential, the only kind of token that is a JWT."""
+    try:
+        _, payload, _ = (token or "").split(".")
+        return str(json.loads(base64.urlsafe_b64decode(payload + "=="))["sub"])
+    except (ValueError, KeyError, TypeError):
+        return None
+
+
+class RunState:
+    keeper: Keeper
+
+    def __init__(self, creator: Session, request: Json) -> None:
+        self.creator = creator
+        self.id = ""
+        self.gateways: set[str] = set()
+        """The origins that were recognized as gateways."""
+        self.keys = WriteKeys()
+        self.job: StrictJob | None = None
+        """Set if the run is an attempt at a strict job."""
+        self.latest_lease = ""
+        self.writes = Writes()
+        """The writes that were made outside the context of any run-once function."""
+        self.is_creators = False
+        """Whether `creator` created the run, and so can end it and revoke its leases."""
+        self._request = request
+        self._key = new_key()
+        self._session: Session | None = None
+        self._owner_pid: int | None = None
+
+    @property
+    def session(self) -> Session:
+        if not self._session:
+            raise InvalidRequest("the run has not started; use `with client.run(...)` or call start()")
+        return self._session
+
+    async def start(self) -> None:
+        if self._session:
+            raise InvalidRequest(f"{self.id} has already started; call client.run() for another run")
+        handle_sigterm()
+        session = self.creator
+        if joined := run_of(session.token):
+            if self._request.keys() & {"allow", "authority"}:
+                raise InvalidRequest("a run credential cannot restrict its run; use an orchestrator token")
+            self.id, session = joined, session.with_token(session.token)
+            # The command of a strict job has its history, so all of its writes are new.
+            if session.token == variable("TOKEN") and not variable("HISTORY_FILE"):
+                self.keys.job = variable("JOB")
+        else:
+            run = await session.post("/v1/runs", self._request, self._key)
+            self.id, self._owner_pid, session = run["id"], os.getpid(), session.with_token(run["token"])
+            self.is_creators = True
+        self.keeper, self._session = Keeper(session), session
+
+    def adopt(self, run: Json) -> None:
+        """Become the run that the cluster created for the takeover of an assignment."""
+        self.id, self._owner_pid = run["id"], os.getpid()
+        self._session = self.creator.with_token(run["token"])
+        self.keeper = Keeper(self._session, shared_by(self.creator))
+
+    def ending(self, reason: str) -> Call:
+        return Call("POST", f"/v1/runs/{self.id}/end", {"reason": reason}, new_key())
+
+    async def end(self, reason: str = "finished") -> None:
+        if self._session:
+            self.keeper.end_all("run_ended")
+        if self._owner_pid == os.getpid():
+            self._owner_pid = None
+            await (self.creator if self.is_creators else self.session).clean_up(self.ending(reason))

@@ -1,0 +1,1 @@
+"""Run-once functions, from the decorator to the report of their outcome."""

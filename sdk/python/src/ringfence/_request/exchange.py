@@ -1,0 +1,311 @@
+"""Follows one request through httpx or requests, to report to `WriteKeys` whether its response arrived."""
+
+import re
+import sys
+import threading
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+from urllib.parse import urlsplit
+
+from .._common.dual import block
+from .._common.green import has_green_threads
+from .._keys.route import RoutingNames, headers_of
+from .._keys.write_keys import Identity, Outcome, Write, WriteKeys
+from .._lease.evidence import Writes, count_write
+from .._transport.session import key_header, new_key
+from .attempt import CURRENT
+from .bodies import body_digest
+from .responses import evidence_in, field_of, is_gateway_read
+
+KEY = "Idempotency-Key"
+READS = ("GET", "HEAD", "OPTIONS")
+# A retry has the same conditions and tenant. Other headers, such as a trace ID or a token, can differ.
+CONDITIONS = ("If-Match", "If-None-Match", "Ringfence-If-Version")
+CODED = (409, 410, 422)
+RESENT = (307, 308)
+UNDECIDED = ("operation_in_progress", "outcome_unknown")
+# These can come before the target has looked up the key.
+NOT_ADMITTED = (401, 403, 425, 429)
+
+
+def is_write(request: Any) -> bool:
+    return request.method not in READS and request.headers.get("Ringfence-Preview") != "true"
+
+
+def needs_key(request: Any) -> bool:
+    return is_write(request) and KEY not in request.headers
+
+
+def _text(value: str | bytes) -> str:
+    return value.decode("latin-1") if isinstance(value, bytes) else str(value)
+
+
+def key_of(request: Any) -> str:
+    key = _text(request.headers[KEY])
+    return re.sub(r"\\(.)", r"\1", key[1:-1]) if key.startswith('"') else key
+
+
+class Exchange:
+    """Gives a request its key. In a `with` block, the response is lost unless `settle` receives it."""
+
+    def __init__(
+        self,
+        keys: WriteKeys,
+        request: Any,
+        lease: str = "",
+        *,
+        adds_key: bool = True,
+        is_gateway: bool = False,
+    ) -> None:
+        self._keys, self._context, self._adds_key, self._is_gateway = keys, lease, adds_key, is_gateway
+        self._method = request.method
+        # A job numbers its writes or records them, so it needs a key for each shard.
+        self._routing_names = RoutingNames() if keys.job else None
+        self._write: Write | None = None
+        self._outcome: Outcome | None = None
+        self._overtakes = False
+        self._overtaken: list[Write] = []
+        self._counters: tuple[Writes | None, ...] | None = None
+        self._discount: Callable[[], None] = lambda: None
+        self._was_sent = False
+        self.rejections: list[Any] | None = None
+        """For a run-once function in a job, collects the response if the write had no effect."""
+
+    def count_in(self, *counters: Writes | None) -> None:
+        """Count the request as a possible effect of the running run-once function, until it is rejected."""
+        self._counters, self._discount = counters, count_write(*counters)
+
+    def use_async(self) -> None:
+        """Let `start` and `receive` suspend. Otherwise they block."""
+
+    async def start(self, request: Any) -> None:
+        """Prepare the first send. A request that needs a key must have a repeatable body."""
+        self.add_key(request)
+
+    async def receive(self, request: Any, response: Any) -> bool:
+        """Record a response for a job. Return whether the request must be resent."""
+        return False
+
+    def add_key(self, request: Any) -> None:
+        is_immediate_retry = False
+        if KEY in request.headers:
+            self._write = self._keys.resume(key_of(request))
+        elif self._adds_key:
+            if is_write(request):
+                identity = identity_of(request, self._routing_names)
+                self._write, is_immediate_retry = self._keys.begin(identity, self._context)
+            request.headers.update(key_header(self._write.key if self._write else new_key()))
+
+        self._overtakes = is_write(request) and not is_immediate_retry
+        self._overtake()
+
+    def _overtake(self) -> None:
+        if self._overtakes:
+            self._overtaken += self._keys.overtake(self._write)
+
+    @property
+    def has_job_key(self) -> bool:
+        return bool(self._write and self._write.position)
+
+    def renumber(self, request: Any, response: Any) -> bool:
+        """Return whether the request must be resent, because it now has another of its job's keys."""
+        write = self._write
+        if not (write and self._keys.renumber(write, _outcome(response, write.is_retry))):
+            return False
+        self.replace_key(request, write.key)
+        return True
+
+    def replace_key(self, request: Any, key: str) -> None:
+        """Resend the same write under another key."""
+        is_prepared = exchange_of(request) is self
+        request.headers.update(key_header(key))
+        if is_prepared:
+            self._observe(request)
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_: object) -> None:
+        if not self._outcome:
+            self._report(Outcome.UNKNOWN)
+
+    def settle(self, response: Any) -> None:
+        # The response to a GET that follows a redirect says nothing about the write.
+        if response.request.method == self._method:
+            is_rejected = _is_rejection(response)
+            if self.rejections is not None and (is_rejected or evidence_in(response) == "spent"):
+                self.rejections.append(response)
+                self._discount()
+            elif is_rejected:
+                self._discount()
+            if is_rejected or (self._is_gateway and is_gateway_read(response)):
+                self._keys.retract(self._overtaken)
+
+        if self._write:
+            self._report(_outcome(response, self._write.is_retry))
+            if response.headers.get("Idempotency-Replayed") == "true":
+                self._keys.note_replay(self._write)
+        if self._outcome is Outcome.RECORDED and hasattr(response, "iter_raw") and not response.is_closed:
+            _on_truncation(response, lambda: self._report(Outcome.UNKNOWN))
+
+    def _report(self, outcome: Outcome) -> None:
+        self._outcome = outcome
+        if self._write:
+            self._keys.settle(self._write, outcome)
+
+    def follow_prepared(self, request: Any) -> None:
+        """Add the key to a request of requests. `settle_prepared` must be its last response hook."""
+        try:
+            block(self.start(request))
+        finally:
+            # A retry that fails before it is sent, as in a TLS handshake, must leave its key to the next one.
+            if self._write and self._write.is_retry:
+                self._write.is_lost = watch_send()
+        self._observe(request)
+
+    def _observe(self, request: Any) -> None:
+        name = _observed_header(request)
+        value = request.headers[name] = _ObservedHeader(_text(request.headers[name]))
+        value.exchange = self
+
+    def on_send(self) -> str | None:
+        """Note that requests is sending the request. Return its key header if that may have changed."""
+        if self._was_sent and self._counters:
+            # A rejection of this copy will say nothing about the earlier one.
+            self.count_in(*self._counters)
+            self._overtaken = []
+        self._was_sent = True
+
+        self._overtake()
+        if self._write:
+            self._write.is_lost, self._write.is_pending = watch_send(), False
+        return None
+
+
+def _on_truncation(response: Any, report: Callable[[], None]) -> None:
+    """Observe the read of an httpx response's body, which comes after the flow has ended."""
+
+    @contextmanager
+    def observed() -> Iterator[None]:
+        # Restore the class's methods, so that the response can be pickled.
+        del response.read, response.aread
+        try:
+            yield
+        except BaseException:
+            report()
+            raise
+
+    def read() -> Any:
+        with observed():
+            return response.read()
+
+    async def aread() -> Any:
+        with observed():
+            return await response.aread()
+
+    response.read, response.aread = read, aread
+
+
+class _ObservedHeader(str):
+    """requests has no hook for a send or its failure, but `http.client` encodes each header to send it."""
+
+    exchange: Exchange
+
+    def encode(self, encoding: str = "utf-8", errors: str = "strict") -> bytes:
+        return str.encode(self.exchange.on_send() or self, encoding, errors)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return str, (str(self),)
+
+
+def watch_send() -> Callable[[], bool]:
+    """Return a function that reports whether the `Session.send` that is now executing has ended."""
+    thread = threading.get_ident()
+    frames = [frame for frame, _ in traceback.walk_stack(sys._getframe())]
+    sends = {frame for frame in frames if frame.f_globals.get("__name__") == "requests.sessions"}
+
+    def has_ended() -> bool:
+        if thread == threading.get_ident():
+            return True
+        if not (top := sys._current_frames().get(thread)):
+            return not has_green_threads()
+        return sends.isdisjoint(frame for frame, _ in traceback.walk_stack(top))
+
+    return lambda: bool(sends) and has_ended()
+
+
+def _observed_header(prepared: Any) -> str:
+    # Only a gateway request can be without a key.
+    return KEY if KEY in prepared.headers else "Authorization"
+
+
+def exchange_of(prepared: Any) -> Exchange | None:
+    value = prepared.headers.get(_observed_header(prepared))
+    return value.exchange if isinstance(value, _ObservedHeader) else None
+
+
+def resend_prepared(response: Any, **options: Any) -> Any:
+    request, exchange = response.request, exchange_of(response.request)
+    while exchange and (exchange.renumber(request, response) or block(exchange.receive(request, response))):
+        response.close()
+        response = response.connection.send(response.request, **options)
+    return response
+
+
+def settle_prepared(response: Any, stream: bool = False, **_: Any) -> None:
+    if (exchange := exchange_of(response.request)) and response.status_code not in RESENT:
+        if not stream:
+            response.content  # noqa: B018 (raises if the body is truncated)
+        exchange.settle(response)
+
+
+def identity_of(request: Any, names: RoutingNames | None) -> Identity:
+    """`names` is missing outside a job."""
+    url, attempt = urlsplit(str(request.url)), CURRENT.get(None)
+    content = repr([url.netloc, *map(request.headers.get, CONDITIONS), body_digest(request)])
+    target = (url.path or "/") + (f"?{url.query}" if url.query else "")
+    parts = tuple(
+        filter((names or RoutingNames()).counts, headers_of(request, url.netloc.rpartition("@")[2]))
+    )
+    shard = () if names else tuple(part for part in parts if part.is_shard)
+    tenant = tuple(part for part in parts if part.is_tenant and part not in shard)
+    return Identity(
+        request.method,
+        target,
+        content,
+        attempt.key if attempt else "",
+        tenant=tenant,
+        route=tuple(part for part in parts if part in tenant or (names and names.is_declared(part))),
+        location=parts,
+        shard=shard,
+    )
+
+
+def _is_rejection(response: Any) -> bool:
+    is_rejected = 400 <= response.status_code < 500 and evidence_in(response) == "rejected"
+    # An SSH command that has failed may have done part of its work.
+    return is_rejected and field_of(response, "exit_status") is None
+
+
+def _outcome(response: Any, is_retry: bool) -> Outcome:
+    status, state, code = response.status_code, response.headers.get("Ringfence-State"), _code(response)
+    is_replay = response.headers.get("Idempotency-Replayed") == "true"
+    if code == "approval_pending":
+        return Outcome.PENDING
+    if state == "unknown" or code in UNDECIDED:
+        return Outcome.UNKNOWN
+    if code == "fingerprint_conflict":
+        return Outcome.SPENT if field_of(response, "state") == "failed" else Outcome.CONFLICT
+    if state in ("succeeded", "failed") or code == "key_retired" or is_replay:
+        return Outcome.RECORDED
+    if status >= 500 or status in (408, *RESENT) or (is_retry and status in NOT_ADMITTED):
+        return Outcome.UNKNOWN
+    return Outcome.RECORDED if status < 400 else Outcome.REJECTED
+
+
+def _code(response: Any) -> object:
+    if response.status_code not in CODED or "Ringfence-Error" in response.headers:
+        return response.headers.get("Ringfence-Error")
+    return field_of(response, "error")

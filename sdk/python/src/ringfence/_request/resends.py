@@ -1,0 +1,132 @@
+"""The resends of one request to a gateway, and the pauses between them."""
+
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
+
+import anyio
+
+from .._common.dual import block
+from .._common.time import now
+from .._keys.write_keys import job_key
+from .._lease.run import RunState
+from .._transport.session import Call, route
+from ..errors import Error
+from .exchange import CODED, Exchange
+from .nesting import is_blocked_by_caller
+
+# The gateway's own errors that a later resend under the same key can clear.
+WAITABLE = (
+    "approval_pending",
+    "approval_required",
+    "operation_in_progress",
+    "write_set_conflict",
+    "no_leader",
+    "overloaded",
+)
+MIN_PAUSE_S = 0.5
+POLL_S = 1.0
+# httpx counts resends and probes as redirects, of which it allows 20.
+MAX_RESENDS = 15
+PAUSE_GROWTH = 1.5
+
+
+class Resends:
+    """Spreads a limited number of resends over the wait.
+
+    If the error names an operation, a pause ends as soon as the cluster reports another state for it.
+    """
+
+    def __init__(self, run: RunState, wait_s: float, exchange: Exchange | None) -> None:
+        self._job, self._exchange = run.keys.job, exchange
+        self._session = replace(run.session, blocking=True)
+        self._deadline = now() + wait_s
+        self._count = 0
+
+    def needs_body(self, response: Any) -> bool:
+        """Return whether to read this response before passing it to `prepare`."""
+        return response.status_code in CODED or _is_waitable(response) or self._is_job_conflict(response)
+
+    def prepare(self, request: Any, response: Any) -> bool:
+        """Wait until the request can be resent. Return `False` if the response is final."""
+        if not self._may_wait(response):
+            return self._change_key(request, response)
+        for delay_s in self._delays(response):
+            time.sleep(delay_s)
+            if self._has_changed(response):
+                break
+        return True
+
+    async def async_prepare(self, request: Any, response: Any) -> bool:
+        if self._is_job_conflict(response):
+            return await anyio.to_thread.run_sync(self._change_key, request, response)
+        if not self._may_wait(response):
+            return self._change_key(request, response)
+        for delay_s in self._delays(response):
+            await anyio.sleep(delay_s)
+            if await anyio.to_thread.run_sync(self._has_changed, response, abandon_on_cancel=True):
+                break
+        return True
+
+    def _may_wait(self, response: Any) -> bool:
+        if not _is_waitable(response) or is_blocked_by_caller(response):
+            return False
+        return self._count < MAX_RESENDS and now() < self._deadline
+
+    def _change_key(self, request: Any, response: Any) -> bool:
+        if self._is_job_conflict(response) and self._succeed(request, response):
+            return True
+        self._count += 1
+        return bool(self._exchange and self._exchange.renumber(request, response))
+
+    def _is_job_conflict(self, response: Any) -> bool:
+        is_conflict = response.headers.get("Ringfence-Error") == "fingerprint_conflict"
+        return bool(is_conflict and self._exchange and self._exchange.has_job_key)
+
+    def _succeed(self, request: Any, response: Any) -> bool:
+        """Replace a rejected write that still has the job's key. Every worker derives the same successor."""
+        path, state = _operation_of(response) or ("", "")
+        if not (self._job and self._exchange and state in ("queued", "canceled")):
+            return False
+        # Otherwise a later worker could still execute the rejected write.
+        canceled = block(self._session.post(f"{path}/cancel", {}))
+        self._count += 1
+        self._exchange.replace_key(request, job_key(self._job, f"after {canceled['id']}"))
+        return True
+
+    def _delays(self, response: Any) -> Iterator[float]:
+        left_s, asked = self._deadline - now(), response.headers.get("Retry-After", "")
+        # The first term of the geometric series whose remaining terms fill the wait.
+        pause_s = left_s * (PAUSE_GROWTH - 1) / (PAUSE_GROWTH ** (MAX_RESENDS - self._count) - 1)
+        if not _operation_of(response):
+            # Nothing will end this pause early, so even a long wait starts with short ones.
+            pause_s = min(pause_s, MIN_PAUSE_S * 4**self._count)
+        self._count += 1
+        until = now() + min(max(pause_s, int(asked) if asked.isdecimal() else 0, MIN_PAUSE_S), left_s)
+        while (delay_s := until - now()) > 0:
+            yield min(delay_s, POLL_S)
+
+    def _has_changed(self, response: Any) -> bool:
+        if not (operation := _operation_of(response)):
+            return False
+        (path, state), node = operation, self._session.nodes.preferred
+        try:
+            return bool(block(self._session.attempt(Call("GET", path), node, POLL_S)).body["state"] != state)
+        except Error as error:
+            if error.status is None:
+                self._session.nodes.avoid(node)
+            return False
+
+
+def _is_waitable(response: Any) -> bool:
+    return response.headers.get("Ringfence-Error") in WAITABLE
+
+
+def _operation_of(response: Any) -> tuple[str, str] | None:
+    """Return the path and the state of the operation that an error names."""
+    try:
+        problem = response.json()
+        return route("/v1/operations/{}", problem["operation"]), problem["state"]
+    except (ValueError, LookupError, TypeError):
+        return None

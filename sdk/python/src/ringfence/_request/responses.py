@@ -1,0 +1,75 @@
+"""Reads from a response of httpx, httpx2 or requests whether its write took effect."""
+
+import re
+from typing import Any, Literal
+
+from .redirects import trace_of
+
+READ_POSITION = "Ringfence-Read-Position"
+# These errors describe the earlier request that has the key.
+_ABOUT_KEY = ("fingerprint_conflict", "key_retired", "answer_too_large")
+
+
+def field_of(response: Any, name: str) -> object:
+    try:
+        return response.json()[name]
+    except (ValueError, LookupError, TypeError, RuntimeError):  # The last is for an unread body.
+        return None
+
+
+def guard_of(response: Any) -> str | None:
+    guard: str = response.headers.get("Ringfence-Guard", "")
+    return guard if re.fullmatch(r"[\w.-]{1,64}", guard, re.ASCII) else None
+
+
+def is_success(response: Any) -> bool:
+    headers, status = response.headers, response.status_code
+    if state := headers.get("Ringfence-State"):
+        return state == "succeeded" and "Ringfence-Error" not in headers
+    return bool(status < 300 or (status < 400 and "Ringfence-Outcome" in headers))
+
+
+def is_gateway_read(response: Any) -> bool:
+    """Return whether a gateway has served a request as a read, as it can a POST to a model."""
+    return response.status_code < 300 and "Ringfence-Operation" not in response.headers
+
+
+def deciding_response(request: Any, response: Any) -> Any:
+    """Return the response to the write itself, rather than to a GET with which httpx followed a redirect."""
+    writes = []
+    for hop in reversed([*response.history, response]):
+        if hop.request.method == request.method:
+            writes.append(hop)
+        if hop.request is request:
+            break
+    return next(filter(is_success, reversed(writes)), writes[0] if writes else response)
+
+
+def evidence_in(response: Any) -> Literal["done", "rejected", "spent"] | None:
+    """Return whether a write is `done` or `rejected` or its key is `spent`, or `None` if that is unknown."""
+    if is_success(response):
+        return "done"
+    status, state = response.status_code, response.headers.get("Ringfence-State")
+    code = response.headers.get("Ringfence-Error") or field_of(response, "error")
+    if code in _ABOUT_KEY:
+        state = state or field_of(response, "state")
+        if state in (None, "running", "unknown"):
+            return None
+        return "done" if state == "succeeded" else "spent"
+    if state == "failed":
+        return "rejected"
+    if state == "unknown" or code in ("operation_in_progress", "outcome_unknown"):
+        return None
+
+    # A proxy can give up on a request that is still executing, and a form redirects after its success.
+    if status in (302, 303, 408) or status >= 499 or _was_resent(response):
+        return None
+    return "rejected"
+
+
+def _was_resent(response: Any) -> bool:
+    """Return whether the transport has sent an earlier copy, about which a rejection says nothing."""
+    if trace := trace_of(response.request):
+        return trace.sends > len(response.history) + 1
+    retries = getattr(getattr(response, "raw", None), "retries", None)
+    return bool(retries and retries.history)

@@ -1,0 +1,1 @@
+"""Calls to the cluster: settings, TLS, failover and event streams."""

@@ -1,0 +1,348 @@
+"""Requests with failover. One that may have taken effect is never reported as failed."""
+
+import asyncio
+import json
+import random
+import re
+import ssl
+import uuid
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, NamedTuple, NoReturn
+from urllib.parse import quote, urlencode
+
+import httpx
+
+from .._common import fork
+from .._common.green import has_green_threads
+from .._common.io import AsyncIo, BlockingIo, Io, background
+from .._common.log import ThrottledWarnings, log
+from .._common.time import now
+from .._common.types import present
+from ..errors import ConfigurationError, Error, InvalidRequest, OutcomeUnknown, Unavailable, from_problem
+from .credential import Credential
+
+# A healthy node responds within this time.
+ATTEMPT_TIMEOUT_S = 5.0
+# Shorter than the grace period in which a disconnected waiter keeps its position.
+MAX_BACKOFF_S = 0.25
+UNTRUSTED = "untrusted_certificate"
+# In TLS 1.3, these alerts arrive after the request was written. The node has not read it.
+CERTIFICATE_REJECTED = re.compile(r"ALERT_\w*(CERTIFICATE|UNKNOWN_CA|DECRYPT_ERROR)")
+# httpx keeps only OpenSSL's text. An unexpected end is a lost connection, as when a node stops.
+TLS_FAILURE = re.compile(r"\[SSL: (?!UNEXPECTED_EOF)")
+NETWORK_ERRORS = (httpx.RequestError, OSError)
+HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
+HEADER_VALUE = re.compile(r"([!-~]([\t -~]*[!-~])?)?")
+
+
+def new_key() -> str:
+    return str(uuid.uuid4())
+
+
+def key_header(key: str) -> dict[str, str]:
+    if not re.fullmatch("[ -~]{1,255}", key):
+        message = "an idempotency key must have 1 to 255 printable ASCII characters"
+        raise InvalidRequest(message, code="idempotency_key_invalid")
+    # For printable ASCII, JSON and RFC 9651 quote strings alike.
+    return {"Idempotency-Key": json.dumps(key)}
+
+
+def route(template: str, /, *ids: str, **query: Any) -> str:
+    """Fill in a path. No ID can change which route it matches."""
+    for each in ids:
+        if not isinstance(each, str) or not each.strip("."):
+            raise InvalidRequest(f"invalid ID for {template}; pass the object's `id`")
+    path, encoded = template.format(*(quote(each, safe=":@+") for each in ids)), urlencode(present(**query))
+    return f"{path}?{encoded}" if encoded else path
+
+
+def encode(value: Any) -> bytes:
+    try:
+        return json.dumps(value, separators=(",", ":"), allow_nan=False).encode()
+    except (TypeError, ValueError) as error:
+        raise InvalidRequest(f"the value cannot be sent as JSON: {error}") from None
+
+
+def response_error(response: httpx.Response) -> Error:
+    try:
+        problem = response.json()
+    except ValueError:
+        problem = None
+    status = response.status_code
+    if isinstance(problem, dict) and "error" in problem and "category" in problem:
+        error = from_problem(problem)
+        error.in_doubt |= status >= 500 and problem.get("applied") != "no"
+        return error
+    kind = Unavailable if status in (502, 503, 504) else Error
+    message = f"unexpected response with status {status}; check that the URL is a ringfence node"
+    error = kind(message, code="invalid_response", problem={"status": status})
+    error.in_doubt = not 300 <= status < 500
+    return error
+
+
+def is_transient(error: Error) -> bool:
+    return error.code == "rate_limited" or (isinstance(error, Unavailable) and error.code != "storage_full")
+
+
+def backoff_s(failures: int, error: Error) -> float:
+    if error.code in ("rate_limited", "overloaded") and error.problem.get("retry_after_ms"):
+        return float(error.problem["retry_after_ms"]) / 1000
+    return min(0.005 * 2.0 ** min(failures, 10), MAX_BACKOFF_S) * random.uniform(0.5, 1)
+
+
+class Nodes:
+    """The addresses and connection pools that a client shares with its runs.
+
+    `tls` returns the context for green or for native threads.
+    """
+
+    def __init__(
+        self, urls: list[str], tls: Callable[[bool], ssl.SSLContext], timeout_s: float, compact_grants: bool
+    ) -> None:
+        self.urls = urls
+        self.timeout_s = timeout_s
+        self.compact_grants = compact_grants
+        self.directory: Path | None = None
+        self.variables: dict[str, str] = {}
+        """The further settings that a child process needs to connect."""
+        self.preferred = 0
+        self.closed = False
+        self.warnings = ThrottledWarnings()
+        self._tls = tls
+        self.after_fork()
+        fork.register(self)
+
+    def after_fork(self) -> None:
+        is_green = has_green_threads()
+        self._blocking_io = {is_green: BlockingIo(self._tls(is_green))}
+        self.async_io = AsyncIo(self._tls(is_green))
+        self.on_close: set[Callable[[], None]] = set()
+
+    @property
+    def blocking_io(self) -> BlockingIo:
+        # Sockets and TLS contexts from before a monkey patch would block all green threads.
+        if (is_green := has_green_threads()) not in self._blocking_io:
+            self._blocking_io.setdefault(is_green, BlockingIo(self._tls(is_green)))
+        return self._blocking_io[is_green]
+
+    def detached(self) -> "Nodes":
+        """Return a copy with its own connections, which works even if this one is closed or in use."""
+        nodes = Nodes(self.urls, self._tls, self.timeout_s, self.compact_grants)
+        nodes.preferred = self.preferred
+        return nodes
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "a client, run or lease cannot be pickled or copied; in another process, create a Client, "
+            "with `run.token` as its token to join the run"
+        )
+
+    def avoid(self, node: int) -> None:
+        if self.preferred == node:
+            self.preferred = (node + 1) % len(self.urls)
+
+
+@dataclass
+class Call:
+    """A request that is safe to resend: it has a key, or is idempotent by itself."""
+
+    method: str
+    path: str
+    body: Any = field(default=None, repr=False)
+    key: str | None = None
+    headers: dict[str, str] = field(default_factory=dict)
+    read_only: bool = False
+    poll_s: float = 0
+
+    def __post_init__(self) -> None:
+        self.content = None if self.body is None else encode(self.body)
+        for name, value in self.headers.items():
+            if not (HEADER_NAME.fullmatch(name) and isinstance(value, str) and HEADER_VALUE.fullmatch(value)):
+                raise InvalidRequest(f"invalid header {name!r}; use printable ASCII without outer spaces")
+
+
+class Reply(NamedTuple):
+    body: Any
+    sent: float
+    """The send time of the attempt that got this response."""
+
+
+@dataclass(frozen=True)
+class Session:
+    """One credential and one way to wait."""
+
+    nodes: Nodes
+    credential: Credential
+    blocking: bool
+
+    @property
+    def token(self) -> str | None:
+        return self.credential.token
+
+    def with_token(self, token: str | None) -> "Session":
+        return replace(self, credential=Credential(token))
+
+    async def replace_token(self, error: Error, sent: str | None) -> bool:
+        """Return whether `error` rejects the token `sent`, and another one has taken its place.
+
+        A token is replaced only after its rejection, because a half-written one looks like any other.
+        """
+        if error.status != 401:
+            return False
+        if self.token == sent and (token := self.credential.read()) != sent and await self._is_same_cluster():
+            self.credential.token = token
+        return self.token != sent
+
+    async def _is_same_cluster(self) -> bool:
+        if not self.credential.cluster:
+            return True
+        try:
+            keys = await self.with_token(None).get("/.well-known/jwks.json")
+        except Error:
+            # The rejection remains the caller's error, because it says whether the request is in doubt.
+            return False
+        return bool(keys["cluster"] == self.credential.cluster)
+
+    @property
+    def io(self) -> Io:
+        return self.nodes.blocking_io if self.blocking else self.nodes.async_io
+
+    def build(self, call: Call, node: int, timeout_s: float) -> httpx.Request:
+        if self.nodes.closed:
+            raise Error("the client is closed; create a new one", code="client_closed")
+        headers = httpx.Headers(call.headers)
+        if self.token:
+            _set_own(headers, "token", {"Authorization": f"Bearer {self.token}"})
+        elif call.path.startswith("/v1/"):
+            raise ConfigurationError("no credential; pass token, or set RINGFENCE_TOKEN or RINGFENCE_DIR")
+        if call.key is not None:
+            _set_own(headers, "key", key_header(call.key))
+        if call.content:
+            headers.setdefault("Content-Type", "application/json")
+        if self.nodes.compact_grants:
+            headers["Prefer"] = ", ".join(filter(None, [headers.get("Prefer"), "compact-grant"]))
+        limits = {"connect": timeout_s, "write": timeout_s, "read": timeout_s + call.poll_s}
+        url = self.nodes.urls[node] + call.path
+        return httpx.Request(
+            call.method, url, headers=headers, content=call.content, extensions={"timeout": limits}
+        )
+
+    async def attempt(self, call: Call, node: int, timeout_s: float) -> Reply:
+        """Send a call once."""
+        request, sent = self.build(call, node, timeout_s), now()
+        try:
+            response = await self.io.send(request)
+        except NETWORK_ERRORS as cause:
+            raise self.network_error(node, cause) from None
+        if response.is_success:
+            try:
+                return Reply(response.json() if response.content else None, sent)
+            except ValueError:
+                pass
+        raise response_error(response)
+
+    def network_error(self, node: int, cause: Exception) -> Error:
+        message = f"{self.nodes.urls[node]}: {str(cause) or type(cause).__name__}"
+        if "CERTIFICATE_VERIFY_FAILED" in message:
+            advice = "check the node's certificate, and ca_file or RINGFENCE_CA_FILE"
+            error = Unavailable(f"{message}; {advice}", code=UNTRUSTED)
+        elif CERTIFICATE_REJECTED.search(message):
+            advice = "check cert_file or RINGFENCE_CLIENT_CERT_FILE"
+            error = Unavailable(f"{message}; the node rejected the client certificate, so {advice}")
+        else:
+            error = Unavailable(message)
+            error.in_doubt = not isinstance(cause, httpx.ConnectError | httpx.ConnectTimeout)
+        if _is_tls_failure(error):
+            # Renewals and streams retry silently.
+            self.nodes.warnings.warn(f"TLS failed with {error}")
+        return error
+
+    async def send(self, call: Call, extra_s: float = 0) -> Reply:
+        """Send a call to one node after another, for the client's timeout plus `extra_s`."""
+        nodes, failures, in_doubt = self.nodes, 0, False
+        untrusted: set[int] = set()
+        tls_failure: Error | None = None
+        deadline = now() + nodes.timeout_s + extra_s
+        patience_s = min(nodes.timeout_s / min(len(nodes.urls), 3), ATTEMPT_TIMEOUT_S)
+        while True:
+            node, token = nodes.preferred, self.token
+            try:
+                return await self.attempt(call, node, max(min(patience_s, deadline - now()), 0.01))
+            except Error as raised:
+                error = raised
+            failures += 1
+            in_doubt |= error.in_doubt and call.method != "GET" and not call.read_only
+            if await self.replace_token(error, token):
+                continue
+            tls_failure = error if _is_tls_failure(error) else tls_failure
+            if error.in_doubt or isinstance(error, Unavailable):
+                nodes.avoid(node)
+            if error.code == UNTRUSTED:
+                untrusted.add(node)
+                if len(untrusted) == len(nodes.urls):
+                    error = ConfigurationError(str(error), code=UNTRUSTED)
+            delay_s = backoff_s(failures, error)
+            if not is_transient(error) or now() + delay_s >= deadline:
+                raise _final_error(call, error, in_doubt, tls_failure)
+            log.debug("retrying %s %s: %s", call.method, call.path.partition("?")[0], error)
+            await self.io.sleep(delay_s)
+
+    async def get(self, path: str) -> Any:
+        return (await self.send(Call("GET", path))).body
+
+    async def post(self, path: str, body: Any, key: str | None = None) -> Any:
+        return (await self.send(Call("POST", path, body, key))).body
+
+    async def pages(self, template: str, /, *ids: str, **query: Any) -> AsyncIterator[Any]:
+        while True:
+            page = await self.get(route(template, *ids, **query))
+            for item in page["items"]:
+                yield item
+            if not page.get("next_cursor"):
+                return
+            query.update(cursor=page["next_cursor"], after=None)
+
+    async def clean_up(self, call: Call) -> Any:
+        """Send a call whose failure must not mask the caller's own outcome. Return the body or the error."""
+        try:
+            return (await self.send(call)).body
+        except Error as error:
+            if is_transient(error) or error.in_doubt:
+                log.warning("%s %s failed, so cleanup is left to expiry: %s", call.method, call.path, error)
+            return error
+        except asyncio.CancelledError:
+            # The event loop and the client may both be about to close.
+            background("cleanup", _send_detached(self, call), daemon=False)
+            raise
+
+
+def _set_own(headers: httpx.Headers, argument: str, own: dict[str, str]) -> None:
+    for name, value in own.items():
+        if headers.setdefault(name, value) != value:
+            raise InvalidRequest(f"the client sets the header {name} itself; pass `{argument}` instead")
+
+
+async def _send_detached(session: Session, call: Call) -> None:
+    nodes = session.nodes.detached()
+    await replace(session, nodes=nodes, blocking=True).clean_up(call)
+    await nodes.blocking_io.close()
+
+
+def _is_tls_failure(error: Error) -> bool:
+    return error.status is None and bool(TLS_FAILURE.search(str(error)))
+
+
+def _final_error(call: Call, error: Error, in_doubt: bool, tls_failure: Error | None) -> Error:
+    if tls_failure and error.code == "unreachable" and error is not tls_failure:
+        # A node that is merely down must not hide the cause.
+        error = Unavailable(f"{tls_failure}; {error}")
+    inconclusive = error.in_doubt or error.status is None or error.status >= 500 or is_transient(error)
+    if in_doubt and inconclusive and not isinstance(error, OutcomeUnknown):
+        advice = "retry with the same key" if call.key else "retry the request"
+        error = OutcomeUnknown(f"the outcome of {call.method} {call.path} is unknown; {advice} ({error})")
+    elif error.code == "unreachable":
+        error = Unavailable(f"no node responded; check the URLs and that the cluster is running ({error})")
+    error.key, error.in_doubt = call.key, in_doubt
+    return error

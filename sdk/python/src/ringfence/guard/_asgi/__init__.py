@@ -1,0 +1,1 @@
+"""What the integrations for Starlette and FastAPI share."""

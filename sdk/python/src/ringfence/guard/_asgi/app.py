@@ -1,0 +1,287 @@
+"""Conversions, route discovery and start-up checks shared by the Starlette and FastAPI integrations."""
+
+import functools
+import inspect
+import re
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+from starlette import requests, responses
+from starlette.applications import Starlette
+from starlette.background import BackgroundTasks
+from starlette.concurrency import run_in_threadpool
+from starlette.datastructures import Headers, UploadFile
+from starlette.middleware import Middleware
+from starlette.routing import Route
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from ...errors import ConfigurationError
+from .._common.messages import (
+    RECEIVED_AT,
+    Request,
+    Response,
+    describe_upload,
+    form_of,
+    is_form,
+    problem_response,
+    require_complete,
+    split_status,
+)
+from .._common.rejection import Json, Rejection
+from .._database.database import resolved
+from .._database.drivers import outage_response
+from .._guard import Guard
+from .._protection.etags import read_of
+from .._route.route import DISCOVERY_PATH, WRITE_METHODS, require_parameters
+from .._route.sharing import account_from, is_read
+from .._web.discovery import ReadRoute, discovery_document
+from .._web.screening import warn_unless_listed
+from .._web.startup import Endpoint, checking, endpoint_of
+from .etags import tagging
+from .lookups import AccountOf, Flatten, LookupMiddleware
+from .positions import PositionMiddleware
+from .screening import Defer, ScreeningMiddleware
+
+Check = Callable[[Endpoint, Any, Scope], Awaitable[None]]
+"""Checks an endpoint's database, given the framework's route and the scope of a request without inputs."""
+
+
+async def read_request(request: requests.Request, form: bool) -> Request:
+    headers = _joined(request.headers)
+    result = Request(
+        request.method, request.scope["path"], headers, request.path_params, b"", request.query_params
+    )
+    result.native = request
+    result.received_at = request.scope.get(RECEIVED_AT, result.received_at)
+    if form and is_form(headers):
+        result.form = form_of(
+            [(name, await _form_value(value)) for name, value in (await request.form()).multi_items()]
+        )
+    elif not form:
+        result.body = await request.body()
+    return result
+
+
+async def call(function: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+    """Call the application's function as the framework would: in a thread, unless it is `async`."""
+    if inspect.iscoroutinefunction(function):
+        return await function(*args, **options)
+    return await resolved(await run_in_threadpool(functools.partial(function, *args, **options)))
+
+
+async def account_of(endpoint: Endpoint, request: requests.Request) -> str | None:
+    agent = endpoint.guard._agent
+    return account_from(await call(agent, request)) if agent else None
+
+
+def is_unguarded(endpoint: Endpoint, request: requests.Request, account: str | None) -> bool:
+    served = getattr(request.scope.get("route"), "methods", None)
+    if endpoint.route.protected and is_read(request.method, served):
+        return True
+    return endpoint.is_person(account, request.headers)
+
+
+def expects_guard_errors(scope: Scope) -> bool:
+    """People get the application's own errors. The request may have failed before its authentication."""
+    view = scope.get("endpoint")
+    endpoint = endpoint_of(getattr(view, scope.get("method", "").lower(), view))
+    return endpoint is not None and not endpoint.is_person(None, Headers(scope=scope))
+
+
+def _joined(headers: Headers) -> dict[str, str]:
+    return {name: ", ".join(values) for name, values in form_of(headers.items()).items()}
+
+
+async def _form_value(value: str | UploadFile) -> Any:
+    if isinstance(value, str):
+        return value
+    return await run_in_threadpool(describe_upload, value.filename, value.content_type, value.file)
+
+
+def from_native(response: Any) -> Response:
+    if isinstance(response, Response):
+        return response
+    if not isinstance(response, responses.Response):
+        response = responses.JSONResponse(*split_status(response))
+    if not hasattr(response, "body"):
+        require_complete(response.status_code)
+    headers = _joined(response.headers)
+    return Response(response.status_code, headers, bytes(getattr(response, "body", b"")), response)
+
+
+def to_native(response: Response) -> responses.Response:
+    native: responses.Response = response.native or responses.Response(response.body, response.status)
+    present = dict(native.raw_headers)
+    pairs = (
+        (name.lower().encode("latin-1"), value.encode("latin-1")) for name, value in response.headers.items()
+    )
+    native.raw_headers.extend(pair for pair in pairs if pair[0] not in present)
+    if response.headers.get("ringfence-outcome") != "created":
+        # Otherwise FastAPI would run the tasks of a handler that was rolled back.
+        native.background = BackgroundTasks()
+    return native
+
+
+def _templates(routes: Any, flatten: Flatten, prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield each of the framework's routes with its path template."""
+    for route in flatten(routes):
+        path = prefix + (getattr(route, "path", None) or "")
+        yield from _templates(getattr(route, "routes", []), flatten, path)
+        yield re.sub(r":\w+}", "}", re.sub(r"{(\w+):path}", r"{*\1}", path)), route
+
+
+def endpoints(routes: Any, flatten: Flatten) -> Iterator[tuple[str, str, Endpoint, Any]]:
+    """Yield the method, path template, endpoint and framework's route of each guarded route."""
+    for template, route in _templates(routes, flatten):
+        view = getattr(route, "endpoint", None)
+        for method in sorted(getattr(route, "methods", None) or WRITE_METHODS):
+            if endpoint := endpoint_of(getattr(view, method.lower(), view)):
+                yield method, template, endpoint, route
+
+
+def _reads(routes: Any, flatten: Flatten) -> Iterator[ReadRoute]:
+    for template, route in _templates(routes, flatten):
+        view, methods = getattr(route, "endpoint", None), getattr(route, "methods", None)
+        if (not methods or "GET" in methods) and (read := read_of(getattr(view, "get", view))):
+            yield ReadRoute(template, read.resource)
+
+
+def _guards_with_positions(routes: Any, flatten: Flatten) -> Iterator[Guard]:
+    yield from (each.guard for _, _, each, _ in endpoints(routes, flatten) if each.route.positions)
+    for _, route in _templates(routes, flatten):
+        view = getattr(route, "endpoint", None)
+        if (read := read_of(getattr(view, "get", view))) and read.is_direct:
+            yield read.source
+
+
+def describe(app: Starlette, flatten: Flatten) -> Json:
+    writes = (each[:3] for each in endpoints(app.routes, flatten))
+    return discovery_document(writes, _reads(app.routes, flatten))
+
+
+def install(
+    app: Starlette,
+    flatten: Flatten,
+    check: Check,
+    lookup_account: AccountOf = account_of,
+    defer: Defer | None = None,
+) -> None:
+    async def discovery(_: requests.Request) -> responses.Response:
+        return responses.JSONResponse(describe(app, flatten))
+
+    async def reject(_: requests.Request, rejection: Any) -> responses.Response:
+        return to_native(problem_response(rejection))
+
+    # First, so that a catch-all route does not hide it.
+    app.router.routes.insert(0, Route(DISCOVERY_PATH, discovery, include_in_schema=False))
+    app.add_exception_handler(Rejection, reject)
+    # Innermost, so that the response passes through the application's middleware.
+    app.user_middleware.append(
+        Middleware(LookupMiddleware, owner=app, flatten=flatten, account_of=lookup_account)
+    )
+    app.user_middleware.append(Middleware(_report_outages))
+    app.user_middleware.append(
+        Middleware(
+            ScreeningMiddleware,
+            owner=app,
+            flatten=flatten,
+            endpoints=lambda: (endpoint for _, _, endpoint, _ in endpoints(app.routes, flatten)),
+            account_of=lookup_account,
+            defer=defer,
+        )
+    )
+    _note_arrivals(app, flatten)
+    _check_at_startup(app, flatten, check)
+
+
+def _report_outages(app: ASGIApp) -> ASGIApp:
+    """A dependency or a `database` function connects before the guard runs."""
+
+    async def call(scope: Scope, receive: Receive, send: Send) -> None:
+        has_responded = False
+
+        async def note(message: Message) -> None:
+            nonlocal has_responded
+            has_responded = True
+            await send(message)
+
+        try:
+            await app(scope, receive, note)
+        except Exception as error:
+            if has_responded or not expects_guard_errors(scope):
+                raise
+            await to_native(outage_response(error))(scope, receive, send)
+
+    return call
+
+
+def _note_arrivals(app: Starlette, flatten: Flatten) -> None:
+    """Wrap the whole stack, because `add_middleware` would let later middleware run first."""
+    plain_build = app.build_middleware_stack
+
+    def build() -> ASGIApp:
+        stack = PositionMiddleware(
+            plain_build(), app, flatten, lambda: _guards_with_positions(app.routes, flatten)
+        )
+
+        async def note(scope: Scope, receive: Receive, send: Send) -> None:
+            scope.setdefault(RECEIVED_AT, time.monotonic())
+            await stack(scope, receive, await tagging(app.routes, flatten, scope, send))
+
+        return note
+
+    app.build_middleware_stack = build  # type: ignore[method-assign]
+
+
+def _check_at_startup(app: Starlette, flatten: Flatten, check: Check) -> None:
+    plain_lifespan = app.router.lifespan_context
+
+    @asynccontextmanager
+    async def lifespan(owner: Any) -> AsyncIterator[Any]:
+        # The application's own lifespan opens the pools.
+        async with plain_lifespan(owner) as state:
+            scope = {
+                "type": "http",
+                "method": "POST",
+                "path": "/",
+                "query_string": b"",
+                "headers": [],
+                "app": app,
+            }
+            for _, path, endpoint, route in endpoints(app.routes, flatten):
+                with checking(endpoint):
+                    # A `Host` route can supply further parameters.
+                    if not any(hasattr(each, "host") for each in app.routes):
+                        require_parameters(endpoint.route, path, re.findall(r"{\*?(\w+)}", path))
+                    await check(endpoint, route, scope | {"state": dict(state or {})})
+            warn_unless_listed(endpoint for _, _, endpoint, _ in endpoints(app.routes, flatten))
+            yield state
+
+    app.router.lifespan_context = lifespan
+
+
+async def check_factory(endpoint: Endpoint, route: object, scope: Scope) -> None:
+    """Check the connection from a Starlette endpoint's `database` function."""
+
+    def check() -> None:
+        with _context(endpoint.database(), "__enter__", "`async def`") as db:
+            endpoint.guard.check(db)
+
+    if endpoint.route.protected:
+        return  # Only a real request has the connection, so the first write checks it.
+    if not inspect.iscoroutinefunction(endpoint.handler):
+        return await run_in_threadpool(check)
+    async with _context(endpoint.database(), "__aenter__", "plain `def`") as db:
+        await endpoint.guard.check_async(db)
+
+
+def _context(value: Any, method: str, other_style: str) -> Any:
+    if hasattr(value, method):
+        return value
+    if hasattr(value, "__enter__") or hasattr(value, "__aenter__"):
+        raise ConfigurationError(f"a handler with this `database` must be {other_style}")
+    raise ConfigurationError(
+        "`database` must return a context manager; pass `pool.connection` or a `sessionmaker`"
+    )

@@ -1,0 +1,40 @@
+"""Adds the ETags of reads in a Starlette or FastAPI application."""
+
+from typing import Any
+
+from starlette.concurrency import run_in_threadpool
+from starlette.datastructures import MutableHeaders
+from starlette.routing import Match
+from starlette.types import Message, Scope, Send
+
+from .._protection.etags import ARRIVAL_VERSION, TaggedRead, read_of
+from .lookups import Flatten
+
+
+async def tagging(routes: Any, flatten: Flatten, scope: Scope, send: Send) -> Send:
+    """Read the version if the request is a tagged read, and return a `send` that adds it."""
+    if not TaggedRead.is_used or scope.get("method") not in ("GET", "HEAD") or ARRIVAL_VERSION in scope:
+        return send
+    routed = routed_scope(routes, flatten, dict(scope))
+    view = routed.get("endpoint")
+    if not (read := read_of(getattr(view, "get", view))):
+        return send
+    headers = scope[ARRIVAL_VERSION] = await run_in_threadpool(read.headers, routed["path_params"])
+
+    async def send_tagged(message: Message) -> None:
+        if message["type"] == "http.response.start" and message["status"] < 300:
+            sent = MutableHeaders(scope=message)
+            for name, value in headers.items():
+                sent.setdefault(name, value)
+        await send(message)
+
+    return send_tagged
+
+
+def routed_scope(routes: Any, flatten: Flatten, scope: Scope) -> Scope:
+    """Return the scope with which the router would call an endpoint."""
+    for route in flatten(routes):
+        match, child_scope = route.matches(scope)
+        if match == Match.FULL:
+            return routed_scope(getattr(route, "routes", ()), flatten, {**scope, **child_scope})
+    return scope

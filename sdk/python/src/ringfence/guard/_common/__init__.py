@@ -1,0 +1,1 @@
+"""Rejections, HTTP messages and other values that all parts of the guard use."""

@@ -1,0 +1,1 @@
+"""Connections, migrations, and the patches that keep a driver inside the transaction of a write."""

@@ -1,0 +1,258 @@
+"""Every change that the guard makes to Django and Django REST framework."""
+
+import functools
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Literal
+
+import psycopg
+from django.db import transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.base.creation import BaseDatabaseCreation
+from django.http import HttpRequest
+
+from ..._common.log import guard_log as log
+from .._common.overrides import overridden, require_names
+from .._database.advisory_locks import RETAIN_AT_COMMIT
+from .._database.confinement import controls_transaction
+from .._database.psycopg_patches import text_of
+
+if TYPE_CHECKING:
+    from rest_framework.views import APIView
+
+# The attribute of a connection whose handler expects autocommit.
+_AUTOCOMMIT = "x_ringfence_autocommit"
+# The attribute of a request with the function to call after its authentication.
+_AUTHENTICATED = "x_ringfence_authenticated"
+_STATEMENT = "SAVEPOINT ringfence_statement"
+# `SET CONSTRAINTS ALL` would include the guard's own, which must wait for the real commit. A name selects all
+# the constraints that have it in one schema.
+_DEFERRED_CONSTRAINTS = """
+    SELECT string_agg(name, ', ') FROM (
+        SELECT connamespace::regnamespace || '.' || quote_ident(conname) AS name FROM pg_catalog.pg_constraint
+        WHERE connamespace IN (SELECT oid FROM pg_catalog.pg_namespace
+            WHERE nspname = ANY (current_schemas(false)) AND nspname <> 'ringfence')
+        GROUP BY connamespace, conname HAVING bool_and(condeferred)) AS deferred"""
+
+
+def require_patchable(connection: BaseDatabaseWrapper) -> None:
+    require_names("Django", connection, "atomic_blocks", "needs_rollback", "run_on_commit", "savepoint_ids")
+    require_names("Django", transaction, "Atomic", "get_connection", "mark_for_rollback_on_error")
+    require_names("Django", transaction.atomic(), "_from_testcase", "durable", "using")
+
+
+def in_test_case(connection: BaseDatabaseWrapper) -> bool:
+    return any(block._from_testcase for block in vars(connection)["atomic_blocks"])
+
+
+class Savepoints:
+    """Stands in for the methods of manual transaction management, which Django forbids in `atomic`."""
+
+    def __init__(self, connection: BaseDatabaseWrapper) -> None:
+        self._connection = connection
+        self._savepoint: str | None = None
+        self._committed_hooks = 0
+        self._set_autocommit(connection.settings_dict["AUTOCOMMIT"])
+
+    def attributes(self) -> dict[str, object]:
+        return {
+            "commit": self._commit,
+            "rollback": self._rollback,
+            "set_autocommit": self._set_autocommit,
+            # `atomic(durable=True)` fails if it finds an enclosing block here.
+            "atomic_blocks": [],
+        }
+
+    def _set_autocommit(self, autocommit: bool, **_: object) -> None:
+        # In autocommit mode, the handler takes each of its statements for committed.
+        if autocommit:
+            self._savepoint = None
+        elif not self._savepoint:
+            self._set()
+
+    def _commit(self) -> None:
+        if self._savepoint:
+            log.debug("the handler's commit sets a savepoint")
+            self._connection.savepoint_commit(self._savepoint)
+            with self._connection.cursor() as cursor:
+                cursor.execute(RETAIN_AT_COMMIT)
+            self._set()
+
+    def _rollback(self) -> None:
+        if self._savepoint:
+            log.debug("the handler's rollback returns to its savepoint")
+            self._connection.set_rollback(False)
+            self._connection.savepoint_rollback(self._savepoint)
+            del self._connection.run_on_commit[self._committed_hooks :]
+
+    def _set(self) -> None:
+        self._savepoint = self._connection.savepoint()
+        self._committed_hooks = len(self._connection.run_on_commit)
+
+
+class _Autocommit:
+    """Gives a savepoint to each statement or outermost `atomic` block that would commit by itself.
+
+    A failure then undoes only that part. Deferred constraints, such as foreign keys, are checked at its end.
+    """
+
+    def __init__(self, connection: BaseDatabaseWrapper) -> None:
+        self._connection = connection
+        self._outer_blocks = len(connection.savepoint_ids)
+        self._plain_set_autocommit = connection.set_autocommit
+        self._is_manual = False
+        self._constraints: str | None = self._run(_DEFERRED_CONSTRAINTS).fetchall()[0][0]
+
+    def is_at_depth(self, blocks: int) -> bool:
+        """Whether the handler is in so many `atomic` blocks, and in no manual or doomed transaction."""
+        if self._is_manual or self._connection.needs_rollback:
+            return False
+        return len(self._connection.savepoint_ids) == self._outer_blocks + blocks
+
+    def set_constraints(self, mode: Literal["DEFERRED", "IMMEDIATE"]) -> None:
+        if self._constraints:
+            self._run(f"SET CONSTRAINTS {self._constraints} {mode}")
+
+    def commit_block(self) -> None:
+        self.set_constraints("IMMEDIATE")
+        self._run(RETAIN_AT_COMMIT)
+
+    def set_autocommit(self, autocommit: bool, **_: object) -> None:
+        # This comes first, so that a rollback to the handler's savepoint does not undo it.
+        self.set_constraints("IMMEDIATE" if autocommit else "DEFERRED")
+        self._plain_set_autocommit(autocommit)
+        self._is_manual = not autocommit
+
+    def execute(self, plain: Callable[..., object], query: object, *arguments: object) -> object:
+        # Releasing our savepoint would also release one that the statement sets.
+        if not self.is_at_depth(0) or controls_transaction(text_of(query, self._connection.connection)):
+            return plain(query, *arguments)
+
+        self._run(_STATEMENT)
+        try:
+            result = plain(query, *arguments)
+        except Exception as error:
+            if not self._connection.connection.closed:
+                log.debug("undoing only the statement that raised %s, as in autocommit", type(error).__name__)
+                self._run(f"ROLLBACK TO {_STATEMENT}; RELEASE {_STATEMENT}")
+            raise
+        self._run(f"RELEASE {_STATEMENT}")
+        return result
+
+    def _run(self, statement: str) -> psycopg.Cursor[Any]:
+        driver: psycopg.Connection[Any] = self._connection.connection
+        with self._connection.wrap_database_errors:
+            return driver.execute(statement, prepare=False)
+
+
+@contextmanager
+def imitating_autocommit(connection: BaseDatabaseWrapper) -> Iterator[None]:
+    _wrap_atomic()
+    autocommit = _Autocommit(connection)
+    autocommit.set_constraints("IMMEDIATE")
+    with (
+        overridden(connection, set_autocommit=autocommit.set_autocommit, **{_AUTOCOMMIT: autocommit}),
+        connection.execute_wrapper(autocommit.execute),
+    ):
+        yield
+
+
+def _autocommit_at(depth: int, using: str | None) -> _Autocommit | None:
+    autocommit: _Autocommit | None = getattr(transaction.get_connection(using), _AUTOCOMMIT, None)
+    return autocommit if autocommit and autocommit.is_at_depth(depth) else None
+
+
+@functools.cache
+def _wrap_atomic() -> None:
+    """Keep the ORM from dooming the guard's transaction. Outside an agent's handler, this changes nothing."""
+    plain_enter, plain_exit = transaction.Atomic.__enter__, transaction.Atomic.__exit__
+    plain_mark = transaction.mark_for_rollback_on_error
+
+    def enter_block(block: transaction.Atomic) -> None:
+        if not (autocommit := _autocommit_at(0, block.using)):
+            return plain_enter(block)
+
+        # The ORM's own blocks have `savepoint=False`. Threads can share a block, so it must stay unchanged.
+        log.debug("the handler's outermost `atomic` block gets a savepoint")
+        plain_enter(transaction.Atomic(block.using, True, vars(block)["durable"]))
+        try:
+            autocommit.set_constraints("DEFERRED")
+        except Exception as failure:
+            plain_exit(block, type(failure), failure, None)
+            raise
+
+    def exit_block(
+        block: transaction.Atomic,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if kind is None and (autocommit := _autocommit_at(1, block.using)):
+            try:
+                autocommit.commit_block()
+            except Exception as failure:
+                plain_exit(block, type(failure), failure, None)
+                raise
+        plain_exit(block, kind, error, traceback)
+
+    def mark_for_rollback(using: str | None = None) -> AbstractContextManager[None]:
+        return nullcontext() if _autocommit_at(0, using) else plain_mark(using)
+
+    for target, name, wrapper in (
+        (transaction.Atomic, "__enter__", enter_block),
+        (transaction.Atomic, "__exit__", exit_block),
+        (transaction, "mark_for_rollback_on_error", mark_for_rollback),
+    ):
+        setattr(target, name, wrapper)
+
+
+def after_authentication(request: HttpRequest, admits: Callable[[object], bool]) -> None:
+    """Make a view of Django REST framework ask `admits` between its permission checks and its handler."""
+    wrap_rest_framework()
+    setattr(request, _AUTHENTICATED, admits)
+
+
+@functools.cache
+def wrap_rest_framework() -> None:
+    """Authenticating in the middleware instead would spend a single-use token, or consume the body."""
+    from rest_framework import exceptions, views
+
+    require_names("Django REST framework", views.APIView, "initial", "initialize_request")
+    plain_initialize = views.APIView.initialize_request
+
+    def initialize_request(
+        view: "APIView", request: HttpRequest, /, *args: object, **params: object
+    ) -> object:
+        # The instance's method is wrapped, because a subclass may authenticate in its own `initial`.
+        plain_initial = view.initial
+
+        def initial(authenticated: Any, /, *args: object, **params: object) -> None:
+            plain_initial(authenticated, *args, **params)
+            if not getattr(request, _AUTHENTICATED)(authenticated):
+                raise exceptions.PermissionDenied
+
+        if hasattr(request, _AUTHENTICATED):
+            vars(view)["initial"] = initial
+        return plain_initialize(view, request, *args, **params)
+
+    log.debug("wrapping Django REST framework's views to check the writes to undeclared routes")
+    views.APIView.initialize_request = initialize_request  # type: ignore[method-assign,assignment]
+
+
+@functools.cache
+def before_test_database_changes(call: Callable[[], None]) -> None:
+    """Call a function before a test database is created or dropped, for which Django has no signal."""
+
+    def preceded(method: Callable[..., object]) -> Callable[..., object]:
+        @functools.wraps(method)
+        def wrapper(*args: object, **options: object) -> object:
+            call()
+            return method(*args, **options)
+
+        return wrapper
+
+    names = ("create_test_db", "destroy_test_db")
+    require_names("Django", BaseDatabaseCreation, *names)
+    for name in names:
+        setattr(BaseDatabaseCreation, name, preceded(getattr(BaseDatabaseCreation, name)))

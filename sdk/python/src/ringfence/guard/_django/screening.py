@@ -1,0 +1,56 @@
+"""Keeps agents from the undeclared routes of a Django project."""
+
+import functools
+import sys
+
+from django.core.exceptions import BadRequest, PermissionDenied
+from django.http import Http404, HttpRequest
+from django.urls import URLResolver, get_resolver
+
+from .._web.screening import SCREENING, Screening, screeners_among
+from .._web.startup import Endpoint
+from .patches import after_authentication, wrap_rest_framework
+from .views import declared_by, is_rest_framework, writes_of
+
+
+@functools.lru_cache(64)
+def screeners_of(resolver: URLResolver) -> list[Endpoint]:
+    found = (declared_by(callback, method) for method, _, _, callback in writes_of(resolver, "/"))
+    screeners = screeners_among(filter(None, found))
+    if screeners and _uses_rest_framework():
+        wrap_rest_framework()
+    return screeners
+
+
+def screen(request: HttpRequest, callback: object) -> None:
+    """Decide about a write, now or after the view's authentication. `screening_of` has the result."""
+    own_urls = get_resolver(getattr(request, "urlconf", None))
+    if not (screeners := screeners_among([*screeners_of(get_resolver()), *screeners_of(own_urls)])):
+        return
+
+    method = request.method or ""
+    screening = Screening(
+        screeners, declared_by(callback, method), method, request.path_info, request.headers
+    )
+    setattr(request, SCREENING, screening)
+    if not is_rest_framework(callback):
+        screening.ask(request, _status_of)
+    # A plain view can also pass its request on to one of that framework.
+    if screening.to_ask and _uses_rest_framework():
+        after_authentication(request, lambda authenticated: screening.ask(authenticated, _status_of))
+
+
+def screening_of(request: object) -> Screening | None:
+    return getattr(request, SCREENING, None)
+
+
+def _uses_rest_framework() -> bool:
+    return "rest_framework.views" in sys.modules
+
+
+def _status_of(error: Exception) -> int:
+    if isinstance(error, BadRequest | Http404 | PermissionDenied):
+        return 403
+    # The errors of Django REST framework have their status.
+    status = getattr(error, "status_code", None)
+    return status if isinstance(status, int) else 500

@@ -1,0 +1,123 @@
+"""Finds the connection or session among the dependencies of a FastAPI path operation."""
+
+import inspect
+from collections.abc import Callable, Iterable
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from typing import Annotated, Any, get_args, get_origin
+
+import fastapi
+from fastapi.concurrency import contextmanager_in_threadpool, run_in_threadpool
+from starlette.types import Scope
+
+from ...errors import ConfigurationError
+from .._common.rejection import Json
+from .._database.drivers import SUPPORTED, is_supported, is_unsupported, unsupported, wrong_style
+from .._web.startup import Endpoint
+from .inputs import dependants
+
+
+def find_database(arguments: Json) -> Any:
+    found = {id(value): value for value in arguments.values() if is_supported(type(value))}
+    _require_one(len(found), map(type, arguments.values()))
+    return found.popitem()[1]
+
+
+def _require_one(count: int, kinds: Iterable[type]) -> None:
+    if count == 1:
+        return
+    if count == 0 and (wrong := next(filter(is_unsupported, kinds), None)):
+        raise unsupported(wrong)
+    raise ConfigurationError(
+        f"the handler has {count} database parameters; "
+        f"give it exactly one dependency that supplies {SUPPORTED}"
+    )
+
+
+async def check(endpoint: Endpoint, route: Any, scope: Scope) -> None:
+    """Run the dependency that supplies the database, if it needs no input, and check its value."""
+    is_async = inspect.iscoroutinefunction(endpoint.handler)
+    parameters = inspect.signature(endpoint.handler, eval_str=True).parameters
+    tree = list(dependants(route.dependant))
+    own = [
+        each for each in route.dependant.dependencies if each.name and any(each is other for other in tree)
+    ]
+    kinds = {each.name: _class_of(parameters[each.name].annotation) for each in own}
+    annotated = [each for each in own if (kind := kinds[each.name]) and is_supported(kind)]
+    # Other dependencies may have effects, so only those that look like a database's are run.
+    candidates = annotated or [each for each in own if not kinds[each.name] and _is_generator(each.call)]
+    if not candidates and all(kinds.values()):
+        _require_one(0, filter(None, kinds.values()))
+    overrides = getattr(route.dependency_overrides_provider, "dependency_overrides", {})
+    if not candidates or not all(_needs_no_input(each, overrides) for each in candidates):
+        for kind in filter(None, (kinds[each.name] for each in annotated)):
+            if inspect.iscoroutinefunction(getattr(kind, "commit", None)) != is_async:
+                raise wrong_style(kind, not is_async)
+        return
+    async with AsyncExitStack() as stack:
+        resolver = _Resolver(stack, fastapi.Request(scope))
+        values = {each.name: await resolver.solve(each) for each in candidates}
+        unresolved = any(not kind for name, kind in kinds.items() if name not in values)
+        if unresolved and not any(
+            is_supported(type(each)) or is_unsupported(type(each)) for each in values.values()
+        ):
+            return
+        if is_async:
+            await endpoint.guard.check_async(find_database(values))
+        else:
+            await run_in_threadpool(endpoint.guard.check, find_database(values))
+
+
+def _class_of(annotation: Any) -> type | None:
+    """Return the class that an annotation names, or `None` if it may stand for any class."""
+    annotation = getattr(annotation, "__value__", annotation)
+    if get_origin(annotation) is Annotated:
+        return _class_of(get_args(annotation)[0])
+    kind = get_origin(annotation) or annotation
+    if not isinstance(kind, type) or kind.__module__ in ("inspect", "types", "typing") or kind is object:
+        return None
+    return None if getattr(kind, "_is_protocol", False) else kind
+
+
+def _function(call: Any) -> Any:
+    call = inspect.unwrap(call)
+    return call if inspect.isroutine(call) or hasattr(call, "func") else type(call).__call__
+
+
+def _is_generator(call: Any) -> bool:
+    return inspect.isgeneratorfunction(_function(call)) or inspect.isasyncgenfunction(_function(call))
+
+
+def _needs_no_input(dependant: Any, overrides: dict[Any, Any]) -> bool:
+    return not any(
+        each.call in overrides
+        or getattr(each, "scope", None) == "lifespan"
+        or each.path_params + each.query_params + each.header_params + each.cookie_params + each.body_params
+        for each in dependants(dependant)
+    )
+
+
+class _Resolver:
+    def __init__(self, stack: AsyncExitStack, request: fastapi.Request) -> None:
+        self._stack = stack
+        self._request = request
+        self._values: dict[Callable[..., Any], Any] = {}
+
+    async def solve(self, dependant: Any) -> Any:
+        call = dependant.call
+        if call not in self._values:
+            arguments = {each.name: await self.solve(each) for each in dependant.dependencies}
+            for name in filter(None, (dependant.request_param_name, dependant.http_connection_param_name)):
+                arguments[name] = self._request
+            self._values[call] = await self._call(call, arguments)
+        return self._values[call]
+
+    async def _call(self, call: Any, arguments: Json) -> Any:
+        function = _function(call)
+        if inspect.isasyncgenfunction(function):
+            return await self._stack.enter_async_context(asynccontextmanager(call)(**arguments))
+        if inspect.isgeneratorfunction(function):
+            context = contextmanager_in_threadpool(contextmanager(call)(**arguments))
+            return await self._stack.enter_async_context(context)
+        if inspect.iscoroutinefunction(function):
+            return await call(**arguments)
+        return await run_in_threadpool(call, **arguments)

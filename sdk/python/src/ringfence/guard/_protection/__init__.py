@@ -1,0 +1,1 @@
+"""The ETags and read positions of protected tables."""

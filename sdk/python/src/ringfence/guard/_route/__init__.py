@@ -1,0 +1,1 @@
+"""The declaration of a route, and the command that it derives from a request."""

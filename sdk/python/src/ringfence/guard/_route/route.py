@@ -1,0 +1,187 @@
+"""The declaration of a guarded route."""
+
+import functools
+import inspect
+import re
+import string
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import KW_ONLY, dataclass
+from typing import Any, Literal, TypedDict
+
+from ..._common.time import Duration, seconds
+from ...errors import ConfigurationError
+from .._common.messages import POSITION_HEADER, Request
+from .claim import ExternalEffect
+from .further import ACTION, check_declaration
+
+DISCOVERY_PATH = "/.well-known/ringfence-guard"
+"""The path of the discovery document."""
+WRITE_METHODS = ("DELETE", "PATCH", "POST", "PUT")
+# The attribute of a decorated handler that holds its `x-ringfence` object.
+DECLARATION = "x_ringfence"
+
+Conflicts = Literal["human", "reread", "owner"]
+
+
+class RouteOptions(TypedDict, total=False):
+    """The keyword arguments of `Route`, which the decorators pass on."""
+
+    conflicts: Conflicts
+    versioned: bool
+    creates: bool
+    previews: bool
+    escape: bool
+    alone: bool
+    form: bool
+    validate: Callable[[Any], Any]
+    command: Callable[[Request], Any]
+    command_headers: Sequence[str]
+    ignore: Sequence[str]
+    business_key: Callable[[Any], str | None]
+    effect: ExternalEffect
+    protected: bool
+    commits: bool
+    idle_timeout: Duration
+    further_actions: Sequence[str]
+    add_actions: Callable[[Any], Collection[str]]
+    covers: Sequence[str]
+    positions: bool | Literal["direct"]
+    disregards_independent: bool | Callable[[Any], bool]
+
+
+@dataclass(frozen=True)
+class Route:
+    """A kind of write. The `guarded` decorators take the same options as keyword arguments."""
+
+    resource: str
+    """A format string over the path parameters and `command`, such as `payment/{command[order]}`."""
+    action: str
+    """The action that grants and approval rules name."""
+    _: KW_ONLY
+    conflicts: Conflicts = "human"
+    """Who resolves a stale version or fence."""
+    versioned: bool = True
+    """Whether callers must send the version that they read. If not, the route rejects `If-Match`."""
+    creates: bool = False
+    """Whether the route creates a resource whose ID the server chooses. This implies `versioned=False`."""
+    previews: bool = False
+    """Whether to accept previews, which run the handler and roll it back. With `effect`, it does not run."""
+    escape: bool = False
+    """Whether to convert the resource with `ringfence.names.resource_id`."""
+    alone: bool = False
+    """Whether to serialize all writers on the grant's scopes, for invariants across resources."""
+    form: bool = False
+    """Whether the body is a URL-encoded or multipart form. FastAPI and Django REST framework detect this."""
+    validate: Callable[[Any], Any] | None = None
+    """Checks the command and returns it with defaults applied. May raise `ValueError` or `Rejection`."""
+    command: Callable[[Request], Any] | None = None
+    """Returns the command as JSON. Default: the body. The guard adds the inputs that this does not read."""
+    command_headers: Sequence[str] = ()
+    """Request headers that change the effect."""
+    ignore: Sequence[str] = ()
+    """Parameters, headers, cookies and top-level members of the command that do not change the effect.
+
+    The guard accepts them and leaves them out of the fingerprint, so no approval covers them.
+    """
+    business_key: Callable[[Any], str | None] | None = None
+    """Returns the command's external ID, which deduplicates across idempotency keys."""
+    effect: ExternalEffect | None = None
+    """Declares an effect outside the database, which the handler begins with `Write.claim`."""
+    protected: bool = False
+    """Whether the guard compares the version of a protected table. A decorated handler then gets no `Write`.
+
+    If the guard has `agent`, people can call the route too. With `effect`, the guard claims for the handler.
+    """
+    commits: bool = False
+    """Whether the handler may commit, which only sets the savepoint to which its rollback returns.
+
+    Nothing is durable until the guard commits. A handler that commits a marker and then calls a provider
+    must therefore also have `effect`, or a retry could repeat the call.
+    """
+    idle_timeout: Duration | None = None
+    """How long the handler may run between two statements. Default: the connection's limit, or 10 s."""
+    further_actions: Sequence[str] = ()
+    """The actions that `add_actions` may return, such as `large_refund`. None can be `create`."""
+    add_actions: Callable[[Any], Collection[str]] | None = None
+    """Takes the command, and returns a list of the further actions that it has besides the route's own.
+
+    The grant must allow each, and the strictest rule applies. If this function fails, the write is rejected.
+    """
+    covers: Sequence[str] = ()
+    """The further scopes that an approval of the write covers, such as `port/**` or `account/{to}`.
+
+    A name is a path parameter, or else a top-level field of the command. Their rules apply to the write.
+    """
+    positions: bool | Literal["direct"] = False
+    """Whether to check every resource that the write changes against the caller's read positions.
+
+    This needs `protected`, and makes the version optional. `"direct"` also requires a direct read of the
+    route's own resource.
+    """
+    disregards_independent: bool | Callable[[Any], bool] = False
+    """Declares that the command neither sets nor depends on the independent columns. This needs `positions`.
+
+    A function takes the command, and returns the declaration for it.
+    """
+
+    def __post_init__(self) -> None:
+        if not ACTION.fullmatch(self.action):
+            raise ConfigurationError(f"invalid action {self.action!r}; use 1 to 64 of A-Z a-z 0-9 . _ : -")
+        if self.conflicts not in ("human", "reread", "owner"):
+            raise ConfigurationError(f"invalid conflicts={self.conflicts!r}; use human, reread or owner")
+        for name in ("command_headers", "ignore"):
+            if isinstance(getattr(self, name), str):
+                raise ConfigurationError(f"{name} is a string; pass a list of names")
+        if not isinstance(self.effect, ExternalEffect | None):
+            raise ConfigurationError(f"invalid effect={self.effect!r}; pass `ExternalEffect(deadline)`")
+        if self.idle_timeout is not None and not 0.001 <= seconds("idle_timeout", self.idle_timeout) <= 86400:
+            raise ConfigurationError(f"invalid idle_timeout={self.idle_timeout!r}; use 1 ms to one day")
+        placeholders(self)
+        check_declaration(self)
+        _check_positions(self)
+        if self.creates or self.positions:
+            object.__setattr__(self, "versioned", False)
+
+
+def _check_positions(route: Route) -> None:
+    if not isinstance(route.positions, bool) and route.positions != "direct":
+        raise ConfigurationError(f'invalid positions={route.positions!r}; use True, False or "direct"')
+    if route.positions and not route.protected:
+        raise ConfigurationError("`positions` checks only protected tables; add `protected=True`")
+    if route.positions and route.effect:
+        raise ConfigurationError(
+            "`positions` checks the rows after the handler, which is too late for an `effect`; "
+            "remove it, and use versions on this route"
+        )
+    if POSITION_HEADER in map(str.lower, route.command_headers):
+        raise ConfigurationError("a retry can have other read positions; remove them from `command_headers`")
+
+    declared = route.disregards_independent
+    if not (isinstance(declared, bool) or callable(declared)) or inspect.iscoroutinefunction(declared):
+        raise ConfigurationError(
+            f"invalid disregards_independent={declared!r}; pass a bool, or a `def` that takes the command"
+        )
+    if declared and not route.positions:
+        raise ConfigurationError("`disregards_independent` applies to read positions; add `positions=True`")
+
+
+def placeholders(route: Route) -> set[str]:
+    """Return the names in the route's resource."""
+    return set(_names_in(route.resource))
+
+
+@functools.lru_cache(1024)
+def _names_in(resource: str) -> set[str]:
+    try:
+        fields = [name for _, name, _, _ in string.Formatter().parse(resource) if name is not None]
+    except ValueError as error:
+        raise ConfigurationError(f"invalid resource {resource!r}: {error}; use `note/{{id}}`") from None
+    return {re.split(r"[.\[]", name)[0] for name in fields}
+
+
+def require_parameters(route: Route, path: str, names: Sequence[str]) -> None:
+    if missing := sorted(placeholders(route) - {"command", *names}):
+        raise ConfigurationError(
+            f"the resource {route.resource!r} names {missing}, which the path {path!r} lacks; "
+            "use its path parameters, or `{command[NAME]}` for a member of the body"
+        )

@@ -1,0 +1,1 @@
+"""What all web frameworks share: start-up checks, discovery and the screening of undeclared routes."""

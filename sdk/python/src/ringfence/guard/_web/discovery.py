@@ -1,0 +1,26 @@
+"""The discovery document. See docs/reference/x-ringfence.md."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from .._common.rejection import Json
+from .startup import Endpoint
+
+
+class ReadRoute(NamedTuple):
+    """The templates of a GET route that is tagged with `etag`."""
+
+    path: str
+    resource: str
+
+
+def discovery_document(writes: Iterable[tuple[str, str, Endpoint]], reads: Iterable[ReadRoute]) -> Json:
+    """Describe the guarded routes, given the method, path template and endpoint of each."""
+    tagged = list(dict.fromkeys(reads))
+    routes = []
+    for method, path, endpoint in writes:
+        route = {"method": method, "path": path, **endpoint.guard.describe(endpoint.route)}
+        if paths := [read.path for read in tagged if read.resource == endpoint.route.resource]:
+            route["read"] = path if path in paths else min(paths, key=len)
+        routes.append(route)
+    return {"routes": routes, "reads": [read._asdict() for read in tagged]}

@@ -1,0 +1,117 @@
+"""Refuses an agent's write to a route that is neither guarded nor listed in `unguarded`."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from ..._common.log import guard_log as log
+from ...errors import ConfigurationError
+from .._common.messages import Request
+from .._common.rejection import Rejection
+from .._guard import Guard
+from .._route.sharing import READ_METHODS, has_guard_header
+from .startup import Endpoint
+
+# The key in an ASGI scope or WSGI environment for the request's `Screening`.
+SCREENING = "ringfence.screening"
+
+
+def screeners_among(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
+    """Return one endpoint of each guard that has a list. An adapter calls `agent` through an endpoint."""
+    return list({each.guard: each for each in endpoints if each.guard._unguarded}.values())
+
+
+def warn_unless_listed(endpoints: Iterable[Endpoint]) -> None:
+    if any(not each.guard._unguarded for each in endpoints):
+        log.warning(
+            "the guard has no `unguarded` list, so agents can write through every undeclared route; "
+            'pass the routes that they need, as in `Guard(…, unguarded=["POST /login"])`, or an empty list'
+        )
+
+
+def is_authentication_failure(status: int) -> bool:
+    """Whether an error of `agent` that gets this status shows that the caller has no account.
+
+    After an outage or a rate limit, the caller may still be an agent.
+    """
+    return status < 500 and status not in (408, 429)
+
+
+class Screening:
+    """The decision about one write. `declared` is the route's endpoint if it is guarded."""
+
+    def __init__(
+        self,
+        screeners: Sequence[Endpoint],
+        declared: Endpoint | None,
+        method: str,
+        path: str,
+        headers: Mapping[str, str],
+    ) -> None:
+        self.guards = [each.guard for each in screeners]
+        self.to_ask: list[Endpoint] = []
+        """The endpoints whose `agent` the adapter must call before the handler, for `note`."""
+        self.has_found_agent = False
+        self.rejection: Rejection | None = None
+        self._is_declared = declared is not None
+        self._route = f"{method} {path}"
+
+        if declared:
+            # The route refuses by itself. This call of `agent` is for `require_screened`.
+            if declared.guard in self.guards and declared.guard._agent and "ringfence-grant" in headers:
+                self.to_ask = [declared]
+        elif any(guard._unguarded and guard._unguarded.has(method, path) for guard in self.guards):
+            log.debug("%r is listed in `unguarded`", self._route)
+            if headers.get("ringfence-preview", "false") != "false":
+                detail = "this route does not support `Ringfence-Preview`; the request was not executed"
+                self.rejection = Rejection("invalid_precondition", detail)
+        elif has_guard_header(headers):
+            self._refuse()
+        else:
+            self.to_ask = [each for each in screeners if each.guard._agent]
+
+    def note(self, account: str | None) -> None:
+        if account is not None:
+            self.has_found_agent = True
+            if not self._is_declared:
+                self._refuse()
+
+    def note_error(self, error: Exception, status: int) -> None:
+        """Raise an error of `agent` again, unless its response shows that the caller has no account."""
+        if not is_authentication_failure(status):
+            log.error("`agent` failed on %r; with `unguarded`, it must work for every write", self._route)
+            raise error
+        log.debug("%r passes, because its caller has not authenticated (%d)", self._route, status)
+
+    def ask(self, request: object, status_of: Callable[[Exception], int]) -> bool:
+        """Call the synchronous `agent` functions, and return whether the handler may run."""
+        for endpoint in self.to_ask:
+            try:
+                self.note(endpoint.account_of(request))
+            except Exception as error:
+                self.note_error(error, status_of(error))
+        return self.rejection is None
+
+    def _refuse(self) -> None:
+        log.debug("refusing an agent's write to the undeclared route %r", self._route)
+        self.rejection = Rejection(
+            "forbidden",
+            f"{self._route} is not guarded, so agents cannot write to it; "
+            "the service's owner must guard the route or list it in `unguarded`",
+            field="route",
+        )
+
+
+def require_screened(guard: Guard, request: Request, screening: Screening | None) -> None:
+    """Fail a guarded write whose caller would have passed an undeclared route in spite of the list."""
+    if not guard._unguarded or request.method in READ_METHODS:
+        return
+    if not screening or guard not in screening.guards:
+        raise ConfigurationError(
+            "the guard has `unguarded`, but does not see the application's other routes; "
+            "call `install(app)`, or in Django, put `LookupMiddleware` last in MIDDLEWARE, "
+            "and add `functools.wraps` to each decorator around the view, which otherwise hides it"
+        )
+    if request.account is not None and screening.to_ask and not screening.has_found_agent:
+        raise ConfigurationError(
+            "`agent` names the account only inside the view, so it would miss agents on undeclared routes; "
+            "make it read the request's credentials itself, or authenticate in middleware"
+        )

@@ -1,0 +1,1 @@
+"""The path of one guarded write, and its later lookup and repair. Start at `execution.py`."""

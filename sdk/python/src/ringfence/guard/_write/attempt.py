@@ -1,0 +1,191 @@
+"""A verified request, ready for the SQL functions."""
+
+import json
+from collections.abc import Iterable
+from contextlib import suppress
+
+from ..._common.log import guard_log as log
+from ...fingerprint import InexactNumberError, fingerprint
+from .._cluster.keys import APPROVAL, GRANT, Keys
+from .._common import headers as _headers
+from .._common.messages import POSITION_HEADER, Request
+from .._common.rejection import Json, MissingVersion, Rejection
+from .._database.database import Database
+from .._route.command import Command, business_key_of, conceal, disregards_independent, resource_of
+from .._route.further import Further, further_of
+from .._route.route import Route, placeholders
+from .replays import PAIRED_HEADER, ROUTE_HEADER, route_digest
+
+_RECORD = """
+    SELECT coalesce((SELECT jsonb_build_array(fingerprint, headers) FROM ringfence.operations
+        WHERE tenant = of_tenant AND principal = of_principal AND key = of_key AND cluster = ANY (
+            own || ARRAY(SELECT other FROM ringfence.other_clusters(own, of_tenant) WHERE is_adopted))
+        ORDER BY cluster <> own, cluster LIMIT 1), '[null, null]')::text
+    FROM CAST(%s AS text) AS own, CAST(%s AS text) AS of_tenant, CAST(%s AS text) AS of_principal,
+        CAST(%s AS text) AS of_key"""
+
+
+class Attempt:
+    """Checks everything that needs no database, or raises `Rejection`."""
+
+    further = Further()
+    disregards_independent = False
+    failure: Rejection | None = None
+    """The reason why those two are not known. It must not keep a finished write from being replayed."""
+
+    def __init__(self, keys: Keys, route: Route, request: Request, needs_account: bool = False) -> None:
+        self.route = route
+        self.request = request
+        self._authenticate(keys)
+        if needs_account and request.account is None:
+            # Two callers without an account could not be told apart, and would get each other's replays.
+            raise Rejection("forbidden", "this account is not an agent's; authenticate as an agent")
+        self._read_headers()
+        self._read_command()
+
+    def _authenticate(self, keys: Keys) -> None:
+        grant, statement = map(self.request.headers.get, ("ringfence-grant", "ringfence-approval"))
+        if grant is None:
+            detail = (
+                "the grant is missing; acquire a lease and send its grant in `Ringfence-Grant`, "
+                "or call this service through the gateway"
+            )
+            raise Rejection("precondition_required", detail)
+        self.grant = keys.verify(GRANT, grant)
+        self.approval = None if statement is None else keys.verify(APPROVAL, statement)
+
+    def _read_headers(self) -> None:
+        headers = self.request.headers
+        self.preview = _headers.is_preview(headers)
+        if self.preview and not self.route.previews:
+            detail = "this route does not support `Ringfence-Preview`; the request was not executed"
+            raise Rejection("invalid_precondition", detail)
+        self.key = _headers.idempotency_key(headers, self.preview)
+        self.expected = _headers.expected_version(headers)
+        self.positions = headers.get(POSITION_HEADER, "")
+        if self.route.positions:
+            if self.expected is None:
+                _headers.reject_preconditions(headers, "the precondition names no version to replace")
+            return
+        if not self.route.versioned:
+            _headers.reject_preconditions(headers, "this route does not check versions")
+            return
+
+        # A tool call learns the resource in this way, before its own ETag can hide an edit.
+        wants_resource = headers.get("want-ringfence-resource") == "true"
+        if wants_resource and (named := headers.get("ringfence-resource")):
+            wants_resource = named != self._resource_if_valid()
+        if (self.expected is None or wants_resource) and not self.preview:
+            raise MissingVersion(self._resource_if_valid())
+
+    def _resource_if_valid(self) -> str | None:
+        route, request = self.route, self.request
+        try:
+            command = Command(route, request).value if "command" in placeholders(route) else None
+            return resource_of(route, request, command)
+        except Rejection:
+            return None
+
+    def _read_command(self) -> None:
+        route, command = self.route, Command(self.route, self.request)
+        self.command, self._command = command.value, command
+        self.resource = resource_of(route, self.request, self.command)
+        try:
+            self.full_command = conceal(command.full)
+            self.fingerprint = self._fingerprint(self.full_command)
+        except InexactNumberError as error:
+            raise Rejection("inexact_number", str(error)) from error
+        except (ValueError, RecursionError) as error:
+            raise Rejection("malformed_json", f"the command is not valid JSON: {error}") from error
+        self.business_key = business_key_of(route, self.command)
+        # Any route may reuse the record of a business key, and must then replay it.
+        self.route_digest = None if self.business_key else route_digest(self.request)
+        if self.approval and self.approval["fingerprint"] != self.fingerprint:
+            self._match_approval(self.approval["fingerprint"])
+        if route.add_actions or route.covers or route.disregards_independent:
+            try:
+                self.further = further_of(route, self.request.params, self.command)
+                self.disregards_independent = disregards_independent(route, self.command)
+            except Rejection as rejection:
+                self.failure = rejection
+
+    def _fingerprint(self, command: object) -> str:
+        return fingerprint(self.grant["tenant"], self.resource, self.route.action, command)
+
+    def _is_among(self, wanted: str, commands: Iterable[object]) -> bool:
+        for command in commands:
+            with suppress(InexactNumberError):  # A secret number can be too large to have a plain form.
+                if self._fingerprint(command) == wanted:
+                    return True
+        return False
+
+    def _match_approval(self, approved: str) -> None:
+        if self._is_among(approved, self._command.approvable_forms()):
+            self.fingerprint = approved
+        elif self._is_among(
+            approved, [self._command.without_added_inputs(), *self._command.unpaired_forms()]
+        ):
+            log.warning(
+                "the approval of a write to %s lacks the inputs %s; list those without an effect in `ignore`",
+                self.resource,
+                self._command.added_inputs(),
+            )
+
+    async def match_record(self, db: Database) -> bool:
+        """Switch to the fingerprint in the key's record, if it is that of another form of this command."""
+        grant, forms = self.grant, self._command.forms()
+        stored, headers = json.loads(
+            await db.value(_RECORD, grant["iss"], grant["tenant"], grant["principal"], self.key)
+        )
+        # A response without a route may be from 0.1.1, which had no external effects and added no inputs.
+        # Rejecting its retry would make the caller repeat the write with a new key.
+        lacks_route = self.route_digest and headers is not None and ROUTE_HEADER not in dict(headers)
+        if lacks_route and not self.route.effect:
+            forms.append(self._command.without_added_inputs())
+        if PAIRED_HEADER not in dict(headers or ()):
+            forms += self._command.unpaired_forms()
+        if stored == self.fingerprint or not self._is_among(stored, forms):
+            return False
+        self.fingerprint = stored
+        return True
+
+    def claim_members(self) -> Json:
+        """Return the members that a client copies from a preview or a rejection to request an approval."""
+        has_positions = self.route.positions and self.positions
+        return self.further.members() | ({"read_positions": self.positions} if has_positions else {})
+
+    def document(self, uses_positions: bool = False) -> Json:
+        """Return the `attempt` argument of the SQL functions."""
+        document = {
+            "grant": self.grant,
+            "approval": self.approval,
+            "key": self.key,
+            "fingerprint": self.fingerprint,
+            "route": self.route_digest,
+            "is_paired": bool(self.route.command),
+            "resource": self.resource,
+            "action": self.route.action,
+            "business_key": self.business_key,
+            "expected_versions": self.expected and [str(version) for version in self.expected.versions],
+            "preview": self.preview,
+            "alone": self.route.alone,
+            "check_statements": True,
+        }
+        if self.further.actions or self.further.covers:
+            document |= self.further.members()
+        if self.request.account is not None:
+            document["account"] = self.request.account
+        # Every route records its writer, or the caller's next write would conflict with this one. Without an
+        # adapter, only the header may show that the service has another route with positions.
+        if uses_positions or self.route.positions or self.positions:
+            document["positions"] = self.positions
+        if self.route.positions:
+            document["check_positions"] = self.route.positions
+        if self.disregards_independent:
+            document["disregards_independent"] = True
+        if self.route.protected:
+            document["compare"] = True
+            if self.expected and self.expected.etag and not self.expected.versions:
+                # No version matches a weak ETag, but an empty list would match a missing resource.
+                document["expected_versions"] = ["0"]
+        return document

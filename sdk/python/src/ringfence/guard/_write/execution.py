@@ -1,0 +1,526 @@
+"""One write, from admission to commit. The SQL functions make every decision about the grant."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager, nullcontext, suppress
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+import psycopg
+
+from ..._common.log import guard_log as log
+from ..._common.time import seconds
+from ...errors import ConfigurationError
+from .._cluster.receipts import MAX_CHANGED_FIELDS, Receipts, claims_of_attempt
+from .._cluster.revocations import Revocations
+from .._common.messages import POSITION_HEADER, RESOURCE_HEADER, Response, split_status, version_headers
+from .._common.rejection import Json, Rejection, from_verdict, is_about_positions
+from .._common.spellings import fold
+from .._database.caught_errors import owning_rejections, raising_caught_errors
+from .._database.confinement import transaction_ended
+from .._database.connection import Source, transact
+from .._database.database import Database, entered, resolved, run_blocking
+from .._database.drivers import is_disconnection, raised_rejection, transient_rejection, watch_connections
+from .._database.second_connections import Watch, watching
+from .._database.setup import DatabaseCheck
+from . import protected_tables as protection
+from .attempt import Attempt
+from .inner_routes import OpenWrite, accepting_inner_routes
+from .recent import RecentWrites, record_deletion
+from .replays import stored_headers, stored_response
+from .rollback_hook import RollbackHook
+from .warnings import RouteWarnings
+from .write import Write
+
+T = TypeVar("T")
+
+_ENTER = "SELECT ringfence.enter(CAST(%s AS jsonb), CAST(%s AS text), CAST(%s AS bigint))::text"
+_COMPLETE = """
+    SELECT ringfence.complete(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
+        CAST(%s AS text), CAST(%s AS bigint), CAST(%s AS jsonb))"""
+_FINISH = """
+    SELECT ringfence.finish(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
+        CAST(%s AS text), CAST(%s AS text), CAST(%s AS integer), CAST(%s AS bigint), CAST(%s AS jsonb))"""
+_CHANGED_SINCE = "SELECT ringfence.changed_since(%s, %s, %s, CAST(%s AS bigint))::text"
+_IDLE_TIMEOUT = "SELECT set_config('idle_in_transaction_session_timeout', %s, true)"
+OBSERVE = "SELECT ringfence.observe(ringfence.expand_grant(CAST(%s AS jsonb)))"
+
+_MAX_STORED_BODY_BYTES = 64 * 1024
+
+
+@dataclass
+class Services:
+    """The parts of a guard that its writes use."""
+
+    source: Source
+    settings: Json
+    receipts: Receipts | None
+    recent: RecentWrites
+    database_check: DatabaseCheck
+    on_rollback: Callable[[Any], object] | None = None
+    warnings: RouteWarnings = field(default_factory=RouteWarnings)
+    revocations: Revocations = field(default_factory=Revocations)
+    uses_positions: bool = False
+    test_database: Callable[[], Database | None] | None = None
+    """Returns the connection of a test that runs in one transaction, whose locks would block any other."""
+
+    def transact(self, work: Callable[[Database], Coroutine[Any, Any, T]]) -> T:
+        """Commit `work` independently of the application's transaction. Blocks."""
+        if self.test_database and (db := self.test_database()):
+            with db.atomic():
+                return run_blocking(work(db))
+        return transact(self.source, work)
+
+
+class _PreviewEnded(Exception):
+    """Rolls back a preview."""
+
+
+class ErrorResponse(Exception):
+    """Rolls back a handler that returned an error instead of raising one."""
+
+    def __init__(self, response: Response) -> None:
+        self.response = response
+        self.status_code = response.status
+
+
+async def finish(
+    db: Database,
+    document: Json,
+    state: str,
+    response: Response | None,
+    reference: str | None = None,
+    version: int | None = None,
+    fields: list[str] | None = None,
+) -> bool:
+    """Store an outcome. Return false if the record is gone, has ended or belongs to a later claim."""
+    # Even an empty list of fields puts the record into the index that `RecentWrites` reads.
+    ending = (state, reference, document.get("begun"), version, fields or [])
+    return bool(await db.value(_FINISH, document, *_stored(document, response), *ending))
+
+
+def _stored(document: Json, response: Response | None) -> tuple[object, ...]:
+    if not response or len(response.body) > _MAX_STORED_BODY_BYTES:
+        return None, None, None
+    headers = stored_headers(response, document.get("route"), document.get("is_paired", False))
+    return response.status, headers, response.body
+
+
+class Execution:
+    def __init__(
+        self,
+        services: Services,
+        db: Database,
+        attempt: Attempt,
+        handler: Callable[[Write], Any],
+        commit: bool,
+    ) -> None:
+        self._services = services
+        self._db = db
+        self._attempt = attempt
+        self._handler = handler
+        self._commits = commit
+        self._document = attempt.document(services.uses_positions) | services.settings
+        self._write = Write(attempt, db.native)
+        self._verdict: Json | None = None
+        self._finished = False
+        self._wrote_nothing = False
+        self._rollback_hook = RollbackHook(services.on_rollback, attempt.request)
+
+    async def run(self) -> Response:
+        try:
+            # If another handler has made this write, it is still a guarded one.
+            with watching(None), owning_rejections(self):
+                return await (self._preview() if self._attempt.preview else self._run())
+        except ErrorResponse as error:
+            return error.response
+        finally:
+            await self._rollback_hook.call_if_due(self._finished, self._on_own_connection)
+
+    async def _run(self) -> Response:
+        try:
+            response = await self._execute()
+        except asyncio.CancelledError as error:
+            # The application's connection may be in the middle of a statement.
+            recording = self._on_own_connection(self._recorder(error))
+            with suppress(Exception):
+                # An async Django view is canceled in a thread without an event loop.
+                await (asyncio.shield(recording) if self._db.is_async else recording)
+            raise
+        except Exception as error:
+            await self._after_failure(error)
+            raise
+        if self._finished:
+            self._rollback_hook.is_due = False
+            self._note_commit()
+        return response
+
+    async def _execute(self) -> Response:
+        async with self._transaction():
+            return await self._admit(self._db) or await self._apply()
+
+    @asynccontextmanager
+    async def _transaction(self) -> AsyncIterator[None]:
+        async with self._raising_rejections():
+            async with entered(self._db.atomic()):
+                yield
+            if self._commits:
+                await self._db.commit()
+
+    @asynccontextmanager
+    async def _raising_rejections(self) -> AsyncIterator[None]:
+        try:
+            yield
+        except Exception as error:
+            self._db.has_write = False
+            if not (rejection := raised_rejection(error)):
+                raise
+            # Even if the commit has raised it, nothing was applied.
+            self._finished = False
+            if self._wrote_nothing and rejection.code in ("busy", "stale_version"):
+                raise protection.SuspectedBypass(self._attempt.resource) from error
+            raise rejection from error
+
+    async def _on_own_connection(self, work: Callable[[Database], Coroutine[Any, Any, T]]) -> T:
+        return await self._db.blocking(lambda: self._services.transact(work))
+
+    async def _commit_failover(self) -> None:
+        """Until the failover's time is committed, no grant counts as renewed after it."""
+        if self._verdict and self._verdict.get("failover"):
+            await self._on_own_connection(lambda db: db.value("SELECT ringfence.notice_failover()"))
+
+    def _note_commit(self) -> None:
+        def note() -> None:
+            self._services.recent.committed_by(self._attempt.grant["principal"], self._attempt.key)
+
+        if self._commits:
+            note()
+        else:
+            self._db.on_commit(note)
+
+    async def _preview(self) -> Response:
+        attempt, refused = self._attempt, None
+        try:
+            with suppress(_PreviewEnded):
+                async with self._raising_rejections(), entered(self._db.atomic()):
+                    if not await self._admit(self._db) and not attempt.route.effect:
+                        await self._apply()
+                    raise _PreviewEnded
+        except Rejection as rejection:
+            await self._commit_failover()
+            async with entered(self._db.atomic()):
+                await self._add_details(self._db, rejection)
+            refused = rejection.problem
+        version = self._write.previous_version
+        body = {
+            "command": attempt.full_command,
+            "fingerprint": attempt.fingerprint,
+            "resource": attempt.resource,
+            "action": attempt.route.action,
+            **attempt.claim_members(),
+            "version": version and str(version),
+            "refused": refused,
+        }
+        response = Response.json(body)
+        response.headers["cache-control"] = "no-store"
+        return with_outcome(response, "previewed")
+
+    async def _admit(self, db: Database) -> Response | None:
+        """Claim the idempotency key, or return the stored response of an earlier write."""
+        # An effect's handler runs in a later transaction, for which `is_latest` would be out of date.
+        route = self._attempt.route
+        expected = None if route.effect or route.protected else self._attempt.expected
+        version = min(expected.versions, default=0) if expected else None
+        verdict = json.loads(await db.value(_ENTER, self._document, fold(self._attempt.resource), version))
+        is_other_command = verdict.get("error") == "fingerprint_conflict" and not verdict.get("other_account")
+        if is_other_command and await self._attempt.match_record(db):
+            self._document["fingerprint"] = self._attempt.fingerprint
+            return await self._admit(db)
+        self._verdict = verdict = self._services.revocations.overrule(self._attempt, verdict)
+        # Any other verdict holds whatever the actions are, and may describe an earlier write with this key.
+        if self._attempt.failure and (
+            verdict["verdict"] == "permitted" or verdict.get("error", "").startswith("approval_")
+        ):
+            raise self._attempt.failure
+        if route.protected:
+            self._adopt_comparison(verdict)
+        if verdict["verdict"] == "permitted":
+            self._write._version_floor = verdict.get("version_floor", 0)
+            self._services.warnings.check(self._attempt)
+            return None
+        if verdict["verdict"] != "done":
+            raise self._rejection_for(verdict)
+
+        response = stored_response(verdict, self._attempt.route_digest)
+        # On a protected route, an earlier release may have stored a created row's version without its name.
+        if response.status < 400 and (route.versioned or not route.protected):
+            self._name_resource(response)
+        self._omit_collection(response)
+        await self._add_receipt(db, "replayed", **result_fields(response, verdict["state"]))
+        return with_outcome(response, verdict["outcome"])
+
+    def _rejection_for(self, verdict: Json) -> Rejection:
+        rejection, attempt = from_verdict(verdict), self._attempt
+        # A verdict names only another resource than the route's, which no approval of this command covers.
+        if rejection.code == "approval_required" and "resource" not in verdict:
+            rejection.problem.update(action=attempt.route.action, command=attempt.full_command)
+            rejection.problem.update(attempt.claim_members())
+        return rejection
+
+    def _name_resource(self, response: Response) -> None:
+        if not self._attempt.route.creates:
+            response.headers.setdefault(RESOURCE_HEADER, self._attempt.resource)
+
+    def _omit_collection(self, response: Response) -> None:
+        """Name no resource after a create that made none, or several."""
+        if self._attempt.route.creates and "ringfence-version" not in response.headers:
+            response.headers.pop(RESOURCE_HEADER, None)
+
+    def _adopt_comparison(self, verdict: Json) -> None:
+        """Take the database's comparison of the version for the handler's."""
+        if verdict["verdict"] == "permitted":
+            protection.require_table(self._attempt, verdict)
+        if verdict.get("protected"):
+            # This also explains a weak ETag, and reports a preview that has no version.
+            self._write.check_version(verdict["version"])
+
+    async def _apply(self) -> Response:
+        try:
+            return await self._handle_and_store()
+        except BaseException:
+            # A rollback does not release a session's locks, so a pool would keep this one forever.
+            if self._write._confinement.has_missed_unlock:
+                log.warning("closing a connection, because its handler could not release an advisory lock")
+                await self._db.disconnect()
+            raise
+
+    async def _handle_and_store(self) -> Response:
+        assert self._verdict
+        attempt, write, response = self._attempt, self._write, await self._handle()
+        if write._confinement.ended:
+            raise transaction_ended()
+        if attempt.route.protected:
+            # The database replaces this name by that of a created resource, which a replay cannot derive.
+            response.headers.setdefault(RESOURCE_HEADER, attempt.resource)
+        else:
+            await self._check_own_version(response)
+        if position := self._verdict.get("position"):
+            response.headers[POSITION_HEADER] = position
+
+        await self._finish(response, write.changed_fields[:MAX_CHANGED_FIELDS])
+        self._name_resource(response)
+        self._omit_collection(response)
+
+        is_deletion = attempt.request.method == "DELETE" and attempt.expected and write.version is None
+        if is_deletion and not attempt.route.protected:
+            await record_deletion(self._db, attempt)
+        if self._verdict.get("tracked") and self._db.in_test_case():
+            await self._db.value(protection.LEAVE)
+        if self._commits and not attempt.preview:
+            await self._rollback_hook.note_transaction(self._db)
+
+        self._finished = self._db.has_write = True
+        return with_outcome(response, "created")
+
+    async def _check_own_version(self, response: Response) -> None:
+        """Check the version that the handler keeps in its own column, and add it to the response."""
+        write = self._write
+        if self._attempt.route.versioned and not write.version_matched:
+            raise ConfigurationError(
+                f"the write to {write.resource} was rolled back because its version was not checked; "
+                "call `write.next_version(current)`, or declare the route with `versioned=False`"
+            )
+        if write._was_read_early and write.previous_version and not self._attempt.route.effect:
+            await self._services.recent.check_other_spellings(self._db, self._attempt, write.previous_version)
+        if write.version is not None:
+            if write.version != write.previous_version:
+                self._services.warnings.check_version(
+                    self._attempt.route, write.version, write._version_floor
+                )
+            response.headers = version_headers(write.version) | response.headers
+
+    async def _handle(self) -> Response:
+        assert self._verdict
+        route, db, confinement = self._attempt.route, self._db, self._write._confinement
+        if not route.protected and not self._verdict.get("is_latest"):
+            recent = self._services.recent
+            self._write._missable_version = await recent.missable_version(self._db, self._attempt)
+        if route.idle_timeout is not None:
+            await db.value(_IDLE_TIMEOUT, str(round(seconds("idle_timeout", route.idle_timeout) * 1000)))
+
+        commits = db.absorbing_commits(confinement) if route.commits else nullcontext()
+        try:
+            async with self._watching_connections(), entered(commits), entered(db.confined(confinement)):
+                # Dependencies and middleware have run before the lock, so their reads may be out of date.
+                await db.reload()
+                if route.protected and route.effect:
+                    self._write.claim()
+                response = await self._call_handler()
+                if response.status >= 400:
+                    raise ErrorResponse(response)
+        except psycopg.Rollback as error:  # psycopg's `transaction()` would swallow it.
+            raise transaction_ended() from error
+        return response
+
+    async def _call_handler(self) -> Response:
+        # A handler that serves only agents was written for the guard's transaction.
+        is_shared = self._attempt.route.protected and self._attempt.request.account is not None
+        self._rollback_hook.is_due = True
+        with (
+            self._db.imitating_autocommit() if is_shared else nullcontext(),
+            accepting_inner_routes(OpenWrite(self._services, self._db, self._write, self._document)),
+        ):
+            return _as_response(await resolved(self._handler(self._write)))
+
+    @asynccontextmanager
+    async def _watching_connections(self) -> AsyncIterator[None]:
+        assert self._verdict
+        if not self._verdict.get("tracked"):
+            yield
+            return
+
+        route, connection = self._attempt.route, await self._db.driver_connection()
+        caught_errors = raising_caught_errors(connection, with_lock_conflicts=route.protected)
+        if not route.protected:
+            with caught_errors:
+                yield
+            return
+
+        watch_connections()
+        watch = Watch(connection, self._services.database_check.is_own)
+        with watching(watch):
+            with caught_errors:
+                yield
+            if watch.has_second_lock:
+                self._services.warnings.report_second_lock(route)
+            # The claim of an effect already keeps a retry from repeating it. So do read positions,
+            # because a change that has bypassed the transaction has no writer.
+            if not (route.effect or route.positions) and not self._write._confinement.ended:
+                self._wrote_nothing = await protection.wrote_nothing(self._db, watch)
+
+    async def _finish(self, response: Response, fields: list[str]) -> None:
+        if not await self._store_success(response, fields):
+            raise transaction_ended()
+        await self._add_receipt(
+            self._db, "completed", changed_fields=fields, **result_fields(response, "succeeded")
+        )
+
+    async def _store_success(
+        self, response: Response, fields: list[str], reference: str | None = None
+    ) -> bool:
+        """Return false if the record is gone, has ended or belongs to a later claim."""
+        assert self._verdict
+        db, document, version = self._db, self._document, self._write.version
+        is_deferred = bool(self._verdict.get("record_deferred"))
+
+        if self._attempt.route.protected:
+            response.headers.setdefault("cache-control", "no-transform")
+            stored = _stored(document, response)
+            result = await protection.conclude(db, document, stored, is_deferred, reference)
+            if result["protected"]:
+                protection.report_version(response, result["version"])
+            if created := result.get("created"):
+                response.headers[RESOURCE_HEADER] = created
+            return bool(result["finished"])
+
+        if is_deferred:
+            await db.value(_COMPLETE, document, *_stored(document, response), "succeeded", version, fields)
+            return True
+        return await finish(db, document, "succeeded", response, reference, version, fields)
+
+    async def _after_failure(self, error: Exception) -> None:
+        transient = transient_rejection(error)
+        if transient and not self._verdict:
+            return  # The fence would wait for the same lock or connection.
+        if not self._commits:
+            await self._commit_failover()
+        reported = transient or error
+        try:
+            await self._record(self._recorder(reported))
+        except Exception as failure:
+            if isinstance(error, Rejection | ErrorResponse):
+                if not (self._write._claimed and transient_rejection(failure)):
+                    raise
+                raise _uncertain() from failure
+            log.warning("failed to record the failure of a write: %s", type(failure).__name__)
+        is_busy = isinstance(reported, Rejection) and reported.code == "busy"
+        if is_disconnection(error) or (is_busy and self._may_have_applied()):
+            log.warning("a write to %s failed: %s", self._attempt.route.resource, error.__cause__ or error)
+            raise _uncertain() from error
+
+    async def _record(self, record: Callable[[Database], Coroutine[Any, Any, None]]) -> None:
+        try:
+            async with self._transaction():
+                await record(self._db)
+        except Exception:
+            # A failed commit or the handler can leave the connection unusable, with its locks still held.
+            if self._commits:
+                with suppress(Exception):
+                    await self._db.rollback()
+            await self._on_own_connection(record)
+
+    def _may_have_applied(self) -> bool:
+        # An error may come from an ORM hook that runs after the commit.
+        return self._finished
+
+    def _recorder(self, error: BaseException) -> Callable[[Database], Coroutine[Any, Any, None]]:
+        return lambda db: self._record_failure(db, error)
+
+    async def _record_failure(self, db: Database, error: BaseException) -> None:
+        """Raise the high-water marks again: the rollback discarded them, but they must stop older holders."""
+        await db.value(OBSERVE, self._attempt.grant)
+        if self._may_have_applied():
+            return
+        if isinstance(error, protection.SuspectedBypass):
+            await self._record_unknown(db, error)
+        elif isinstance(error, Rejection):
+            await self._add_details(db, error)
+            await self._add_receipt(db, "rejected", status=error.status, error=error.code)
+        else:
+            status = getattr(error, "status_code", None)
+            await self._add_receipt(db, "rejected", status=status if isinstance(status, int) else None)
+
+    async def _record_unknown(self, db: Database, error: Rejection) -> None:
+        log.warning("the outcome of a write is unknown: %s", error)
+        if await db.value(protection.RECORD_UNKNOWN, self._document):
+            await self._add_receipt(db, "accepted", to_state="unknown", status=error.status, error=error.code)
+
+    async def _add_details(self, db: Database, rejection: Rejection) -> None:
+        attempt = self._attempt
+        rejection.problem.setdefault("resource", attempt.resource)
+        if is_about_positions(rejection):
+            return
+        if rejection.code == "stale_version" and attempt.expected and attempt.expected.versions:
+            rejection.problem.setdefault("expected_etag", attempt.expected.etag)
+            realm, seen = (attempt.grant["iss"], attempt.grant["tenant"]), max(attempt.expected.versions)
+            if fields := json.loads(await db.value(_CHANGED_SINCE, *realm, attempt.resource, seen)):
+                rejection.problem["changed_fields"] = fields
+
+    async def _add_receipt(self, db: Database, stage: str, **fields: Any) -> None:
+        if (receipts := self._services.receipts) and not self._attempt.preview:
+            await receipts.add(
+                db, self._attempt.grant["iss"], claims_of_attempt(self._attempt, stage) | fields
+            )
+
+
+def _as_response(result: Any) -> Response:
+    if isinstance(result, Response):
+        return result
+    body, status, headers = split_status(result)
+    response = Response.json(body, status)
+    return Response(status, response.headers | headers, response.body)
+
+
+def _uncertain() -> Rejection:
+    return Rejection("outcome_uncertain", "the write may have been applied; retry with the same key")
+
+
+def result_fields(response: Response, state: str) -> Json:
+    return {"to_state": state, "status": response.status, "resulting_etag": response.headers.get("etag")}
+
+
+def with_outcome(response: Response, outcome: str) -> Response:
+    response.headers["ringfence-outcome"] = outcome
+    response.headers["idempotency-replayed"] = "true" if outcome == "replayed" else "false"
+    return response

@@ -1,0 +1,74 @@
+"""The calls that check a write against the protected tables. See docs/reference/guard-sql.md."""
+
+import json
+
+from ...errors import ConfigurationError
+from .._common.headers import reject_preconditions
+from .._common.messages import Response, version_headers
+from .._common.rejection import Json, Rejection
+from .._database.database import Database
+from .._database.second_connections import REMEDY, Watch
+from .attempt import Attempt
+
+_CONCLUDE = """
+    SELECT ringfence.conclude(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
+        NULL, '[]', CAST(%s AS boolean), CAST(%s AS text), CAST(%s AS integer))::text"""
+RESUME = "SELECT ringfence.resume(CAST(%s AS jsonb), CAST(%s AS jsonb))"
+RECORD_UNKNOWN = "SELECT ringfence.record_unknown(CAST(%s AS jsonb))"
+LEAVE = "SELECT ringfence.leave()"
+_IS_UNCHANGED = """
+    SELECT concat(current_setting('ringfence.subject_state', true),
+        current_setting('ringfence.has_unchecked', true)) = ''"""
+
+
+class SuspectedBypass(Rejection):
+    """Leaves the outcome unknown, because a retry would repeat a write that has bypassed the transaction."""
+
+    def __init__(self, resource: str) -> None:
+        detail = (
+            f"{resource} changed while its handler wrote nothing in the guard's transaction, so the handler "
+            "may have used a second connection; check the resource, record the outcome with `Guard.resolve`, "
+            f"and make the handler {REMEDY}"
+        )
+        super().__init__("outcome_unknown", detail, applied="unknown", resource=resource)
+
+
+async def wrote_nothing(db: Database, watch: Watch) -> bool:
+    if watch.has_own_write:
+        return False
+    # This finds the writes of SQL functions. It also flushes an ORM, whose statements the watch then sees.
+    return bool(await db.value(_IS_UNCHANGED)) and not watch.has_own_write
+
+
+def require_table(attempt: Attempt, verdict: Json) -> None:
+    """Fail if the database would check nothing, because the handler of a protected route does not either."""
+    # The resource of an unversioned route can be a collection, which no table has.
+    route = attempt.route
+    if not verdict.get("protected" if route.versioned or route.positions == "direct" else "tracked"):
+        raise ConfigurationError(
+            f"no protected table has the resource {attempt.resource}; call `ringfence.protect` in a "
+            "migration, and declare a route that creates resources with `creates=True`"
+        )
+    if route.positions and "position" not in verdict:
+        raise ConfigurationError(
+            "the `ringfence` schema is too old for `positions`; call `ringfence.guard.migrate(database)`"
+        )
+    if route.positions and not verdict.get("protected"):
+        reject_preconditions(attempt.request.headers, f"{attempt.resource} has no version")
+
+
+async def conclude(
+    db: Database, document: Json, stored: tuple[object, ...], is_deferred: bool, reference: str | None
+) -> Json:
+    result = await db.value(_CONCLUDE, document, *stored, is_deferred, reference, document.get("begun"))
+    return dict(json.loads(result))
+
+
+def report_version(response: Response, version: int | None) -> None:
+    """Make the response match its record, in which the database has replaced the handler's own ETag."""
+    for name in ("etag", "ringfence-version"):
+        response.headers.pop(name, None)
+        if response.native is not None and name in response.native.headers:
+            del response.native.headers[name]
+    if version is not None:
+        response.headers = version_headers(version) | response.headers

@@ -1,0 +1,72 @@
+"""The headers of a stored response, which include its route. See docs/reference/fingerprint.md."""
+
+import base64
+import hashlib
+import re
+from urllib.parse import unquote_to_bytes
+
+from .._common.messages import Request, Response
+from .._common.rejection import Json, Rejection
+from .._common.spellings import fold
+
+ROUTE_HEADER = "ringfence-route"
+# Marks a record whose fingerprint cannot be that of `Command.unpaired_forms`.
+PAIRED_HEADER = "ringfence-paired"
+# The TypeScript guard stores the last one.
+PRIVATE_HEADERS = (ROUTE_HEADER, PAIRED_HEADER, "ringfence-command")
+_PREFIX = re.compile("|api|v[0-9]+")
+# Other headers, such as cookies, apply only to the first request.
+_STORED_HEADERS = {
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-location",
+    "content-type",
+    "etag",
+    "last-modified",
+    "link",
+    "location",
+    "preference-applied",
+    "ringfence-read-position",
+    "ringfence-resource",
+    "ringfence-version",
+}
+
+
+def route_digest(request: Request) -> str | None:
+    """Identify the method and the fixed part of the path, neither of which the fingerprint covers."""
+    if request.params and request.path in ("", "/"):
+        return None  # The path is a placeholder, as in a queue worker.
+    segments = _segments(request.path)
+    for value in _segments("/".join(map(str, request.params.values()))):
+        # The framework may have converted the value.
+        matches = [value] if value in segments else [each for each in segments if fold(each) == fold(value)]
+        if matches:
+            segments.remove(matches[0])
+    return hashlib.sha256(f"{request.method} {'/'.join(segments)}".encode()).hexdigest()[:16]
+
+
+def _segments(path: str) -> list[str]:
+    decoded = unquote_to_bytes(path.encode(errors="replace")).lower().decode(errors="replace")
+    return [each for each in decoded.split("/") if not _PREFIX.fullmatch(each)]
+
+
+def stored_headers(response: Response, route: str | None, is_paired: bool = False) -> list[tuple[str, str]]:
+    kept = [pair for pair in response.headers.items() if pair[0] in _STORED_HEADERS]
+    if is_paired:
+        kept.append((PAIRED_HEADER, "true"))
+    return [*kept, (ROUTE_HEADER, route)] if route else kept
+
+
+def stored_response(verdict: Json, route: str | None) -> Response:
+    """Return the response in a verdict, or reject the request if its key was used on another route."""
+    headers: dict[str, str] = {}
+    for name, value in verdict["headers"]:
+        # Other guards store a repeated header as several pairs.
+        headers[name] = f"{headers[name]}, {value}" if name in headers else value
+    if headers.get(ROUTE_HEADER, route) != route and route:
+        detail = "the idempotency key was used with a different method or path; use a new key"
+        raise Rejection("fingerprint_conflict", detail)
+    sent = {name: value for name, value in headers.items() if name not in PRIVATE_HEADERS}
+    return Response(verdict["status"], sent, base64.b64decode(verdict["body"]))
