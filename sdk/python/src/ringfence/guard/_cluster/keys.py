@@ -14,7 +14,6 @@ from ..._common.log import guard_log as log
 from ...errors import ConfigurationError, Error
 from .._common.rejection import Json, Rejection
 
-
 GRANT = "ringfence-grant+jwt"
 APPROVAL = "ringfence-approval+jwt"
 REFETCH_INTERVAL_S = 5
