@@ -3,7 +3,7 @@ import { ConfigurationError } from "./common/errors.js";
 import { observers } from "./job/observer.js";
 import { checkNotRefused } from "./job/refusals.js";
 import { checkStepRun, noteRequest } from "./job/step.js";
-import { replaceRejected } from "./keys/rejected.js";
+import { replaceRejected } from "./superseded/rejected-keys.js";
 import { WAITABLE } from "./keys/usage.js";
 import { WriteKeys } from "./keys/writes.js";
 import { Lease } from "./lease.js";

@@ -2,7 +2,7 @@ import { ConfigurationError, isError, StepError } from "./common/errors.js";
 import type { History } from "./job/history.js";
 import { unrecordedWrite } from "./job/refusals.js";
 import type { Worker } from "./job/worker.js";
-import { stepKey } from "./keys/job.js";
+import { stepKey } from "./superseded/counted-keys.js";
 import { noteWrite } from "./request/invocation.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
 import { rejectUnknown } from "./common/options.js";

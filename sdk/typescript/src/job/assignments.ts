@@ -1,19 +1,12 @@
 import { randomUUID } from "node:crypto";
 import type { Client } from "../client.js";
-import {
-  ForeignAssignment,
-  hasCode,
-  InvalidRequest,
-  LeaseLost,
-  STOP_ATTEMPT,
-  warnOnce,
-} from "../common/errors.js";
+import { ForeignAssignment, hasCode, InvalidRequest, LeaseLost, STOP_ATTEMPT } from "../common/errors.js";
 import { declare } from "../request/route.js";
 import { Worker } from "./worker.js";
 import type { LeaseOptions } from "../lease/holder.js";
-import { isRunOver } from "../lease/keeper.js";
 import type { TakenLease } from "../lease.js";
 import { Revocations } from "../lease/revocations.js";
+import { finish, warnNotStrict } from "../superseded/assignments.js";
 import { takeovers } from "./takeover.js";
 import { rejectUnknown, type Scopes, writeSet } from "../common/options.js";
 import type { Run, Work } from "../run.js";
@@ -212,23 +205,6 @@ async function takeWhenFree(
       else if (!hasCode(error, "write_set_conflict") || now() >= deadline) throw error;
       else await sleep(Math.min(pauseMs, deadline - now()), signal);
     }
-  }
-}
-
-function warnNotStrict(): void {
-  warnOnce(
-    "a retry of a job that is not strict can skip or repeat a write",
-    "assign it with `assignJob`, and make its writes in `step` or after `resume`",
-  );
-}
-
-async function finish(run: Run, lease: TakenLease, assignment: string): Promise<void> {
-  // The work may have returned early because the lease's signal aborted.
-  lease.check();
-  try {
-    await run.session.send("POST", `/v1/assignments/${assignment}/finish`);
-  } catch (error) {
-    throw isRunOver(error) ? new LeaseLost(lease.id, "run_ended", STOP_ATTEMPT) : error;
   }
 }
 

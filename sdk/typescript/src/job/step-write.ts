@@ -1,6 +1,6 @@
 import { ApprovalDenied, ApprovalPending, hasCode, OutcomeUnknown, StepError } from "../common/errors.js";
 import { debugJob } from "../common/log.js";
-import { findByKey } from "../once/claims.js";
+import { findByKey } from "../transport/operations.js";
 import { evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";

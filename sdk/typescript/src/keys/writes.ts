@@ -5,12 +5,20 @@ import { invocations } from "../request/invocation.js";
 import { type Evidence, evidenceOf, evidenceOfError } from "../request/evidence.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
-import { type IssuedKey, JobKeys } from "./job.js";
+import { JobKeys } from "../superseded/counted-keys.js";
 import { type Usage, usageOf } from "./usage.js";
 
 /** Limits the memory of a long-lived holder that never retries. */
 const MAX_OPEN = 10_000;
 const UPDATES = ["PUT", "PATCH", "DELETE"];
+
+export interface IssuedKey {
+  readonly key: string;
+  /** A rebuilt write may conflict with its own lost attempt, which no later write must replay. */
+  isRebuilt?: boolean;
+  /** Notes a response. Returns whether the key has changed, so that the write must be resent. */
+  renumber?(usage: Usage): boolean;
+}
 
 interface Identity {
   url: string;

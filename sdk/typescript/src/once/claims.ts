@@ -3,6 +3,7 @@ import { ApprovalDenied, Conflict, hasCode, RingfenceError, Stale } from "../com
 import { fingerprint } from "../common/fingerprint.js";
 import type { BeforeClaim } from "../job/step.js";
 import type { Operation } from "../common/types.js";
+import { findByKey } from "../transport/operations.js";
 import { hasCaller } from "./callers.js";
 import type { Intent } from "./intent.js";
 import { successorKey } from "./keys.js";
@@ -146,12 +147,6 @@ export class Claims {
   }
 }
 
-/** Returns the operation that the caller's principal claimed with this key. */
-export async function findByKey(api: Api, key: string, signal?: AbortSignal): Promise<Operation | undefined> {
-  for await (const operation of api.operations({ key }, { signal })) return operation;
-  return undefined;
-}
-
 /** Cancels a queued operation, so that its slot continues under another key. */
 export async function cancelAsReplaced(api: Api, id: string, signal?: AbortSignal): Promise<Operation> {
   try {
@@ -161,10 +156,6 @@ export async function cancelAsReplaced(api: Api, id: string, signal?: AbortSigna
     // The node is too old to record the reason.
     return api.cancelOperation(id, { signal });
   }
-}
-
-export function hasStarted({ state }: Operation): boolean {
-  return state !== "awaiting_approval" && state !== "queued" && state !== "canceled";
 }
 
 function hasNoEffect({ state }: Operation): boolean {

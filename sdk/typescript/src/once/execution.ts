@@ -13,7 +13,7 @@ import { enclosingAttempts } from "../request/invocation.js";
 import { slotKey } from "./keys.js";
 import { blockingCaller, deadlock, NESTING_GRACE_MS } from "./nesting.js";
 import { recorded, replay, unknown } from "./outcome.js";
-import { Records } from "./records.js";
+import { Records } from "../superseded/intent-records.js";
 import { EXISTS, hasFoundExistingObject, rejectionError } from "./rejections.js";
 import { report } from "./report.js";
 import { withinTakeover } from "../job/takeover.js";

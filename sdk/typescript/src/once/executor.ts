@@ -11,7 +11,7 @@ import type { Context, Intent } from "./intent.js";
 import { hasLostResponse, isInterrupt } from "./interrupts.js";
 import { type Invocation, invocations } from "../request/invocation.js";
 import { type Outcome, replay, succeeded, unknown } from "./outcome.js";
-import type { Records } from "./records.js";
+import type { Records } from "../superseded/intent-records.js";
 import { EXISTS, rejectionError, showsExistingObject } from "./rejections.js";
 import { report } from "./report.js";
 

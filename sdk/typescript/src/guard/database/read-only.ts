@@ -1,6 +1,6 @@
 /** The database of a task that has outlived its handler, and may only read. PostgreSQL decides what a write is. */
 import type { ClientBase, Pool, PoolClient, QueryResult } from "pg";
-import { withoutInterception } from "./patches/pg.js";
+import { withoutInterception } from "./interception.js";
 import { overlay } from "./pool.js";
 import { type Query, type Send, textOf, withConventions } from "./queries.js";
 import { asLocalSettings, controlOf, isSettingCall } from "./statements.js";

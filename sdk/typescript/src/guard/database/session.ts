@@ -9,7 +9,7 @@ import {
   unlockAfterTransaction,
 } from "./database.js";
 import { override } from "../common/held.js";
-import { withoutInterception } from "./patches/pg.js";
+import { withoutInterception } from "./interception.js";
 import { overlay } from "./pool.js";
 import { type Query, isSubmittable, textOf, watchingErrors, withConventions } from "./queries.js";
 import type { Rejection } from "../common/rejection.js";

@@ -1,5 +1,5 @@
 /** The results of `ringfence.judge`, and the messages for its refusals. */
-import { type Attempt, claimMembers } from "../write/attempt.js";
+import type { Attempt } from "../write/attempt.js";
 import { CODES, type RejectionCode } from "../common/codes.js";
 import { Rejection } from "../common/rejection.js";
 
@@ -137,4 +137,9 @@ function detail({ error, what, withdrawn, newer, other_cluster, other_account }:
       ? "send `Ringfence-Preview: true` to get the exact command to submit for approval"
       : "request approval for this exact write";
   return `the approval is not valid for this request: ${what} does not match; ${advice}`;
+}
+
+/** Returns the members that a client copies from a preview or a rejection to request an approval. */
+export function claimMembers({ further, checkPositions, positions }: Attempt): object {
+  return checkPositions && positions ? { ...further, read_positions: positions } : { ...further };
 }

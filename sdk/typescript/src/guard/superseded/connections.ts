@@ -3,7 +3,7 @@ import type { QueryResult } from "pg";
 import { debugGuard } from "../common/diagnostics.js";
 import type { Send } from "../database/queries.js";
 import type { Session } from "../database/session.js";
-import { noteStoredNames, settingNames } from "../database/setting-names.js";
+import { noteStoredNames, settingNames } from "./setting-names.js";
 
 /** Counts the adoptions of settings. A rollback that undoes one also undoes the count. */
 const ADOPTED = "ringfence.adopted";

@@ -174,11 +174,6 @@ export function buildAttempt(credentials: Credentials, change: Change): Attempt 
   });
 }
 
-/** Returns the members that a client copies from a preview or a rejection to request an approval. */
-export function claimMembers({ further, checkPositions, positions }: Attempt): object {
-  return checkPositions && positions ? { ...further, read_positions: positions } : { ...further };
-}
-
 /** Returns a copy as JSON, so that a preview reports the fingerprinted command even if the handler modifies it. */
 export function snapshot(command: unknown): unknown {
   return JSON.parse(exactly(() => canonicalJson(command)));

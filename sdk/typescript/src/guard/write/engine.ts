@@ -13,7 +13,7 @@ import {
 } from "../database/database.js";
 import { type Claimed, Execution, type Handler, type Outcome, type Settings } from "./execution.js";
 import { PendingEvents } from "../cluster/fences.js";
-import { RoutedPool } from "../database/pool.js";
+import { RoutedPool } from "../superseded/routed-pool.js";
 import { ResourceQueues } from "./queues.js";
 import { queueReceipt, rejected } from "../cluster/receipts.js";
 import { RecentWrites } from "./recent.js";

@@ -1,7 +1,7 @@
 /** One attempt within its transaction: admission, the handler, the stored response and the receipt. */
 import type { KeyObject } from "node:crypto";
 import type { ClientBase } from "pg";
-import { type Attempt, claimMembers } from "./attempt.js";
+import type { Attempt } from "./attempt.js";
 import { Batch } from "../database/batch.js";
 import { type Commit, asRejection, evaluate, raisedRefusal } from "../database/database.js";
 import type { PendingEvents } from "../cluster/fences.js";
@@ -23,6 +23,7 @@ import {
 import { Session } from "../database/session.js";
 import { enterEitherForm } from "./short-form.js";
 import {
+  claimMembers,
   type Permit,
   type Refusal,
   type StoredResult,

@@ -3,7 +3,7 @@
  * collected from the SQL that sets or reads them.
  */
 import type { QueryResult } from "pg";
-import { type Send, textOf } from "./queries.js";
+import { type Send, textOf } from "../database/queries.js";
 
 const NAME = /^(?!ringfence\.)[a-z_]\w*(\.[a-z_]\w*)+$/i;
 const MENTION =

@@ -1,7 +1,8 @@
-/** The idempotency keys of a job, which every worker and SDK derives alike. */
+/** The idempotency keys of an assignment that is not strict, which every worker and SDK derives alike. */
 import { createHash } from "node:crypto";
 import { InvalidRequest } from "../common/errors.js";
-import type { Usage } from "./usage.js";
+import type { Usage } from "../keys/usage.js";
+import type { IssuedKey } from "../keys/writes.js";
 
 /** Returns the key of one step of a job. */
 export function stepKey(job: string, step: string): string {
@@ -19,14 +20,6 @@ export function stepKey(job: string, step: string): string {
 
 /** After a run of rejected writes, the match is the oldest number. After reworded ones, it is among the newest. */
 const CANDIDATES_PER_END = 3;
-
-export interface IssuedKey {
-  readonly key: string;
-  /** A rebuilt write may conflict with its own lost attempt, which no later write must replay. */
-  isRebuilt?: boolean;
-  /** Notes a response. Returns whether the key has changed, so that the write must be resent. */
-  renumber?(usage: Usage): boolean;
-}
 
 interface Series {
   count: number;

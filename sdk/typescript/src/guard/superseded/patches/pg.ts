@@ -2,11 +2,11 @@
  * The interception of `pg`, which only a guard with `redirect` installs. It is at the level of the driver's classes,
  * because ORMs such as Sequelize keep their clients in pools of their own.
  */
-import { AsyncLocalStorage } from "node:async_hooks";
 import type { ClientBase, Pool, PoolClient } from "pg";
 import { debugGuard, warnAboutSetup } from "../../common/diagnostics.js";
-import { deliverClient, inContext } from "../pool.js";
-import type { Send } from "../queries.js";
+import { currentInterceptor, withoutInterception } from "../../database/interception.js";
+import { inContext } from "../routed-pool.js";
+import type { Send } from "../../database/queries.js";
 import { noteSettingNames } from "../setting-names.js";
 import { loadedModules, ownerOf } from "../../common/modules.js";
 
@@ -16,30 +16,7 @@ type Driver = Partial<Record<"Client" | "Pool", { prototype: object }>>;
 
 const REQUIRED_METHODS = { Pool: ["connect", "newClient"], Client: ["connect", "query", "getTypeParser"] };
 
-/** The receiver of one handler's calls. */
-export interface Interceptor {
-  /** Returns a client that takes no connection from the pool, or `undefined` to let the pool connect. */
-  connect(pool: Pool): PoolClient | undefined;
-  /** `send` passes parameters to the client's own connection. */
-  query(client: ClientBase, parameters: unknown[], send: Send): unknown;
-  /** Runs a hook if and when the guard commits. */
-  afterCommit(hook: () => unknown): void;
-}
-
-const interceptors = new AsyncLocalStorage<Interceptor | undefined>();
 const patched = new WeakSet<object>();
-
-export function currentInterceptor(): Interceptor | undefined {
-  return interceptors.getStore();
-}
-
-export function intercepting<T>(interceptor: Interceptor, work: () => T): T {
-  return interceptors.run(interceptor, work);
-}
-
-export function withoutInterception<T>(work: () => T): T {
-  return interceptors.getStore() ? interceptors.run(undefined, work) : work();
-}
 
 /** Prepares the pool's copy of `pg`, and every other one that is loaded, because an ORM can bring its own. */
 export function patchPg(pool: Pool): void {
@@ -70,7 +47,7 @@ function patchPool(instance: object | undefined): void {
   if (!prototype) return;
 
   wrap(prototype, "connect", (pool: Pool, [callback], connect) => {
-    const client = interceptors.getStore()?.connect(pool);
+    const client = currentInterceptor()?.connect(pool);
     return client ? deliverClient(client, callback) : connect(callback);
   });
   // The statements that set a new connection up belong to that connection.
@@ -84,7 +61,7 @@ function patchClient(instance: object | undefined): void {
   wrap(prototype, "connect", (_, parameters, connect) => connect(...parameters));
   wrap(prototype, "query", (client: ClientBase, parameters, send) => {
     noteSettingNames(parameters);
-    const interceptor = interceptors.getStore();
+    const interceptor = currentInterceptor();
     return interceptor ? interceptor.query(client, parameters, send) : send(...parameters);
   });
 }
@@ -109,4 +86,10 @@ function wrap<Target>(
     const original: Send = (...given) => withoutInterception(() => method.apply(this, given));
     return replacement(this, parameters.map(inContext), original);
   };
+}
+
+/** Completes a call of `pool.connect`, which takes a callback or returns a promise. */
+function deliverClient(client: PoolClient, callback: unknown): unknown {
+  if (!callback) return Promise.resolve(client);
+  return process.nextTick(callback as Send, undefined, client, () => client.release());
 }

@@ -1,6 +1,6 @@
 import { problemOf } from "../request/evidence.js";
 import type { Run } from "../run.js";
-import { stepKey } from "./job.js";
+import { stepKey } from "./counted-keys.js";
 
 /**
  * Sends a job's write to a gateway, where a rejected write keeps its key.

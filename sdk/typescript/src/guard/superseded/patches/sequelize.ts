@@ -1,7 +1,7 @@
 /** Sequelize would run its hooks after a redirected handler's own commit, which only releases a savepoint. */
 import { debugGuard, warnAboutSetup } from "../../common/diagnostics.js";
 import { loadedModules } from "../../common/modules.js";
-import { currentInterceptor } from "./pg.js";
+import { currentInterceptor } from "../../database/interception.js";
 
 interface Transaction {
   afterCommit?: (this: Transaction, hook: unknown) => unknown;
