@@ -2,6 +2,7 @@ import js from "@eslint/js";
 import { defineConfig } from "eslint/config";
 import globals from "globals";
 import typescript from "typescript-eslint";
+import layers from "./eslint-layers.js";
 
 export default defineConfig(
   { ignores: ["dist"] },
@@ -11,5 +12,7 @@ export default defineConfig(
     files: ["src/**/*.ts"],
     extends: [typescript.configs.recommendedTypeChecked],
     languageOptions: { parserOptions: { projectService: true, tsconfigRootDir: import.meta.dirname } },
+    plugins: { local: { rules: { layers } } },
+    rules: { "local/layers": "error" },
   },
 );
