@@ -39,7 +39,7 @@ export class RestateCluster {
 
   /** Returns the URLs for a worker. */
   async start(partitions) {
-    assert.deepEqual(Object.keys(networkInterfaces()), ["lo"], "run this through scripts/bench-jobs");
+    assert.deepEqual(Object.keys(networkInterfaces()), ["lo"], "run this through scripts/bench jobs");
     this.nodes = NODES.map((node) => this.#startNode(node, partitions));
 
     try {
