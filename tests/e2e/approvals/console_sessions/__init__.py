@@ -1,0 +1,1 @@
+"""The console's sessions, and the endpoints behind them."""

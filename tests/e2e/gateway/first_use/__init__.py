@@ -1,0 +1,1 @@
+"""The first commands of a new user: `up`, `gateway add` and `exec`."""

@@ -1,0 +1,1 @@
+"""The archives, Debian packages and container images."""
