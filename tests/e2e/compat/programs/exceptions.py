@@ -29,7 +29,6 @@ RUNNING_NAME = (
     "The test expects a stuck job. A call of a step that is still running now ends only its attempt."
 )
 ROUTE_VECTORS = "The test calls a private function, and expects values that are no longer stored."
-PROBE_GETS_FAULT = "The mock fails the next request, which is now a probe instead of the write."
 PROBES_COUNTED = "The test counts the lookups, which now include a few probes."
 SERVICES = [
     ("django", "python", "django_async django_rest django_views"),
@@ -339,43 +338,12 @@ JUSTIFIED = [
         "503",
         "The mock fails the first request, which is now the write. Rust probes with a token only afterwards.",
     ),
-    *(
-        ExpectedFailure("0.1.4", "python-strict-other", f"sdk_python.strict.test_{test}", *rest)
-        for test, *rest in [
-            *(
-                (
-                    f"lookups.test_lookup_passes_the_services_authentication[{http}-guard]",
-                    "DID NOT RAISE",
-                    PROBE_GETS_FAULT,
-                )
-                for http in ("httpx2", "requests", "function")
-            ),
-            *(
-                (f"resuming.test_history_settles_each_write[guard-{http}]", "201 >= 400", PROBE_GETS_FAULT)
-                for http in ("httpx", "httpx-async", "httpx2", "httpx2-async", "requests")
-            ),
-            (
-                "lookups.test_credentials_of_a_write_reach_only_its_origin[guard]",
-                "== [True, False]",
-                PROBES_COUNTED,
-            ),
-        ]
-    ),
-    *(
-        ExpectedFailure(
-            release,
-            suite,
-            f"{module}.test_steps.test_reworded_retry_has_one_effect_and_learns_its_id"
-            f"[{case}-{has_arrived}-{retry}]",
-            "DID NOT RAISE",
-            PROBE_GETS_FAULT,
-        )
-        for release, suite, module, case in [
-            ("0.1.4", "python-strict-test_steps", "sdk_python.strict", "guard"),
-            *((release, "jobs-test_steps", "jobs", f"guard-{sdk}") for release, sdk in PROBING),
-        ]
-        for has_arrived in (True, False)
-        for retry in ("refund?reason=late", "refund?reason=delayed", "credit")
+    ExpectedFailure(
+        "0.1.4",
+        "python-strict-other",
+        "sdk_python.strict.test_lookups.test_credentials_of_a_write_reach_only_its_origin[guard]",
+        "== [True, False]",
+        PROBES_COUNTED,
     ),
     *(
         ExpectedFailure(

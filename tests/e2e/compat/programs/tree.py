@@ -29,6 +29,15 @@ MOVED = {
     "tests/e2e/jobs/test_python_libraries.py": ("ringfence._strict.", "ringfence._job."),
     "sdk/typescript/test/client/steps.js": ("/dist/strict/", "/dist/job/"),
 }
+_NEW_SECRET = 'self.operator.call("POST", "/v1/tokens", body)["secret"]'
+_PASS_PROBES = "from additions.probes import pass_probes; self.front = pass_probes(front)"
+# These corrections of a release's harness change no assertion.
+CORRECTED = {
+    # If the first response is lost on a busy machine, the replay has no secret.
+    "tests/e2e/harness/cluster.py": (_NEW_SECRET, f'wait_until("a token is issued", lambda: {_NEW_SECRET})'),
+    "tests/e2e/sdk_python/strict/shop.py": ("self.front = front", _PASS_PROBES),
+    "tests/e2e/jobs/shop.py": ("self.front = front", _PASS_PROBES),
+}
 
 
 def extract(release: Release, tree: Path) -> Path:
@@ -45,7 +54,7 @@ def extract(release: Release, tree: Path) -> Path:
     for path, current in (*zip(CURRENT, CURRENT, strict=True), PRISMA):
         (tree / path).parent.mkdir(parents=True, exist_ok=True)
         (tree / path).symlink_to(REPOSITORY / current)
-    for pattern, (old, new) in MOVED.items():
+    for pattern, (old, new) in (*MOVED.items(), *CORRECTED.items()):
         for file in tree.glob(pattern):
             file.write_text(file.read_text().replace(old, new))
     shutil.copytree(Path(__file__).with_name("additions"), tree / "tests/e2e/additions")
