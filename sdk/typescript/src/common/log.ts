@@ -19,9 +19,13 @@ export function logError(error: Error): void {
   console.error(error);
 }
 
-/** Logs a decision about a job, if `NODE_DEBUG` lists `ringfence`. */
-export function debugJob({ job }: { job: string }, format: string, ...values: unknown[]): void {
+/** Logs a decision, if `NODE_DEBUG` lists `ringfence`. */
+export function logDebug(format: string, ...values: unknown[]): void {
   if (!debug.enabled) return;
   tolerateStderrErrors();
-  debug(`job %j: ${format}`, job, ...values);
+  debug(format, ...values);
+}
+
+export function debugJob({ job }: { job: string }, format: string, ...values: unknown[]): void {
+  logDebug(`job %j: ${format}`, job, ...values);
 }

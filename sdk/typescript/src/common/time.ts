@@ -3,7 +3,7 @@ import { setTimeout } from "node:timers/promises";
 import { InvalidRequest } from "./errors.js";
 
 const WALL_JUMP_MS = 20;
-const MAX_TIMER_MS = 2 ** 31 - 1;
+export const MAX_TIMER_MS = 2 ** 31 - 1;
 
 const uptimeOffset = os.uptime() * 1000 - performance.now();
 let wallOffset = Date.now() - performance.now();

@@ -1,5 +1,5 @@
 /** Idempotency keys that every process and SDK derives alike. */
-import { createHash } from "node:crypto";
+import { sha256 } from "../common/hash.js";
 import { canonicalJson } from "../common/fingerprint.js";
 
 /** Returns the key of a slot that has no intent store. */
@@ -13,5 +13,5 @@ export function successorKey(key: string, canceled: string): string {
 }
 
 function derive(...parts: string[]): string {
-  return `once-${createHash("sha256").update(canonicalJson(parts)).digest("hex")}`;
+  return `once-${sha256(canonicalJson(parts))}`;
 }

@@ -1,5 +1,5 @@
 /** The idempotency keys of an assignment that is not strict, which every worker and SDK derives alike. */
-import { createHash } from "node:crypto";
+import { deriveKey } from "../common/hash.js";
 import { InvalidRequest } from "../common/errors.js";
 import type { Usage } from "../keys/usage.js";
 import type { IssuedKey } from "../keys/writes.js";
@@ -9,13 +9,7 @@ export function stepKey(job: string, step: string): string {
   // An unpaired surrogate would be hashed like any other.
   if (typeof step !== "string" || /\p{Surrogate}/u.test(step))
     throw new InvalidRequest("invalid_field", `a step of the job ${job} must be a Unicode string`);
-  const hash = createHash("sha256").update("ringfence/derived-key/1\n");
-  for (const part of ["job", job, step]) {
-    const length = Buffer.alloc(8);
-    length.writeBigUInt64BE(BigInt(Buffer.byteLength(part)));
-    hash.update(length).update(part);
-  }
-  return hash.digest("hex").slice(0, 32);
+  return deriveKey("derived-key", ["job", job, step]);
 }
 
 /** After a run of rejected writes, the match is the oldest number. After reworded ones, it is among the newest. */

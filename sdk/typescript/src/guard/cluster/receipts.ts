@@ -1,5 +1,6 @@
 /** Signed records of decisions. They commit with the write, and reach the audit journal at least once. */
-import { type KeyObject, createHash } from "node:crypto";
+import { type KeyObject } from "node:crypto";
+import { sha256 } from "../../common/hash.js";
 import type { ClientBase, Pool } from "pg";
 import type { Client } from "../../client.js";
 import { ApiError } from "../../common/errors.js";
@@ -183,8 +184,4 @@ function forCluster(signed: string): object {
 function shorten(value: unknown): string {
   const line = String(value).replace(/\p{Control}/gu, " ");
   return line.slice(0, new TextEncoder().encodeInto(line, new Uint8Array(MAX_TEXT_BYTES)).read);
-}
-
-function sha256(text: string): string {
-  return createHash("sha256").update(text).digest("hex");
 }

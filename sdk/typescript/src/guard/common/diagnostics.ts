@@ -1,15 +1,11 @@
 /** Messages for the service's owner that are not failures, and so do not go to `onError`. */
-import { debuglog } from "node:util";
-import { logWarning, tolerateStderrErrors } from "../../common/log.js";
+import { logDebug, logWarning } from "../../common/log.js";
 
-const debug = debuglog("ringfence");
 const warnings = new Set<string>();
 
 /** Logs a decision, if `NODE_DEBUG` lists `ringfence`. */
 export function debugGuard(format: string, ...values: unknown[]): void {
-  if (!debug.enabled) return;
-  tolerateStderrErrors();
-  debug(`guard: ${format}`, ...values);
+  logDebug(`guard: ${format}`, ...values);
 }
 
 /** Warns once in each process. */

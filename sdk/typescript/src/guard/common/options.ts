@@ -1,12 +1,11 @@
 /** The guard's configuration. */
 import { type KeyObject, generateKeyPairSync } from "node:crypto";
 import type { ClientBase, Pool } from "pg";
+import { MAX_TIMER_MS } from "../../common/time.js";
 import type { Client } from "../../client.js";
 import type { Settings } from "../write/execution.js";
 import type { KeySet } from "../cluster/keys.js";
 import type { RecordSettings } from "../write/records.js";
-
-const MAX_TIMER_MS = 2 ** 31 - 1;
 
 /** The options of {@link Guard.connect}. */
 export interface GuardOptions extends Partial<RecordSettings> {

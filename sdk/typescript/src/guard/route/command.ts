@@ -1,5 +1,5 @@
 /** The command of a request. Every input that can change the effect is part of it, or is rejected. */
-import { createHash } from "node:crypto";
+import { sha256 } from "../../common/hash.js";
 import { type ShortForm, snapshot } from "../write/attempt.js";
 import { declaresBody, readBody } from "./body.js";
 import { parseFields } from "./form.js";
@@ -245,8 +245,4 @@ function conceal(name: string, value: unknown): unknown {
 
 function digest(value: unknown): string {
   return `sha256:${sha256(typeof value === "string" ? value : JSON.stringify(snapshot(value)))}`;
-}
-
-function sha256(data: string | Uint8Array): string {
-  return createHash("sha256").update(data).digest("hex");
 }

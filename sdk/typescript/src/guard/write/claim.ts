@@ -1,5 +1,5 @@
 /** The handler's view of a claimed external effect. */
-import { createHash } from "node:crypto";
+import { deriveKey } from "../../common/hash.js";
 import type { Attempt } from "./attempt.js";
 import type { GrantClaims } from "../cluster/verifier.js";
 
@@ -28,13 +28,7 @@ export class Claim {
   }
 }
 
-/** Equals the Rust guard's key. Length prefixes keep the parts unambiguous. */
+/** Equals the Rust guard's key. */
 export function stableKey({ iss, tenant, principal }: GrantClaims, key: string): string {
-  const hash = createHash("sha256").update("ringfence/stable-key/1\n");
-  for (const part of [iss, tenant, principal, key]) {
-    const length = Buffer.alloc(8);
-    length.writeBigUInt64BE(BigInt(Buffer.byteLength(part)));
-    hash.update(length).update(part);
-  }
-  return hash.digest("hex").slice(0, 32);
+  return deriveKey("stable-key", [iss, tenant, principal, key]);
 }
