@@ -1,4 +1,6 @@
-import { Api } from "./transport/api.js";
+import { ConfigurationError } from "./common/errors.js";
+import { rejectUnknown, type Scopes } from "./common/options.js";
+import type { AssignedJob } from "./common/types.js";
 import {
   assign,
   assignJob,
@@ -9,20 +11,18 @@ import {
   type TakeOptions,
 } from "./job/assignments.js";
 import { cancel, type CancelOptions, FailedTakes } from "./job/cancel.js";
-import { ConfigurationError } from "./common/errors.js";
+import { continueJob, type JobWaitOptions, waitUntilReady } from "./job/readiness.js";
 import { WriteKeys } from "./keys/writes.js";
 import type { TakenLease } from "./lease.js";
 import type { Revocations } from "./lease/revocations.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
-import { rejectUnknown, type Scopes } from "./common/options.js";
-import { type JobOptions, type JobResults, type PlannedJob, runJobs } from "./superseded/run-jobs.js";
-import { continueJob, type JobWaitOptions, waitUntilReady } from "./job/readiness.js";
 import { Run, type Work } from "./run.js";
+import { type JobOptions, type JobResults, type PlannedJob, runJobs } from "./superseded/run-jobs.js";
+import { Api } from "./transport/api.js";
 import { closedError, Nodes } from "./transport/nodes.js";
 import { Session } from "./transport/session.js";
 import { type ClientOptions, resolveSettings } from "./transport/settings.js";
 import { parseJson } from "./transport/wire.js";
-import type { AssignedJob } from "./common/types.js";
 
 export type { ClientOptions };
 

@@ -1,15 +1,15 @@
 import { randomUUID } from "node:crypto";
 import { ConfigurationError } from "./common/errors.js";
+import { rejectUnknown } from "./common/options.js";
+import { checkDuration, now, sleep } from "./common/time.js";
 import { observers } from "./job/observer.js";
 import { checkNotRefused } from "./job/refusals.js";
 import { checkStepRun, noteRequest } from "./job/step.js";
-import { replaceRejected } from "./superseded/rejected-keys.js";
 import { WAITABLE } from "./keys/usage.js";
 import { WriteKeys } from "./keys/writes.js";
 import { Lease } from "./lease.js";
 import { Attempt } from "./once/attempt.js";
 import { warnIfBlockedByCaller } from "./once/nesting.js";
-import { rejectUnknown } from "./common/options.js";
 import {
   type Fetch,
   isMcp,
@@ -23,7 +23,7 @@ import {
 } from "./request/prepare.js";
 import { type Adapter, send } from "./request/send.js";
 import type { Run } from "./run.js";
-import { checkDuration, now, sleep } from "./common/time.js";
+import { replaceRejected } from "./superseded/rejected-keys.js";
 
 /** The options of `guardFetch`. For a private CA, set `NODE_EXTRA_CA_CERTS`. */
 export interface FetchOptions {

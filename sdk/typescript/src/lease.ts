@@ -1,18 +1,18 @@
 import { ConfigurationError, isError, StepError } from "./common/errors.js";
+import { rejectUnknown } from "./common/options.js";
+import { now } from "./common/time.js";
+import type { LeaseInfo, PreviousHolder } from "./common/types.js";
 import type { History } from "./job/history.js";
 import { unrecordedWrite } from "./job/refusals.js";
 import type { Worker } from "./job/worker.js";
-import { stepKey } from "./superseded/counted-keys.js";
-import { noteWrite } from "./request/invocation.js";
-import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
-import { rejectUnknown } from "./common/options.js";
-import type { Run, Work } from "./run.js";
-import { now } from "./common/time.js";
-import { readGatewayUrl } from "./transport/directory.js";
-import { quoteKey } from "./transport/wire.js";
-import type { LeaseInfo, PreviousHolder } from "./common/types.js";
 import type { Holder } from "./lease/holder.js";
 import type { LeaseState } from "./lease/state.js";
+import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
+import { noteWrite } from "./request/invocation.js";
+import type { Run, Work } from "./run.js";
+import { stepKey } from "./superseded/counted-keys.js";
+import { readGatewayUrl } from "./transport/directory.js";
+import { quoteKey } from "./transport/wire.js";
 
 /** These would give a child process the worker's own tokens, or the run or the keys of another job. */
 const NOT_INHERITED = ["RINGFENCE_DIR", "RINGFENCE_JOIN", "RINGFENCE_JOB", "RINGFENCE_HISTORY_FILE"];

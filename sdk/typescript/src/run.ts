@@ -1,17 +1,17 @@
-import { Api } from "./transport/api.js";
 import type { Client } from "./client.js";
 import { STOP_ATTEMPT, warn } from "./common/errors.js";
+import type { Scopes } from "./common/options.js";
+import type { LeaseInfo } from "./common/types.js";
 import type { Worker } from "./job/worker.js";
 import type { WriteKeys } from "./keys/writes.js";
+import { Lease, TakenLease } from "./lease.js";
 import { Holder, type LeaseOptions } from "./lease/holder.js";
 import { isRunOver } from "./lease/keeper.js";
-import { Lease, TakenLease } from "./lease.js";
 import type { Revocations } from "./lease/revocations.js";
 import { once, type OnceFunction, type OnceOptions, type OnceWork } from "./once/once.js";
-import type { Scopes } from "./common/options.js";
+import { Api } from "./transport/api.js";
 import type { Reply } from "./transport/call.js";
 import { Session } from "./transport/session.js";
-import type { LeaseInfo } from "./common/types.js";
 
 export type Work<Handle, Result> = (handle: Handle) => Result | PromiseLike<Result>;
 

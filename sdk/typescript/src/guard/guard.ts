@@ -1,22 +1,22 @@
 /** The guard of one tenant in one PostgreSQL database. */
 import type { ClientBase, Pool } from "pg";
 import { logError } from "../common/log.js";
-import { Accounts } from "./route/accounts.js";
-import { evaluate, inTransaction } from "./database/database.js";
-import { Engine } from "./write/engine.js";
-import type { Settings } from "./write/execution.js";
 import type { Realm } from "./cluster/fences.js";
 import { type Reseeded, decideCluster, reseed } from "./cluster/history.js";
 import { Link } from "./cluster/link.js";
-import { Lookups } from "./route/lookup.js";
+import type { Verifier } from "./cluster/verifier.js";
 import { type GuardOptions, resolveSettings } from "./common/options.js";
-import { observe } from "./write/records.js";
 import type { Rejection } from "./common/rejection.js";
 import type { HandlerResult } from "./common/response.js";
+import { evaluate, inTransaction } from "./database/database.js";
 import { checkDatabase } from "./database/setup.js";
+import { Accounts } from "./route/accounts.js";
+import { Lookups } from "./route/lookup.js";
 import { UndeclaredRoutes } from "./route/undeclared.js";
+import { Engine } from "./write/engine.js";
+import type { Settings } from "./write/execution.js";
+import { observe } from "./write/records.js";
 import { type UnknownOperation, listUnknown, resolveUnknown } from "./write/unknown.js";
-import type { Verifier } from "./cluster/verifier.js";
 
 /** Rejects stale, out-of-scope and unapproved writes, and replays retries. */
 export class Guard {

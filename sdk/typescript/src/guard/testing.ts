@@ -1,10 +1,10 @@
 /** Grants for the tests of a guarded service, without a cluster. */
 import { generateKeyPairSync } from "node:crypto";
 import { isResourceId } from "../common/names.js";
-import type { Guard } from "./guard.js";
 import { signToken } from "./cluster/jws.js";
 import { type KeySet, Keys } from "./cluster/keys.js";
 import { Verifier } from "./cluster/verifier.js";
+import type { Guard } from "./guard.js";
 
 const CLUSTER = "cls_test";
 const LIFETIME_S = 3600;

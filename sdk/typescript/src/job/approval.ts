@@ -13,12 +13,12 @@ import {
   Stale,
   STOP_ATTEMPT,
 } from "../common/errors.js";
-import { isRunOver } from "../lease/keeper.js";
-import type { TakenLease } from "../lease.js";
 import { debugJob } from "../common/log.js";
+import { now, sleep } from "../common/time.js";
+import type { TakenLease } from "../lease.js";
+import { isRunOver } from "../lease/keeper.js";
 import { problemOf } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
-import { now, sleep } from "../common/time.js";
 
 export const STATEMENT = "Ringfence-Approval";
 const ONE_VERSION = /^(?:W\/)?"?([^",*\s]+)"?$/;

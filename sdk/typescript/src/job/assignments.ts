@@ -1,18 +1,18 @@
 import { randomUUID } from "node:crypto";
 import type { Client } from "../client.js";
 import { ForeignAssignment, hasCode, InvalidRequest, LeaseLost, STOP_ATTEMPT } from "../common/errors.js";
-import { declare } from "../request/route.js";
-import { Worker } from "./worker.js";
-import type { LeaseOptions } from "../lease/holder.js";
-import type { TakenLease } from "../lease.js";
-import { Revocations } from "../lease/revocations.js";
-import { finish, warnNotStrict } from "../superseded/assignments.js";
-import { takeovers } from "./takeover.js";
 import { rejectUnknown, type Scopes, writeSet } from "../common/options.js";
-import type { Run, Work } from "../run.js";
 import { checkDuration, now, sleep } from "../common/time.js";
-import type { Reply } from "../transport/call.js";
 import type { RunInfo } from "../common/types.js";
+import type { TakenLease } from "../lease.js";
+import type { LeaseOptions } from "../lease/holder.js";
+import { Revocations } from "../lease/revocations.js";
+import { declare } from "../request/route.js";
+import type { Run, Work } from "../run.js";
+import { finish, warnNotStrict } from "../superseded/assignments.js";
+import type { Reply } from "../transport/call.js";
+import { takeovers } from "./takeover.js";
+import { Worker } from "./worker.js";
 
 const MAX_QUEUE_WAIT_MS = 300_000;
 const RETRY_MS = 250;

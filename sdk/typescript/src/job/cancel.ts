@@ -1,8 +1,8 @@
 /** Canceling a job through one of its IDs. */
 import type { Client } from "../client.js";
 import { hasCode, warn } from "../common/errors.js";
-import type { CallOptions } from "../transport/session.js";
 import type { RunInfo } from "../common/types.js";
+import type { CallOptions } from "../transport/session.js";
 
 const MAX_FAILED_TAKES = 10_000;
 

@@ -1,11 +1,11 @@
 /** The events that a worker records in the history of its job. */
 import { createHash } from "node:crypto";
 import { warnOnce } from "../common/errors.js";
+import type { HistoryEntry } from "../common/types.js";
 import { type Evidence, isSuccess } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
-import { parseUrl } from "../request/url.js";
-import type { HistoryEntry } from "../common/types.js";
 import type { Route } from "../request/route.js";
+import { parseUrl } from "../request/url.js";
 
 export const READ_POSITION = "Ringfence-Read-Position";
 const MAX_CONDITION_BYTES = 256;

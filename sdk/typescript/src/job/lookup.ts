@@ -1,14 +1,14 @@
 /** The request with which a worker asks a guarded service which of the job's writes it has. */
 import { isError, messageOf, Unavailable } from "../common/errors.js";
-import type { TakenLease } from "../lease.js";
 import { debugJob } from "../common/log.js";
-import { problemOf } from "../request/evidence.js";
-import type { Fetch } from "../request/prepare.js";
-import { parseUrl } from "../request/url.js";
 import { backoffMs, now, sleep } from "../common/time.js";
 import type { OperationState } from "../common/types.js";
-import { guardOf } from "./events.js";
+import type { TakenLease } from "../lease.js";
+import { problemOf } from "../request/evidence.js";
+import type { Fetch } from "../request/prepare.js";
 import { type Part, split } from "../request/route.js";
+import { parseUrl } from "../request/url.js";
+import { guardOf } from "./events.js";
 
 const RETRY_FOR_MS = 3000;
 /** A guard first waits for any write of an earlier holder that is still open. */

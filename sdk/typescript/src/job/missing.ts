@@ -1,7 +1,7 @@
 import { debugJob } from "../common/log.js";
 import type { HistoryEntry } from "../common/types.js";
-import type { Recorder } from "./recorder.js";
 import { hasMark, SELECTS } from "../request/route.js";
+import type { Recorder } from "./recorder.js";
 
 /** The named, resumed writes that no lookup has found. An undeclared route can hide one, so its repeat keeps its key. */
 export class MissingWrites {

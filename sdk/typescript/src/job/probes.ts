@@ -5,10 +5,9 @@
  * service that has answered without any. Otherwise it probes after the write, which has used the token.
  */
 import { Unavailable } from "../common/errors.js";
-import type { TakenLease } from "../lease.js";
 import { debugJob } from "../common/log.js";
+import type { TakenLease } from "../lease.js";
 import type { Fetch } from "../request/prepare.js";
-import { type Access, lookUp, originOf } from "./lookup.js";
 import {
   counted,
   DATABASE,
@@ -22,6 +21,7 @@ import {
   routeOf,
   SELECTS,
 } from "../request/route.js";
+import { type Access, lookUp, originOf } from "./lookup.js";
 
 /** After this many probes have found nothing at an origin, the IDs in its responses show when to probe again. */
 const MAX_IDLE_PROBES = 3;

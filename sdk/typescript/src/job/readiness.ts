@@ -1,5 +1,4 @@
 /** Waiting until a job that has paused for approval is ready, and continuing it. */
-import { checkId, reserve } from "./assignments.js";
 import type { Client } from "../client.js";
 import {
   ApprovalPending,
@@ -15,6 +14,7 @@ import {
 import { rejectUnknown } from "../common/options.js";
 import { checkDuration, now, sleep } from "../common/time.js";
 import type { AssignedJob } from "../common/types.js";
+import { checkId, reserve } from "./assignments.js";
 
 const MIN_POLL_MS = 50;
 const MAX_POLL_MS = 2000;

@@ -6,18 +6,18 @@ import {
   STOP_ATTEMPT,
   Unavailable,
 } from "../common/errors.js";
-import { isRunOver } from "../lease/keeper.js";
-import type { TakenLease } from "../lease.js";
 import { debugJob } from "../common/log.js";
 import { now, sleep } from "../common/time.js";
 import type { AssignedJob, HistoryEntry } from "../common/types.js";
+import type { TakenLease } from "../lease.js";
+import { isRunOver } from "../lease/keeper.js";
+import type { Route } from "../request/route.js";
 import { addAdvice, type JobRecord, resolveCommand } from "./advice.js";
 import { DeferredBegins } from "./deferral.js";
 import type { Begin, Finding, HistoryEvent, HistoryUpdate } from "./events.js";
 import { KnownEntries } from "./known.js";
 import type { Access, LookupResult } from "./lookup.js";
 import { storedResponses } from "./responses.js";
-import type { Route } from "../request/route.js";
 import { type LookupOptions, Routing } from "./routing.js";
 
 /** Time that a gateway gets to report a write that is in flight. */

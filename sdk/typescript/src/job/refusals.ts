@@ -1,10 +1,10 @@
 /** The errors for a write that a strict job must not make. */
 import { randomUUID } from "node:crypto";
 import { Forbidden, fromProblem, StepError } from "../common/errors.js";
+import type { Problem } from "../common/types.js";
 import { markUnsent, problemOf } from "../request/evidence.js";
 import { isWrite, labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
-import type { Problem } from "../common/types.js";
 
 const BOTH_WAYS =
   'Either make it the one write of a named step, as in `await lease.step("notify-ann", "ann", notify)`, ' +

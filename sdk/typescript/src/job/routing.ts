@@ -1,11 +1,9 @@
 /** Sends each lookup to the database of its write, and knows when it cannot show that it has. */
 import { isDeepStrictEqual } from "node:util";
 import { warnOnce } from "../common/errors.js";
+import type { HistoryEntry } from "../common/types.js";
 import type { TakenLease } from "../lease.js";
 import type { Fetch, Prepared } from "../request/prepare.js";
-import type { HistoryEntry } from "../common/types.js";
-import { type Access, lookUp, type LookupResult, originOf } from "./lookup.js";
-import { databaseOf, ignoreOutage, Probes } from "./probes.js";
 import {
   counted,
   DATABASE,
@@ -22,6 +20,8 @@ import {
   SELECTS,
   storedParts,
 } from "../request/route.js";
+import { type Access, lookUp, type LookupResult, originOf } from "./lookup.js";
+import { databaseOf, ignoreOutage, Probes } from "./probes.js";
 
 const MAX_KEYS = 50;
 const CREDENTIAL_HEADER = /^(?!\?).*(auth|cookie|key|secret|session|token)/;

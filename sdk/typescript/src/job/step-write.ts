@@ -1,11 +1,11 @@
 import { ApprovalDenied, ApprovalPending, hasCode, OutcomeUnknown, StepError } from "../common/errors.js";
 import { debugJob } from "../common/log.js";
-import { findByKey } from "../transport/operations.js";
+import { now, sleep } from "../common/time.js";
+import type { HistoryEntry } from "../common/types.js";
 import { evidenceOf, evidenceOfError, isSuccess, markUnsent } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
-import { now, sleep } from "../common/time.js";
-import type { HistoryEntry } from "../common/types.js";
+import { findByKey } from "../transport/operations.js";
 import { addAdvice } from "./advice.js";
 import { claimFor, obtain, STATEMENT } from "./approval.js";
 import { type Finding, findingOf, targetOf, warnIfUnguarded, type Write } from "./events.js";

@@ -10,11 +10,11 @@ import {
   WriteRejected,
 } from "../common/errors.js";
 import { debugJob } from "../common/log.js";
+import type { HistoryEntry } from "../common/types.js";
 import { type Evidence, evidenceOf, evidenceOfError, isSuccess } from "../request/evidence.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
 import type { Run } from "../run.js";
-import type { HistoryEntry } from "../common/types.js";
 import { addAdvice, staleAdvice } from "./advice.js";
 import { type Begin, type End, type HistoryUpdate, staleCondition, targetOf } from "./events.js";
 import { observers } from "./observer.js";

@@ -2,8 +2,8 @@
 import { createHash } from "node:crypto";
 import { messageOf, StepError, warn } from "../common/errors.js";
 import { canonicalJson } from "../common/fingerprint.js";
-import type { Lease } from "../lease.js";
 import { decodeResult, encodeCommand, encodeResult } from "../common/values.js";
+import type { Lease } from "../lease.js";
 
 const MAX_RESULT_BYTES = 32 << 10;
 

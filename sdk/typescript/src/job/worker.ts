@@ -1,12 +1,12 @@
 import { randomUUID } from "node:crypto";
 import { InvalidRequest, StepError, warn } from "../common/errors.js";
-import type { StepOptions, TakenLease } from "../lease.js";
 import { debugJob } from "../common/log.js";
+import type { AssignedJob, HistoryEntry } from "../common/types.js";
+import type { StepOptions, TakenLease } from "../lease.js";
 import type { Attempt } from "../once/attempt.js";
 import { enclosingAttempts } from "../request/invocation.js";
 import { labelOf, type Prepared } from "../request/prepare.js";
 import type { Adapter } from "../request/send.js";
-import type { AssignedJob, HistoryEntry } from "../common/types.js";
 import { warnAboutSteps } from "./advice.js";
 import { type Begin, targetOf } from "./events.js";
 import { type History, historyOf } from "./history.js";

@@ -1,9 +1,9 @@
 import { randomUUID } from "node:crypto";
 import { InvalidRequest, warnOnce } from "../common/errors.js";
-import { counted, type Declared, isShard, isTenant, partsOf } from "../request/route.js";
-import { invocations } from "../request/invocation.js";
 import { type Evidence, evidenceOf, evidenceOfError } from "../request/evidence.js";
+import { invocations } from "../request/invocation.js";
 import { keyOf, labelOf, type Prepared } from "../request/prepare.js";
+import { counted, type Declared, isShard, isTenant, partsOf } from "../request/route.js";
 import type { Adapter } from "../request/send.js";
 import { JobKeys } from "../superseded/counted-keys.js";
 import { type Usage, usageOf } from "./usage.js";

@@ -1,9 +1,9 @@
 import { randomUUID } from "node:crypto";
 import { Conflict, LeaseLost, RingfenceError, warn } from "../common/errors.js";
 import { rejectUnknown, type Scopes, writeSet } from "../common/options.js";
+import type { LeaseInfo } from "../common/types.js";
 import type { Reply } from "../transport/call.js";
 import type { Session } from "../transport/session.js";
-import type { LeaseInfo } from "../common/types.js";
 import { isRunOver, Keeper } from "./keeper.js";
 import type { Revocations } from "./revocations.js";
 import { LeaseState } from "./state.js";

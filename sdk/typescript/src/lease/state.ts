@@ -1,7 +1,7 @@
 import { LeaseLost } from "../common/errors.js";
 import { now } from "../common/time.js";
-import type { Reply } from "../transport/call.js";
 import type { LeaseInfo } from "../common/types.js";
+import type { Reply } from "../transport/call.js";
 
 /** The share of the TTL by which the local deadline precedes the cluster's. */
 const MARGIN = 0.05;

@@ -1,8 +1,8 @@
+import type { Operation } from "../common/types.js";
 import type { Lease } from "../lease.js";
+import { noteWrite } from "../request/invocation.js";
 import type { Rejection } from "../request/send.js";
 import { quoteKey } from "../transport/wire.js";
-import type { Operation } from "../common/types.js";
-import { noteWrite } from "../request/invocation.js";
 
 /** One execution of a run-once function. */
 export class Attempt {

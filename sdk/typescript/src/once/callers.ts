@@ -1,8 +1,8 @@
 /** Detection of a call that still intends to execute a queued operation, which another command must not replace. */
-import type { Api } from "../transport/api.js";
 import { hasCode } from "../common/errors.js";
 import { sleep } from "../common/time.js";
 import type { LeaseInfo, Operation } from "../common/types.js";
+import type { Api } from "../transport/api.js";
 
 /** Time for a call in another process to get from its claim to its lease request. */
 const SECOND_LOOK_MS = 1000;

@@ -1,8 +1,8 @@
-import type { Api } from "../transport/api.js";
 import { ApprovalDenied, Conflict, hasCode, RingfenceError, Stale } from "../common/errors.js";
 import { fingerprint } from "../common/fingerprint.js";
-import type { BeforeClaim } from "../job/step.js";
 import type { Operation } from "../common/types.js";
+import type { BeforeClaim } from "../job/step.js";
+import type { Api } from "../transport/api.js";
 import { findByKey } from "../transport/operations.js";
 import { hasCaller } from "./callers.js";
 import type { Intent } from "./intent.js";

@@ -1,17 +1,17 @@
 import { randomUUID } from "node:crypto";
 import { Failed, hasCode, messageOf, NoEffect, OutcomeUnknown, Unavailable, warn } from "../common/errors.js";
+import type { Operation } from "../common/types.js";
 import type { OnceHooks } from "../job/step.js";
 import type { Lease } from "../lease.js";
+import { type Invocation, invocations } from "../request/invocation.js";
 import type { Rejection } from "../request/send.js";
 import type { Run } from "../run.js";
-import type { Operation } from "../common/types.js";
+import type { Records } from "../superseded/intent-records.js";
 import { Attempt } from "./attempt.js";
 import { cancelAsReplaced } from "./claims.js";
 import type { Context, Intent } from "./intent.js";
 import { hasLostResponse, isInterrupt } from "./interrupts.js";
-import { type Invocation, invocations } from "../request/invocation.js";
 import { type Outcome, replay, succeeded, unknown } from "./outcome.js";
-import type { Records } from "../superseded/intent-records.js";
 import { EXISTS, rejectionError, showsExistingObject } from "./rejections.js";
 import { report } from "./report.js";
 

@@ -1,10 +1,10 @@
 import type { Client } from "../client.js";
-import type { LeaseOptions } from "../lease/holder.js";
-import type { Lease } from "../lease.js";
-import type { Run } from "../run.js";
 import type { Approval, OperationRequest } from "../common/types.js";
-import type { Attempt } from "./attempt.js";
+import type { Lease } from "../lease.js";
+import type { LeaseOptions } from "../lease/holder.js";
+import type { Run } from "../run.js";
 import type { IntentStore } from "../superseded/intent-store.js";
+import type { Attempt } from "./attempt.js";
 
 /** The handles that exist already. An execution creates and ends the others. */
 export interface Context {

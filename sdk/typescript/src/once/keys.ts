@@ -1,6 +1,6 @@
 /** Idempotency keys that every process and SDK derives alike. */
-import { sha256 } from "../common/hash.js";
 import { canonicalJson } from "../common/fingerprint.js";
+import { sha256 } from "../common/hash.js";
 
 /** Returns the key of a slot that has no intent store. */
 export function slotKey(action: string, slot: string): string {

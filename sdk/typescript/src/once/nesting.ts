@@ -1,9 +1,9 @@
 /** Detection of a run-once call or a gateway write that is blocked by the run-once function that made it. */
 import { Conflict, RingfenceError, warnOnce } from "../common/errors.js";
-import { problemOf } from "../request/evidence.js";
 import type { OperationRequest } from "../common/types.js";
-import type { Attempt } from "./attempt.js";
+import { problemOf } from "../request/evidence.js";
 import { enclosingAttempts } from "../request/invocation.js";
+import type { Attempt } from "./attempt.js";
 
 /** Time for the outer function to return, in case it does not await the call. */
 export const NESTING_GRACE_MS = 1000;

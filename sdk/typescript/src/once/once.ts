@@ -1,14 +1,14 @@
 import { ConfigurationError, InvalidRequest, NoEffect, warn } from "../common/errors.js";
-import type { LeaseOptions } from "../lease/holder.js";
 import { rejectUnknown } from "../common/options.js";
 import { checkDuration } from "../common/time.js";
 import type { Approval } from "../common/types.js";
+import { encodeCommand, hasCommand } from "../common/values.js";
+import type { LeaseOptions } from "../lease/holder.js";
+import { IntentStore } from "../superseded/intent-store.js";
 import type { Attempt } from "./attempt.js";
 import { Execution } from "./execution.js";
 import { usesInstance } from "./instance.js";
 import type { Context } from "./intent.js";
-import { IntentStore } from "../superseded/intent-store.js";
-import { encodeCommand, hasCommand } from "../common/values.js";
 
 /** A field of a Python template, such as `{alert}` or `{order.id}`. */
 const PLACEHOLDER = /\{[a-z_]\w*(\.\w+|\[\w+\])*(![rsa])?\}/i;

@@ -1,8 +1,8 @@
 /** The outcome of a run-once function, and its forms for the caller and for the cluster. */
 import { Failed, Gone, OutcomeUnknown, warn } from "../common/errors.js";
 import type { Ending, Operation, OperationResult } from "../common/types.js";
-import type { Intent } from "./intent.js";
 import { decodeResult, encodeResult } from "../common/values.js";
+import type { Intent } from "./intent.js";
 
 /** The references of a result that the cluster does not have, from this client and from the Python client. */
 const OMITTED = ["the result is only in the executor's intent store", "result not stored"] as const;

@@ -6,8 +6,8 @@
  * therefore fails with that status, and keeps the result for a call that accepts it.
  */
 import { WriteRejected } from "../common/errors.js";
-import type { Rejection } from "../request/send.js";
 import type { Operation } from "../common/types.js";
+import type { Rejection } from "../request/send.js";
 
 export const EXISTS = 412;
 

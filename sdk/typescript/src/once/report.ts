@@ -1,8 +1,8 @@
-import type { Api } from "../transport/api.js";
 import { Busy, Forbidden, InvalidRequest, OutcomeUnknown, Unavailable, warn } from "../common/errors.js";
-import { isRunOver } from "../lease/keeper.js";
 import { now, sleep } from "../common/time.js";
 import type { Ending, OperationResult } from "../common/types.js";
+import { isRunOver } from "../lease/keeper.js";
+import type { Api } from "../transport/api.js";
 import { type Outcome, toResult } from "./outcome.js";
 
 /** Time for which to retry an outcome that exists nowhere else. */

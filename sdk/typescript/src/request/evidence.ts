@@ -1,6 +1,6 @@
 /** What a response or an error proves about the effect of a write. */
-import { parseJson } from "../transport/wire.js";
 import type { Problem } from "../common/types.js";
+import { parseJson } from "../transport/wire.js";
 
 /**
  * - `done`: the target has a success for the key, from this request or an earlier one.

@@ -2,8 +2,8 @@
 import { createHash } from "node:crypto";
 import { unescape } from "node:querystring";
 import { InvalidRequest } from "../common/errors.js";
-import { parseUrl } from "./url.js";
 import type { HistoryEntry } from "../common/types.js";
+import { parseUrl } from "./url.js";
 
 /** Leaves room for the marks within the cluster's limit. */
 const MAX_ROUTE_BYTES = 2000;

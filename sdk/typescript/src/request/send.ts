@@ -1,7 +1,7 @@
 import { hasCode, isError, messageOf, OutcomeUnknown } from "../common/errors.js";
 import type { Lease } from "../lease.js";
-import { noteWrite } from "./invocation.js";
 import { evidenceOf, markUnsent } from "./evidence.js";
+import { noteWrite } from "./invocation.js";
 import { type Fetch, isWrite, keyOf, labelOf, type Prepared, READS } from "./prepare.js";
 
 const CONNECT_ERRORS = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];

@@ -1,6 +1,6 @@
 /** The idempotency keys of an assignment that is not strict, which every worker and SDK derives alike. */
-import { deriveKey } from "../common/hash.js";
 import { InvalidRequest } from "../common/errors.js";
+import { deriveKey } from "../common/hash.js";
 import type { Usage } from "../keys/usage.js";
 import type { IssuedKey } from "../keys/writes.js";
 

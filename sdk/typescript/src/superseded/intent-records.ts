@@ -1,10 +1,10 @@
-import type { Api } from "../transport/api.js";
 import { Conflict } from "../common/errors.js";
 import { fingerprint } from "../common/fingerprint.js";
 import type { Operation } from "../common/types.js";
-import { findByKey, hasStarted } from "../transport/operations.js";
 import type { Intent } from "../once/intent.js";
 import type { Outcome } from "../once/outcome.js";
+import type { Api } from "../transport/api.js";
+import { findByKey, hasStarted } from "../transport/operations.js";
 import type { Binding, IntentStore, LaneId, Stored } from "./intent-store.js";
 
 interface Lane extends LaneId {

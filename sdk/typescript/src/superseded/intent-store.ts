@@ -3,9 +3,9 @@ import { readFile, rm } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import { messageOf, RingfenceError } from "../common/errors.js";
 import { checkDuration } from "../common/time.js";
+import type { Outcome } from "../once/outcome.js";
 import { parseJson } from "../transport/wire.js";
 import { createDirectory, createFile, ifExists, syncDirectory } from "./intent-files.js";
-import type { Outcome } from "../once/outcome.js";
 import { prune } from "./intent-prune.js";
 
 const FORMAT = 1;

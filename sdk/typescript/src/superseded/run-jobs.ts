@@ -1,11 +1,11 @@
 import { setMaxListeners } from "node:events";
 import type { Client } from "../client.js";
 import { InvalidRequest, JobsFailed } from "../common/errors.js";
-import type { LeaseOptions } from "../lease/holder.js";
-import type { Lease } from "../lease.js";
 import { type Scopes, writeSet } from "../common/options.js";
-import type { Work } from "../run.js";
 import type { Plan } from "../common/types.js";
+import type { Lease } from "../lease.js";
+import type { LeaseOptions } from "../lease/holder.js";
+import type { Work } from "../run.js";
 
 /** One job of `runJobs`, which is superseded by `Client.assignJob`. */
 export interface PlannedJob<T = unknown> {

@@ -1,7 +1,7 @@
+import type { WatchEvent } from "../common/types.js";
 import type { Session } from "./session.js";
 import { type Batch, follow } from "./stream.js";
 import { withQuery } from "./wire.js";
-import type { WatchEvent } from "../common/types.js";
 
 /** The options of an event stream. */
 export interface StreamOptions {

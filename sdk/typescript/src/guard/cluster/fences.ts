@@ -1,9 +1,9 @@
 /** Storage of the fences stream, so that revoked leases and withdrawn approvals fail before they expire. */
 import type { Pool } from "pg";
 import type { FenceEvent, Withdrawal } from "../../common/types.js";
-import type { Attempt } from "../write/attempt.js";
 import { DEADLINE_MS, evaluate, inTransaction } from "../database/database.js";
 import type { Refusal } from "../database/verdict.js";
+import type { Attempt } from "../write/attempt.js";
 
 /** Longer than any grant or approval statement is valid. */
 const RETENTION_MS = 2 * 3_600_000;

@@ -2,12 +2,12 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../client.js";
 import { messageOf } from "../../common/errors.js";
-import { Background } from "./background.js";
-import type { Engine } from "../write/engine.js";
-import { reportOtherClusters } from "./history.js";
-import { type KeySet, Keys } from "./keys.js";
 import { type GuardOptions, resolveSettings } from "../common/options.js";
 import { Rejection } from "../common/rejection.js";
+import type { Engine } from "../write/engine.js";
+import { Background } from "./background.js";
+import { reportOtherClusters } from "./history.js";
+import { type KeySet, Keys } from "./keys.js";
 import { Verifier } from "./verifier.js";
 
 const KEY_FETCH_TIMEOUT_MS = 5000;

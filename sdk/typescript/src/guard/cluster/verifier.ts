@@ -1,8 +1,8 @@
 /** Checks the signature, type, cluster and tenant of tokens. The SQL functions check everything else. */
 import type { KeyObject } from "node:crypto";
+import { Rejection } from "../common/rejection.js";
 import { type Token, TokenError, checkSignature, claimsOf, parseToken } from "./jws.js";
 import type { Keys } from "./keys.js";
-import { Rejection } from "../common/rejection.js";
 
 /** The verified claims of a grant. */
 export interface GrantClaims {

@@ -1,10 +1,10 @@
 /** The guard's configuration. */
 import { type KeyObject, generateKeyPairSync } from "node:crypto";
 import type { ClientBase, Pool } from "pg";
-import { MAX_TIMER_MS } from "../../common/time.js";
 import type { Client } from "../../client.js";
-import type { Settings } from "../write/execution.js";
+import { MAX_TIMER_MS } from "../../common/time.js";
 import type { KeySet } from "../cluster/keys.js";
+import type { Settings } from "../write/execution.js";
 import type { RecordSettings } from "../write/records.js";
 
 /** The options of {@link Guard.connect}. */

@@ -1,9 +1,9 @@
 /** The headers of a stored response, and the route that it belongs to. All guards share these rules. */
 import { createHash } from "node:crypto";
 import { unescape } from "node:querystring";
+import type { Verdict } from "../database/verdict.js";
 import { POSITION_HEADER } from "./headers.js";
 import type { GuardResponse } from "./response.js";
-import type { Verdict } from "../database/verdict.js";
 
 /** Stored among the headers, but never sent. The fingerprint omits the route, so that approvers can compute it. */
 export const ROUTE_HEADER = "ringfence-route";

@@ -1,9 +1,9 @@
 /** Transactions and error classes of `pg`. */
 import type { ClientBase, Pool, PoolClient } from "pg";
 import { parseJson } from "../../transport/wire.js";
+import { Rejection } from "../common/rejection.js";
 import type { Attempt } from "../write/attempt.js";
 import { Batch, type Step } from "./batch.js";
-import { Rejection } from "../common/rejection.js";
 import { type Refusal, rejectionFor } from "./verdict.js";
 
 /** Runs `work` in a `READ COMMITTED` transaction. Resolves after the commit, or rolls back and rejects. */

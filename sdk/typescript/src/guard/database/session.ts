@@ -1,5 +1,7 @@
 /** The guard's transaction as a handler sees it: it can nest transactions, but cannot end the guard's. */
 import type { ClientBase, PoolClient, QueryResult } from "pg";
+import { override } from "../common/held.js";
+import type { Rejection } from "../common/rejection.js";
 import { Autocommit, mentionsUnlock } from "./autocommit.js";
 import {
   asRejection,
@@ -8,11 +10,9 @@ import {
   raisedRefusal,
   unlockAfterTransaction,
 } from "./database.js";
-import { override } from "../common/held.js";
 import { withoutInterception } from "./interception.js";
 import { overlay } from "./pool.js";
 import { type Query, isSubmittable, textOf, watchingErrors, withConventions } from "./queries.js";
-import type { Rejection } from "../common/rejection.js";
 import { type Control, controlOf, endsTransaction } from "./statements.js";
 
 type Method = (...parameters: unknown[]) => unknown;

@@ -1,7 +1,7 @@
 /** The results of `ringfence.judge`, and the messages for its refusals. */
-import type { Attempt } from "../write/attempt.js";
 import { CODES, type RejectionCode } from "../common/codes.js";
 import { Rejection } from "../common/rejection.js";
+import type { Attempt } from "../write/attempt.js";
 
 export type Verdict = Permit | StoredResult | Refusal;
 

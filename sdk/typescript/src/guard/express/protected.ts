@@ -1,9 +1,9 @@
 /** Ordinary Express handlers on protected tables. */
 import type { IRouter, Request, RequestHandler, Response } from "express";
 import { PASSED_ON, sendResponse } from "../common/held.js";
-import type { ReadOptions } from "../route/position-options.js";
-import type { ReadPositions } from "../protection/positions.js";
 import { type WriteResult, encodeRejection } from "../common/response.js";
+import type { ReadPositions } from "../protection/positions.js";
+import type { ReadOptions } from "../route/position-options.js";
 import type { RouteTable } from "../table.js";
 
 const NOT_OUTERMOST =

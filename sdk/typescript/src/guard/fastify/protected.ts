@@ -1,11 +1,11 @@
 /** Ordinary Fastify handlers on protected tables. */
 import type { FastifyInstance, FastifyReply, FastifyRequest } from "fastify";
-import { send } from "./reply.js";
-import { prependHook } from "./patches.js";
-import type { ReadOptions } from "../route/position-options.js";
-import type { ReadPositions } from "../protection/positions.js";
 import { encodeRejection } from "../common/response.js";
+import type { ReadPositions } from "../protection/positions.js";
+import type { ReadOptions } from "../route/position-options.js";
 import type { RouteTable } from "../table.js";
+import { prependHook } from "./patches.js";
+import { send } from "./reply.js";
 
 /** Runs a handler until it has both returned and responded. The reply must be held. */
 export async function runOrdinary(handler: () => unknown, reply: FastifyReply): Promise<void> {

@@ -1,9 +1,9 @@
 /** The check of undeclared routes in Fastify. It follows all hooks, because any of them may authenticate. */
 import type { FastifyInstance } from "fastify";
-import { send } from "./reply.js";
-import { rootOf, wrapHandlers } from "./patches.js";
 import { encodeRejection } from "../common/response.js";
 import { type UndeclaredRoutes, isWrite } from "../route/undeclared.js";
+import { rootOf, wrapHandlers } from "./patches.js";
+import { send } from "./reply.js";
 
 /** The key in the `config` of a guarded route. */
 export const DECLARED = Symbol("ringfence.declared");

@@ -1,9 +1,9 @@
 /** The read positions in Hono's responses. */
 import type { Env, Hono } from "hono";
 import { POSITION_HEADER } from "../common/headers.js";
-import { OUTCOME_HEADER, type ReadPositions } from "../protection/positions.js";
 import { Rejection } from "../common/rejection.js";
 import { encodeRejection } from "../common/response.js";
+import { OUTCOME_HEADER, type ReadPositions } from "../protection/positions.js";
 import type { RequestHead } from "../route/undeclared.js";
 
 const arrived = new WeakSet<Request>();

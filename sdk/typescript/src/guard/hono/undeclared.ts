@@ -1,8 +1,8 @@
 /** The check of undeclared routes in Hono. Any handler can authenticate or serve the write, so it precedes each. */
 import type { Context, Env, Hono, MiddlewareHandler } from "hono";
-import { type Matches, routeOf, withMatcher } from "./lookups.js";
 import { Rejection } from "../common/rejection.js";
 import { type UndeclaredRoutes, isWrite } from "../route/undeclared.js";
+import { type Matches, routeOf, withMatcher } from "./lookups.js";
 
 const served = new WeakSet<object>();
 

@@ -1,9 +1,9 @@
 /** The versions of protected resources in the responses to reads. */
 import { unescape } from "node:querystring";
-import { evaluate } from "../database/database.js";
-import type { Engine } from "../write/engine.js";
 import { RESOURCE_HEADER } from "../common/replays.js";
+import { evaluate } from "../database/database.js";
 import { pathOf, patternOf, validResourceOf, wrongPath } from "../route/route.js";
+import type { Engine } from "../write/engine.js";
 
 /** Returns no headers if the resource is absent, or if its version cannot be read. The read is served anyway. */
 export async function readEtag(engine: Engine, resource: string): Promise<Record<string, string>> {

@@ -5,15 +5,15 @@
  * already loaded, which the response does not show.
  */
 import type { ServerResponse } from "node:http";
-import { hasGuardHeader } from "../route/accounts.js";
+import { POSITION_HEADER } from "../common/headers.js";
+import { Rejection } from "../common/rejection.js";
 import { evaluate } from "../database/database.js";
+import type { Guard } from "../guard.js";
+import { hasGuardHeader } from "../route/accounts.js";
+import { LOOKUP_HEADER } from "../route/lookup.js";
+import type { RequestHead } from "../route/undeclared.js";
 import type { Engine } from "../write/engine.js";
 import type { matchReads } from "./etags.js";
-import type { Guard } from "../guard.js";
-import { POSITION_HEADER } from "../common/headers.js";
-import { LOOKUP_HEADER } from "../route/lookup.js";
-import { Rejection } from "../common/rejection.js";
-import type { RequestHead } from "../route/undeclared.js";
 
 /** The gateway asks with a header that does not get an undeclared POST rejected. */
 const WANT_HEADER = "want-ringfence-read-position";

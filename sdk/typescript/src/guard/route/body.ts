@@ -1,9 +1,9 @@
 /** The request body of a guarded route. */
 import { Readable } from "node:stream";
-import { parseForm } from "./form.js";
 import { type RequestHeaders, header } from "../common/headers.js";
-import { parseJson } from "./json.js";
 import { Rejection } from "../common/rejection.js";
+import { parseForm } from "./form.js";
+import { parseJson } from "./json.js";
 
 export const DEFAULT_MAX_BODY_BYTES = 1024 * 1024;
 const FORM = "application/x-www-form-urlencoded";

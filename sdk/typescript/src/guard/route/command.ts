@@ -1,12 +1,12 @@
 /** The command of a request. Every input that can change the effect is part of it, or is rejected. */
 import { sha256 } from "../../common/hash.js";
+import { header } from "../common/headers.js";
+import { Rejection } from "../common/rejection.js";
 import { type ShortForm, snapshot } from "../write/attempt.js";
 import { declaresBody, readBody } from "./body.js";
 import { parseFields } from "./form.js";
-import { header } from "../common/headers.js";
 import { type Parameter, ParameterCheck, copyMembers } from "./parameters.js";
 import { type Member, watchReads } from "./reads.js";
-import { Rejection } from "../common/rejection.js";
 import type { GuardRequest } from "./request.js";
 import { type CommonRouteOptions, PROTOCOL_HEADER, parameters } from "./route.js";
 import { applySchema, asInvalidField, isSchema } from "./schema.js";

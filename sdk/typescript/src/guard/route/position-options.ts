@@ -1,7 +1,7 @@
 /** A route's use of read positions. */
-import type { Attempt } from "../write/attempt.js";
 import type { Report } from "../cluster/background.js";
 import { Rejection } from "../common/rejection.js";
+import type { Attempt } from "../write/attempt.js";
 
 /** The options of a protected route that concern read positions. */
 export interface PositionOptions<Command> {

@@ -1,7 +1,7 @@
 /** A request as a framework's adapter passes it to the guard. */
 import type { ServerResponse } from "node:http";
-import type { RequestBody } from "./body.js";
 import type { RequestHeaders } from "../common/headers.js";
+import type { RequestBody } from "./body.js";
 
 /** The parts of an HTTP request that the guard needs. */
 export interface GuardRequest {

@@ -1,11 +1,11 @@
 /** The parts of a response that follow from the route's declaration. */
-import type { Attempt } from "../write/attempt.js";
 import { MissingVersion } from "../common/preconditions.js";
 import { Rejection } from "../common/rejection.js";
 import { RESOURCE_HEADER } from "../common/replays.js";
 import { type GuardResponse, encodeRejection } from "../common/response.js";
-import type { PublishedRoute } from "./route.js";
 import { isAboutPositions } from "../database/verdict.js";
+import type { Attempt } from "../write/attempt.js";
+import type { PublishedRoute } from "./route.js";
 
 /** Names the route's resource on a successful write, unless the response may describe another one. */
 export function namingResource(

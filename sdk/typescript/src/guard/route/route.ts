@@ -1,16 +1,16 @@
 /** The declaration of a guarded route, and its published form. */
 import type { ClientBase } from "pg";
 import { isResourceId, resourceId } from "../../common/names.js";
-import type { HeaderRules } from "../write/attempt.js";
-import type { BodyOptions } from "./body.js";
-import type { Claim } from "../write/claim.js";
-import { ACTION, PARAMETER, wrongFurther } from "./further.js";
 import { checkNames, checkRange } from "../common/options.js";
-import { type PositionOptions, wrongPositions } from "./position-options.js";
 import type { Version } from "../common/preconditions.js";
 import { Rejection } from "../common/rejection.js";
-import type { GuardRequest } from "./request.js";
 import type { HandlerResult } from "../common/response.js";
+import type { HeaderRules } from "../write/attempt.js";
+import type { Claim } from "../write/claim.js";
+import type { BodyOptions } from "./body.js";
+import { ACTION, PARAMETER, wrongFurther } from "./further.js";
+import { type PositionOptions, wrongPositions } from "./position-options.js";
+import type { GuardRequest } from "./request.js";
 import { type StandardSchema, isSchema } from "./schema.js";
 
 const PATH = /^(\/(:\w+|[^/:*?+(){}\\]*))*(\/\*\w+)?$/;

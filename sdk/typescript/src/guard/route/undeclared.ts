@@ -1,8 +1,8 @@
 /** Agents' writes to the routes that are not guarded. */
-import type { Accounts } from "./accounts.js";
 import { debugGuard, warnAboutSetup } from "../common/diagnostics.js";
 import { type RequestHeaders, header } from "../common/headers.js";
 import { Rejection } from "../common/rejection.js";
+import type { Accounts } from "./accounts.js";
 import { pathOf, templateOf } from "./route.js";
 
 const ENTRY = /^([A-Z]+) (?=\/)((?:\/(?:\{\w+\}|[^\s/{}*?#]*))*(?:\/\{\*\w+\})?)$/;

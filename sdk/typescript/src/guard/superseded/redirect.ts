@@ -4,18 +4,18 @@
  */
 import type { Client, ClientBase, Pool, PoolClient } from "pg";
 import { logError } from "../../common/log.js";
-import { Connections } from "./connections.js";
 import { debugGuard, warnAboutSetup } from "../common/diagnostics.js";
-import { Join } from "../database/join.js";
 import { type Interceptor, intercepting } from "../database/interception.js";
-import { patchPg } from "./patches/pg.js";
-import { patchPrisma } from "./patches/prisma.js";
-import { patchSequelize } from "./patches/sequelize.js";
+import { Join } from "../database/join.js";
 import { type Query, type Send, isSubmittable, textOf, withConventions } from "../database/queries.js";
 import { ReadOnlyConnection } from "../database/read-only.js";
 import { ROLLED_BACK } from "../database/request-databases.js";
 import type { Session } from "../database/session.js";
 import { asLocalSettings, controlOf, isSettingCall } from "../database/statements.js";
+import { Connections } from "./connections.js";
+import { patchPg } from "./patches/pg.js";
+import { patchPrisma } from "./patches/prisma.js";
+import { patchSequelize } from "./patches/sequelize.js";
 
 const SUPERSEDED =
   "protected routes redirect the statements of `pg` by their asynchronous context, which is superseded. A " +

@@ -1,7 +1,7 @@
 /** Validation of a request before it reaches the database. */
 import { CommandError, canonicalJson, fingerprint } from "../../common/fingerprint.js";
 import { isResourceId } from "../../common/names.js";
-import type { Further } from "../route/further.js";
+import type { ApprovalClaims, GrantClaims, Verifier } from "../cluster/verifier.js";
 import {
   POSITION_HEADER,
   type RequestHeaders,
@@ -10,10 +10,10 @@ import {
   parseKey,
   parsePreview,
 } from "../common/headers.js";
-import type { PositionOptions } from "../route/position-options.js";
 import { type Expected, hasPrecondition, MissingVersion, parseExpected } from "../common/preconditions.js";
 import { Rejection } from "../common/rejection.js";
-import type { ApprovalClaims, GrantClaims, Verifier } from "../cluster/verifier.js";
+import type { Further } from "../route/further.js";
+import type { PositionOptions } from "../route/position-options.js";
 
 const MAX_BUSINESS_KEY_BYTES = 255;
 

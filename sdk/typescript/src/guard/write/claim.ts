@@ -1,7 +1,7 @@
 /** The handler's view of a claimed external effect. */
 import { deriveKey } from "../../common/hash.js";
-import type { Attempt } from "./attempt.js";
 import type { GrantClaims } from "../cluster/verifier.js";
+import type { Attempt } from "./attempt.js";
 
 /** The permission to perform an external effect once. It was committed before the handler was called. */
 export class Claim {

@@ -1,14 +1,7 @@
 /** An external effect after its claim: the look-up, the call and the recording of the outcome. */
 import type { ClientBase } from "pg";
-import type { Attempt } from "./attempt.js";
-import { Claim } from "./claim.js";
-import type { RejectionCode } from "../common/codes.js";
-import { inTransaction } from "../database/database.js";
-import type { Engine } from "./engine.js";
-import type { Claimed, Settings } from "./execution.js";
-import { performProtected } from "./protected-effect.js";
 import { type Decision, type Subject, queueReceipt, rejected } from "../cluster/receipts.js";
-import { type Ending, OperationRecord } from "./records.js";
+import type { RejectionCode } from "../common/codes.js";
 import { FinalRejection, Rejection } from "../common/rejection.js";
 import {
   type GuardResponse,
@@ -19,7 +12,14 @@ import {
   withOutcome,
   withPosition,
 } from "../common/response.js";
+import { inTransaction } from "../database/database.js";
 import type { Permit } from "../database/verdict.js";
+import type { Attempt } from "./attempt.js";
+import { Claim } from "./claim.js";
+import type { Engine } from "./engine.js";
+import type { Claimed, Settings } from "./execution.js";
+import { performProtected } from "./protected-effect.js";
+import { type Ending, OperationRecord } from "./records.js";
 
 /** These codes do not say that nothing happened. */
 const INCONCLUSIVE: RejectionCode[] = ["internal", "outcome_uncertain", "outcome_unknown"];

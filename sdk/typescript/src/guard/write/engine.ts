@@ -1,7 +1,10 @@
 /** The transaction around an attempt, and the handling of its failure. */
 import type { ClientBase, Pool } from "pg";
-import type { Attempt } from "./attempt.js";
 import type { Report } from "../cluster/background.js";
+import { PendingEvents } from "../cluster/fences.js";
+import { queueReceipt, rejected } from "../cluster/receipts.js";
+import { Rejection } from "../common/rejection.js";
+import type { GuardResponse } from "../common/response.js";
 import {
   type Commit,
   DEADLINE_MS,
@@ -11,16 +14,13 @@ import {
   isOutage,
   provesRollback,
 } from "../database/database.js";
-import { type Claimed, Execution, type Handler, type Outcome, type Settings } from "./execution.js";
-import { PendingEvents } from "../cluster/fences.js";
+import { RequestDatabases } from "../database/request-databases.js";
 import { RoutedPool } from "../superseded/routed-pool.js";
+import type { Attempt } from "./attempt.js";
+import { type Claimed, Execution, type Handler, type Outcome, type Settings } from "./execution.js";
 import { ResourceQueues } from "./queues.js";
-import { queueReceipt, rejected } from "../cluster/receipts.js";
 import { RecentWrites } from "./recent.js";
 import { OperationRecord, observe, observeIncarnation } from "./records.js";
-import { Rejection } from "../common/rejection.js";
-import { RequestDatabases } from "../database/request-databases.js";
-import type { GuardResponse } from "../common/response.js";
 
 const DEFAULT_POOL_SIZE = 10;
 

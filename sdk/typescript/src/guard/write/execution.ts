@@ -1,14 +1,8 @@
 /** One attempt within its transaction: admission, the handler, the stored response and the receipt. */
 import type { KeyObject } from "node:crypto";
 import type { ClientBase } from "pg";
-import type { Attempt } from "./attempt.js";
-import { Batch } from "../database/batch.js";
-import { type Commit, asRejection, evaluate, raisedRefusal } from "../database/database.js";
 import type { PendingEvents } from "../cluster/fences.js";
-import { type HandlerServices, runHandler } from "./handler.js";
 import { type Decision, queueReceipt, receiptStep, rejected } from "../cluster/receipts.js";
-import type { RecentWrites } from "./recent.js";
-import { type Ending, OperationRecord, type RecordSettings, observe } from "./records.js";
 import { FinalRejection, Rejection } from "../common/rejection.js";
 import { sentHeaders } from "../common/replays.js";
 import {
@@ -20,8 +14,9 @@ import {
   withOutcome,
   withPosition,
 } from "../common/response.js";
+import { Batch } from "../database/batch.js";
+import { type Commit, asRejection, evaluate, raisedRefusal } from "../database/database.js";
 import { Session } from "../database/session.js";
-import { enterEitherForm } from "./short-form.js";
 import {
   claimMembers,
   type Permit,
@@ -32,6 +27,11 @@ import {
   isAboutPositions,
   rejectionFor,
 } from "../database/verdict.js";
+import type { Attempt } from "./attempt.js";
+import { type HandlerServices, runHandler } from "./handler.js";
+import type { RecentWrites } from "./recent.js";
+import { type Ending, OperationRecord, type RecordSettings, observe } from "./records.js";
+import { enterEitherForm } from "./short-form.js";
 import { Write } from "./write.js";
 
 export type Handler = (write: Write) => Promise<WriteResult>;

@@ -1,10 +1,10 @@
 /** The call of a handler within the guard's transaction. */
+import type { GuardResponse } from "../common/response.js";
+import { Join } from "../database/join.js";
+import { HAS_ENDED, type Session } from "../database/session.js";
+import { Redirect } from "../superseded/redirect.js";
 import type { Attempt } from "./attempt.js";
 import type { Engine } from "./engine.js";
-import { Join } from "../database/join.js";
-import { Redirect } from "../superseded/redirect.js";
-import type { GuardResponse } from "../common/response.js";
-import { HAS_ENDED, type Session } from "../database/session.js";
 
 export type HandlerServices = Pick<Engine, "pool" | "settings" | "routed" | "databases">;
 

@@ -1,15 +1,15 @@
 /** The handler of an external effect on a protected route. Its changes commit together with the outcome. */
-import type { Attempt } from "./attempt.js";
-import { Batch } from "../database/batch.js";
-import type { Claim } from "./claim.js";
-import { inTransaction } from "../database/database.js";
-import type { Engine } from "./engine.js";
-import { runHandler } from "./handler.js";
 import { queueReceipt } from "../cluster/receipts.js";
-import { OperationRecord } from "./records.js";
 import { type GuardResponse, type WriteResult, encodeResult, withPosition } from "../common/response.js";
+import { Batch } from "../database/batch.js";
+import { inTransaction } from "../database/database.js";
 import { Session } from "../database/session.js";
 import type { Permit } from "../database/verdict.js";
+import type { Attempt } from "./attempt.js";
+import type { Claim } from "./claim.js";
+import type { Engine } from "./engine.js";
+import { runHandler } from "./handler.js";
+import { OperationRecord } from "./records.js";
 
 /** Returns the recorded response. An error does not show whether the handler has called its provider. */
 export async function performProtected(

@@ -6,9 +6,9 @@
  */
 import { subscribe } from "node:diagnostics_channel";
 import type { ClientBase } from "pg";
-import type { Attempt } from "./attempt.js";
-import { evaluate } from "../database/database.js";
 import { Rejection } from "../common/rejection.js";
+import { evaluate } from "../database/database.js";
+import type { Attempt } from "./attempt.js";
 import { foldSpelling } from "./spellings.js";
 
 /** A record is dated before its commit. The timeout for idle transactions ends the gap after 10 s. */

@@ -1,13 +1,13 @@
 /** Calls of the SQL functions for one attempt. All fencing, idempotency and approval rules live in them. */
 import type { ClientBase } from "pg";
-import { Batch, type Step } from "../database/batch.js";
-import { evaluate } from "../database/database.js";
 import type { Subject } from "../cluster/receipts.js";
+import type { GrantClaims } from "../cluster/verifier.js";
 import { RESOURCE_HEADER, checkRoute, storedHeaders } from "../common/replays.js";
 import { type GuardResponse, withVersion } from "../common/response.js";
-import { foldSpelling } from "./spellings.js";
+import { Batch, type Step } from "../database/batch.js";
+import { evaluate } from "../database/database.js";
 import type { Permit, Verdict } from "../database/verdict.js";
-import type { GrantClaims } from "../cluster/verifier.js";
+import { foldSpelling } from "./spellings.js";
 
 const ENTER = "SELECT ringfence.enter($1, $2, NULL)::text AS verdict, current_setting('role') AS role";
 const COMPLETE = "SELECT ringfence.complete($1, $2, $3, $4, $5, $6, $7)";

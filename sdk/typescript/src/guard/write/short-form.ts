@@ -2,9 +2,9 @@
  * Records and approvals that have the short form of a command. That form omits every parameter whose value occurs
  * in the result of `command`. Older guards stored it, and a caller may compute it to request an approval.
  */
-import type { Attempt } from "./attempt.js";
 import { COMMAND_HEADER } from "../common/replays.js";
 import type { Verdict } from "../database/verdict.js";
+import type { Attempt } from "./attempt.js";
 
 /** Calls `enter` for the full form, and again for the short one if the key's record or the approval has that. */
 export async function enterEitherForm(

@@ -1,13 +1,13 @@
 /** External effects with an unknown outcome, and their manual resolution. */
-import { stableKey } from "./claim.js";
-import { evaluate, inTransaction } from "../database/database.js";
-import { settle, settlementOf } from "./effect.js";
-import type { Engine } from "./engine.js";
 import type { Realm } from "../cluster/fences.js";
+import type { GrantClaims } from "../cluster/verifier.js";
 import { checkRange } from "../common/options.js";
 import { Rejection } from "../common/rejection.js";
 import { type HandlerResult, asResult } from "../common/response.js";
-import type { GrantClaims } from "../cluster/verifier.js";
+import { evaluate, inTransaction } from "../database/database.js";
+import { stableKey } from "./claim.js";
+import { settle, settlementOf } from "./effect.js";
+import type { Engine } from "./engine.js";
 
 const COLUMNS = `cluster, principal, key, resource, action, fingerprint, run, lease, fence, approval, reference, begun,
   deadline_unix_ms, ringfence.state_at(operations, now) AS state, deadline_unix_ms - now AS left_ms`;

@@ -1,11 +1,11 @@
 /** The handler's view of an admitted write. */
 import type { ClientBase, QueryResultRow } from "pg";
-import type { Attempt } from "./attempt.js";
+import type { GrantClaims } from "../cluster/verifier.js";
 import { type Version, MissingVersion, versionText } from "../common/preconditions.js";
-import type { EarlyRead } from "./recent.js";
 import { Rejection } from "../common/rejection.js";
 import type { Session } from "../database/session.js";
-import type { GrantClaims } from "../cluster/verifier.js";
+import type { Attempt } from "./attempt.js";
+import type { EarlyRead } from "./recent.js";
 
 /** An SQL statement and the values of its parameters. */
 export type Statement = readonly [sql: string, values?: unknown[]];

@@ -4,11 +4,11 @@
  */
 import type { ClientBase, Pool, PoolClient } from "pg";
 import { debugGuard, warnAboutSetup } from "../../common/diagnostics.js";
-import { currentInterceptor, withoutInterception } from "../../database/interception.js";
-import { inContext } from "../routed-pool.js";
-import type { Send } from "../../database/queries.js";
-import { noteSettingNames } from "../setting-names.js";
 import { loadedModules, ownerOf } from "../../common/modules.js";
+import { currentInterceptor, withoutInterception } from "../../database/interception.js";
+import type { Send } from "../../database/queries.js";
+import { inContext } from "../routed-pool.js";
+import { noteSettingNames } from "../setting-names.js";
 
 type Method = (this: never, ...parameters: unknown[]) => unknown;
 type Prototype = Record<string, Method>;
