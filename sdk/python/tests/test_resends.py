@@ -4,8 +4,8 @@ import pytest
 
 from ringfence import Conflict
 from ringfence._common.dual import block
-from ringfence._keys.write_keys import job_key
 from ringfence._request.resends import MAX_RESENDS, Resends
+from ringfence._superseded.job_numbers import job_key
 
 from .support import problem, response
 

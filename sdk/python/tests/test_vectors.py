@@ -5,7 +5,7 @@ import pytest
 import requests
 
 from ringfence._keys.route import Route, RoutingNames, parts_of
-from ringfence._keys.write_keys import job_key
+from ringfence._superseded.job_numbers import job_key
 from ringfence.fingerprint import InexactNumberError, fingerprint
 from ringfence.guard import Rejection, Request
 from ringfence.names import resource_id, scope

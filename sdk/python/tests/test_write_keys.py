@@ -6,7 +6,8 @@ import pytest
 
 from ringfence import InvalidRequest
 from ringfence._keys.route import Part
-from ringfence._keys.write_keys import Identity, Outcome, WriteKeys, job_key
+from ringfence._keys.write_keys import Identity, Outcome, WriteKeys
+from ringfence._superseded.job_numbers import job_key
 
 POST = Identity("POST", "/orders", "body", operation="", tenant=(), route=(), location=(), shard=())
 PUT = replace(POST, method="PUT")

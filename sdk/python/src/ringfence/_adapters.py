@@ -12,10 +12,10 @@ from ._common.io import has_running_loop
 from ._common.time import Duration, seconds
 from ._handles import AsyncRun, BaseLease, Run
 from ._job.assignment import current_takeover
-from ._job.context import RUNNING_STEPS, current_step, note_request, refuse_unnamed, step_of, unnamed
 from ._job.exchanges import JobExchange, exchange_for
-from ._job.observer import note_read
+from ._job.observer import note_read, note_request
 from ._lease.evidence import CURRENT_WRITES
+from ._lease.step_context import RUNNING_STEPS, current_step, refuse_unnamed, step_of, unnamed
 from ._lease.view import LeaseView
 from ._request.attempt import CURRENT, Attempt, current_attempt
 from ._request.bodies import keep_async_body, keep_body

@@ -12,13 +12,13 @@ from ._common.types import WriteSet, entries, grant_field, present
 from ._job.assignment import Takeover
 from ._job.call import run_step
 from ._job.history import History
-from ._keys.write_keys import job_key
 from ._lease.hold import AsyncLostEvent
 from ._lease.lease import LeaseState
 from ._lease.run import RunState
 from ._lease.view import LeaseView
 from ._once.decorator import RunsOnce
 from ._once.execution import Owner
+from ._superseded.job_numbers import job_key
 from ._transport.api import Api, AsyncApi, BlockingApi
 from ._transport.session import Session
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 import requests
 import ringfence
-from ringfence._keys.write_keys import job_key
+from ringfence._superseded.job_numbers import job_key
 
 from harness import wait_until
 from harness.gateway import DROP, Gateway, Reply

@@ -14,12 +14,12 @@ from .._lease import process_exit
 from .._lease.keeper import loss_reason
 from .._lease.lease import MAX_WAIT_S, POLL_S, RETRY_S, LeaseState
 from .._lease.run import RunState
+from .._lease.step_context import current_step
 from .._transport.directory import read_gateway_url
 from .._transport.session import Call, Reply, Session, new_key
 from ..errors import AssignmentCanceled, AssignmentPaused, Error, InvalidRequest, StepError
 from .assignment_ids import path_of
 from .cancel import FailedTakes
-from .context import current_step
 from .job import StrictJob
 from .lookup import Lookups
 

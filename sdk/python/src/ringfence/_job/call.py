@@ -7,11 +7,11 @@ from typing import Any
 
 from .._common.log import log
 from .._common.types import Json
+from .._lease.step_context import CURRENT_STEP, RUNNING_STEPS, current_step
 from .._transport.session import Session
 from .._transport.uninterrupted import uninterrupted
 from ..errors import Error, InvalidRequest, OutcomeUnknown, StepError
 from .advice import add_advice, stale_advice
-from .context import CURRENT_STEP, RUNNING_STEPS, current_step
 from .job import StrictJob, needs_settling
 from .records import Begin, End, Entry
 from .step import UNRECORDED, Step

@@ -14,7 +14,7 @@ from .._common.time import now
 from .._common.types import Json
 from .._keys.route import Route, parts_of
 from .._lease.lease import RETRY_S
-from .._once.claim import find
+from .._lease.step_context import refuse, refuse_unnamed, unnamed
 from .._request.exchange import KEY, Exchange, identity_of, is_write, key_of, watch_send
 from .._request.redirects import trace_of
 from .._request.responses import (
@@ -25,6 +25,7 @@ from .._request.responses import (
     is_gateway_read,
     is_success,
 )
+from .._transport.operations import find
 from .._transport.session import key_header, new_key
 from ..errors import (
     AlreadyWritten,
@@ -38,7 +39,6 @@ from ..errors import (
 )
 from .advice import add_advice
 from .approval import STATEMENT, claim_for, obtain
-from .context import refuse, refuse_unnamed, unnamed
 from .job import StrictJob
 from .lookup import origin_of
 from .observer import OBSERVER, Resend, note_read

@@ -5,6 +5,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from .._lease.step_context import current_step
+
 if TYPE_CHECKING:
     from .records import Begin
 
@@ -30,6 +32,13 @@ class Observer:
 
 
 OBSERVER: ContextVar[Observer | None] = ContextVar("ringfence_observer", default=None)
+
+
+def note_request() -> None:
+    if step := current_step():
+        step.has_made_request = True
+    if observer := OBSERVER.get():
+        observer.has_made_request = observer.has_met_outage = True
 
 
 def note_read(request: Any, response: Any, is_gateway: bool) -> None:

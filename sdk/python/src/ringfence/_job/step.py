@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from .._keys.route import Route
+from .._lease.step_context import unnamed
 from .._request.responses import READ_POSITION
 from .._transport.session import Session
 from ..errors import Error, OutcomeUnknown, StepError, WriteRejected
-from .context import unnamed
 from .job import StrictJob
 from .observer import StepRunner
 from .records import Entry, Finding, Write

@@ -8,7 +8,6 @@ An equal request for another shard keeps the key, which suits both of its meanin
 replayed as a retry, and in another one it is executed as a write of its own.
 """
 
-import hashlib
 import threading
 from collections import defaultdict
 from collections.abc import Callable
@@ -23,13 +22,6 @@ from ..errors import InvalidRequest
 from .route import Parts
 
 MAX_UNSETTLED = 1024
-
-
-def job_key(job: str, step: str) -> str:
-    digest = hashlib.sha256(b"ringfence/derived-key/1\n")
-    for part in (b"job", job.encode(), step.encode()):
-        digest.update(len(part).to_bytes(8, "big") + part)
-    return digest.hexdigest()[:32]
 
 
 class Outcome(Enum):
@@ -97,10 +89,6 @@ class Write:
         if self.position and identity != self.identity:
             self.position.is_rebuilt = True
         return Write(identity, self.key, self.position, self.id, is_retry=True, context=self.context)
-
-
-def _key_at(job: str, identity: Identity, position: Position) -> str:
-    return job_key(job, f"{identity.series} {position.number}")
 
 
 def _ambiguous(earlier: Write, identity: Identity) -> InvalidRequest:
@@ -197,7 +185,7 @@ class WriteKeys:
             else:
                 has_moved = position.on_conflict(has_failed=outcome is Outcome.SPENT)
             if has_moved:
-                write.key, write.is_retry = _key_at(self.job, write.identity, position), False
+                write.key, write.is_retry = position.key(self.job, write.identity.series), False
             return has_moved
 
     def settle(self, write: Write, outcome: Outcome) -> None:
@@ -237,7 +225,7 @@ class WriteKeys:
         if not self.job:
             return Write(identity, new_key())
         position = Position(self._series[identity.series])
-        return Write(identity, _key_at(self.job, identity, position), position)
+        return Write(identity, position.key(self.job, identity.series), position)
 
     def _add(self, write: Write) -> Write:
         self._unsettled[write.id] = write

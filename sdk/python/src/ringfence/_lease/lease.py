@@ -5,7 +5,6 @@ from dataclasses import replace
 
 from .._common.time import now
 from .._common.types import Json
-from .._job.context import current_step, refuse_unnamed, unnamed
 from .._transport.session import Call, Reply, Session, key_header, new_key
 from ..errors import Conflict, Error, InvalidRequest, LeaseLost
 from . import process_exit
@@ -13,6 +12,7 @@ from .evidence import count_write
 from .hold import Hold, usable_until
 from .keeper import loss_reason
 from .run import RunState
+from .step_context import current_step, refuse_unnamed, unnamed
 
 MAX_WAIT_S = 300
 # Short polls detect a hung node, which closes no connection.

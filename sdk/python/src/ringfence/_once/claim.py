@@ -8,7 +8,8 @@ only the last can have an effect.
 from dataclasses import dataclass
 
 from .._common.types import Json
-from .._job.context import current_step
+from .._lease.step_context import current_step
+from .._transport.operations import find
 from .._transport.session import Session
 from ..errors import Conflict, Error
 from .callers import has_caller
@@ -90,12 +91,6 @@ async def follow(session: Session, intent: Intent, operation: Json, may_preempt:
         # This requests a new approval if the first one can no longer be used.
         operation = await _post_claim(session, intent, operation["key"])
     return Claim(operation, is_own=False, may_execute=is_same, may_preempt=may_preempt and not is_same)
-
-
-async def find(session: Session, key: str) -> Json | None:
-    """Return the caller's operation with a key."""
-    found = [operation async for operation in session.pages("/v1/operations", key=key)]
-    return found[0] if found else None
 
 
 async def continuation(session: Session, intent: Intent, canceled: Json) -> str | None:

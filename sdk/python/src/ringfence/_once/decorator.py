@@ -14,7 +14,7 @@ from .._common.dual import block
 from .._common.time import Duration, millis, seconds
 from .._common.types import Approval, Json, present
 from .._job.assignment import current_takeover
-from .._job.context import refuse_unnamed, step_of, unnamed
+from .._lease.step_context import refuse_unnamed, step_of, unnamed
 from .._superseded.store import IntentStore
 from .._transport.config import File
 from .._values.frameworks import asks_for_another_call

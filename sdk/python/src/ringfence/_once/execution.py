@@ -9,18 +9,19 @@ from typing import Any
 from .._common.log import log
 from .._common.time import now
 from .._common.types import Json, Scope, entries
-from .._job.context import current_step
 from .._lease.lease import RETRY_S, LeaseState
 from .._lease.run import RunState
+from .._lease.step_context import current_step
 from .._request.nesting import check_not_nested
 from .._superseded.store_records import History, Records
 from .._transport.api import wait_for_approval
+from .._transport.operations import error_about
 from .._transport.session import Session, new_key
 from .._values.results import Unreadable, failure_of, value_of
 from ..errors import Busy, Conflict, Error, Failed, Gone, OutcomeUnknown, Stale
 from .claim import WITHOUT_EFFECT, Claim, business_key_holder, claim, continuation, follow
 from .executor import Executor, report, warn_unreported
-from .intent import Intent, derive_key, error_about, unknown
+from .intent import Intent, derive_key, unknown
 from .rejections import EXISTS, has_found_existing_object, rejection_error, replayed_rejection
 
 # A run that the SDK creates must outlast any function. Its lease still expires if the process dies.

@@ -9,11 +9,11 @@ from typing import Any, cast
 from .._common.log import log
 from .._common.time import now
 from .._common.types import Json, Operation
-from .._job.context import current_step
 from .._lease.evidence import Evidence, count_write
 from .._lease.hold import AsyncLostEvent
 from .._lease.lease import RETRY_S, LeaseState
 from .._lease.run import run_of
+from .._lease.step_context import current_step
 from .._lease.view import LeaseView
 from .._request.attempt import CURRENT, Attempt
 from .._request.nesting import enclosing

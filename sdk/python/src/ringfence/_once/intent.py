@@ -11,6 +11,7 @@ from .._common.log import log
 from .._common.time import Duration
 from .._common.types import Approval, Json
 from .._superseded.store import IntentStore
+from .._transport.operations import error_about
 from ..errors import Conflict, Error, InvalidRequest, OutcomeUnknown
 from ..fingerprint import fingerprint
 
@@ -74,12 +75,6 @@ class Intent:
 def derive_key(first: str, second: str) -> str:
     """Return the key for an action and a slot, or for the successor of a key and its canceled operation."""
     return "once-" + hashlib.sha256(rfc8785.dumps([first, second])).hexdigest()
-
-
-def error_about(operation: Json, kind: type[Error], message: str, code: str | None = None) -> Error:
-    error = kind(f"operation {operation['id']} {message}", code=code, problem={"operation": operation["id"]})
-    error.key = operation.get("key")
-    return error
 
 
 def unknown(operation: Json) -> Error:

@@ -12,7 +12,7 @@ from .._common.io import has_running_loop
 from .._common.log import warn_once
 from .._common.types import Json
 from .._lease.lease import LeaseState
-from .._once.intent import error_about
+from .._transport.operations import error_about
 from .._transport.session import Session
 from ..errors import Conflict
 from .responses import field_of

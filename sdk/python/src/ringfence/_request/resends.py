@@ -9,8 +9,8 @@ import anyio
 
 from .._common.dual import block
 from .._common.time import now
-from .._keys.write_keys import job_key
 from .._lease.run import RunState
+from .._superseded.job_numbers import job_key
 from .._transport.session import Call, route
 from ..errors import Error
 from .exchange import CODED, Exchange

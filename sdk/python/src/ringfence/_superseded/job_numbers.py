@@ -1,14 +1,22 @@
-"""Numbers a job's writes to one method and path, so that another worker repeats their keys.
+"""Numbers a non-strict assignment's writes to one method and path, so that a retry repeats their keys.
 
 A rejected write passes its number on. On the next worker, it therefore conflicts with the write that took the
 number, just as a reworded write conflicts with its original. The two look alike, so the number stays
 unmatched, and later writes try it before they take a new one. Trying a used key has no effect.
 """
 
+import hashlib
 import itertools
 
 # After a run of rejected writes, the match is the oldest number. After reworded ones, it is among the newest.
 CANDIDATES_PER_END = 3
+
+
+def job_key(job: str, step: str) -> str:
+    digest = hashlib.sha256(b"ringfence/derived-key/1\n")
+    for part in (b"job", job.encode(), step.encode()):
+        digest.update(len(part).to_bytes(8, "big") + part)
+    return digest.hexdigest()[:32]
 
 
 class Series:
@@ -36,6 +44,9 @@ class Position:
         free = itertools.filterfalse(self._series.used.__contains__, itertools.count(1))
         self.number = next(free) if self._is_own else self._candidates.pop(0)
         self._series.used.add(self.number)
+
+    def key(self, job: str, series: str) -> str:
+        return job_key(job, f"{series} {self.number}")
 
     def on_conflict(self, has_failed: bool) -> bool:
         """Note that another write has the number. Return whether this one has moved to another."""

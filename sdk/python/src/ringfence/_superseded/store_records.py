@@ -7,11 +7,14 @@ subdirectory.
 """
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from .._common.types import Json
-from .._once.intent import Intent
 from ..errors import Conflict
 from .store import IntentStore, Record
+
+if TYPE_CHECKING:
+    from .._once.intent import Intent
 
 _EVIDENCE = ("started", "ending")
 
@@ -29,7 +32,7 @@ class History:
 class Records:
     """All methods block, including the constructor."""
 
-    def __init__(self, store: IntentStore, intent: Intent, cluster: str) -> None:
+    def __init__(self, store: IntentStore, intent: "Intent", cluster: str) -> None:
         self._root, self._intent, self._slot, self._cluster = store, intent, intent.name, cluster
         self._command = intent.fingerprint("")
         self._store = self._locate()

@@ -23,7 +23,7 @@ from ..errors import ConfigurationError, InvalidRequest, Unavailable
 from ..names import is_resource_id
 from ._cluster.background import Background
 from ._cluster.keys import APPROVAL, GRANT, Keys
-from ._cluster.link import LinkPool
+from ._cluster.link import LinkPool, Realm
 from ._cluster.receipts import Receipts
 from ._cluster.revocations import Revocations
 from ._cluster.starter import Starter
@@ -464,7 +464,7 @@ class Guard:
             self._keys.refetch()
         return self._keys.verify(GRANT, grant)
 
-    def _realm(self) -> recovery.Realm:
+    def _realm(self) -> Realm:
         self._start()
         assert self._keys.cluster
         return self._keys.cluster, self._keys.tenant

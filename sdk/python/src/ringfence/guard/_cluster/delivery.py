@@ -3,9 +3,8 @@
 from ... import Client
 from ..._common.log import guard_log as log
 from ...errors import InvalidRequest
-from .._write.recovery import Realm
 from . import receipts
-from .link import Link
+from .link import Link, Realm
 
 # A deadline after the key reserves the receipt for 20 s, so that other processes do not send it too.
 _RESERVE = """

@@ -9,8 +9,7 @@ from ... import Batch, Client, Stream
 from ..._common.log import guard_log as log
 from ..._transport.stream import SILENCE_S
 from .._common.rejection import Json
-from .._write.recovery import Realm
-from .link import Link
+from .link import Link, Realm
 from .revocations import Revocations, is_revocation
 
 _MAX_EVENTS_PER_CALL = 1000

@@ -15,6 +15,9 @@ from .._database.connection import DEADLINE_S, Connection, Source, connect
 _LOCK_TIMEOUT = "SELECT set_config('lock_timeout', '3s', true);"
 _POOL_SIZE = 4
 
+Realm = tuple[str, str]
+"""The cluster's ID and the tenant."""
+
 
 class Link:
     """Connects on demand, and again after any failure."""

@@ -7,15 +7,17 @@ import hashlib
 import json
 import re
 from datetime import datetime, timezone
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import rfc8785
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from .._common.rejection import Json
 from .._database.database import Database
-from .._write.attempt import Attempt
 from .keys import decode, encode, jws_header
+
+if TYPE_CHECKING:
+    from .._write.attempt import Attempt
 
 TOPIC = "ringfence/receipts"
 MAX_CHANGED_FIELDS = 64
@@ -50,7 +52,7 @@ class Receipts:
         await db.value(_INSERT, cluster, claims["tenant"], TOPIC, _hex(signed)[:32], signed)
 
 
-def claims_of_attempt(attempt: Attempt, stage: str) -> Json:
+def claims_of_attempt(attempt: "Attempt", stage: str) -> Json:
     grant, request = attempt.grant, attempt.request
     return {
         **{name: grant[name] for name in ("tenant", "principal", "lease", "fence")},

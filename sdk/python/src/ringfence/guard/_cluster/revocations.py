@@ -2,9 +2,12 @@
 
 import threading
 from collections import OrderedDict
+from typing import TYPE_CHECKING
 
 from .._common.rejection import Json
-from .._write.attempt import Attempt
+
+if TYPE_CHECKING:
+    from .._write.attempt import Attempt
 
 _MAX_REVOCATIONS = 65536
 
@@ -26,7 +29,7 @@ class Revocations:
             while len(self._end_fences) > _MAX_REVOCATIONS:
                 self._end_fences.popitem(last=False)
 
-    def overrule(self, attempt: Attempt, verdict: Json) -> Json:
+    def overrule(self, attempt: "Attempt", verdict: Json) -> Json:
         """Return the verdict that the database would have reached with these events."""
         if verdict["verdict"] != "permitted" and not verdict.get("failover"):
             return verdict

@@ -8,13 +8,15 @@ import functools
 import types
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar, TypeVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
 
 from ..._common.log import guard_log as log
 from ...names import resource_id
 from .._common.messages import version_headers
-from .._guard import Guard
 from .positions import DirectRead
+
+if TYPE_CHECKING:
+    from .._guard import Guard
 
 Handler = TypeVar("Handler", bound=Callable[..., Any])
 
@@ -67,7 +69,7 @@ def read_of(view: object) -> TaggedRead | None:
     return getattr(view, _READ, None)
 
 
-def etag(guard: Guard, resource: str, *, direct: bool = False) -> Callable[[Handler], Handler]:
+def etag(guard: "Guard", resource: str, *, direct: bool = False) -> Callable[[Handler], Handler]:
     """Add the version of a protected resource to a successful read. Put this below the route's decorator.
 
     `resource` is a format string over the path parameters. The application must call `install`.

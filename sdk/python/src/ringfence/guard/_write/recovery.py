@@ -7,6 +7,7 @@ import psycopg
 
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError, InvalidRequest
+from .._cluster.link import Realm
 from .._cluster.receipts import Receipts, claims_of_record
 from .._common.messages import Response
 from .._common.rejection import Json, Rejection
@@ -39,8 +40,6 @@ _UNDECIDED = (
     "`SELECT ringfence.decide_cluster('%(own)s', '%(tenant)s', '%(cluster)s', 'adopt')`; "
     "if their keys may run again, use `discard` instead of `adopt`"
 )
-
-Realm = tuple[str, str]
 
 
 @dataclass(frozen=True)
