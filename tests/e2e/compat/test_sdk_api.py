@@ -151,12 +151,12 @@ def test_changes_to_the_typescript_api_are_reported(baseline, tmp_path):
         ("dist/index.d.ts", "canonicalJson, ", "", "*: removed or changed: *canonicalJson*"),
         (
             "dist/guard/index.d.ts",
-            'export { migrate } from "./database/migrate.js";',
+            'export { migrate } from "./migrate.js";',
             "",
             "*: removed*migrate*",
         ),
         (
-            "dist/superseded/intent-store.d.ts",
+            "dist/once/store.d.ts",
             "key(slot: string)",
             "key(slot: number)",
             "IntentStore: removed*key(*",
