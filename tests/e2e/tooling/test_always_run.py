@@ -14,7 +14,7 @@ from harness.selection import UNMATCHED, always_runs
 
 TABLE = tomllib.loads((REPOSITORY / ROOT / "always_run.toml").read_text())
 ADAPTERS = {name: case for kind in TABLE["adapters"].values() for name, case in kind.items()}
-CASES = {*TABLE["guarantees"].values(), *ADAPTERS.values()}
+CASES = {*TABLE["guarantees"].values(), *TABLE["races"].values(), *ADAPTERS.values()}
 
 NOT_ADAPTERS = {
     # Libraries that the Python SDK uses itself, or that belong to a listed framework.

@@ -24,7 +24,6 @@ def collide(cluster, example, directory, routes, *flags):
     return {outcome["scene"]: outcome["verdict"] for outcome in outcomes}
 
 
-@pytest.mark.matrix
 def test_handler_checks_versions_atomically(cluster, example, tmp_path):
     """tests/e2e/guard/conformance runs the scenarios that the guard decides."""
     verdicts = collide(cluster, example, tmp_path, ROUTES, "--scenario=race", "--scenario=create-race")

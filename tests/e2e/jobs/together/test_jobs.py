@@ -151,7 +151,6 @@ def test_a_receipt_that_two_replicas_deliver_is_one_change(testbed: Testbed) -> 
     assert testbed.changes(run) == {"product/1": 2}
 
 
-@pytest.mark.matrix
 def test_many_jobs_hold_a_collection_and_lose_no_update(testbed: Testbed, cleanup: ExitStack) -> None:
     product = testbed.products.add()
     pairs = [
