@@ -20,6 +20,7 @@ import { checkUndeclared, declareRoute } from "./express/undeclared.js";
 import type { Guard } from "./guard.js";
 import { sendResponse } from "./common/held.js";
 import type { ReadOptions } from "./route/position-options.js";
+import { RefusedLookups } from "./route/refused-lookups.js";
 import { ReadPositions } from "./protection/positions.js";
 import type { Rejection } from "./common/rejection.js";
 import { type WriteResult, encodeRejection } from "./common/response.js";
@@ -78,6 +79,7 @@ export function guardRoutes(app: IRouter, guard: Guard): GuardedRoutes {
   table.positions = ReadPositions.of(app, (positions) => carryPositions(app, positions));
   app.get(DISCOVERY_PATH, (_req, res) => void res.json(table.discovery()));
   routeLookups(app);
+  RefusedLookups.of(app).add(guard);
   if (guard.undeclared.isEnabled) checkUndeclared(app, guard.undeclared);
   return routes;
 }

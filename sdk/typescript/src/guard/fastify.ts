@@ -11,6 +11,7 @@ import { DECLARED, checkUndeclared } from "./fastify/undeclared.js";
 import type { Guard } from "./guard.js";
 import { rootOf } from "./fastify/patches.js";
 import type { ReadOptions } from "./route/position-options.js";
+import { RefusedLookups } from "./route/refused-lookups.js";
 import { ReadPositions } from "./protection/positions.js";
 import { Rejection } from "./common/rejection.js";
 import { type HandlerResult, encodeRejection } from "./common/response.js";
@@ -77,6 +78,7 @@ export function guardRoutes(app: FastifyInstance, guard: Guard): FastifyRoutes {
   const routes = new FastifyRoutes(app, table);
   table.positions = ReadPositions.of(rootOf(app), (positions) => carryPositions(rootOf(app), positions));
   app.get(DISCOVERY_PATH, () => table.discovery());
+  RefusedLookups.of(rootOf(app)).add(guard);
   if (guard.undeclared.isEnabled) checkUndeclared(app, guard.undeclared);
   return routes;
 }

@@ -10,9 +10,11 @@ import { tagReads } from "./hono/etags.js";
 import { answerLookups, hasLookups, routeLookups } from "./hono/lookups.js";
 import { carryPositions } from "./hono/positions.js";
 import { checkUndeclared, isServed } from "./hono/undeclared.js";
+import type { Lookups } from "./route/lookup.js";
 import type { ReadOptions } from "./route/position-options.js";
 import { ReadPositions } from "./protection/positions.js";
 import type { Rejection } from "./common/rejection.js";
+import { RefusedLookups } from "./route/refused-lookups.js";
 import type { GuardRequest } from "./route/request.js";
 import { type GuardResponse, type HandlerResult, encodeRejection } from "./common/response.js";
 import {
@@ -61,7 +63,8 @@ export function guardRoutes<E extends Env>(app: Hono<E>, guard: Guard): HonoRout
   const table = new RouteTable<Context<E>>(guard);
   const routes = new HonoRoutes(app, table, "", app);
   app.get(DISCOVERY_PATH, (c) => c.json(table.discovery()));
-  routeLookups(app);
+  routeLookups(app, sendLookup);
+  RefusedLookups.of(app).add(guard);
   if (guard.undeclared.isEnabled) checkUndeclared(app, guard.undeclared, sendRejection);
   table.positions = ReadPositions.of(app);
   carryPositions(app, table.positions);
@@ -186,11 +189,7 @@ class HonoRoutes<E extends Env> {
     };
     const pattern = wildcard ? path.replace(/\*(\w+)$/, ":$1{.+}") : path;
     for (const each of [...middleware, serve]) this.app.on(method, pattern, each);
-    answerLookups(serve, {
-      middleware: middleware.length,
-      answer: async (c, isCertain) =>
-        respond(c, await this.table.guard.lookups.answer(c.req.header(), isCertain, c)),
-    });
+    answerLookups(serve, { middleware: middleware.length, guard: this.table.guard });
   }
 }
 
@@ -268,6 +267,10 @@ function holding(handler: TableHandler): TableHandler {
 
 function valuesOf(headers: Headers): Record<string, string | string[]> {
   return { ...Object.fromEntries(headers), "set-cookie": headers.getSetCookie() };
+}
+
+async function sendLookup(c: Context, lookups: Lookups, isCertain: boolean): Promise<Response> {
+  return respond(c, await lookups.answer(c.req.header(), isCertain, c));
 }
 
 function respond(c: Context, { status, headers, body }: GuardResponse): Response {

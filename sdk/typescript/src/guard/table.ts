@@ -25,6 +25,7 @@ import {
   type CommonRouteOptions,
   EFFECT_KINDS,
   type EffectRouteOptions,
+  METHODS,
   type Method,
   type ProtectedOptions,
   type PublishedRoute,
@@ -183,7 +184,10 @@ export class RouteTable<Context = void> {
     this.#hasLookups = true;
     return async (request) => {
       const { method, url = "", headers } = request;
-      const isGuarded = lookupMethods(method, headers).some((each) => this.#endpoints.has(find(each, url)));
+      const methods = lookupMethods(method, headers);
+      const isGuarded = METHODS.some(
+        (each) => methods.includes(each) && this.#endpoints.has(find(each, url)),
+      );
       return isGuarded ? this.guard.lookups.answer(headers, true, request) : undefined;
     };
   }

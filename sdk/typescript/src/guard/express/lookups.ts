@@ -44,6 +44,7 @@ interface Search {
 
 const guarded = new WeakMap<Route, Lookups>();
 const intercepted = new WeakSet<Router>();
+const refused = new WeakMap<Request, Lookups>();
 const searches = new WeakMap<Request, Search>();
 const standIns = new WeakSet<object>();
 
@@ -52,6 +53,11 @@ export function answerLookups(app: IRouter, lookups: Lookups): void {
   const route = routerOf(app as Application)?.stack.at(-1)?.route;
   if (route) guarded.set(route, lookups);
   routeLookups(app);
+}
+
+/** Lets a guard answer this lookup unless a guarded route does, because it refuses the write on all other routes. */
+export function answerIfUndeclared(req: Request, lookups: Lookups): void {
+  refused.set(req, lookups);
 }
 
 /** Routes the lookups that enter an application or a router. */
@@ -89,10 +95,15 @@ function intercept(router: Router): void {
     const methods = lookupMethods(req.method, req.headers ?? {}).map((method) => method.toLowerCase());
     if (methods.length === 0) return handle.call(router, req, res, done);
 
+    // If no route has the write's method, the outermost router answers after all of its middleware.
+    const refuser = searches.has(req) ? undefined : refused.get(req);
+    const end: NextFunction = (error?: unknown) =>
+      refuser && !error ? respond(refuser, true, req, res, done) : done(error);
+
     const search = searches.get(req) ?? { methods, routers: new Set(), isCertain: true };
     searches.set(req, search);
     search.routers.add(router);
-    handle.call(viewOf(router, search), req, res, done);
+    handle.call(viewOf(router, search), req, res, end);
   };
 }
 
@@ -144,6 +155,9 @@ function viewOfRoute(layer: Layer, route: Route, search: Search): Layer[] {
   const handle: Handler = (req, res, next) => {
     const lookups = guarded.get(route);
     if (lookups) return answer(lookups, search, req, res, next);
+    const refuser = refused.get(req);
+    if (refuser) return respond(refuser, true, req, res, next);
+
     search.isCertain = false;
     req.route = route;
     next();
@@ -154,17 +168,20 @@ function viewOfRoute(layer: Layer, route: Route, search: Search): Layer[] {
 function answer(lookups: Lookups, search: Search, ...[req, res, next]: Parameters<Handler>): void {
   const routers = routeOuterLookups(req);
   if (routers.every((router) => search.routers.has(router))) {
-    lookups
-      .answer(req.headers, search.isCertain, req)
-      .then((response) => sendResponse(res, response))
-      .catch(next);
-    return;
+    return respond(lookups, search.isCertain, req, res, next);
   }
 
   // An outer application has routed this lookup as a read. Start again, because it may have a route for the write.
   for (const router of routers) search.routers.add(router);
   Object.assign(req, { url: req.originalUrl, baseUrl: "", route: undefined });
   routers[0]!.handle(req, res, next);
+}
+
+function respond(lookups: Lookups, isCertain: boolean, ...[req, res, next]: Parameters<Handler>): void {
+  lookups
+    .answer(req.headers, isCertain, req)
+    .then((response) => sendResponse(res, response))
+    .catch(next);
 }
 
 function derive<T extends object>(original: T, changes: Partial<T>): T {

@@ -4,10 +4,12 @@
  */
 import type { IRouter, NextFunction, Request, Response } from "express";
 import { debugGuard, warnAboutSetup } from "../common/diagnostics.js";
-import { type Route, isGuarded, routerOf } from "./lookups.js";
+import { type Route, answerIfUndeclared, isGuarded, routerOf } from "./lookups.js";
 import { sendResponse } from "../common/held.js";
 import { ownerOf } from "../common/modules.js";
 import { encodeRejection } from "../common/response.js";
+import { lookupMethods } from "../route/lookup.js";
+import { RefusedLookups } from "../route/refused-lookups.js";
 import { pathOf, templateOf } from "../route/route.js";
 import {
   NOT_SERVED,
@@ -48,7 +50,13 @@ export function checkUndeclared(app: IRouter, undeclared: UndeclaredRoutes): voi
   entry.handle = (req, res, next) => {
     const outer = visits.get(req) ?? [];
     visits.set(req, [...outer, { app, undeclared, url: req.url }]);
-    if (!next) return handle.call(app, req, res);
+    if (!next) {
+      // An outer application could serve the write itself, so only the one that is served knows its fate.
+      const [method] = lookupMethods(req.method, req.headers);
+      const lookups = method && RefusedLookups.of(app).find(method, req.url);
+      if (lookups) answerIfUndeclared(req, lookups);
+      return handle.call(app, req, res);
+    }
 
     warnAboutSetup(NOT_SERVED);
     handle.call(app, req, res, (error?: unknown) => {

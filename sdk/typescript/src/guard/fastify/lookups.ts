@@ -4,6 +4,7 @@ import type { FastifyInstance, FastifyRequest } from "fastify";
 import { send } from "./reply.js";
 import { type Lookups, lookupMethods } from "../route/lookup.js";
 import { rootOf } from "./patches.js";
+import { RefusedLookups } from "../route/refused-lookups.js";
 import type { Method } from "../route/route.js";
 
 const PARAMETER = /:(\w+)|\*$/g;
@@ -31,13 +32,22 @@ export class LookupRouter {
   private constructor(private readonly root: FastifyInstance) {
     // This is the last stage before the schema of a GET route could reject the lookup.
     root.addHook("preValidation", (request, reply, done) => {
-      const route = this.#find(request);
-      if (!route) return done();
-      route.lookups
-        .answer(request.headers, this.#isCertain(route), request)
+      const refuser = this.#refuserOf(request);
+      const route = refuser ? undefined : this.#find(request);
+      const lookups = refuser ?? route?.lookups;
+      if (!lookups) return done();
+
+      lookups
+        .answer(request.headers, !route || this.#isCertain(route), request)
         .then((response) => void send(reply, response))
         .catch(done);
     });
+  }
+
+  /** Whichever route has got the write, this guard has refused or recorded it. It does not check an unknown path. */
+  #refuserOf({ method, headers, url }: FastifyRequest): Lookups | undefined {
+    const routed = lookupMethods(method, headers).find((each) => this.root.findRoute({ method: each, url }));
+    return routed ? RefusedLookups.of(this.root).find(routed, url) : undefined;
   }
 
   #find({ method, headers, url }: FastifyRequest): LookupRoute | undefined {

@@ -3,14 +3,18 @@
  * specific to the write's method. Only the application that is served knows all of them.
  */
 import type { Context, Env, Hono } from "hono";
-import { LOOKUP_HEADER, lookupMethods } from "../route/lookup.js";
+import type { Guard } from "../guard.js";
+import { LOOKUP_HEADER, type Lookups, lookupMethods } from "../route/lookup.js";
+import { RefusedLookups } from "../route/refused-lookups.js";
 
 /** A guarded route. */
 interface LookupRoute {
   /** The number of its own middleware functions. */
   middleware: number;
-  answer(c: Context, isCertain: boolean): Promise<Response>;
+  guard: Guard;
 }
+
+type SendLookup = (c: Context, lookups: Lookups, isCertain: boolean) => Promise<Response>;
 
 /** The result of a Hono router: the matching handlers in order, and then the values of their parameters. */
 export type Matches = [[[handler: object, route: { method: string }], params: unknown][], ...unknown[]];
@@ -30,7 +34,7 @@ export function hasLookups(c: Context): boolean {
 }
 
 /** Routes the lookups that `app` serves. */
-export function routeLookups<E extends Env>(app: Hono<E>): void {
+export function routeLookups<E extends Env>(app: Hono<E>, send: SendLookup): void {
   if (apps.has(app)) return;
   apps.add(app);
   const { fetch } = app;
@@ -45,7 +49,9 @@ export function routeLookups<E extends Env>(app: Hono<E>): void {
     if (methods.length === 0) return fetch(request, ...rest);
 
     const match = (method: string, path: string) => {
-      const chains = methods.map((each) => lookupChain(app.router.match(each, path)));
+      const chains = methods.map((each) =>
+        lookupChain(app.router.match(each, path), refuserOf(app, each, request.url), send),
+      );
       return chains.find(Boolean) ?? app.router.match(method, path);
     };
     return withMatcher(app, match, () => fetch(request, ...rest));
@@ -71,18 +77,41 @@ export function withMatcher<E extends Env, T>(
   }
 }
 
-function lookupChain([handlers, ...values]: Matches): Matches | undefined {
-  for (const [index, [[handler, declaration], params]] of handlers.entries()) {
+function refuserOf<E extends Env>(app: Hono<E>, method: string, url: string): Lookups | undefined {
+  // `app.route` copies the routes of another application, which can have its own guard.
+  const refused = RefusedLookups.of(app);
+  for (const { handler } of app.routes) {
+    const route = routeOf(handler);
+    if (route) refused.add(route.guard);
+  }
+  return refused.find(method, url);
+}
+
+/** `refuser` has refused the write, unless a guarded route has got it. */
+function lookupChain(
+  [handlers, ...values]: Matches,
+  refuser: Lookups | undefined,
+  send: SendLookup,
+): Matches | undefined {
+  const isShared = ([[, { method }]]: Matches[0][number]) => method === "ALL";
+  const answerAt = (index: number, lookups: Lookups, isCertain: boolean): Matches => {
+    const [[, declaration], params] = handlers[index] ?? [[undefined, { method: "GET" }], {}];
+    const answer = (c: Context) => send(c, lookups, isCertain);
+    return [[...handlers.slice(0, index).filter(isShared), [[answer, declaration], params]], ...values];
+  };
+
+  for (const [index, [[handler]]] of handlers.entries()) {
     const route = routeOf(handler);
     if (!route) continue;
 
     // Any other handler of the write's method may have taken the write.
-    const shared = handlers.slice(0, index).filter(([[, { method }]]) => method === "ALL");
-    const isCertain = shared.length + route.middleware === index;
-    const answer = (c: Context) => route.answer(c, isCertain);
-    return [[...shared, [[answer, declaration], params]], ...values];
+    const isFirst = handlers.slice(0, index).filter(isShared).length + route.middleware === index;
+    return answerAt(index, route.guard.lookups, isFirst || refuser !== undefined);
   }
-  return undefined;
+  if (!refuser) return undefined;
+
+  const own = handlers.findIndex((each) => !isShared(each));
+  return answerAt(own < 0 ? handlers.length : own, refuser, true);
 }
 
 /** `app.route` wraps the handlers of an application that has its own error handler. */

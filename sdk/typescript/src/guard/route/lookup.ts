@@ -10,7 +10,8 @@ import { observe } from "../write/records.js";
 import { Rejection } from "../common/rejection.js";
 import { sentHeaders } from "../common/replays.js";
 import { type GuardResponse, encodeRejection, encodeResult } from "../common/response.js";
-import { METHODS, type Method } from "./route.js";
+import { METHODS } from "./route.js";
+import { isWrite } from "./undeclared.js";
 import type { Verdict } from "../database/verdict.js";
 import type { GrantClaims } from "../cluster/verifier.js";
 
@@ -53,13 +54,15 @@ interface Row {
 }
 
 /**
- * Returns the methods whose guarded routes may answer a request: none unless it is a lookup, and all if it is
+ * Returns the methods whose routes may answer a request: none unless it is the lookup of a write, and all if it is
  * a malformed one, which any guard can reject.
  */
-export function lookupMethods(method: string | undefined, headers: RequestHeaders): Method[] {
+export function lookupMethods(method: string | undefined, headers: RequestHeaders): string[] {
   if (method !== "GET" || headers[LOOKUP_HEADER] === undefined) return [];
   const lookup = parseLookup(headers);
-  return METHODS.filter((each) => !lookup || each === lookup.method);
+  if (!lookup) return METHODS;
+  // Another spelling would reach the same route, but miss its entry in `unguarded`.
+  return /^[A-Z][A-Z-]*$/.test(lookup.method) && isWrite(lookup.method) ? [lookup.method] : [];
 }
 
 export class Lookups {

@@ -7,7 +7,7 @@ import { Guard } from "ringfence/guard";
 import { EXPRESS, FRAMEWORKS } from "../support/frameworks.js";
 import { EDIT } from "../support/notes.js";
 import { postgres } from "../support/postgres.js";
-import { Issuer, PREVIEW, listen } from "../support/service.js";
+import { Issuer, PREVIEW, ROUTE, listen, newKey, serve as serveItems } from "../support/service.js";
 
 const BOT = { "x-user": "bot" };
 
@@ -85,8 +85,88 @@ async function serve(t, framework, unguarded, agent) {
   };
 }
 
+const LOGIN = { authorization: "bot" };
+const REQUIRE_LOGIN = {
+  Express: (app) => app.use((req, res, next) => (req.headers.authorization ? next() : res.sendStatus(401))),
+  Fastify: (app) =>
+    app.addHook("onRequest", (req, reply, done) =>
+      req.headers.authorization ? done() : reply.code(401).send(),
+    ),
+  Hono: (app) => app.use((c, next) => (c.req.header("authorization") ? next() : c.body(null, 401))),
+};
+
+/** Serves undeclared routes behind a login. `/items/import` hides the guarded `/items/:id`. */
+async function serveRefusing(t, framework, options) {
+  const app = framework.create();
+  const work = t.mock.fn((c, res) => (framework.name === "Hono" ? c.text("ran") : void res.send("ran")));
+  REQUIRE_LOGIN[framework.name](app);
+  app.get("/archive/:id", work);
+  for (const path of ["/archive/:id", "/items/import", "/login"]) app.put(path, work);
+
+  const service = await serveItems(t, { framework, app, unguarded: ["PUT /login"], ...options });
+  const isFenced = async (path, lookup) => (await service.lookUp(path, lookup, LOGIN)).json?.fenced === true;
+  return { ...service, isFenced, work };
+}
+
+function refusedLookups(framework) {
+  const title = framework.title ?? framework.name;
+
+  test(`${title}: a refused route answers lookups behind the login`, async (t) => {
+    const { isFenced, lookUp, send, work } = await serveRefusing(t, framework);
+    for (const path of ["/archive/7", "/items/import"]) {
+      assert.equal((await send("PUT", path, LOGIN, "{}")).result, "403 forbidden");
+      assert.deepEqual((await lookUp(path, { keys: ["a"] }, LOGIN)).json, { fenced: true, records: {} });
+      assert.equal((await lookUp(path)).result, "401 null");
+    }
+    assert.equal(work.mock.callCount(), 0);
+
+    // Fastify leaves an unknown path to the application, also for a write.
+    assert.equal(await isFenced("/missing"), framework.name !== "Fastify");
+  });
+
+  test(`${title}: a route that an agent may have written is not fenced`, async (t) => {
+    const { isFenced } = await serveRefusing(t, framework);
+    for (const method of ["PUT", "put", "GET", ""])
+      assert.equal(await isFenced("/login?a", { method }), false);
+
+    const open = await serveRefusing(t, framework, { unguarded: undefined });
+    for (const path of ["/archive/7", "/items/import"]) assert.equal(await open.isFenced(path), false);
+  });
+
+  test(`${title}: a lookup on a refused route holds for a replica that guards it`, async (t) => {
+    const issuer = new Issuer();
+    const setup = (routes) => routes.put("/archive/:id", { ...ROUTE, versioned: false }, () => ({}));
+    const older = await serveRefusing(t, framework, { issuer });
+    const newer = await serveItems(t, { framework, issuer, setup, unguarded: [] });
+    const key = newKey();
+    const keys = Object.values(key);
+
+    const written = await newer.send("PUT", "/archive/7", key, "{}");
+    const found = await older.lookUp("/archive/7", { keys }, { ...LOGIN, ...issuer.grant(6) });
+    assert.equal(found.json.records[keys[0]].state, "succeeded");
+    assert.equal(found.headers["ringfence-guard"], written.headers["ringfence-guard"]);
+    assert.equal((await newer.send("PUT", "/archive/7", {}, "{}")).result, "409 stale_fence");
+  });
+
+  test(`${title}: no guard answers for a refused route that could become another guard's`, async (t) => {
+    const other = await connect(t, undefined);
+    const setup = (_routes, app) => {
+      // Each guard has a discovery route, so the second needs another prefix or application.
+      const add = (inner) => framework.guardRoutes(inner, other).put("/other/:id", ROUTE, () => ({}));
+      if (framework.name === "Express") return add(app);
+      if (framework.name === "Fastify") return app.register(async (inner) => add(inner), { prefix: "/v2" });
+      const inner = framework.create();
+      add(inner);
+      app.route("/v2", inner);
+    };
+    assert.equal(await (await serveRefusing(t, framework, { setup })).isFenced("/archive/7"), false);
+  });
+}
+
 export default function undeclared() {
   for (const framework of [...FRAMEWORKS, { ...EXPRESS, create: express4, title: "Express 4" }]) {
+    refusedLookups(framework);
+
     test(`${framework.title ?? framework.name}: an agent writes only to guarded and listed routes`, async (t) => {
       const send = await serve(t, framework, ["POST /login", "POST /hooks/{name}"]);
       for (const path of ["/early", "/early?/login", "/notes/archive", "/hooks/a/delete", "/mounted/a"]) {
