@@ -61,14 +61,17 @@ type Completion = Ending & { response: GuardResponse };
 
 const NO_STATEMENT = "the handler sent no statement to the guard's transaction";
 const CHANGED_OUTSIDE = "the resource changed while its handler wrote nothing in the guard's transaction";
+const IF_NOTHING_TO_SAVE =
+  ". If the handler had nothing to save and another writer made the change, declare the route with " +
+  "`positions: true` and have its callers send read positions, so that they can read again and retry";
 
 /** The handler has succeeded without the transaction, so it may have written past it. */
 class EscapedWrite extends Rejection {
-  constructor(evidence: string) {
+  constructor(evidence: string, otherwise = "") {
     super(
       "internal",
       `${evidence}, so the handler's changes, if any, were not checked; it and its helpers must take their ` +
-        "database from `guard.db`, with the request that it was given",
+        `database from \`guard.db\`, with the request that it was given${otherwise}`,
     );
   }
 }
@@ -236,7 +239,7 @@ export class Execution {
     } catch (error) {
       const code = raisedRefusal(error)?.error;
       if (wroteNothing && (code === "stale_version" || code === "busy"))
-        throw new EscapedWrite(CHANGED_OUTSIDE);
+        throw new EscapedWrite(CHANGED_OUTSIDE, IF_NOTHING_TO_SAVE);
       throw error;
     }
   }

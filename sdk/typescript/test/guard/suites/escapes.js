@@ -30,6 +30,24 @@ export default function escapes() {
     });
   }
 
+  test("a handler that saves nothing while a person edits needs `positions`", async (t) => {
+    const unknown = await (await serveEscape(t, "SELECT")).edit("agent");
+    assert.equal(unknown.outcome, "409 outcome_unknown: a!");
+    assert.match(unknown.json.detail, /`positions: true`/);
+
+    const edits = [(id) => service.sql(APPEND, id)];
+    const work = async (db, id) => void (await db.query("SELECT FROM notes"), await edits.pop()?.(id));
+    const service = await serveForm(t, "guard.db", work, { route: { positions: true } });
+    const { lease, path, send } = service;
+    const read = async () => (await send("GET", path, lease())).headers["ringfence-read-position"];
+    const save = async (position) =>
+      (await send("POST", path, { ...lease(), "ringfence-read-position": position }, {})).result;
+
+    const old = await read();
+    assert.deepEqual([await save(old), await save(old)], ["503 busy", "412 stale_version"]);
+    assert.equal(await save(await read()), "200 created");
+  });
+
   test("a preview reports a write through the pool", async (t) => {
     const { edit } = await serveEscape(t, "SELECT", { previews: true });
     assert.match((await edit("agent", {}, PREVIEW)).json.detail, /`guard.db`/);
