@@ -1,9 +1,13 @@
 """Each release's SDK tests and guide programs pass unchanged, except for those in `exceptions.py`."""
 
+import pkgutil
+import re
+
 import pytest
 
 from ..releases import matrix_since
 from .exceptions import EXCEPTIONS, problems
+from .moves import sources
 from .runners import CLEANUP_TIMEOUT_S, TIMEOUT_S
 from .suites import SUITES
 from .tree import extract
@@ -41,6 +45,24 @@ def test_every_sdk_test_file_is_in_a_suite(release, tmp_path):
     files -= set(tree.glob("tests/e2e/sdk_guard/protected/django_project/*"))
     covered = {file for suite in SUITES if release in suite.releases() for file in suite.files(tree)}
     assert files and files <= covered
+
+
+@matrix_since("0.1.1")
+def test_every_private_module_of_a_released_test_is_found(release, tmp_path):
+    """After a move, this fails at once, and not only in the long suite. Add a row to `MOVED`."""
+    tree = extract(release, tmp_path)
+    # The tests in `deploy` are in no suite.
+    text = "".join(file.read_text() for file in sources(tree) if "deploy" not in file.parts)
+
+    statements = set(re.findall(r"^from ringfence\b.* import (?:\([^)]*\)|.*)", text, re.MULTILINE))
+    assert statements
+    for statement in statements:
+        if re.search(r"\b_", statement):
+            exec(statement, {})
+    for name in set(re.findall(r'"(ringfence[\w.]*\._[\w.]+)"', text)):
+        pkgutil.resolve_name(name)
+    for module in set(re.findall(r"\.\./dist/([\w/-]+)\.js", text)):
+        assert (tree / f"sdk/typescript/src/{module}.ts").exists()
 
 
 def test_exceptions_and_the_ci_selection_name_existing_suites():

@@ -7,6 +7,7 @@ from pathlib import Path
 from harness import REPOSITORY
 
 from ..releases import Release
+from .moves import follow_moves
 
 RELEASED = ("README.md", "docs", "examples", "pyproject.toml", "sdk", "tests/e2e")
 CURRENT = (
@@ -23,28 +24,6 @@ CURRENT = (
 )
 # Releases up to 0.1.7 look for Prisma in the first place.
 PRISMA = ("tests/e2e/prisma/stack/node_modules", "tests/e2e/guard/prisma/stack/node_modules")
-# These tests reach into a private package that has moved. They follow it, so that their checks still run.
-MOVED = {
-    "tests/e2e/sdk_python/strict/test_*.py": ("ringfence._strict.", "ringfence._job."),
-    "tests/e2e/jobs/test_python_libraries.py": ("ringfence._strict.", "ringfence._job."),
-}
-# The current place in `dist` of each private module that a released TypeScript test imports.
-MOVED_TYPESCRIPT = {
-    "cancel": "job/cancel",
-    "fingerprint": "common/fingerprint",
-    "guard/claim": "guard/write/claim",
-    "guard/codes": "guard/common/codes",
-    "guard/database": "guard/database/database",
-    "guard/further": "guard/route/further",
-    "guard/json": "guard/route/json",
-    "guard/jws": "guard/cluster/jws",
-    "guard/receipts": "guard/cluster/receipts",
-    "guard/replays": "guard/common/replays",
-    "guard/statements": "guard/database/statements",
-    "job/route": "request/route",
-    "names": "common/names",
-    "strict/route": "request/route",
-}
 _NEW_SECRET = 'self.operator.call("POST", "/v1/tokens", body)["secret"]'
 _PASS_PROBES = "from additions.probes import pass_probes; self.front = pass_probes(front)"
 # These corrections of a release's harness change no assertion.
@@ -70,17 +49,9 @@ def extract(release: Release, tree: Path) -> Path:
     for path, current in (*zip(CURRENT, CURRENT, strict=True), PRISMA):
         (tree / path).parent.mkdir(parents=True, exist_ok=True)
         (tree / path).symlink_to(REPOSITORY / current)
-    for pattern, (old, new) in (*MOVED.items(), *CORRECTED.items()):
+    for pattern, (old, new) in CORRECTED.items():
         for file in tree.glob(pattern):
             file.write_text(file.read_text().replace(old, new))
-    _follow_typescript_moves(tree)
+    follow_moves(tree)
     shutil.copytree(Path(__file__).with_name("additions"), tree / "tests/e2e/additions")
     return tree
-
-
-def _follow_typescript_moves(tree: Path) -> None:
-    for file in tree.glob("sdk/typescript/test/**/*.js"):
-        text = file.read_text()
-        for old, new in MOVED_TYPESCRIPT.items():
-            text = text.replace(f"/dist/{old}.js", f"/dist/{new}.js")
-        file.write_text(text)
