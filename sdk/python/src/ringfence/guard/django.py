@@ -27,7 +27,7 @@ from ._django.messages import from_native, hide_version, read_request, request_a
 from ._django.models import protect_models, require_protected
 from ._django.positions import accept_arrival, add_position, databases_with_positions, environment_of
 from ._django.router import PrimaryRouter, has_primary_router, route_reads, warn_of_other_routers
-from ._django.screening import screen, screeners_of, screening_of
+from ._django.screening import refuser_of, screen, screeners_of, screening_of
 from ._django.tests import support_tests
 from ._django.view_sets import Selector, ViewSets
 from ._django.views import (
@@ -265,7 +265,7 @@ class LookupMiddleware(MiddlewareMixin):
             return None
         answer = answer_lookup(
             request.headers,
-            lambda method: endpoint_for(callback, method),
+            lambda method: endpoint_for(callback, method) or refuser_of(request, callback, method),
             lambda endpoint: endpoint.account_of(_view_request(request, callback)),
         )
         return to_native(answer) if answer else None

@@ -34,7 +34,14 @@ from ._protection.positions import ARRIVAL, arrive, require_arrival
 from ._route.route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
 from ._route.sharing import READ_METHODS, handlers_own, is_read, wants_position
 from ._web.discovery import ReadRoute, discovery_document
-from ._web.screening import SCREENING, Screening, require_screened, screeners_among, warn_unless_listed
+from ._web.screening import (
+    SCREENING,
+    Screening,
+    refuser_among,
+    require_screened,
+    screeners_among,
+    warn_unless_listed,
+)
 from ._web.startup import Endpoint, answer_lookup, checking, endpoint_of
 from ._write.lookup import GUARD_HEADER, LOOKUP_HEADER, OUTCOME_HEADER
 from ._write.write import Write
@@ -128,7 +135,7 @@ def install(app: flask.Flask) -> None:
 
     app.add_url_rule(DISCOVERY_PATH, "ringfence_discovery", discovery)
     app.register_error_handler(Rejection, lambda rejection: _to_native(problem_response(rejection)))
-    _serve_lookups(app)
+    _serve_lookups(app, endpoints)
 
     warn_unless_listed(endpoints)
     if screeners := screeners_among(endpoints):
@@ -162,9 +169,7 @@ def _screen_writes(app: flask.Flask, screeners: list[Endpoint]) -> None:
         if request.method in READ_METHODS or request.endpoint is None:
             return plain_dispatch()
 
-        # The decorator can also wrap a whole `MethodView`.
-        whole_view = endpoint_of(app.view_functions.get(request.endpoint))
-        declared = _endpoint(app, request.endpoint, request.method) or whole_view
+        declared = _declared(app, request.endpoint, request.method)
         headers = {name.lower(): value for name, value in request.headers}
         screening = Screening(screeners, declared, request.method, request.path, headers)
         request.environ[SCREENING] = screening
@@ -174,16 +179,21 @@ def _screen_writes(app: flask.Flask, screeners: list[Endpoint]) -> None:
     app.dispatch_request = dispatch  # type: ignore[method-assign]
 
 
-def _serve_lookups(app: flask.Flask) -> None:
+def _serve_lookups(app: flask.Flask, endpoints: list[Endpoint]) -> None:
     """Wrap the dispatch, because a `before_request` hook would skip those that are registered after it."""
     plain_dispatch = app.dispatch_request
 
     def find(method: str) -> Endpoint | None:
-        adapter = app.create_url_adapter(flask.request)
+        if not (adapter := app.create_url_adapter(flask.request)):
+            return None
         try:
-            return _endpoint(app, adapter.match(method=method)[0], method) if adapter else None
+            name = adapter.match(method=method)[0]
         except HTTPException:
             return None
+
+        if _declared(app, name, method):
+            return _endpoint(app, name, method)
+        return refuser_among(endpoints, method, flask.request.path)
 
     def identify(endpoint: Endpoint) -> str | None:
         return endpoint.account_of(flask.request)
@@ -223,8 +233,7 @@ def _start_guards(app: flask.Flask, **_: object) -> None:
 @flask.request_started.connect
 def _hide_version(app: flask.Flask, **_: object) -> None:
     request = flask.request
-    whole_view = endpoint_of(app.view_functions.get(request.endpoint or ""))
-    endpoint = _endpoint(app, request.endpoint, request.method) or whole_view
+    endpoint = _declared(app, request.endpoint, request.method)
     if endpoint and endpoint.hides_if_match(request.method, request.headers):
         move_if_match(request.environ)
 
@@ -350,6 +359,11 @@ def _reads(app: flask.Flask) -> Iterator[ReadRoute]:
 
 def _endpoint(app: flask.Flask, name: Any, method: str) -> Endpoint | None:
     return endpoint_of(_view(app, name, method))
+
+
+def _declared(app: flask.Flask, name: Any, method: str) -> Endpoint | None:
+    # The decorator can also wrap a whole `MethodView`.
+    return _endpoint(app, name, method) or endpoint_of(app.view_functions.get(name))
 
 
 def _view(app: flask.Flask, name: Any, method: str) -> Any:

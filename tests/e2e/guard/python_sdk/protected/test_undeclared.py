@@ -1,6 +1,7 @@
 """Write routes without a decorator, on FastAPI, Starlette and Flask. `django_project` has Django's cases."""
 
 import functools
+import json
 from typing import Annotated
 
 import fastapi
@@ -125,6 +126,74 @@ def test_agents_write_only_to_guarded_and_listed_routes(serve, shared_dsn, sessi
         headers = note.headers() | {"Ringfence-Grant": grants.issue(note.resource)}
         assert client.put(note.path, headers=headers).headers["ringfence-outcome"] == "created"
     assert "no `unguarded` list" not in caplog.text
+
+
+def look_up(client, grant, path, method="POST", keys=()):
+    """Return the lookup's result, or `None` if the application has responded."""
+    lookup = json.dumps({"method": method, "keys": keys})
+    response = client.get(path, headers={"Ringfence-Grant": grant, "Ringfence-Lookup": lookup})
+    return response.json() if response.headers.get("ringfence-outcome") == "lookup" else None
+
+
+@ADAPTERS
+def test_only_refused_routes_answer_lookups(serve, shared_dsn, session, note):
+    guard, calls = Guard(shared_dsn, agent=agent, unguarded=LISTED), []
+    with local_grants(guard) as grants:
+        client, grant = serve(guard, session, calls), grants.issue(note.resource)
+        for method, path in (("POST", "/other/a"), ("MOVE", "/other/a"), ("PUT", "/other/login")):
+            assert look_up(client, grant, path, method, ["a"]) == {"fenced": True, "records": {}}
+        assert not calls
+
+        for method in ("POST", "post", "GET", ""):
+            assert look_up(client, grant, "/other/login", method) is None
+        assert look_up(client, grant, "/missing") is None
+
+    with local_grants(guard := Guard(shared_dsn)) as grants:
+        assert look_up(serve(guard, session, calls), grants.issue(note.resource), "/other/a") is None
+
+
+@ADAPTERS
+def test_a_lookup_on_a_refused_route_holds_for_a_replica_that_guards_it(serve, shared_dsn, session, note):
+    guard = Guard(shared_dsn, agent=agent, unguarded=[])
+    with local_grants(guard) as grants:
+        newer, older = flask.Flask(__name__), serve(guard, session, [])
+        newer.post("/other/<id>")(on_flask.guarded(guard, database=session, **OPTIONS)(lambda id: ""))
+        on_flask.install(newer)
+
+        path, grant = f"/other/{note.id}", {"Ringfence-Grant": grants.issue(note.resource)}
+        applied, late = note.headers() | grant, note.headers() | grant
+        assert newer.test_client().post(path, headers=applied).status_code == 200
+
+        key = applied["Idempotency-Key"]
+        found = look_up(older, grants.issue(note.resource), path, keys=[key, late["Idempotency-Key"]])
+        assert {key: each["state"] for key, each in found["records"].items()} == {key: "succeeded"}
+        assert newer.test_client().post(path, headers=late).json["error"] == "stale_fence"
+
+
+def test_no_guard_answers_for_a_refused_route_that_could_become_another_guards(shared_dsn, session, note):
+    with local_grants(guard := Guard(shared_dsn, unguarded=[])) as grants:
+        app = fastapi_app(guard, session, [])
+        app.mount("/v2", fastapi_app(Guard(shared_dsn), session, []))
+        on_fastapi.install(app)
+        assert look_up(TestClient(app), grants.issue(note.resource), "/other/a") is None
+
+
+def test_a_mounted_application_answers_behind_its_own_login(shared_dsn, session, note):
+    inner = fastapi.FastAPI()
+    inner.post("/{name}")(lambda: None)
+    on_fastapi.install(inner)
+
+    @inner.middleware("http")
+    async def log_in(request, call_next):
+        return await call_next(request) if "authorization" in request.headers else Response(status_code=401)
+
+    with local_grants(guard := Guard(shared_dsn, unguarded=["POST /v2/login"])) as grants:
+        client, grant = fastapi_client(guard, session, []), grants.issue(note.resource)
+        client.app.mount("/v2", inner)
+        assert look_up(client, grant, "/v2/archive") is None
+        client.headers.update(BOT)
+        assert look_up(client, grant, "/v2/archive")["fenced"]
+        assert look_up(client, grant, "/v2/login") is None
 
 
 @ADAPTERS

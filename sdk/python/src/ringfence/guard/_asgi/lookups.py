@@ -36,9 +36,6 @@ class LookupMiddleware:
         def find(method: str) -> Endpoint | None:
             return self._find(self._owner.routes, unrouted | {"method": method})[0]
 
-        def identify(endpoint: Endpoint) -> str | None:
-            return from_thread.run(self._account_of, endpoint, Request(scope, receive))
-
         async def send_with_guard_id(message: Message) -> None:
             if message["type"] == "http.response.start" and "headers" in message:
                 sent = MutableHeaders(scope=message)
@@ -46,9 +43,8 @@ class LookupMiddleware:
                     sent[GUARD_HEADER] = endpoint.guard._id
             await send(message)
 
-        is_lookup = scope["method"] == "GET" and LOOKUP_HEADER in headers
-        if is_lookup and (answer := await run_in_threadpool(answer_lookup, headers, find, identify)):
-            return await Response(answer.body, answer.status, answer.headers)(scope, receive, send)
+        if is_lookup(scope) and (answer := await look_up(scope, receive, find, self._account_of)):
+            return await answer(scope, receive, send)
 
         if "ringfence-grant" in headers and "if-match" in headers:
             self._hide_version(scope, headers)
@@ -77,6 +73,20 @@ class LookupMiddleware:
                 return self._find(nested, {**scope, **child_scope})
             return endpoint_of(getattr(view, scope["method"].lower(), view)), route
         return None, None
+
+
+def is_lookup(scope: Scope) -> bool:
+    return scope["method"] == "GET" and LOOKUP_HEADER in Headers(scope=scope)
+
+
+async def look_up(
+    scope: Scope, receive: Receive, find: Callable[[str], Endpoint | None], account_of: AccountOf
+) -> Response | None:
+    def identify(endpoint: Endpoint) -> str | None:
+        return from_thread.run(account_of, endpoint, Request(scope, receive))
+
+    answer = await run_in_threadpool(answer_lookup, Headers(scope=scope), find, identify)
+    return Response(answer.body, answer.status, answer.headers) if answer else None
 
 
 def _requires_if_match(route: Any) -> bool:

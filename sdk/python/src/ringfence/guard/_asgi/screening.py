@@ -18,20 +18,25 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from .._common.messages import problem_response
 from .._database.database import resolved
 from .._route.sharing import READ_METHODS
-from .._web.screening import SCREENING, Screening, screeners_among
+from .._web.screening import SCREENING, Screening, one_per_guard, refuser_among, screeners_among
 from .._web.startup import Endpoint, endpoint_of
-from .lookups import AccountOf, Flatten
+from .lookups import AccountOf, Flatten, is_lookup, look_up
 
 Defer = Callable[[Scope, Screening], None]
 """Arranges that a path operation of FastAPI calls `agent` after its own dependencies."""
 
-# The key in a scope for the screeners of the applications in which this one is mounted.
-_INHERITED = "ringfence.screeners"
+# The key in a scope for an endpoint of each guard, also of the applications in which this one is mounted.
+_GUARDS = "ringfence.guards"
 
 
 class _Target(NamedTuple):
     route: Any
     scope: Scope
+
+    @property
+    def declared(self) -> Endpoint | None:
+        view = self.scope.get("endpoint")
+        return endpoint_of(getattr(view, self.scope["method"].lower(), view))
 
 
 class ScreeningMiddleware:
@@ -48,21 +53,25 @@ class ScreeningMiddleware:
         self._owner = owner
         self._flatten = flatten
         # The application's lifespan can still add routes.
-        self._screeners = functools.cache(lambda: screeners_among(endpoints()))
+        self._guards = functools.cache(lambda: one_per_guard(endpoints()))
         self._account_of = account_of
         self._defer = defer
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] != "http" or scope["method"] in READ_METHODS:
+        if scope["type"] != "http" or (scope["method"] in READ_METHODS and not is_lookup(scope)):
             return await self._app(scope, receive, send)
 
-        screeners = scope[_INHERITED] = screeners_among([*scope.get(_INHERITED, ()), *self._screeners()])
+        scope[_GUARDS] = one_per_guard([*scope.get(_GUARDS, ()), *self._guards()])
+        if is_lookup(scope):
+            answer = await look_up(scope, receive, functools.partial(self._refuser, scope), self._account_of)
+            return await (answer or self._app)(scope, receive, send)
+
+        screeners = screeners_among(scope[_GUARDS])
         if not screeners or not (target := self._find(self._owner.routes, dict(scope))):
             return await self._app(scope, receive, send)
 
-        view, method = target.scope.get("endpoint"), scope["method"]
-        declared = endpoint_of(getattr(view, method.lower(), view))
-        screening = Screening(screeners, declared, method, _path_of(scope), Headers(scope=scope))
+        method = scope["method"]
+        screening = Screening(screeners, target.declared, method, _path_of(scope), Headers(scope=scope))
         scope[SCREENING] = screening
         if screening.to_ask and self._defer and getattr(target.route, "dependant", None):
             self._defer(scope, screening)
@@ -78,6 +87,12 @@ class ScreeningMiddleware:
         if screening.rejection:
             refusal = problem_response(screening.rejection)
             await Response(refusal.body, refusal.status, refusal.headers)(scope, receive, send)
+
+    def _refuser(self, scope: Scope, method: str) -> Endpoint | None:
+        target = self._find(self._owner.routes, {**scope, "method": method})
+        if not target or target.declared:
+            return None
+        return refuser_among(scope[_GUARDS], method, _path_of(scope))
 
     async def _ask(self, screening: Screening, scope: Scope, receive: Receive) -> Receive:
         """Return a `receive` with the whole body, which `agent` may have read to check a signature."""

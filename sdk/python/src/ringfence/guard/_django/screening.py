@@ -7,16 +7,21 @@ from django.core.exceptions import BadRequest, PermissionDenied
 from django.http import Http404, HttpRequest
 from django.urls import URLResolver, get_resolver
 
-from .._web.screening import SCREENING, Screening, screeners_among
+from .._web.screening import SCREENING, Screening, one_per_guard, refuser_among, screeners_among
 from .._web.startup import Endpoint
 from .patches import after_authentication, wrap_rest_framework
 from .views import declared_by, is_rest_framework, writes_of
 
 
 @functools.lru_cache(64)
-def screeners_of(resolver: URLResolver) -> list[Endpoint]:
+def _guards_of(resolver: URLResolver) -> list[Endpoint]:
     found = (declared_by(callback, method) for method, _, _, callback in writes_of(resolver, "/"))
-    screeners = screeners_among(filter(None, found))
+    return one_per_guard(filter(None, found))
+
+
+@functools.lru_cache(64)
+def screeners_of(resolver: URLResolver) -> list[Endpoint]:
+    screeners = screeners_among(_guards_of(resolver))
     if screeners and _uses_rest_framework():
         wrap_rest_framework()
     return screeners
@@ -38,6 +43,14 @@ def screen(request: HttpRequest, callback: object) -> None:
     # A plain view can also pass its request on to one of that framework.
     if screening.to_ask and _uses_rest_framework():
         after_authentication(request, lambda authenticated: screening.ask(authenticated, _status_of))
+
+
+def refuser_of(request: HttpRequest, callback: object, method: str) -> Endpoint | None:
+    """Return the endpoint that answers a lookup, if its write would be refused."""
+    if declared_by(callback, method):
+        return None
+    own_urls = get_resolver(getattr(request, "urlconf", None))
+    return refuser_among([*_guards_of(get_resolver()), *_guards_of(own_urls)], method, request.path_info)
 
 
 def screening_of(request: object) -> Screening | None:

@@ -1,5 +1,6 @@
 """Refuses an agent's write to a route that is neither guarded nor listed in `unguarded`."""
 
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from ..._common.log import guard_log as log
@@ -12,11 +13,35 @@ from .startup import Endpoint
 
 # The key in an ASGI scope or WSGI environment for the request's `Screening`.
 SCREENING = "ringfence.screening"
+# Another spelling could reach the same route, but miss its entry in `unguarded`.
+_METHOD = re.compile(r"[A-Z][A-Z-]*")
+
+
+def one_per_guard(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
+    return list({each.guard: each for each in endpoints}.values())
 
 
 def screeners_among(endpoints: Iterable[Endpoint]) -> list[Endpoint]:
     """Return one endpoint of each guard that has a list. An adapter calls `agent` through an endpoint."""
-    return list({each.guard: each for each in endpoints if each.guard._unguarded}.values())
+    return [each for each in one_per_guard(endpoints) if each.guard._unguarded]
+
+
+def refuser_among(endpoints: Iterable[Endpoint], method: str, path: str) -> Endpoint | None:
+    """Return an endpoint of the guard that answers lookups on an undeclared route, because it refuses writes.
+
+    Otherwise a job that has lost the 403 could never learn that its write had no effect. The lookup is an
+    ordinary one, because a newer replica may already guard the route. That replica's record is then found,
+    and it rejects a copy of the write that arrives after the lookup.
+    """
+    if method in READ_METHODS or not _METHOD.fullmatch(method):
+        return None
+
+    match one_per_guard(endpoints):
+        case [only] if only.guard._unguarded and not only.guard._unguarded.has(method, path):
+            return only
+        case [_, _, *_]:
+            log.debug("no lookups on %r, because any of several guards may get it in the next release", path)
+    return None
 
 
 def warn_unless_listed(endpoints: Iterable[Endpoint]) -> None:

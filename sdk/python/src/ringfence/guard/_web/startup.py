@@ -76,7 +76,7 @@ def endpoint_of(view: object) -> Endpoint | None:
 def answer_lookup(
     headers: Any, find: Callable[[str], Endpoint | None], identify: Identify
 ) -> Response | None:
-    """Respond to a lookup, or return `None` if `find` has no guarded endpoint for its method. Blocks."""
+    """Respond to a lookup, or return `None` if `find` has no endpoint for its method. Blocks."""
     try:
         lookup = Lookup.parse(headers[LOOKUP_HEADER])
         if not (endpoint := find(lookup.method)):

@@ -1,5 +1,6 @@
 """Undeclared routes, routers, and views that catch errors."""
 
+import json
 import uuid
 from contextlib import suppress
 from unittest import mock
@@ -131,6 +132,19 @@ class Sharing(TransactionTestCase):
         with self.assertLogs("ringfence.guard", "DEBUG") as logs:
             start()
         return " ".join(line for line in logs.output if line.startswith("WARNING"))
+
+    def test_only_refused_views_answer_lookups(self):
+        def is_fenced(view, method="POST"):
+            lookup = {"Ringfence-Lookup": json.dumps({"method": method, "keys": ["a"]})}
+            response = self.client.get(f"{self.url}/{view}", headers=self.headers() | lookup)
+            return response.get("Ringfence-Outcome") == "lookup" and response.json()["fenced"]
+
+        assert is_fenced("archive") and is_fenced("api") and is_fenced("login", "PUT")
+        assert "handler" not in events
+        assert not any(is_fenced("login", method) for method in ("POST", "post", "GET"))
+        assert not is_fenced("missing")
+        with mock.patch.object(guard, "_unguarded", None):
+            assert not is_fenced("archive")
 
     def test_agents_write_only_to_guarded_and_listed_views(self):
         for suffix, expected in (("/archive", ["handler"]), ("/api", ["login", "handler"])):
