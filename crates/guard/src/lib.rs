@@ -225,6 +225,7 @@ pub use write::Write;
     feature = "sqlx"
 ))]
 #[doc = include_str!("../../../docs/guides/guard.md")]
-#[doc = include_str!("../../../docs/guides/guard-postgres.md")]
+#[doc = include_str!("../../../docs/guides/guard-versions.md")]
+#[doc = include_str!("../../../docs/reference/guard-frameworks.md")]
 #[doc = include_str!("../../../docs/guides/external-effects.md")]
 struct Guide;

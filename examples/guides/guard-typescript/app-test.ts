@@ -8,7 +8,7 @@ import { guard, pool } from "./setup.js";
 
 const grants = localGrants(guard);
 const person = { Authorization: "Bearer ann-token", "Content-Type": "application/json" };
-const agent = { ...person, Authorization: "Bearer bot-token" };
+const agent = { ...person, Authorization: "Bearer bot-token", "Ringfence-Read": "true" };
 
 function send(method: string, path: string, headers: Record<string, string>, text?: string): Promise<Response> {
   return fetch(`http://127.0.0.1:8080${path}`, { method, headers, body: text && JSON.stringify({ text }) });
@@ -16,10 +16,15 @@ function send(method: string, path: string, headers: Record<string, string>, tex
 
 test("an agent cannot overwrite an edit that it has not seen", async () => {
   const { id } = (await (await send("POST", "/notes", person, "milk")).json()) as { id: number };
-  const etag = (await send("GET", `/notes/${id}`, agent)).headers.get("ETag")!;
+  const position = (await send("GET", `/notes/${id}`, agent)).headers.get("Ringfence-Read-Position")!;
   await send("PUT", `/notes/${id}`, person, "tea");
 
-  const write = { ...agent, "Ringfence-Grant": grants.issue(`note/${id}`), "Idempotency-Key": crypto.randomUUID(), "If-Match": etag };
+  const write = {
+    ...agent,
+    "Ringfence-Grant": grants.issue(`note/${id}`),
+    "Idempotency-Key": crypto.randomUUID(),
+    "Ringfence-Read-Position": position,
+  };
   assert.strictEqual((await send("PUT", `/notes/${id}`, write, "coffee")).status, 412);
 });
 

@@ -26,6 +26,8 @@ async function rename(id: unknown, text: string): Promise<unknown> {
 }
 
 const app = express().use(express.json(), authenticate);
+app.get("/notes", async (_, res) => res.json((await pool.query("TABLE notes")).rows));
 const editNote = withRequest(async (req, res) => res.json(await rename(req.params.id, req.body.text)));
-guardRoutes(app, guard).put("/notes/:id", { resource: "note/{id}", action: "edit", protected: true }, editNote);
+const routes = guardRoutes(app, guard);
+routes.put("/notes/:id", { resource: "note/{id}", action: "edit", protected: true, positions: true }, editNote);
 app.listen(8080, "127.0.0.1");

@@ -1,17 +1,17 @@
-// Writes through ky, whose retries keep their idempotency key. It needs the `groups` example on port 8080.
+// Writes through ky, whose retries keep their idempotency key. It needs the tutorial's service.
 
 import ky from "ky";
 import { Client, guardFetch } from "ringfence";
 
-await using run = await new Client().run("hand-over");
-await using lease = await run.lease("group/support", { waitMs: 60_000 });
+await using run = await new Client().run("add-alert");
+await using lease = await run.lease("notification-policy/sales", { waitMs: 60_000 });
 
-const response = await ky.put("http://127.0.0.1:8080/v1/groups/support/members", {
+const response = await ky.put("http://127.0.0.1:8088/v1/notification-policies/sales", {
   fetch: guardFetch(lease),
   headers: { "If-None-Match": "*" },
-  json: { members: ["ann"] },
+  json: { destinations: ["mail"], severity: "low" },
 });
 console.log(response.status);
 
 // Output:
-// 200
+// 201

@@ -18,7 +18,7 @@ INTRODUCTION = """\
 | --- | --- | --- |
 | An unchanged command | `ringfence exec`, which needs no SDK | [Commands](../guides/exec.md) |
 | A worker or an agent | A job: [`assignJob`](#clientassignjob), [`take`](#clienttake) and \
-[`step`](#takenleasestep) | [Jobs](../guides/typescript.md#run-a-job) |
+[`step`](#takenleasestep) | [Jobs](../guides/typescript-jobs.md#run-a-job) |
 | One function | [`once`](#clientonce) | [Run-once functions](../guides/run-once.md#typescript) |
 | A service | [`ringfence/guard`](#ringfenceguard), with `protect` | [Guard](../guides/guard-typescript.md) |
 

@@ -1,6 +1,7 @@
 """Relative links in Markdown resolve, and so do the pages that code and scripts name."""
 
 import re
+import subprocess
 from collections import Counter
 from functools import cache
 from urllib.parse import unquote, urlsplit
@@ -8,6 +9,10 @@ from urllib.parse import unquote, urlsplit
 from harness import REPOSITORY
 
 from .sources import files
+
+SHIPPED = ["src", "crates", "cluster", "sdk/python/src", "sdk/typescript/src", ":!*.md"]
+# These pages had moved by 0.1.2. Only comments, tests and the help of `collide` in 0.1.0 named them.
+MOVED = {"agents", "audit", "collide", "guard", "guides/guard-sled", "operations", "performance"}
 
 
 def prose(page):
@@ -57,6 +62,17 @@ def test_pages_named_in_code_exist():
         if not resolves(REPOSITORY / "README.md", path)
     ]
     assert not broken, "\n".join(broken)
+
+
+def test_pages_and_anchors_named_in_a_release_exist():
+    """The errors and alerts of a release keep sending its users to them."""
+    commits = re.findall(r"(?m)^\d\S+ (\w+)", (REPOSITORY / "tests/fixtures/releases").read_text())
+    command = ["git", "grep", "-ohE", r"\bdocs/[a-z0-9/-]+\.md(#[a-z0-9_-]+)?", *commits, "--", *SHIPPED]
+    links = set(subprocess.check_output(command, cwd=REPOSITORY, text=True).split())
+    assert any("#" in link for link in links)
+
+    links -= {f"docs/{page}.md" for page in MOVED}
+    assert sorted(link for link in links if not resolves(REPOSITORY / "README.md", link)) == []
 
 
 def test_the_crate_list_links_to_every_crate():

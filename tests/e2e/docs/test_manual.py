@@ -1,10 +1,11 @@
-"""The manual describes the current release, and a newcomer reaches each result after little reading."""
+"""The manual describes the current release, and its first part stands alone."""
 
 import re
 
 import pytest
 
 from harness import REPOSITORY
+from manual import navigation
 
 from .pages import read
 
@@ -19,15 +20,8 @@ EXEMPT = re.compile(r"--max-feature-level <.*\n.*|\| `\w+_feature_level` \|.*|\[
 STRICT = re.compile(r"(?i)\bstrict\b")
 
 README = "../README.md"
-README_WORD_LIMIT = 1000
-MAX_WORDS_TO_A_RESULT = 2500
-# The guide of each entry point, and the heading at which its optional part starts, if it has one.
-ENTRY_POINTS = {
-    "guides/exec.md": None,
-    "guides/assignments.md": None,
-    "guides/run-once.md": None,
-    "guides/guard-python.md": "## Test a guarded route",
-}
+JOB = re.compile(r"(?i)(?<![a-z])(?:job|assignment)s?(?![a-z])")
+MAX_CORE_TERMS = 15
 
 
 def history(text):
@@ -52,60 +46,33 @@ def test_history_is_detected(text, is_history):
     assert bool(history(text)) == is_history
 
 
-def words(text):
-    """Count as `wc -w` does, so code and markup count too."""
-    return len(text.split())
+def first_part():
+    """Return the pages of the first part, in the order of the navigation."""
+    title, groups = next(iter(navigation.read(read("README.md")).items()))
+    assert title == "Leases and the guard"
+    return navigation.paths({title: groups})
 
 
-def links(text):
-    return re.findall(r"\]\(([^)#]+)", text)
+def test_the_manual_and_the_readme_lead_with_the_tutorial():
+    assert first_part()[0] == "guides/tutorial.md"
+    assert re.findall(r"docs/(guides/[\w-]+\.md)", read(README))[0] == "guides/tutorial.md"
 
 
-def prerequisites(text):
-    """Return the links in sentences that start with "You need", which a reader has to follow."""
-    return links(" ".join(re.findall(r"(?s)You (?:also )?need .*?[.:]\s", text)))
+def test_the_first_part_never_mentions_a_job():
+    found = {page: mentions for page in first_part() if (mentions := JOB.findall(read(page)))}
+    assert not found, f"use a lease, or move the topic to a later part: {found}"
 
 
-def required_reading(page, end=None):
-    """Return the text of the README, of a guide up to `end`, and of all that the guide needs, by file."""
-    docs, text = REPOSITORY / "docs", read(page)
-    guide = (docs / page).resolve()
-    found = {(docs / README).resolve(): read(README), guide: text[: text.index(end)] if end else text}
-    unread = [guide]
-    while unread:
-        file = unread.pop()
-        for needed in {(file.parent / link).resolve() for link in prerequisites(found[file])} - found.keys():
-            found[needed] = needed.read_text(encoding="utf-8")
-            unread.append(needed)
-    return found
+def test_a_job_is_detected_in_prose_and_in_code():
+    assert all(map(JOB.search, ["Jobs run", "client.assign_job(name)", "[steps](assignments.md)"]))
+    assert not JOB.search("an odd jobber assigns it")
 
 
-def test_the_readme_stays_short():
-    assert words(read(README)) < README_WORD_LIMIT, "move details to the manual"
-
-
-@pytest.mark.parametrize(("page", "end"), ENTRY_POINTS.items(), ids=list(ENTRY_POINTS))
-def test_each_result_is_a_short_read_from_the_start_of_the_readme(page, end):
-    reading = required_reading(page, end)
-    assert "```text" in reading[(REPOSITORY / "docs" / page).resolve()], "the guide shows no result"
-    counts = {file: words(text) for file, text in reading.items()}
-    assert sum(counts.values()) <= MAX_WORDS_TO_A_RESULT, f"move a topic to another page: {counts}"
-
-
-def test_required_reading_follows_only_prerequisites(tmp_path):
-    (tmp_path / "guide.md").write_text("You need [a client](client.md#install). See [more](more.md).\n")
-    (tmp_path / "client.md").write_text("You need Python 3.10 and [a shop](shop.py).\n")
-    (tmp_path / "shop.py").touch()
-    names = [file.name for file in required_reading(tmp_path / "guide.md")]
-    assert names == ["README.md", "guide.md", "client.md", "shop.py"]
-
-
-@pytest.mark.parametrize(
-    "page", [README, "README.md", "quickstart.md", "concepts/choosing.md", "../examples/README.md"]
-)
-def test_each_overview_leads_with_the_four_entry_points(page):
-    guides = re.findall(r"guides/[\w-]+\.md", read(page))
-    assert guides[:4] == list(ENTRY_POINTS)
+def test_the_first_part_needs_few_terms():
+    section = read("concepts/glossary.md").split("\n## ")[1]
+    terms = re.findall(r"(?m)^\| ([a-z ]+) \|", section)
+    assert section.startswith("Leases and the guard") and "lease" in terms
+    assert len(terms) <= MAX_CORE_TERMS
 
 
 def test_no_guide_says_strict():

@@ -10,12 +10,25 @@ import pytest
 
 from gateway.collisions.runner import finish
 from gateway.first_use.project import Project
-from harness import REPOSITORY
+from harness import REPOSITORY, reserve_port
 
+from .guides.programs import shows
 from .pages import blocks, read
 
 README, QUICKSTART = "../README.md", "quickstart.md"
 INSTALL = "python3 -m venv target/venv && . target/venv/bin/activate\npip install -q ./sdk/python\n"
+TUTORIAL = "examples/guides/tutorial"
+TAKEOVER = """\
+A takes the job with fencing token 3
+A adds mail: done
+A stalls, and its lease expires within 10 seconds
+B takes the job with fencing token 6
+A wakes up
+A adds chat: rejected with stale_fence
+B adds chat: done
+B adds pager: done
+The service has: mail, chat, pager
+"""
 
 
 @pytest.fixture
@@ -24,7 +37,7 @@ def clone(tmp_path, binaries, cleanup):
     project = Project.create(tmp_path, binaries, cleanup)
     (project.directory / "target/debug").mkdir(parents=True)
     (project.directory / "target/debug/ringfence").symlink_to(binaries.ringfence)
-    (project.directory / "examples").symlink_to(REPOSITORY / "examples")
+    shutil.copytree(REPOSITORY / TUTORIAL, project.directory / TUTORIAL)
     return project
 
 
@@ -32,34 +45,46 @@ def start(clone, page, options=""):
     """Start the page's cluster, and return the commands that the page runs on it."""
     up, *commands = blocks(page, "sh")
     clone.up(f"{options} {up.splitlines()[0].removeprefix('scripts/run up')}")
-    # first_use/test_repository.py runs the commands for the reader's own repositories.
+    # gateway/first_use/test_repository.py runs the commands for the reader's own repositories.
     return "".join(block for block in commands if "--global" not in block)
 
 
+def run(clone, script):
+    """Return the exit code and output of a script. As in a terminal, a rejected write does not end it."""
+    port = str(reserve_port())
+    helper = clone.directory / TUTORIAL / "alerts.py"
+    helper.write_text(helper.read_text().replace("8088", port))
+
+    script = f"trap 'kill $(jobs -p) 2>/dev/null' EXIT\n{script.replace('8088', port)}"
+    finished = finish(clone.start(f"PATH={os.defpath} bash -c {shlex.quote(script)} 2>&1"), 300)
+    return finished.returncode, finished.stdout
+
+
 def assert_output(clone, page, script):
-    # As in a terminal, a rejected write does not end the script.
-    shell = clone.start(f"PATH={os.defpath} bash -c {shlex.quote(script)} 2>&1")
-    finished = finish(shell, 300)
-    output = finished.stdout.strip()
+    code, output = run(clone, script)
+    assert shows("".join(blocks(page, "text")), output), output
     # The README ends with a rejected write, for which `curl -f` exits with 22.
-    assert finished.returncode == (22 if page == README else 0), output
-
-    shown = "".join(block for block in blocks(page, "text") if "┌" not in block).strip()
-    assert re.fullmatch(".+".join(map(re.escape, shown.split("…"))), output), output
+    assert code == (22 if page == README else 0), output
 
 
-@pytest.mark.parametrize(
-    ("page", "note"),
-    [(README, "Do not release."), (QUICKSTART, "Release on Monday.")],
-    ids=[README, QUICKSTART],
-)
-def test_examples_print_what_the_page_shows(clone, page, note):
-    script = start(clone, page, "--nodes 1")
+def test_the_readme_prints_what_it_shows(clone):
+    script = start(clone, README, "--nodes 1")
     assert INSTALL in script
-    assert_output(clone, page, script.replace(f"{INSTALL}python", sys.executable))
+    assert_output(clone, README, script.replace(INSTALL, "").replace("python ", f"{sys.executable} "))
 
-    assert clone.run("ringfence exec -- curl -s https://notes.test/plan") == note
+    assert clone.run("ringfence exec -- curl -s https://notes.test/plan") == "Do not release."
     assert "/ui/" in clone.run("ringfence ui")
+
+
+def test_the_quickstart_prints_what_it_shows(clone):
+    assert_output(clone, QUICKSTART, start(clone, QUICKSTART, "--nodes 1"))
+
+
+@pytest.mark.matrix
+def test_the_takeover_example_finishes_its_job(clone):
+    clone.up()
+    settings = blocks(README, "sh")[1].splitlines()[0]
+    assert run(clone, f"{settings}\n{sys.executable} {REPOSITORY}/examples/takeover.py") == (0, TAKEOVER)
 
 
 @pytest.mark.long
@@ -71,12 +96,16 @@ def test_the_readme_works_with_three_nodes_and_a_new_virtual_environment(clone):
     assert_output(clone, README, f"{export}\n{start(clone, README).replace('python3', sys.executable)}")
 
 
+def test_the_tutorial_starts_as_the_readme_does():
+    assert blocks(README, "sh")[1].startswith(blocks("guides/tutorial.md", "sh")[1])
+
+
 def code_lines(code):
     return {line.strip() for line in code.splitlines() if not line.startswith("#")} - {"..."}
 
 
 def test_the_readme_quotes_tested_programs():
-    job, service = blocks(README, "python")
+    service, job = blocks(README, "python")
     assert code_lines(job) <= code_lines((REPOSITORY / "examples/takeover.py").read_text())
     assert code_lines(service) <= code_lines("".join(blocks("guides/guard-python.md", "python")))
 
@@ -89,3 +118,5 @@ def test_the_readme_quotes_the_benchmark_report():
     for load, figure, etcd, times, zookeeper in rows:
         assert f"| {load} | {etcd} {times} | {zookeeper} {times} |" in report
         assert f"| {figure} " in own_rows
+    for version in re.findall(r"(?m)^- \*\*(\w+)\*\*: ([\d.]+);", report):
+        assert " ".join(version) in read(README)

@@ -84,7 +84,7 @@ def test_each_adapter_has_an_entry() -> None:
 
 
 def test_each_guarantee_has_an_entry() -> None:
-    tables = re.findall(r"\| Guarantee \|.*\n.*\n((?:\|.*\n)+)", read("docs/concepts/guarantees.md"))
+    tables = re.findall(r"\| Guarantee \|.*\n.*\n((?:\|.*\n)+)", read("docs/reference/guarantees.md"))
     rows, keys = [row.split("|")[1] for row in "".join(tables).splitlines()], TABLE["guarantees"]
     assert [row for row in rows if not any(key in row for key in keys)] == [], "add a case to always_run.toml"
     assert [key for key in keys if not any(key in row for row in rows)] == []

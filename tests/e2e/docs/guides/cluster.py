@@ -9,11 +9,11 @@ from harness.api import HTTP
 
 
 class LocalCluster:
-    """One node under `ringfence up`. `directory` is the value for RINGFENCE_DIR."""
+    """A cluster under `ringfence up`. `directory` is the value for RINGFENCE_DIR."""
 
-    def __init__(self, parent: Path, binaries: Binaries, *options: str) -> None:
+    def __init__(self, parent: Path, binaries: Binaries, *options: str, nodes: int = 1) -> None:
         self.directory = parent / "ringfence-data"
-        command = [binaries.ringfence, "up", "--port", 0, "--nodes", 1, "--dir", self.directory, *options]
+        command = [binaries.ringfence, "up", "--port", 0, "--nodes", nodes, "--dir", self.directory, *options]
         self._process = process = Process(command, parent / "up")
         try:
             wait_until("the cluster is ready", lambda: "ready " in process.stdout or not process.running)

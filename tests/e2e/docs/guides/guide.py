@@ -104,6 +104,11 @@ class Guide:
         self._ports[port] = int(service.url.rpartition(":")[2])
         return service.start(*args)
 
+    def alerts(self) -> None:
+        """Start the tutorial's service for port 8088."""
+        service = self._spawn("exec ringfence demo-target --listen 127.0.0.1:8088 --db alerts", {})
+        self._wait_listening(service, 8088)
+
     def upstream(self, port: int = 3000) -> MockUpstream:
         """Start a mock API for the guide's port."""
         mock = self._cleanup.enter_context(closing(MockUpstream()))
@@ -122,6 +127,10 @@ class Guide:
         self._write_files()
         # npm and pip need the developer's registry settings.
         return self._finish(self._spawn(script, {"HOME": str(Path.home())}), status)
+
+    def spawn(self, script: str) -> Process:
+        """Start a shell script in the background."""
+        return self._spawn(script, {})
 
     def start(self, name: str, *args: str, command: str | None = None) -> Process:
         """Start a program in the background, by default with `python` or `node`. Pass it to `finish`."""

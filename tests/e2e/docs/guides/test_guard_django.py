@@ -40,7 +40,7 @@ def test_notes_service(guide):
     headers = BOT | {"Ringfence-Read-Position": created.headers["ringfence-read-position"]}
     guide.write("PATCH", "/notes/2", "note/2", headers, port=8081, json={"text": "beans"})
     assert httpx.delete(f"{guide.url(8081)}/notes/2", headers=BOT, trust_env=False).status_code == 403
-    assert guide.sql("TABLE notes_note ORDER BY id") == "1|milk, tea\n2|beans"
+    assert guide.sql("TABLE notes_note ORDER BY id") == "1|oat milk, tea\n2|beans"
 
     guide.shell("rm notes/apps.py; cp settings.py notes; python -m django migrate notes 0001")
     assert guide.sql("SELECT count(*) FROM pg_trigger WHERE tgname ~ '^ringfence'") == "0"

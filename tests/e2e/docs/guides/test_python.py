@@ -18,10 +18,10 @@ def test_script(guide, name):
     guide.run(name)
 
 
-@runs("create_group.py")
+@runs("create_alert.py")
 def test_guarded_write(guide):
-    guide.example("groups")
-    guide.run("create_group.py")
+    guide.alerts()
+    guide.run("create_alert.py")
 
 
 @runs("refund.py")

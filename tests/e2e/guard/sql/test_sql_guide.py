@@ -1,4 +1,4 @@
-"""The SQL in docs/guides/guard-postgres.md, run by psql as printed."""
+"""The SQL in docs/guides/guard-postgres.md and docs/reference/guard-porting.md, run by psql as printed."""
 
 import json
 
@@ -9,8 +9,9 @@ from guard.protected_tables.support import TABLES
 
 from .support import attempt_for, migrations
 
-_, PROTECT, READ, _, TRIGGER, PROTECTED_WRITE, WRITE, PREVIEW, FOLLOW, FINISH_EFFECT = blocks(
-    "guides/guard-postgres.md", "sql"
+_, PROTECT, WATCH_VERSION, _ = blocks("guides/guard-postgres.md", "sql")
+READ, PROTECTED_WRITE, WRITE, PREVIEW, FOLLOW, FINISH_EFFECT, TRIGGER = blocks(
+    "reference/guard-porting.md", "sql"
 )
 SKIP_VERSIONS, WATCH = blocks("guides/guard-production.md", "sql")
 RELEASES = """CREATE TABLE releases (id text PRIMARY KEY, version bigint, artifact text);
@@ -43,6 +44,12 @@ def test_write_is_stored_and_replayed(psql, run):
     assert psql("TABLE releases") == ["prod-eu|8|1.4.2"]
     retry = admit(psql, attempt)
     assert (retry["verdict"], retry["status"], retry["headers"]) == ("done", 204, [["etag", '"8"']])
+
+
+def test_a_child_row_advances_the_version_and_an_ignored_column_does_not(psql):
+    psql(TABLES + PROTECT)
+    [shown] = blocks("guides/guard-postgres.md", "text")
+    assert psql(WATCH_VERSION) == shown.splitlines()
 
 
 def test_protected_table_is_read_and_written(psql, run):

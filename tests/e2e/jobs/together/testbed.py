@@ -110,12 +110,12 @@ class Testbed(ExitStack):
 
     def _start_fastapi(self, dsn: str) -> str:
         guide = programs(REPOSITORY / "docs/guides/guard-python.md")
-        for name, more in {"shop.py": "", "create_tables.py": "", "shop_app.py": MORE_ROUTES}.items():
+        for name, more in {"shop.py": "", "create_tables.py": "", "etag_app.py": MORE_ROUTES}.items():
             code = guide[name].code.replace(":///shop", f":///?{urlencode(conninfo_to_dict(dsn))}")
             (self.directory / name).write_text(code + more)
 
         port = reserve_port()
-        program = f"import create_tables, uvicorn; uvicorn.run('shop_app:app', port={port})"
+        program = f"import create_tables, uvicorn; uvicorn.run('etag_app:app', port={port})"
         return self._start_shop("fastapi", [sys.executable, "-c", program], port)
 
     def _start_axum(self, dsn: str) -> str:

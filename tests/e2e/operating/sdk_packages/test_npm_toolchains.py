@@ -117,7 +117,7 @@ def test_bundle(project, env, bundle):
         f'{IMPORTS}import scenario from "./scenario.cjs";\n'
         f"scenario().then(() => console.log({ENTRIES}.filter(Boolean).length));\n"
     )
-    [command] = [block for block in blocks("guides/typescript.md", "sh") if bundle in block]
+    [command] = [block for block in blocks("reference/clients.md", "sh") if bundle in block]
     run("sh", "-ec", command, cwd=project, **env)
     shutil.rmtree(project / "node_modules")
     assert run("node", bundle, cwd=project, **env) == f"{len(ENTRY_POINTS)}\n"
