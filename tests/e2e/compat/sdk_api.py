@@ -21,7 +21,17 @@ def python_changes(old: Path, new: Path) -> list[str]:
         griffe.load("ringfence", search_paths=[path], allow_inspection=False, resolve_aliases=True)
         for path in (old, new)
     ]
-    return [f"{each.obj.path}: {each.kind.value}" for each in griffe.find_breaking_changes(*packages)]
+    breakages = griffe.find_breaking_changes(*packages)
+    return [f"{each.obj.path}: {each.kind.value}" for each in breakages if not _is_moved_base(each)]
+
+
+def _is_moved_base(breakage: griffe.Breakage) -> bool:
+    """A base class in a private module can move to another. griffe still compares the inherited members."""
+    if breakage.kind is not griffe.BreakageKind.CLASS_REMOVED_BASE:
+        return False
+    assert isinstance(breakage.obj, griffe.Class)
+    names = {str(base) for base in breakage.obj.bases}
+    return all("._" in base.canonical_path and str(base) in names for base in breakage.old_value)
 
 
 def typescript_changes(old: Path, new: Path, scratch: Path) -> list[str]:

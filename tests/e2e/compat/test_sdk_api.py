@@ -123,22 +123,18 @@ def test_the_typescript_api_is_compatible(release, baseline, tmp_path):
 def test_changes_to_the_python_api_are_reported(baseline, tmp_path):
     edits = [
         ("ringfence/__init__.py", "from ._jobs import Job\n", "", "ringfence.Job: *removed"),
+        ("ringfence/_store.py", "def key(self, slot", "def key(self, name", "*IntentStore.key: Parameter*"),
+        ("ringfence/_once.py", "idempotent: bool = False", "idempotent: bool", "*.once: *now required"),
+        ("ringfence/_once.py", "ttl: Duration = 10", "ttl: Duration = 5", "*.once: *default*"),
+        ("ringfence/guard/_migrations.py", "def migrate(", "def migrate(new, ", "*.migrate: *"),
+        ("ringfence/_store.py", "directory: File)", "directory: File, new: int = 0)", None),
+        ("ringfence/_store.py", "def _file(", "def _renamed(", None),
         (
-            "ringfence/_superseded/store.py",
-            "def key(self, slot",
-            "def key(self, name",
-            "*IntentStore.key: Parameter*",
+            "ringfence/errors.py",
+            "class LeaseLost(Gone)",
+            "class LeaseLost(Error)",
+            "*.LeaseLost: Base class*",
         ),
-        (
-            "ringfence/_once/decorator.py",
-            "idempotent: bool = False",
-            "idempotent: bool",
-            "*.once: *now required",
-        ),
-        ("ringfence/_once/decorator.py", "ttl: Duration = 10", "ttl: Duration = 5", "*.once: *default*"),
-        ("ringfence/guard/_database/migrations.py", "def migrate(", "def migrate(new, ", "*.migrate: *"),
-        ("ringfence/_superseded/store.py", "directory: File)", "directory: File, new: int = 0)", None),
-        ("ringfence/_superseded/store.py", "def _file(", "def _renamed(", None),
     ]
     changed = inject(baseline / "python", tmp_path / "changed", edits)
     assert_exactly_reported(python_changes(baseline / "python", changed), edits)
@@ -149,18 +145,8 @@ def test_changes_to_the_python_api_are_reported(baseline, tmp_path):
 def test_changes_to_the_typescript_api_are_reported(baseline, tmp_path):
     edits = [
         ("dist/index.d.ts", "canonicalJson, ", "", "*: removed or changed: *canonicalJson*"),
-        (
-            "dist/guard/index.d.ts",
-            'export { migrate } from "./migrate.js";',
-            "",
-            "*: removed*migrate*",
-        ),
-        (
-            "dist/once/store.d.ts",
-            "key(slot: string)",
-            "key(slot: number)",
-            "IntentStore: removed*key(*",
-        ),
+        ("dist/guard/index.d.ts", 'export { migrate } from "./migrate.js";', "", "*: removed*migrate*"),
+        ("dist/once/store.d.ts", "key(slot: string)", "key(slot: number)", "IntentStore: removed*key(*"),
         ("dist/once/once.d.ts", "idempotent?: boolean;", "", "OnceOptions: removed*idempotent*"),
         (
             "dist/once/once.d.ts",
