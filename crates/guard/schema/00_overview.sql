@@ -1,7 +1,7 @@
 -- The guard's PostgreSQL schema, with each table, trigger and function in its current form.
 --
 -- These files are for reading. Databases are installed and upgraded by the migrations in `../sql/`. To change the schema, add a
--- migration and make the same change here: tests/e2e/guard/test_schema.py fails if the two differ in more than comments and
+-- migration and make the same change here: tests/e2e/guard/sql/test_schema.py fails if the two differ in more than comments and
 -- white space. docs/reference/guard-sql.md describes the functions that a service calls.
 --
 -- Contents, by the number of the file
@@ -18,6 +18,7 @@
 --  11. Protecting a table
 --  12. Migration support
 --  13. Read positions
+--  14. Checks at a handler's own commit
 --
 -- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
 -- the service changes its own rows, and `finish` stores the response in the record.
