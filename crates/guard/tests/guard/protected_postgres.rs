@@ -1,4 +1,4 @@
-//! Protected tables through the Rust guard. The rules themselves are tested in `tests/e2e/protect`.
+//! Protected tables through the Rust guard. The rules themselves are tested in `tests/e2e/guard/protected_tables`.
 use crate::{
     cluster::Cluster,
     conformance::{attempt, wait},
