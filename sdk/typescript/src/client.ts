@@ -1,4 +1,4 @@
-import { ConfigurationError } from "./common/errors.js";
+import { ConfigurationError, Gone } from "./common/errors.js";
 import { rejectUnknown, type Scopes } from "./common/options.js";
 import type { AssignedJob } from "./common/types.js";
 import {
@@ -231,11 +231,15 @@ export class Client extends Api {
     const { allow, labels, authority, lifetimeMs, signal, ...rest } = options;
     rejectUnknown(rest);
     const id = this.joinedRun;
-    if (!id)
-      return this.request("POST", "/v1/runs", {
-        body: { name, allow, labels, authority, lifetime_ms: lifetimeMs },
-        signal,
-      });
+    if (!id) {
+      const body = { name, allow, labels, authority, lifetime_ms: lifetimeMs };
+      const run = await this.request<{ id: string; token?: string }>("POST", "/v1/runs", { body, signal });
+      // The response to a resend has no credential if the run has ended since the first request.
+      if (!run.token)
+        throw new Gone("run_ended", `${run.id} has ended before its start was confirmed; start another run`);
+      return { id: run.id, token: run.token };
+    }
+
     if (allow || authority)
       throw new ConfigurationError(
         "a run credential cannot restrict its run; omit `allow` and `authority`, or use an orchestrator token",

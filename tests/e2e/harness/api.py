@@ -49,6 +49,8 @@ class Api:
 
     def send(self, method: str, path: str, body: Any = None, key: str | None = None) -> httpx.Response:
         """Retry across the nodes with one idempotency key until a response is not a 503."""
+        if (method, path, key) == ("POST", "/v1/tokens", None):
+            return wait_until("a token is issued with its secret", lambda: self._create_token(body))
         key = key or str(uuid.uuid4())
 
         def attempt() -> httpx.Response | None:
@@ -62,6 +64,15 @@ class Api:
             return None
 
         return wait_until(f"a node serves {method} {path}", attempt)
+
+    def _create_token(self, body: Any) -> httpx.Response | None:
+        """Return `None` if the first response was lost, because its replay has no secret."""
+        response = self.send("POST", "/v1/tokens", body, str(uuid.uuid4()))
+        if not response.is_success or response.json()["secret"]:
+            return response
+        # Tests find a token by its name.
+        self.call("DELETE", f"/v1/tokens/{response.json()['id']}")
+        return None
 
     def call(self, method: str, path: str, body: Any = None, key: str | None = None) -> Any:
         """Like `send`, but assert success and return the JSON body."""

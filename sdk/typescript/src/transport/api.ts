@@ -4,6 +4,7 @@ import { type Scopes, writeSet } from "../common/options.js";
 import { checkDuration, now, sleep } from "../common/time.js";
 import type { CallOptions, SendOptions, Session } from "./session.js";
 import { type Batch, follow } from "./stream.js";
+import { createToken } from "./tokens.js";
 import { type Query, route, withQuery } from "./wire.js";
 import type * as wire from "../common/types.js";
 import { type StreamOptions, Watch } from "./watch.js";
@@ -30,13 +31,20 @@ export class Api {
     return this.#session;
   }
 
-  /** Calls any JSON route, with failover. */
+  /**
+   * Calls any JSON route, with failover.
+   *
+   * A new token always has its `secret`, unless you pass a key and the response is a replay.
+   */
   request<T = unknown>(
     method: string,
     path: string,
     options: WriteOptions & { body?: unknown } = {},
   ): Promise<T> {
-    const key = options.key ?? (method.toUpperCase() === "POST" ? randomUUID() : undefined);
+    const isPost = method.toUpperCase() === "POST";
+    if (isPost && path === "/v1/tokens") return createToken(this.#session, options) as Promise<T>;
+
+    const key = options.key ?? (isPost ? randomUUID() : undefined);
     return this.#send(method.toUpperCase(), path, { ...options, key });
   }
 

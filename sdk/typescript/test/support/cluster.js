@@ -87,7 +87,7 @@ export class Cluster {
   async token(role, name = role, tenant = "default") {
     const operator = this.connect({ token: this.#operatorToken });
     const body = { name, role, tenant };
-    // A replayed response omits the secret.
+    // A new cluster may have no leader yet.
     return until(
       "a token is issued",
       async () => (await operator.request("POST", "/v1/tokens", { body })).secret,

@@ -9,7 +9,7 @@ from .._common.types import Json
 from .._keys.write_keys import WriteKeys
 from .._transport.config import variable
 from .._transport.session import Call, Session, new_key
-from ..errors import InvalidRequest
+from ..errors import Gone, InvalidRequest
 from .evidence import Writes
 from .keeper import Keeper
 from .process_exit import handle_sigterm
@@ -69,6 +69,10 @@ class RunState:
                 self.keys.job = variable("JOB")
         else:
             run = await session.post("/v1/runs", self._request, self._key)
+            # The response to a resend has no credential if the run has ended since the first request.
+            if not run["token"]:
+                message = f"{run['id']} has ended before its start was confirmed; start another run"
+                raise Gone(message, code="run_ended", problem={"run": run["id"]})
             self.id, self._owner_pid, session = run["id"], os.getpid(), session.with_token(run["token"])
             self.is_creators = True
         self.keeper, self._session = Keeper(session), session

@@ -11,6 +11,7 @@ from .._common.types import Approval, Ending, Json, Operation, Plan, WriteSet, e
 from ..errors import ApprovalDenied, ApprovalPending, InvalidRequest, Stale
 from .session import Call, Session, new_key, route
 from .stream import FENCES, AsyncStream, Batch, Stream
+from .tokens import create_token
 
 T = TypeVar("T")
 
@@ -68,12 +69,18 @@ class Api(ABC):
         key: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> Any:
-        """Call any JSON route, with failover. A POST gets a random key unless you pass one."""
+        """Call any JSON route, with failover. A POST gets a random key unless you pass one.
+
+        A new token always has its `secret`, unless you pass a key and the response is a replay.
+        """
         if not (path.startswith("/") and path.isprintable()):
             raise InvalidRequest(f"invalid path {path!r}; expected one such as /v1/cluster")
-        if method.upper() == "POST" and key is None:
-            key = new_key()
-        return (await self._session.send(Call(method.upper(), path, body, key, dict(headers or {})))).body
+        call = Call(method.upper(), path, body, key, dict(headers or {}))
+        if (call.method, path) == ("POST", "/v1/tokens"):
+            return await create_token(self._session, call)
+        if call.method == "POST" and key is None:
+            call.key = new_key()
+        return (await self._session.send(call)).body
 
     @dual_iterator
     def runs(self, /, **filters: str | int) -> AsyncIterator[Json]:
