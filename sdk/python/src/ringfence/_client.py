@@ -330,7 +330,7 @@ class BaseClient(Api, RunsOnce, Generic[R, T]):
             assignment: Any ID of the job.
             only_this_id: Whether to do nothing if this ID has expired, or if the job has continued under
                 another. Pass `True` in a queue's handler, whose message may be late. Default: `True` if this
-                client's latest `take` of the ID has neither finished nor paused the job.
+                client's latest `take` of the ID has failed, unless it found the job held or still paused.
         """
         await cancel(self._root, assignment, only_this_id, self._failed_takes)
 

@@ -8,9 +8,10 @@ import type { TakenLease } from "../lease.js";
 import type { LeaseOptions } from "../lease/holder.js";
 import { Revocations } from "../lease/revocations.js";
 import { declare } from "../request/route.js";
-import type { Run, Work } from "../run.js";
+import type { Work } from "../run.js";
 import { finish, warnNotStrict } from "../superseded/assignments.js";
 import type { Reply } from "../transport/call.js";
+import { noteTakeError } from "./cancel.js";
 import { takeovers } from "./takeover.js";
 import { Worker } from "./worker.js";
 
@@ -149,8 +150,12 @@ export async function take<T>(
 ): Promise<T> {
   const { fetch, routing, ...terms } = options;
   const declared = routing === undefined ? undefined : declare(routing);
-  client.failedTakes.add(checkId(assignment));
-  const { body, sentAt } = await takeWhenFree(client, assignment, terms);
+  const { body, sentAt } = await takeWhenFree(client, checkId(assignment), terms).catch(async (error) => {
+    await noteTakeError(client, assignment, error, { signal: options.signal });
+    throw error;
+  });
+
+  client.failedTakes.add(assignment);
   const info = body.leases?.[0];
   // The response to a resend can come after the next takeover.
   if (!info || !body.token) throw new LeaseLost(info?.id ?? `of ${assignment}`, "run_ended", STOP_ATTEMPT);

@@ -1,7 +1,7 @@
 /** Canceling a job through one of its IDs. */
 import type { Client } from "../client.js";
-import { hasCode, warn } from "../common/errors.js";
-import type { RunInfo } from "../common/types.js";
+import { AssignmentPaused, hasCode, warn } from "../common/errors.js";
+import type { AssignedJob, RunInfo } from "../common/types.js";
 import type { CallOptions } from "../transport/session.js";
 
 const MAX_FAILED_TAKES = 10_000;
@@ -10,8 +10,8 @@ const MAX_FAILED_TAKES = 10_000;
 export interface CancelOptions extends CallOptions {
   /**
    * Whether to do nothing if this ID has expired, or if the job has continued under another. Pass true in a queue's
-   * handler, whose message may be late. Default: true if this client's latest `take` of the ID has neither finished nor
-   * paused the job.
+   * handler, whose message may be late. Default: true if this client's latest `take` of the ID has failed, unless it
+   * found the job held or still paused.
    */
   onlyThisId?: boolean;
 }
@@ -23,6 +23,32 @@ export class FailedTakes extends Set<string> {
     if (this.size >= MAX_FAILED_TAKES) this.delete(this.values().next().value!);
     return super.add(assignment);
   }
+}
+
+/** Records the error of a request to take an ID. A duplicate is no failure, or a later cancellation would spare the job. */
+export async function noteTakeError(
+  client: Client,
+  assignment: string,
+  error: unknown,
+  options: CallOptions,
+): Promise<void> {
+  // The worker that holds the job may belong to this client, so its entry stays.
+  if (hasCode(error, "write_set_conflict")) return;
+  if (error instanceof AssignmentPaused && !(await isLate(client, assignment, options)))
+    client.failedTakes.delete(assignment);
+  else client.failedTakes.add(assignment);
+}
+
+/** The cluster refuses an ID that was paused in the same way after its job has continued. */
+function isLate(client: Client, assignment: string, options: CallOptions): Promise<boolean> {
+  return client.getJob(assignment, options).then(
+    (job) => hasContinued(job, assignment),
+    () => false,
+  );
+}
+
+function hasContinued(job: AssignedJob, assignment: string): boolean {
+  return job.id.toUpperCase() !== assignment.toUpperCase() || Boolean(job.continued_by);
 }
 
 export async function cancel(
@@ -42,10 +68,8 @@ export async function cancel(
 async function endUnlessOutdated(client: Client, assignment: string, options: CallOptions): Promise<boolean> {
   // Ending an ID that was paused would also end the later one. An old node has no such route, and no pauses.
   const job = await client.getJob(assignment, options).catch(ignoreNotFound);
-  if (job) {
-    const isContinued = job.id.toUpperCase() !== assignment.toUpperCase() || job.continued_by;
-    if (isContinued || (job.state === "expired" && !job.is_paused)) return job.strict;
-  }
+  if (job && (hasContinued(job, assignment) || (job.state === "expired" && !job.is_paused)))
+    return job.strict;
   await end(client, assignment, "end", options);
   return false;
 }

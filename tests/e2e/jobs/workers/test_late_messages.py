@@ -1,10 +1,11 @@
 """A queue's handler cancels the ID of a message that has failed, although its job may have continued."""
 
 import pytest
-from ringfence import AssignmentError
+from ringfence import AssignmentError, AssignmentPaused, Conflict
 from ringfence._job.cancel import MAX_FAILED_TAKES, FailedTakes
 
 from harness import wait_until
+from harness.selection import in_ci
 
 from .driver import Crash
 from .marks import guard_only
@@ -91,6 +92,52 @@ def test_failure_no_longer_counts_once_the_client_has_paused_the_job(order):
     order.assign()
     order.cancel(first)
     assert order.job["state"] == "canceled"
+
+
+@guard_only
+@pytest.mark.parametrize("has_failed_before", in_ci([False, True], False))
+def test_duplicate_of_a_paused_job_does_not_keep_its_first_id_from_canceling(
+    client, order, has_failed_before
+):
+    first = order.assignment
+    if has_failed_before:
+        order.take().release()
+    with client.take(first) as job:
+        job.pause()
+    with pytest.raises(AssignmentPaused):
+        order.take()
+
+    order.assign()
+    order.cancel(first)
+    assert order.job["state"] == "canceled"
+
+
+@guard_only
+def test_duplicate_of_a_held_job_does_not_keep_its_first_id_from_canceling(client, order):
+    first = order.assignment
+    with client.take(first) as job:
+        with pytest.raises(Conflict):
+            order.take()
+        job.pause()
+
+    order.assign()
+    order.cancel(first)
+    assert order.job["state"] == "canceled"
+
+
+@guard_only
+@pytest.mark.matrix
+def test_duplicate_of_a_held_job_does_not_hide_a_failed_attempt(client, order):
+    first = order.assignment
+    order.take().release()
+    with client.take(first) as job:
+        with pytest.raises(Conflict):
+            order.take()
+        job.pause()
+
+    order.assign()
+    order.cancel(first)
+    assert order.job["state"] == "reserved"
 
 
 def test_python_keeps_only_the_latest_failed_takes():

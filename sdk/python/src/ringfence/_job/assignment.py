@@ -123,8 +123,13 @@ class Takeover(LeaseState):
     async def acquire(self, wait_s: float, wait_for_own_run: bool = False) -> None:
         if self.run.id:
             raise InvalidRequest(f"job {self.job!r} was already taken; call client.take() to take it again")
+        try:
+            run, sent = await self._take_when_free(wait_s)
+        except BaseException as error:
+            await self._failed_takes.note_error(self.run.creator, self._assignment, error)
+            raise
+
         self._failed_takes.add(self._assignment)
-        run, sent = await self._take_when_free(wait_s)
         self._adopt(run)
         try:
             process_exit.track(

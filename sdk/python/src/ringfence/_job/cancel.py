@@ -5,15 +5,19 @@ from contextlib import suppress
 from typing import Literal
 
 from .._common.log import log
+from .._common.types import Json
 from .._transport.session import Session, new_key
-from ..errors import Error, NotFound
+from ..errors import AssignmentPaused, Error, NotFound
 from .assignment_ids import checked, path_of
 
 MAX_FAILED_TAKES = 10_000
 
 
 class FailedTakes:
-    """The latest IDs that a client has tried to take, unless it has then finished or paused their job."""
+    """The latest IDs that a client has tried to take, unless it has then finished or paused their job.
+
+    A duplicate message is no failure, or it would keep a later cancellation from ending the job.
+    """
 
     def __init__(self) -> None:
         self._ids: OrderedDict[str, None] = OrderedDict()
@@ -29,6 +33,27 @@ class FailedTakes:
 
     def discard(self, assignment: str) -> None:
         self._ids.pop(assignment, None)
+
+    async def note_error(self, session: Session, assignment: str, error: BaseException) -> None:
+        """Record the error of a request to take an ID."""
+        # The worker that holds the job may belong to this client, so its entry stays.
+        if isinstance(error, Error) and error.code == "write_set_conflict":
+            return
+        if isinstance(error, AssignmentPaused) and not await _is_late(session, assignment):
+            self.discard(assignment)
+        else:
+            self.add(assignment)
+
+
+async def _is_late(session: Session, assignment: str) -> bool:
+    """The cluster refuses an ID that was paused in the same way after its job has continued."""
+    with suppress(Error):
+        return _has_continued(await session.get(path_of(assignment)), assignment)
+    return False
+
+
+def _has_continued(job: Json, assignment: str) -> bool:
+    return bool(job["id"].upper() != assignment.upper() or job["continued_by"])
 
 
 async def cancel(session: Session, assignment: str, only_this_id: bool | None, failed: FailedTakes) -> None:
@@ -51,8 +76,7 @@ async def _end_unless_outdated(session: Session, assignment: str) -> bool:
     # Ending an ID that was paused would also end the later one. An old node has no such route, and no pauses.
     with suppress(NotFound):
         job = await session.get(path_of(assignment))
-        is_continued = job["id"].upper() != assignment.upper() or job["continued_by"]
-        if is_continued or (job["state"] == "expired" and not job.get("is_paused")):
+        if _has_continued(job, assignment) or (job["state"] == "expired" and not job.get("is_paused")):
             return bool(job["strict"])
     await _end(session, assignment, "end")
     return False
