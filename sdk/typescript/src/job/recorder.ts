@@ -24,8 +24,9 @@ import { type LookupOptions, Routing } from "./routing.js";
 const REPORT_WAIT_MS = 15_000;
 const POLL_MS = 100;
 const DECLARE_ROUTING =
-  "The two requests seem to reach different databases. If they do not, pass `take` the names that select one " +
-  "as `routing`, or an empty list";
+  "The two requests seem to reach different databases, as a renewed token can after a restart of PostgreSQL. " +
+  "If they reach the same one, pass `routing: []` to `take`. If the job's writes can reach several, as with two " +
+  'tenants\' tokens, list the names that select one instead, as in `routing: ["Authorization"]`';
 
 /** Keeps the cluster's history of a job up to date during one attempt. */
 export class Recorder {

@@ -160,6 +160,18 @@ def test_retry_behind_a_login_can_have_a_new_token_but_not_another_database(orde
     assert router.shipments == (1, 0)
 
 
+def test_renewed_token_after_a_restart_needs_the_remedy_in_its_error(order, router):
+    router.fail_to_ship("lost request", "", TOKEN)
+    router.rename_guard, renewed = lambda guard: guard + "0", bearer("renewed-eu")
+
+    remedy = "restart of PostgreSQL.*routing.*two tenants.*Authorization"
+    with pytest.raises(OutcomeUnknown, match=remedy), order.take() as lease:
+        router.ship(lease, "", renewed)
+    with order.take(routing=[]) as lease:
+        router.ship(lease, "", renewed)
+    assert router.shipments == (0, 1)
+
+
 def test_selector_behind_a_login_is_found_after_the_write(order, router):
     router.logs_in = bool
     with suppress(Crash), order.take() as lease:

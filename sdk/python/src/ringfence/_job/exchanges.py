@@ -57,8 +57,10 @@ _OWN_HANDLING = "To get the guard's 409 instead, pass `request_approval=False` t
 # No step adopts a write whose key starts with this.
 _UNNAMED = "unnamed."
 _DECLARE_ROUTING = (
-    "The two requests seem to reach different databases. If they do not, pass `take` the names that select "
-    "one as `routing`, or an empty list"
+    "The two requests seem to reach different databases, as a renewed token can after a restart of "
+    "PostgreSQL. If they reach the same one, pass `routing=[]` to `take`. If the job's writes can reach "
+    "several, as with two tenants' tokens, list the names that select one instead, as in "
+    '`routing=["Authorization"]`'
 )
 
 
