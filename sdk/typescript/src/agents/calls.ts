@@ -132,6 +132,13 @@ export function summaryOf(call: ToolCall): ToolCall {
   return { tool: call.tool, arguments: call.arguments, conversation: call.conversation };
 }
 
+/** Returns an error and its chain of causes. */
+export function causes(error: unknown): Error[] {
+  const chain: Error[] = [];
+  for (let each = error; each instanceof Error && !chain.includes(each); each = each.cause) chain.push(each);
+  return chain;
+}
+
 export function digestOf(value: unknown): string {
   return `sha256:${sha256(value)}`;
 }

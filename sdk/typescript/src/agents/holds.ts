@@ -101,14 +101,14 @@ export class Holds {
     rows: Row[],
   ): Promise<{ results: Map<string, string>; shown: Positions }> {
     const { job } = this.lease;
-    const results = await this.steps.excerpts(writes.slice(-MAX_RESULTS));
+    const results = await this.steps.results(writes.slice(-MAX_RESULTS));
     const [isWithheld, shown] = [this.reads.conflicts.hasEarlier, new Positions(job)];
 
     for (const write of writes.slice(-MAX_RESULTS)) {
       const stored = write.entry.is_finished ? await this.steps.stored(write) : undefined;
       const receipts = stored ? new Positions(job, stored.advances).report() : pinned(write);
       if (!isWithheld) shown.apply(receipts);
-      else if (receipts.length > 0) results.set(write.step, texts.withheld(stored?.resource));
+      else if (receipts.length > 0) results.set(write.step, texts.returned(texts.withheld(stored?.resource)));
     }
 
     const others = [...writes.slice(0, -MAX_RESULTS), ...rows.map(({ record }) => record)];

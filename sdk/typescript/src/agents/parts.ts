@@ -6,6 +6,7 @@ import type { Worker } from "../job/worker.js";
 import { shortHash } from "./calls.js";
 import { formatLabel } from "./label.js";
 import type { CallRecord } from "./ledger.js";
+import { ToolRun } from "./lost-responses.js";
 import { withoutWriter } from "./positions.js";
 import type { Writing } from "./requests.js";
 import { parseStored, type Stored } from "./stored.js";
@@ -77,12 +78,14 @@ export class Parts {
   async #run(begin: Begin, work: () => unknown, rules: StepRules): Promise<string> {
     const { call, writing } = this;
     const earlier = writing.advances.length;
-    const encode = (value: unknown, isLookedUp: boolean) =>
+    const tool = new ToolRun(writing, work);
+    const run = () => tool.run(stepCalls.getStore()!, { needsValue: true });
+    const encode = (_: unknown, isLookedUp: boolean) =>
       JSON.stringify({
         ringfence_excerpt: "",
-        value: JSON.parse(rules.encode(value, isLookedUp)) as unknown,
+        value: JSON.parse(rules.encode(tool.value, isLookedUp)) as unknown,
         advances: writing.advances.slice(earlier),
-        is_looked_up: isLookedUp,
+        is_looked_up: isLookedUp || tool.isLost,
       } satisfies Stored);
 
     const reply = formatLabel({ callId: "#part", pin: [], partOf: shortHash(call.step) });
@@ -91,7 +94,7 @@ export class Parts {
       arguments: begin.arguments,
       tool: { ...call.tool!, reply },
     };
-    const { text, isReplay } = (await this.worker.callStep({ ...call, ...part }, work, { encode }))!;
+    const { text, isReplay } = (await this.worker.callStep({ ...call, ...part }, run, { encode }))!;
 
     const { value = null, advances = [], is_looked_up = false } = parseStored(text);
     // Another conversation may have run this step.

@@ -109,7 +109,7 @@ export class Writing implements Observer {
     readonly tool: string,
     readonly versions: Versions,
     readonly pin: string[],
-    readonly namesPaths: boolean,
+    readonly isSuperseded: boolean,
     readonly positions: WritePositions,
   ) {
     this.outdated = versions.changedSince(pin);
@@ -305,7 +305,7 @@ class Write {
       return false;
     }
 
-    const [kind, { versions, namesPaths }] = [await kindOf(response, this.isGateway), this.call];
+    const [kind, { versions, isSuperseded }] = [await kindOf(response, this.isGateway), this.call];
     const resources = await resourcesToRead(response);
     if (resources.length > 0) {
       this.resource = resources[0];
@@ -318,7 +318,7 @@ class Write {
       this.advice = texts.unread(this.resource, versions.toolsOf(path));
     } else if (kind === "stale" && resource && (this.#version || status === 428)) {
       const paths = versions.of(resource).map(({ path }) => path);
-      this.advice = texts.stale(resource, paths, versions.toolsOf(resource), namesPaths);
+      this.advice = texts.stale(resource, paths, versions.toolsOf(resource), isSuperseded);
     }
     this.reason = kind === "forbidden" ? (await problemOf(response)).detail : undefined;
     this.failure = { kind, status, subjects: this.subjects };

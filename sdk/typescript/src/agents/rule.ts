@@ -12,6 +12,7 @@ import {
   type Call,
   callOf,
   type CallRequest,
+  causes,
   type FailedCall,
   type Outcome,
   summaryOf,
@@ -26,7 +27,7 @@ import { Positions } from "./positions.js";
 import { Reads } from "./reads.js";
 import { TOLD } from "./receipts.js";
 import type { Writing } from "./requests.js";
-import { causes, hadNoEffect, Notice, Steps } from "./steps.js";
+import { hadNoEffect, Notice, Steps } from "./steps.js";
 import { blocks } from "./table.js";
 import * as texts from "./texts.js";
 import { Turns } from "./turns.js";

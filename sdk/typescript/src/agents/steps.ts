@@ -18,25 +18,16 @@ import { debugJob } from "../common/log.js";
 import { decodeResult, encodeResult } from "../common/values.js";
 import type { HistoryEntry } from "../common/types.js";
 import { requestedPositions } from "./approvals.js";
-import { type Call, digestOf, type Outcome, Refused, shorten, shortHash } from "./calls.js";
+import { type Call, causes, digestOf, type Outcome, Refused, shorten, shortHash } from "./calls.js";
 import { type Failure, isOutage, REFUSING_STATUSES } from "./failures.js";
 import { formatLabel } from "./label.js";
 import { type CallRecord, Ledger, readWindows, writeReceipt } from "./ledger.js";
+import { ToolRun } from "./lost-responses.js";
 import { Incomplete, Parts } from "./parts.js";
 import type { Positions } from "./positions.js";
 import { RESOURCE, Writing } from "./requests.js";
 import { MAX_EXCERPT_BYTES, parseStored, type Stored } from "./stored.js";
-import {
-  DENIED,
-  FORBIDDEN,
-  incomplete,
-  lookedUp,
-  NO_RESULT,
-  PENDING,
-  REFUSED,
-  REJECTED,
-  UNCONFIRMED,
-} from "./texts.js";
+import * as texts from "./texts.js";
 import { subjectsAt, type Versions } from "./versions.js";
 import { WritePositions } from "./write-positions.js";
 
@@ -50,13 +41,6 @@ type Result = Omit<Outcome, "receipts">;
 /** A text of the rule with which a step finishes in place of an output. */
 export class Notice {
   constructor(readonly text: string) {}
-}
-
-/** Returns an error and its chain of causes. */
-export function causes(error: unknown): Error[] {
-  const chain: Error[] = [];
-  for (let each = error; each instanceof Error && !chain.includes(each); each = each.cause) chain.push(each);
-  return chain;
 }
 
 export function hadNoEffect(error: unknown): boolean {
@@ -148,15 +132,15 @@ export class Steps {
     writing.isGuarded = isGuarded;
     const parts = new Parts(this.worker, begin, writing, record);
 
-    let returned: Result | undefined;
+    const tool = new ToolRun(writing, () => resultOf(work, isGuarded));
     const observedWork = async () => {
       const step = stepCalls.getStore()!;
       step.runInner = (...inner) => parts.run(step, ...inner);
-      returned = await observers.run(writing, () => resultOf(work, isGuarded)).finally(() => parts.join());
+      await observers.run(writing, () => tool.run(step)).finally(() => parts.join());
       parts.checkComplete();
     };
     const encode = (_: unknown, isLookedUp: boolean) =>
-      this.#encode(returned!, writing, isLookedUp || parts.isLookedUp);
+      this.#encode(tool.value ?? {}, writing, isLookedUp || tool.isLost || parts.isLookedUp);
 
     const step = await this.worker
       .callStep(begin, observedWork, { encode, noEffect: hadNoEffect })
@@ -164,35 +148,35 @@ export class Steps {
         if (error instanceof StepError) throw error;
         const refusal = refusalIn(error);
         const isRefused = (isGuarded || refusal) && (await this.#labelFailure(call, record, error, writing));
-        if (isRefused && refusal) throw new Error(REFUSED + refusal.message, { cause: error });
+        if (isRefused && refusal) throw new Error(texts.REFUSED + refusal.message, { cause: error });
         const reason = isRefused && writing.failed?.reason;
         const text = reason
-          ? FORBIDDEN + shorten(reason, MAX_ERROR_BYTES)
-          : this.#explain(error, writing, returned);
+          ? texts.FORBIDDEN + shorten(reason, MAX_ERROR_BYTES)
+          : this.#explain(error, writing, tool.value);
         throw text ? new Error(text, { cause: error }) : error;
       });
 
     const stored = parseStored(step!.text);
-    const result = returned && !stored.is_looked_up ? returned : await this.#decode(stored, step!.entry);
+    const result = tool.value && !stored.is_looked_up ? tool.value : await this.#decode(stored, step!.entry);
     return { ...result, receipts: [writeReceipt(this.lease.job, step!.entry), ...(stored.advances ?? [])] };
   }
 
   /** Returns the text that the model gets in place of an error. */
   #explain(error: unknown, writing: Writing, returned?: Result): string | undefined {
     if (returned && !UNWRITTEN.some((kind) => error instanceof kind)) return undefined;
-    if (returned && error instanceof OutcomeUnknown) return UNCONFIRMED;
+    if (returned && error instanceof OutcomeUnknown) return texts.UNCONFIRMED;
     if (writing.failed?.advice) return writing.failed.advice;
 
     const kind = failureOf(error, writing)?.kind;
     if (kind === "pending" || kind === "denied") {
-      const verdict = kind === "pending" ? PENDING : DENIED;
+      const verdict = kind === "pending" ? texts.PENDING : texts.DENIED;
       if (returned || !(error instanceof Error) || writing.failed?.isGateway === false) return verdict;
       // A program may look for this error of its own tool in order to pause.
       Reflect.set(error, "message", `${error.message}\n${verdict}`);
     }
 
     // The tool has handled the failure, and its text may have the service's reason.
-    const start = error instanceof Incomplete ? incomplete(error.message) : REJECTED;
+    const start = error instanceof Incomplete ? texts.incomplete(error.message) : texts.REJECTED;
     return returned && start + this.#describe(returned.output, MAX_ERROR_BYTES);
   }
 
@@ -253,21 +237,23 @@ export class Steps {
     return { ...result, receipts: [record.receipt, ...(stored.advances ?? [])] };
   }
 
-  /** Returns the start of each step's result. */
-  async excerpts(writes: CallRecord[]): Promise<Map<string, string>> {
-    const excerpts = new Map<string, string>();
-    for (const write of writes.filter(({ entry }) => entry.is_finished)) {
-      const stored = await this.stored(write);
-      if (!stored.is_looked_up) excerpts.set(write.step, stored.ringfence_excerpt);
+  /** Returns what a hold says about the result of each successful call, by step. */
+  async results(writes: CallRecord[]): Promise<Map<string, string>> {
+    const results = new Map<string, string>();
+    const lost = new Map<CallRecord, Stored | undefined>();
+    for (const write of writes.filter(({ hasSucceeded }) => hasSucceeded)) {
+      const stored = write.entry.is_finished ? await this.stored(write) : undefined;
+      if (stored && !stored.is_looked_up) results.set(write.step, texts.returned(stored.ringfence_excerpt));
+      else lost.set(write, stored);
     }
 
-    const others = writes.filter(({ step }) => !excerpts.has(step));
-    const responses = await this.#responses(others.map(({ entry }) => entry));
-    for (const { step, entry } of others) {
-      const response = responses.get(entry.number);
-      if (response) excerpts.set(step, shorten(await response.text(), MAX_EXCERPT_BYTES));
+    const responses = await this.#responses([...lost.keys()].map(({ entry }) => entry));
+    for (const [{ step, entry }, stored] of lost) {
+      const text = await responses.get(entry.number)?.text();
+      if (text) results.set(step, texts.returned(shorten(text, MAX_EXCERPT_BYTES)));
+      else results.set(step, texts.lost(await this.#resourceOf(entry, stored)));
     }
-    return excerpts;
+    return results;
   }
 
   /**
@@ -278,17 +264,17 @@ export class Steps {
     return this.worker.responses(entries.filter((each) => each.operation && !this.allowsUnapplied));
   }
 
-  /** Returns the resource in a guard's stored response, such as one whose ID the server has chosen. */
-  async #namedBy(entry: HistoryEntry): Promise<string | undefined> {
+  /** Returns what a call has written. Only the response to a create has the ID that the server chose. */
+  async #resourceOf(entry: HistoryEntry, stored?: Stored): Promise<string | undefined> {
     try {
       const headers = (await this.worker.responses([entry])).get(entry.number)?.headers;
       // Without a version, the header can name a collection, as after a create of several resources.
-      return headers?.has("Ringfence-Version") ? (headers.get(RESOURCE) ?? undefined) : undefined;
+      if (headers?.has("Ringfence-Version") && headers.has(RESOURCE)) return headers.get(RESOURCE)!;
     } catch (error) {
       // The write is done, so a failed lookup must not fail the call.
-      if (error instanceof RingfenceError) return undefined;
-      throw error;
+      if (!(error instanceof RingfenceError)) throw error;
     }
+    return entry.resource || stored?.resource;
   }
 
   /** Returns the digests of what a call has written. The history lacks the resource of a guard. */
@@ -345,7 +331,7 @@ export class Steps {
 
   async #decode(stored: Stored, entry: HistoryEntry): Promise<Result> {
     if (stored.is_looked_up) {
-      const notice = lookedUp(entry.resource || stored.resource || (await this.#namedBy(entry)));
+      const notice = texts.lookedUp(await this.#resourceOf(entry, stored));
       const text = await (await this.#responses([entry])).get(entry.number)?.text();
       return { notice: text ? `${notice} The service responded: ${shorten(text, MAX_ERROR_BYTES)}` : notice };
     }
@@ -366,5 +352,5 @@ async function resultOf(work: () => unknown, isGuarded: boolean): Promise<Result
 }
 
 function withoutResult(excerpt?: string): Result {
-  return { notice: excerpt ? `${NO_RESULT} The result began with: ${excerpt}` : NO_RESULT };
+  return { notice: excerpt ? `${texts.NO_RESULT} The result began with: ${excerpt}` : texts.NO_RESULT };
 }

@@ -55,9 +55,19 @@ export function describe(call: ToolCall): string {
   return `${call.conversation}${call.tool} ${call.arguments}`;
 }
 
+export function returned(result: string): string {
+  return result && ` returned ${JSON.stringify(result)}`;
+}
+
+export function lost(resource?: string): string {
+  return (
+    " has succeeded, but its result is lost. If you need a part of that, such as a new ID, look it up or " +
+    `report that you cannot.${resource ? ` It has written ${resource}.` : ""}`
+  );
+}
+
 export function lookedUp(resource?: string): string {
-  const written = resource ? ` It has written ${resource}.` : "";
-  return `This call has succeeded, although the tool got no confirmation.${written} Do not repeat it.`;
+  return `This call${lost(resource)} Do not repeat it.`;
 }
 
 export function stale(resource: string, paths: string[], tools: string[], namesPaths: boolean): string {
@@ -127,9 +137,8 @@ export function hold(
   const listed = writes.slice(-MAX_WRITES);
   for (const write of listed) {
     const line = `- ${shorten(describe(write), Math.floor(MAX_ARGUMENTS_BYTES / listed.length))}`;
-    const result = results.get(write.step);
     const done = [...write.parts].filter(([, entry]) => hasWritten(entry)).map(([name]) => name);
-    if (write.hasSucceeded) lines.push(result ? `${line} returned ${JSON.stringify(result)}` : line);
+    if (write.hasSucceeded) lines.push(line + (results.get(write.step) ?? ""));
     else if (write.parts.size > 0)
       lines.push(`${line} is half done: only these steps have written: ${done.join(", ")}`);
     else lines.push(`${line} failed, and may have done part of its work`);

@@ -84,7 +84,11 @@ export class StepCall {
   ending?: HistoryUpdate;
   /** Set by a tool call, whose function can have steps of its own. Returns the result as JSON text. */
   runInner?: (begin: Begin, work: () => unknown, rules: StepRules) => Promise<string>;
+  /** Whether the target has replayed the write from its record. */
+  isReplayed = false;
   readonly #write: StepWrite;
+  /** The request that has taken effect although its response was lost. */
+  #lost?: Prepared;
   #hasWritten = false;
   #staleCondition?: string;
   #failures: Failure[] = [];
@@ -135,6 +139,18 @@ export class StepCall {
     }
   }
 
+  /** Returns whether a lookup finds a write whose response was lost. From then on, only a copy of it is sent. */
+  async confirmLostWrite(): Promise<boolean> {
+    const request = this.#failures.findLast(({ evidence }) => evidence === "unknown")?.request;
+    if (!request || this.#hasWritten) return false;
+
+    await this.#write.noteFailure();
+    if ((await this.#write.settle()).outcome !== "done") return false;
+    debugJob(this.recorder.lease, "the write of the step %j is done, but its response is lost", this.name);
+    this.#lost = request;
+    return true;
+  }
+
   async #fail(error: unknown, hadNoEffect?: boolean): Promise<void> {
     const { lease, begins, hasLevel12 } = this.recorder;
     debugJob(lease, "the step %j has thrown %s", this.name, isError(error) ? error.name : typeof error);
@@ -176,7 +192,7 @@ export class StepCall {
   write(adapter: Adapter, preparing: Promise<Prepared>): Promise<Response> {
     return this.#inTurn(async (failure) => {
       const request = (failure.request = await preparing);
-      const refusal = this.#refusalOf(labelOf(request), keyOf(request));
+      const refusal = this.#refusalOf(labelOf(request), request);
       const response = await (refusal
         ? sendIfRead(adapter, request, refusal)
         : this.#send(adapter, request, failure));
@@ -187,6 +203,7 @@ export class StepCall {
       } else if (!refusal && (!adapter.isGateway || response.headers.has("Ringfence-Operation"))) {
         this.#hasWritten = true;
         this.#staleCondition = undefined;
+        this.isReplayed = response.headers.get("Idempotency-Replayed") === "true";
       } else {
         // The request is a read, and so were its earlier copies.
         this.#failures = this.#failures.filter((each) => each.request?.digest !== request.digest);
@@ -230,11 +247,14 @@ export class StepCall {
     return result;
   }
 
-  #refusalOf(what: string, key?: string): StepError | undefined {
+  #refusalOf(what: string, request?: Prepared): StepError | undefined {
     const refuse = (why: string) =>
       new StepError("forbidden", `${what} was not sent, because the step "${this.name}" ${why}`);
     const how = this.runInner ? ' inside the tool, as in `await lease.step("mail", id, sendMail)`' : "";
-    if (this.#hasWritten) return refuse(`has already made a write; give each write a step of its own${how}`);
+    if (this.#hasWritten || (this.#lost && this.#lost.digest !== request?.digest))
+      return refuse(`has already made a write; give each write a step of its own${how}`);
+
+    const key = request && keyOf(request);
     // The advice of `OutcomeUnknown` leads a caller to pass the step's key.
     if (key !== undefined && key !== this.#write.entry?.key)
       return refuse(

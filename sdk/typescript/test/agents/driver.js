@@ -31,7 +31,14 @@ async function send(lease, { method, url, json, via, etag, position, read, ...op
   return (isGateway ? gatewayFetch(lease, { url }) : fetch)(url, init);
 }
 
+async function performAll(lease, body) {
+  let result;
+  for (const op of body) result = await perform(lease, op);
+  return result;
+}
+
 async function perform(lease, op) {
+  if (op.runs) return performAll(lease, op.runs.shift());
   if (op.url) {
     const response = await send(lease, op);
     if (!response.ok && !op.unchecked) throw new Error(`status ${response.status}`);
@@ -56,11 +63,8 @@ async function perform(lease, op) {
 const OPERATIONS = {
   take,
   async call({ call, body }, { lease, rule }) {
-    const { output, notice, receipts } = await rule.call({ ...call, input: call.arguments }, async () => {
-      let result;
-      for (const op of body) result = await perform(lease, op);
-      return result;
-    });
+    const request = { ...call, input: call.arguments };
+    const { output, notice, receipts } = await rule.call(request, () => performAll(lease, body));
     return { text: notice ?? String(output), receipts };
   },
   finish: async ({ dismiss }, { rule }) => ({

@@ -72,7 +72,7 @@ class Catalog(ExitStack):
         # A write's first request may only learn that it needs a version.
         asks = "Want-Ringfence-Resource" in request.headers and "Ringfence-Resource" not in request.headers
         is_write = ("If-Match" in request.headers or POSITION in request.headers) and not asks
-        is_write |= request.method == "POST" and request.path.endswith("/undeclared")
+        is_write |= request.method == "POST" and request.path.endswith(("/undeclared", "/copy"))
         return (faults.pop(0) if faults and is_write else no_fault)(lambda: forward(request, self.url))
 
 
@@ -95,6 +95,11 @@ class Product:
     def pending(self) -> list[Json]:
         pending = self._catalog.approver.items("/v1/approvals", state="pending")
         return [each for each in pending if each["resource"] == f"product/{self.id}"]
+
+    @property
+    def copies(self) -> list[str]:
+        rows = self._catalog.db.execute("SELECT id FROM products WHERE id LIKE %s", [f"{self.id}-%"])
+        return [id for (id,) in rows]
 
     @property
     def price(self) -> int:

@@ -72,6 +72,14 @@ def move(change: Move, db: Db) -> int:
     return change.value
 
 
+@app.post("/products/{id}/copy")
+@guarded(guard, "products/new", "create", protected=True, creates=True)
+def copy(id: str, change: Change, db: Db) -> str:
+    sql = "INSERT INTO products VALUES (%s || '-' || gen_random_uuid(), %s, 5) RETURNING id"
+    [(created,)] = db.execute(sql, [id, change.value])
+    return str(created)
+
+
 @app.post("/products/{id}/undeclared")
 def undeclared(id: str) -> None:
     pass

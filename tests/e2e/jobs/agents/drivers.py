@@ -1,6 +1,7 @@
 """Runs the rule of either SDK without a framework. sdk/typescript/test/agents/driver.js mirrors `Python`.
 
-A tool's body is a list of operations, and its result is that of the last one.
+A tool's body is a list of operations, and its result is that of the last one. `runs` has another
+body for each run of its tool.
 """
 
 import asyncio
@@ -106,6 +107,8 @@ class Python:
             if "MCP-Protocol-Version" in op.get("headers", ()) and '"isError":true' in response.text:
                 raise RuntimeError(response.text)
             return response.text
+        if "runs" in op:
+            return [self._do(lease, each) for each in op["runs"].pop(0)][-1]
         if "step" in op:
             with suppress(*[httpx.HTTPError] if op.get("caught") else []):
                 return lease.step(op["step"], lambda: self._do(lease, op["effect"]))

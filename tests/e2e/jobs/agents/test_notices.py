@@ -78,13 +78,6 @@ def test_a_half_done_call_blocks_after_a_notice(take, order):
     assert worker.finish().unapplied == [] and order.rows == ["close", "mail"]
 
 
-def test_the_model_gets_no_response_of_the_gateway(take, order):
-    worker, order.network_faults = take(), [time_out]
-    result = worker.call("add", [worker.post("pay") | {"unchecked": True}])
-    assert result.text.endswith(f"It has written order/{order.name}/rows. Do not repeat it.")
-    assert "row 1" not in take().read().text
-
-
 def test_a_call_that_has_found_its_slot_used_is_returned(take):
     worker, result = take(), Result()
     for words in ("pay", "pay now"):

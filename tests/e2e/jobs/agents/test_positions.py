@@ -8,7 +8,7 @@ from harness.selection import first_in_ci
 
 from .catalog import READS, WRITE, Catalog, Product
 from .drivers import POSITION
-from .shop import Order, time_out
+from .shop import Order
 
 BOTH_WAYS = pytest.mark.parametrize("via", ["guard", "gateway"])
 
@@ -63,13 +63,6 @@ def test_a_list_permits_writes_until_an_edit_which_only_a_direct_read_shows(take
 
     product.save(worker, 170, *seen, product.read(worker))
     assert product.price == 170 and worker.finish().unapplied == [("conflict", 1)]
-
-
-def test_a_lookup_names_the_resource_that_no_428_has_named(take, product):
-    worker = take()
-    product.fail(*[time_out] * 4)
-    saved = product.save(worker, 90, product.read(worker, ""), unchecked=True)
-    assert saved.text.endswith(f"It has written product/{product.id}. Do not repeat it.")
 
 
 def test_a_plain_client_passes_positions_through_the_gateway(shop, stock):

@@ -2,7 +2,7 @@
 
 import hashlib
 import json
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import astuple, dataclass, field
 from functools import cached_property
 from typing import Any, Literal
@@ -185,6 +185,15 @@ def position_of(call: Any, calls: Sequence[Any], id_of: Callable[[Any], object])
         f"the tool call {id_of(call)!r} has no unique position in the model's last reply; keep that reply in "
         "the conversation, and give its calls different IDs"
     )
+
+
+def causes(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield an exception and those that it was explicitly raised from."""
+    seen = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield error
+        error = error.__cause__
 
 
 def digest_of(value: Any) -> str:

@@ -96,7 +96,7 @@ class Holds:
 
         Those positions would bring an earlier attempt's conflict back, so after one, results are withheld.
         """
-        results = await self._steps.excerpts(session, writes[-MAX_RESULTS:])
+        results = await self._steps.results(session, writes[-MAX_RESULTS:])
         is_withheld, shown = self._reads.conflicts.has_earlier, Positions(self._name)
 
         for write in writes[-MAX_RESULTS:]:
@@ -105,7 +105,7 @@ class Holds:
             if not is_withheld:
                 shown.apply(receipts)
             elif receipts:
-                results[write.step] = _texts.withheld(stored.resource if stored else "")
+                results[write.step] = _texts.returned(_texts.withheld(stored.resource if stored else ""))
 
         if not is_withheld:
             for record in [*writes[:-MAX_RESULTS], *(each.record for each in rows)]:

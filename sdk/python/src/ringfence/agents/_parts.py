@@ -6,16 +6,17 @@ from typing import Any
 
 from .._common.dual import block
 from .._job.call import call_step
-from .._job.context import CURRENT_STEP, current_step
 from .._job.observer import setting
 from .._job.records import Begin, End
 from .._job.step import Step
+from .._lease.step_context import CURRENT_STEP, current_step
 from .._transport.session import Session
 from .._transport.uninterrupted import uninterrupted
 from ..errors import StepError
 from ._calls import short_hash
 from ._label import Label
 from ._ledger import Record
+from ._lost_responses import ToolRun
 from ._positions import without_writer
 from ._requests import Writing
 from ._stored import MISSING, Stored
@@ -98,8 +99,10 @@ class Parts:
         earlier = len(writing.advances)
 
         async def work() -> Stored:
-            value, step = await session.io.call(function), current_step()
-            return Stored("", value, writing.advances[earlier:], bool(step and step.is_unconfirmed))
+            step, run = current_step(), ToolRun(session, writing, function)
+            assert step
+            await run.run(step, needs_value=True)
+            return Stored("", run.value, writing.advances[earlier:], run.is_lost)
 
         assert call.tool
         tool = replace(call.tool, reply=str(Label("#part", part_of=short_hash(call.step))))

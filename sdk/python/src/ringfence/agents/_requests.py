@@ -5,9 +5,9 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from .._common.log import log, warn_once
-from .._job.context import current_step
 from .._job.lookup import origin_of
 from .._job.observer import Observer, Resend
+from .._lease.step_context import current_step
 from .._request.responses import READ_POSITION, field_of, is_success
 from ..errors import Stale
 from . import _receipts, _texts
@@ -44,6 +44,10 @@ def _service_of(request: Any, is_gateway: bool) -> str:
 
 def _positions_in(message: Any) -> PositionHeader:
     return PositionHeader.parse(str(message.headers.get(READ_POSITION, "")))
+
+
+def is_replay(response: Any) -> bool:
+    return bool(response.headers.get("Idempotency-Replayed") == "true")
 
 
 def _remove_expectation(request: Any) -> None:
@@ -118,11 +122,11 @@ class Writing(Observer):
         tool: str,
         versions: Versions,
         pin: tuple[str, ...],
-        names_paths: bool,
+        is_superseded: bool,
         positions: WritePositions,
     ) -> None:
         self.positions = positions
-        self.tool, self.versions, self.pin, self.names_paths = tool, versions, pin, names_paths
+        self.tool, self.versions, self.pin, self.is_superseded = tool, versions, pin, is_superseded
         self.outdated = versions.changed_since(pin)
         """The resources that were at another version when the call's arguments were first chosen."""
         self.advances: list[str] = []
@@ -298,9 +302,9 @@ class Write:
         if self._correct(request, response):
             return True
 
-        is_replay = response.headers.get("Idempotency-Replayed") == "true"
+        received = _positions_in(response)
         call.advance(
-            call.positions.receipts_of(self._service, self._positions, _positions_in(response), is_replay)
+            call.positions.receipts_of(self._service, self._positions, received, is_replay(response))
         )
 
         resource, self.advice, self.conflict = self._resource, None, None
@@ -321,7 +325,7 @@ class Write:
             self.advice = _texts.unread(self.resource, call.versions.tools_of(_path_of(request)))
         elif kind == STALE and resource and (self._version or status == 428):
             paths = [each.path for each in call.versions.of(resource)]
-            self.advice = _texts.stale(resource, paths, call.versions.tools_of(resource), call.names_paths)
+            self.advice = _texts.stale(resource, paths, call.versions.tools_of(resource), call.is_superseded)
         self.reason = str(field_of(response, "detail") or "") if kind == FORBIDDEN else ""
         self.failure = Failure(kind, status, self.subjects)
         return False

@@ -24,6 +24,7 @@ from ._calls import (
     Outcome,
     ToolCall,
     Unfinished,
+    causes,
     short_hash,
 )
 from ._failures import SLOT_USED, Failure
@@ -32,7 +33,7 @@ from ._ledger import Ledger, Record, latest
 from ._positions import Positions
 from ._reads import Reads
 from ._requests import Writing
-from ._steps import Steps, causes
+from ._steps import Steps
 from ._table import Row, blocks
 from ._turns import Turns
 from ._versions import Versions

@@ -1,7 +1,7 @@
 """Runs a writing call as a step, and stores and replays its result."""
 
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -10,11 +10,9 @@ from typing import Any
 from .._common.dual import block
 from .._job import records
 from .._job.call import call_step
-from .._job.context import current_step
 from .._job.job import StrictJob
-from .._job.lookup import is_http_error
 from .._job.observer import OBSERVER, setting
-from .._job.step import Step
+from .._lease.step_context import current_step
 from .._transport.session import Session
 from ..errors import (
     AlreadyWritten,
@@ -28,7 +26,7 @@ from ..errors import (
 )
 from . import _texts
 from ._approvals import requested_positions
-from ._calls import Call, Framework, Outcome, Refused, digest_of, short_hash, shorten
+from ._calls import Call, Framework, Outcome, Refused, causes, digest_of, short_hash, shorten
 from ._failures import (
     DENIED,
     FORBIDDEN,
@@ -43,10 +41,10 @@ from ._failures import (
 )
 from ._label import Label
 from ._ledger import Ledger, Record, read_windows, write_receipt
+from ._lost_responses import ToolRun
 from ._parts import Incomplete, Parts
 from ._positions import Positions
 from ._requests import RESOURCE, Writing
-from ._resending import resend_lost_write
 from ._stored import MAX_EXCERPT_BYTES, MISSING, Stored
 from ._versions import Versions, subjects_at
 from ._write_positions import WritePositions
@@ -55,15 +53,6 @@ MAX_ERROR_BYTES = 4000
 MAX_WINDOWS = 1000
 MAX_SUBJECTS = 4
 _UNWRITTEN = (WriteRejected, OutcomeUnknown, ApprovalPending, ApprovalDenied, Incomplete)
-
-
-def causes(error: BaseException | None) -> Iterator[BaseException]:
-    """Yield an exception and those that it was explicitly raised from."""
-    seen = set()
-    while error is not None and id(error) not in seen:
-        seen.add(id(error))
-        yield error
-        error = error.__cause__
 
 
 def _refusal_in(error: Exception) -> Refused | None:
@@ -119,7 +108,7 @@ class Steps:
         writing: Writing,
         failure: Failure | None = None,
     ) -> Outcome:
-        job, returned = self._job.lease.job, []
+        job = self._job.lease.job
         begin = records.Begin(
             record.step if record else f"{shorten(call.tool, 64)}-{short_hash(call.id, call.digest)}",
             arguments=call.digest,
@@ -133,38 +122,26 @@ class Steps:
             unguarded=not guarded,
         )
         writing.is_guarded = guarded
-        parts = Parts(begin, record, writing)
-
-        async def run_tool(step: Step) -> bool:
-            """Return whether only a resend has confirmed the write."""
-            try:
-                returned.append(await session.io.call(function))
-            except Exception as error:
-                is_lost = any(map(is_http_error, causes(error)))
-                if not (is_lost and await resend_lost_write(session, step, writing)):
-                    raise
-                returned.append(None)
-                return True
-            return await resend_lost_write(session, step, writing)
+        parts, tool = Parts(begin, record, writing), ToolRun(session, writing, function)
 
         async def work() -> Stored:
             step = current_step()
             assert step
             step.run_inner = partial(parts.run, step)
-            is_resent = False
             try:
                 with setting(OBSERVER, writing):
-                    is_resent = await run_tool(step)
+                    await tool.run(step)
             except AlreadyWritten:
                 if not guarded:
                     raise
-                returned.append(_texts.NO_RESULT)
+                tool.value = _texts.NO_RESULT
             finally:
                 await parts.join(session)
             parts.check_complete()
-            is_looked_up = is_resent or step.is_unconfirmed or parts.is_looked_up
+
+            is_lost = tool.is_lost or parts.is_looked_up
             resource = (writing.latest and writing.latest.resource) or ""
-            return Stored("", returned[0], writing.advances, is_looked_up, writing.written, resource)
+            return Stored("", tool.value, writing.advances, is_lost, writing.written, resource)
 
         run = (lambda: block(work())) if session.blocking else work
         try:
@@ -181,19 +158,19 @@ class Steps:
                     return Outcome(f"{_texts.REFUSED}{refusal}", is_error=True)
                 if is_refused and writing.failed and (reason := writing.failed.reason):
                     return Outcome(_texts.FORBIDDEN + shorten(reason, MAX_ERROR_BYTES), is_error=True)
-            if text := self._explain(error, writing, returned):
+            if text := self._explain(error, writing, tool.value):
                 return Outcome(text, is_error=True)
             raise
 
         receipt = write_receipt(job, result.entry)
         stored = self._results[receipt] = Stored.parse(result.text)
-        is_own = returned and not stored.is_looked_up
-        value = returned[0] if is_own else await self._decode(session, stored, result.entry)
+        is_own = tool.value is not MISSING and not stored.is_looked_up
+        value = tool.value if is_own else await self._decode(session, stored, result.entry)
         return Outcome(value, [receipt, *stored.advances])
 
-    def _explain(self, error: Exception, writing: Writing, returned: list[Any]) -> str | None:
+    def _explain(self, error: Exception, writing: Writing, value: Any) -> str | None:
         """Return the text that the model gets in place of an exception."""
-        write, failure = writing.failed, _failure_of(error, writing)
+        write, failure, returned = writing.failed, _failure_of(error, writing), value is not MISSING
         if returned and not isinstance(error, _UNWRITTEN):
             return None
         if returned and isinstance(error, OutcomeUnknown):
@@ -212,7 +189,7 @@ class Steps:
         if not returned:
             return None
         start = _texts.incomplete(str(error)) if isinstance(error, Incomplete) else _texts.REJECTED
-        return start + self._describe(returned[0], MAX_ERROR_BYTES)
+        return start + self._describe(value, MAX_ERROR_BYTES)
 
     async def _label_failure(
         self, session: Session, call: Call, earlier: Record | None, error: Exception, writing: Writing
@@ -296,20 +273,23 @@ class Steps:
         stored = await self.stored(session, record)
         return Outcome(await self._decode(session, stored, record.entry), [record.receipt, *stored.advances])
 
-    async def excerpts(self, session: Session, writes: Sequence[Record]) -> dict[str, str]:
-        """Return the start of each step's result."""
-        excerpts, others = {}, []
-        for write in writes:
-            if write.entry.is_finished and not (stored := await self.stored(session, write)).is_looked_up:
-                excerpts[write.step] = stored.excerpt
+    async def results(self, session: Session, writes: Sequence[Record]) -> dict[str, str]:
+        """Return what a hold says about the result of each successful call, by step."""
+        results, lost = {}, []
+        for write in (each for each in writes if each.has_succeeded):
+            stored = await self.stored(session, write) if write.entry.is_finished else None
+            if stored and not stored.is_looked_up:
+                results[write.step] = _texts.returned(stored.excerpt)
             else:
-                others.append(write)
+                lost.append((write, stored or Stored()))
 
-        responses = await self._responses(session, [each.entry for each in others])
-        for write in others:
+        responses = await self._responses(session, [write.entry for write, _ in lost])
+        for write, stored in lost:
             if text := responses.get(write.entry.number):
-                excerpts[write.step] = shorten(text, MAX_EXCERPT_BYTES)
-        return excerpts
+                results[write.step] = _texts.returned(shorten(text, MAX_EXCERPT_BYTES))
+            else:
+                results[write.step] = _texts.lost(await self._resource_of(session, write.entry, stored))
+        return results
 
     async def _responses(self, session: Session, entries: list[records.Entry]) -> dict[int, str]:
         """A response has the fields that its tool would remove, so the model normally gets none.
@@ -319,15 +299,15 @@ class Steps:
         shown = [each for each in entries if each.operation and not self._allows_unapplied]
         return {number: each.text for number, each in (await self._job.responses(session, shown)).items()}
 
-    async def _named_by(self, session: Session, entry: records.Entry) -> str:
-        """Return the resource in a guard's stored response, such as one whose ID the server has chosen."""
+    async def _resource_of(self, session: Session, entry: records.Entry, stored: Stored) -> str:
+        """Return what a call has written. Only the response to a create has the ID that the server chose."""
         # The write is done, so a failed lookup must not fail the call.
         with suppress(Error):
             response = (await self._job.responses(session, [entry])).get(entry.number)
             # Without a version, the header can name a collection, as after a create of several resources.
-            if response and "Ringfence-Version" in response.headers:
-                return str(response.headers.get(RESOURCE, ""))
-        return ""
+            if response and "Ringfence-Version" in response.headers and RESOURCE in response.headers:
+                return response.headers[RESOURCE]
+        return entry.resource or stored.resource
 
     async def subjects_of(self, session: Session, write: Record) -> set[str]:
         """Return the digests of what a call has written. The history lacks the resource of a guard."""
@@ -373,7 +353,7 @@ class Steps:
 
     async def _decode(self, session: Session, stored: Stored, entry: records.Entry) -> Any:
         if stored.is_looked_up:
-            text = _texts.looked_up(entry.resource or stored.resource or await self._named_by(session, entry))
+            text = _texts.looked_up(await self._resource_of(session, entry, stored))
             response = (await self._responses(session, [entry])).get(entry.number)
             return f"{text} The service responded: {shorten(response, MAX_ERROR_BYTES)}" if response else text
         if stored.value is not MISSING:

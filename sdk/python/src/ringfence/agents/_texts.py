@@ -65,9 +65,19 @@ def describe(call: ToolCall) -> str:
     return f"{call.conversation}{call.tool} {call.arguments}"
 
 
+def returned(result: str) -> str:
+    return f" returned {json.dumps(result, ensure_ascii=False)}" if result else ""
+
+
+def lost(resource: str) -> str:
+    return (
+        " has succeeded, but its result is lost. If you need a part of that, such as a new ID, look it up or "
+        "report that you cannot." + (f" It has written {resource}." if resource else "")
+    )
+
+
 def looked_up(resource: str) -> str:
-    written = f" It has written {resource}." if resource else ""
-    return f"This call has succeeded, although the tool got no confirmation.{written} Do not repeat it."
+    return f"This call{lost(resource)} Do not repeat it."
 
 
 def stale(resource: str, paths: Sequence[str], tools: Sequence[str], names_paths: bool) -> str:
@@ -142,8 +152,8 @@ def hold(
             line += f" is half done: only these steps have written: {done}"
         elif not write.has_succeeded:
             line += " failed, and may have done part of its work"
-        elif result := results.get(write.step):
-            line += f" returned {json.dumps(result, ensure_ascii=False)}"
+        else:
+            line += results.get(write.step, "")
         lines.append(line)
 
     groups: dict[str, list[str]] = {}

@@ -1,0 +1,111 @@
+"""The result that a model gets for a write whose response was lost."""
+
+import pytest
+
+from harness.selection import first_in_ci
+
+from .catalog import Product
+from .shop import Order, lose_request, lose_response, time_out
+
+# The first copy and the worker's three resends.
+EVERY_COPY = [time_out] * 4
+LOST = "has succeeded, but its result is lost"
+
+
+@pytest.fixture
+def allows_unapplied():
+    return True
+
+
+@pytest.fixture
+def product(catalog, order):
+    return Product(catalog, order, "guard")
+
+
+@pytest.fixture
+def creator(take, shop, cleanup):
+    """Return a function that starts the next attempt at a job which creates products."""
+    order = Order(shop, "products/new")
+    cleanup.callback(shop.client.cancel_assignment, order.assignment)
+    return lambda: take(order)
+
+
+@pytest.mark.parametrize(
+    ("faults", "is_named", "unchecked"),
+    first_in_ci(
+        ([lose_response], False, False),
+        ([lose_response], True, False),
+        (EVERY_COPY, False, False),
+        (EVERY_COPY, False, True),
+        (EVERY_COPY, True, True),
+    ),
+)
+def test_the_model_gets_the_id_that_the_tool_has_created(creator, product, faults, is_named, unchecked):
+    product.fail(*faults)
+    create = product.post(90, "copy") | {"unchecked": unchecked}
+    body = [{"step": "create", "effect": create} if is_named else create]
+    result = creator().call("save", body, reply="a")
+    [created] = product.copies
+    assert result.text == f'"{created}"'
+    assert creator().call("save", body, reply="a").text == result.text
+
+
+@pytest.mark.parametrize("fault", first_in_ci(lose_response, time_out))
+def test_the_gateway_replays_the_write_for_the_tool(take, order, fault):
+    worker, order.network_faults = take(), [fault]
+    result = worker.add("pay")
+    assert result.text == "row 1 pay" and order.rows == ["pay"]
+    assert not worker.add("ship", result).is_held and worker.finish().unapplied == []
+
+
+@pytest.mark.parametrize("change", first_in_ci("body", "path", "run-once call", "no write", "exception"))
+def test_a_rerun_sends_no_different_write(creator, catalog, product, change):
+    worker = creator()
+    product.fail(*EVERY_COPY)
+    second_run = {
+        "body": product.post(80, "copy"),
+        "path": product.post(90, "restock"),
+        "run-once call": {"once": "pay", "effect": {"method": "POST", "url": f"{catalog.front.url}/pay"}},
+        "no write": product.get(),
+        "exception": {"raise": "bug"},
+    }[change]
+    sent = len(catalog.writes)
+    result = worker.call("save", [{"runs": [[product.post(90, "copy") | {"unchecked": True}], [second_run]]}])
+
+    [created] = product.copies
+    assert catalog.writes[sent:] == [f"/products/{product.id}/copy"] * len(EVERY_COPY)
+    named = f"It has written product/{created}."
+    assert LOST in result.text and result.text.endswith(f"{named} Do not repeat it.")
+
+    worker = creator()
+    notice = worker.read()
+    assert LOST in notice.text and notice.text.endswith(named)
+    assert worker.finish().unapplied == []
+
+
+@pytest.mark.matrix
+def test_a_rerun_makes_no_different_write_through_the_gateway(take, order):
+    worker, order.network_faults = take(), [time_out]
+    result = worker.call("add", [{"runs": [[worker.post("pay")], [worker.post("pay twice")]]}])
+    assert result.text.endswith(f"It has written order/{order.name}/rows. Do not repeat it.")
+    assert "row 1" not in take().read().text and order.rows == ["pay"]
+
+
+def test_a_rerun_makes_no_second_write(take, order):
+    worker, order.network_faults = take(), [lose_response]
+    assert worker.call("add", [worker.post("pay"), worker.post("ship")]).error == "StepError"
+    assert order.rows == ["pay"] and take().finish().error == "Unfinished"
+
+
+@pytest.mark.matrix
+def test_a_tool_that_is_not_guarded_runs_only_once(take, order):
+    worker, order.network_faults = take(), [time_out]
+    result = worker.call("sql", [worker.sql(), worker.post("pay") | {"unchecked": True}])
+    assert LOST in result.text and order.rows == ["sql", "pay"]
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("driver", ["python"], indirect=True)
+def test_a_tool_does_not_run_again_if_its_route_turns_out_to_have_no_guard(take, order):
+    worker, order.service_faults = take(), [lose_request]
+    assert LOST in worker.call("add", [worker.sql() | {"via": "guard"}]).text and order.rows == ["sql"]
