@@ -366,6 +366,16 @@ JUSTIFIED = [
         for release in ("0.1.4", "0.1.5", "0.1.6")
         for framework in ("Express 4", "Express 5", "Fastify", "Hono")
     ),
+    *(
+        ExpectedFailure(
+            "0.1.7",
+            "agent-jobs-other",
+            f"agent_jobs.test_finishing.test_the_refusal_of_an_undeclared_route_does_not_settle_a_lost_write[{sdk}]",
+            "== 'OutcomeUnknown'",
+            "The test expects a stuck job. The guard now answers the lookup of a write that it has refused.",
+        )
+        for sdk in ("python", "typescript")
+    ),
 ]
 
 # A correct program of the release no longer works. Fix the SDK, and then remove the entry.
