@@ -20,6 +20,11 @@ from .write import Write
 
 T = TypeVar("T")
 
+_BATCH_REMEDY = (
+    "declare this route with `positions=True`, and either give that one the option too or move their shared "
+    "work to a plain function"
+)
+
 _LACK_OF_COVER = "SELECT ringfence.lack_of_cover(CAST(%s AS jsonb), CAST(%s AS text))::text"
 _DENIAL = """
     SELECT ringfence.denial(
@@ -94,10 +99,13 @@ class OpenWrite:
             ),
         }
         if unmet := [name for name, is_unmet in needs.items() if is_unmet]:
+            # A write has one version, so a batch cannot be declared like the route of each of its rows.
+            is_batch = route.versioned and route.protected and resource != attempt.resource
+            remedy = _BATCH_REMEDY if is_batch else "declare both alike"
             raise Rejection(
                 "forbidden",
                 f"this route calls that of {resource} ({route.action}), which needs {' and '.join(unmet)}; "
-                "call that route directly, or ask the service's owner to declare both alike",
+                f"call that route directly, or ask the service's owner to {remedy}",
             )
 
     async def _require_grant(self, resource: str, actions: list[str]) -> None:

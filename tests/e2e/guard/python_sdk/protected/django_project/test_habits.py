@@ -7,7 +7,7 @@ from unittest import mock
 import jwt
 from django.db import connection, connections, transaction
 from django.http import HttpRequest, HttpResponse
-from django.test import TransactionTestCase, override_settings
+from django.test import RequestFactory, TransactionTestCase, override_settings
 from django.urls import path
 from django.views.decorators.http import condition
 from notes.models import Note
@@ -67,6 +67,17 @@ def call_inner(request, id):
     with suppress(Exception):
         INNER[request.GET["inner"]](inner_request, id=int(request.GET.get("id", id)))
     return HttpResponse()
+
+
+def batch(view):
+    """Return a view that sends each note's edit to `view`, in a request of its own."""
+
+    def edit_all(request, id):
+        for note in Note.objects.all():
+            view(RequestFactory().put("/"), id=note.id)
+        return HttpResponse()
+
+    return edit_all
 
 
 class Bulk(APIView):
@@ -142,6 +153,7 @@ urlpatterns = [
     path("<int:id>/outer", shared()(call_inner)),
     path("<int:id>/unversioned", shared(versioned=False)(call_inner)),
     path("<int:id>/import", shared(resource="notes/all", creates=True)(call_inner)),
+    path("<int:id>/batch", shared(resource="notes/all", versioned=False)(batch(shared()(append)))),
     path("<int:id>/bulk", Bulk.as_view()),
     path("<int:id>/inheriting", Inheriting.as_view({"patch": "partial_update"})),
     path("<int:id>/overriding", Overriding.as_view({"patch": "partial_update"})),
@@ -153,6 +165,17 @@ urlpatterns = [
     path("<int:id>/above", own_etag(shared()(plain))),
     *(path(f"<int:id>/{number}", shared()(plain)) for number in range(20)),
 ]
+
+
+class BatchRemedies:
+    """URLs of their own, because `positions` adds a query to every read of a project."""
+
+    batch_route = shared(resource="notes/all", positions=True)
+    urlpatterns = (
+        path("<int:id>", plain),
+        path("<int:id>/function", batch_route(batch(append))),
+        path("<int:id>/positions", batch_route(batch(shared(positions=True)(append)))),
+    )
 
 
 @override_settings(ROOT_URLCONF=__name__)
@@ -191,6 +214,21 @@ class Habits(TransactionTestCase):
             )
             assert response.json() == {"count": 1, "partial": True, "method": "PATCH"}
             assert response["Ringfence-Outcome"] == outcome
+
+    def test_a_batch_that_calls_a_versioned_view_is_told_the_remedies(self):
+        def headers():
+            return self.headers("notes/all", "note/**", versioned=False)
+
+        problem = self.client.put(f"{self.url}/batch", headers=headers()).json()
+        assert problem["error"] == "forbidden"
+        assert "plain function" in problem["detail"] and "`positions=True`" in problem["detail"]
+
+        with override_settings(ROOT_URLCONF=BatchRemedies):
+            for remedy in ("/function", "/positions"):
+                read = self.client.get(self.url, headers=headers())
+                position = {"Ringfence-Read-Position": read["Ringfence-Read-Position"]}
+                assert self.put(remedy, headers() | position) == ("created", "old!")
+                assert self.put(remedy, headers() | position) == ("stale_version", "old")
 
     def test_an_inner_view_runs_once_if_the_write_meets_its_rules(self):
         for inner in ("same", "same&new", "action", "unversioned"):
