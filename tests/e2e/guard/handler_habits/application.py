@@ -1,6 +1,7 @@
 """A service with a database of its own, and the requests that try a habit on it."""
 
 import itertools
+import json
 import sys
 import uuid
 from collections.abc import Iterator
@@ -69,6 +70,18 @@ class Application:
             retry = self._send(habit, id, headers)
             assert Result(self._rows(id), retry.status_code, _body_of(retry)) == result, "the retry differs"
         return result
+
+    def look_up_refused_write(self) -> tuple[httpx.Response, httpx.Response]:
+        """Return the responses to an agent's write to an undeclared route, and to its lookup."""
+        id = self._add_order()
+        url, headers = f"{self.service.url}/orders/{id}/seen", self._agents_headers(id)
+        lookup = json.dumps({"method": "POST", "keys": [headers["Idempotency-Key"]]})
+
+        def look_up() -> httpx.Response | None:
+            response = HTTP.get(url, headers=headers | {"Ringfence-Lookup": lookup})
+            return None if response.status_code == 503 else response
+
+        return HTTP.post(url, headers=headers), wait_until("the service is not busy", look_up)
 
     def _add_order(self) -> int:
         id = next(_ids)

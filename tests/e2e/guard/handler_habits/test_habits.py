@@ -55,3 +55,10 @@ def test_the_table_has_the_result_without_the_guard(habit, unguarded):
 @pytest.mark.parametrize("caller", ["person", "agent"])
 def test_the_guard_changes_only_what_the_table_states(service, habit, guarded, caller):
     assert guarded.result_of(habit, caller) == habit.result_for(service, caller)
+
+
+def test_a_refused_route_answers_lookups(guarded):
+    write, lookup = guarded.look_up_refused_write()
+    assert (write.status_code, write.json()["field"]) == (403, "route")
+    assert lookup.json() == {"fenced": True, "records": {}}
+    assert "Ringfence-Guard" in lookup.headers

@@ -25,6 +25,6 @@ def read(id: int) -> dict[str, str]:
     return {}
 
 
-@app.get("/orders/{id}/seen")
+@app.api_route("/orders/{id}/seen", methods=["GET", "POST"])
 def seen(id: int) -> JSONResponse:
     return JSONResponse({"text": _orders.seen.get(id)}, 200 if id in _orders.seen else 404)
