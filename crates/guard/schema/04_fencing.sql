@@ -19,13 +19,13 @@
 -- exclusive lock releases all that it has just taken, by rolling back a block, and starts again. Otherwise all waiters would write in turn.
 
 -- Records a grant without admitting a write, so that older holders are rejected from now on. A service calls it for a read that
--- carries a grant, and after it has rolled back a write.
+-- carries a grant, and after it has rolled back a write. That rollback has also undone what the write had noticed, so this notices it again.
 CREATE FUNCTION ringfence.observe(claims jsonb) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM ringfence.see(claims);
     PERFORM ringfence.notice_failover();
-    PERFORM ringfence.notice_layouts() FROM ringfence.history WHERE is_only_row AND has_protected_tables;
+    PERFORM ringfence.notice_layouts(), ringfence.notice_recovery() FROM ringfence.history WHERE is_only_row AND has_protected_tables;
 END $$;
 
 -- Raises the marks of all scopes of a grant, takes their locks, and checks the grant's fence. With `exclusively`, the locks are

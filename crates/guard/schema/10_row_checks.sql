@@ -35,9 +35,11 @@ CREATE UNLOGGED TABLE ringfence.unchecked_changes (
     -- False if the row is noted only for `check_positions`.
     needs_grant boolean NOT NULL DEFAULT true,
     -- Whether the value of an independent column was replaced or deleted.
-    sets_independent boolean NOT NULL DEFAULT false
+    sets_independent boolean NOT NULL DEFAULT false,
+    -- The number of calls of `check_so_far` before this change.
+    earlier_checks integer NOT NULL DEFAULT coalesce(nullif(current_setting('ringfence.early_checks', true), ''), '0')::integer
 );
-CREATE INDEX unchecked_changes_transaction ON ringfence.unchecked_changes (transaction_id, depth);
+CREATE INDEX unchecked_changes_transaction ON ringfence.unchecked_changes (transaction_id, depth, earlier_checks);
 CREATE INDEX unchecked_changes_added ON ringfence.unchecked_changes (resource, table_number) WHERE added_rows > 0;
 
 -- Compares the version that an admitted attempt expects, if the attempt has `compare`. Returns a rejection, or the members to add to its

@@ -16,30 +16,66 @@
 --   ringfence.writer             The ID for its change records. While it is set, nothing is compacted, which would drop that ID.
 --   ringfence.checks_positions   `on` if the triggers must note every row, also one of the subject or one that keeps its values.
 
+-- One row with the time at which the guard noticed the last recovery. PostgreSQL empties an unlogged table in every crash recovery and
+-- promotion, also if only one process has crashed, which leaves the server's start time as it was.
+CREATE UNLOGGED TABLE ringfence.last_recovery (
+    is_only_row boolean PRIMARY KEY DEFAULT true CHECK (is_only_row),
+    noticed_unix_ms bigint NOT NULL
+);
+INSERT INTO ringfence.last_recovery VALUES (true, 0);
+
+-- Refills `last_recovery` if it is empty, and returns its time. Returns null if this transaction cannot do that. The function runs with
+-- its owner's privileges, so a role that may only read can take positions.
+--
+-- If the caller rolls back, the next refill has a later time, so the positions of the lost one are foreign.
+CREATE FUNCTION ringfence.notice_recovery() RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET lock_timeout = '500ms' AS $$
+BEGIN
+    IF current_setting('transaction_read_only')::boolean THEN
+        RETURN NULL;
+    END IF;
+
+    IF NOT EXISTS (SELECT FROM ringfence.last_recovery WHERE is_only_row) THEN
+        -- Callers take turns before they read the clock, so that the times rise.
+        PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.last_recovery', 0));
+        INSERT INTO ringfence.last_recovery VALUES (true, ringfence.now_of('{}')) ON CONFLICT DO NOTHING;
+    END IF;
+    RETURN (SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row);
+EXCEPTION WHEN lock_not_available OR deadlock_detected OR serialization_failure THEN
+    -- Another transaction has refilled the table, and is still open or is newer than this one's snapshot.
+    RETURN NULL;
+END $$;
+
 -- Names the period in which the transaction IDs of this database can be compared. A restore or a crash can reuse IDs, so a reseed and
--- each start or recovery of the server begin a new epoch. Its first 44 bits are a time, so that epochs rise.
+-- each start or recovery of the server begin a new epoch. Its first 44 bits are a time, so that epochs rise. The start time covers a
+-- restored copy of a stopped server, which needs no recovery. The result is null if the epoch is unknown.
 CREATE FUNCTION ringfence.epoch() RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
     started_unix_ms bigint := 1000 * date_part('epoch', pg_postmaster_start_time());
     restored_unix_ms bigint := (SELECT history.restored_unix_ms FROM ringfence.history WHERE is_only_row);
-    database text := concat_ws(' ', started_unix_ms, restored_unix_ms, 'ringfence.changes'::regclass::oid,
-        (SELECT oid FROM pg_database WHERE datname = current_database()));
-    begun_unix_ms bigint := greatest(started_unix_ms, restored_unix_ms);
-    rest bigint := ('x' || encode(sha256(database::bytea), 'hex'))::bit(36)::bigint;
+    recovered_unix_ms bigint;
+    database text;
+    rest bigint;
 BEGIN
-    BEGIN
-        -- After the crash of one process, the server recovers without a new start time. Each recovery ends further in the log.
-        rest := rest + coalesce(pg_last_wal_replay_lsn() - '0/0', 0);
-        -- A promoted standby can have started before its primary, but has replayed a later commit.
-        begun_unix_ms := greatest(begun_unix_ms, 1000 * date_part('epoch', pg_last_xact_replay_timestamp()));
-    EXCEPTION WHEN feature_not_supported OR object_not_in_prerequisite_state OR insufficient_privilege THEN
-        -- A managed service with its own storage may not offer these functions.
-        NULL;
-    END;
-    RETURN lpad(to_hex(begun_unix_ms + (rest >> 36)), 11, '0') || lpad(to_hex(rest & x'fffffffff'::bigint), 9, '0');
+    -- A standby cannot read an unlogged table.
+    IF pg_is_in_recovery() THEN
+        RETURN NULL;
+    END IF;
+    recovered_unix_ms := coalesce((SELECT noticed_unix_ms FROM ringfence.last_recovery WHERE is_only_row), ringfence.notice_recovery());
+    IF recovered_unix_ms IS NULL THEN
+        RETURN NULL;
+    END IF;
+
+    database := concat_ws(' ', started_unix_ms, recovered_unix_ms, 'ringfence.changes'::regclass::oid,
+        (SELECT oid FROM pg_database WHERE datname = current_database()));
+    -- The time of a reseed is added and not hashed, so the epoch also rises if the reseed began before a refill and commits after it.
+    rest := ('x' || encode(sha256(database::bytea), 'hex'))::bit(36)::bigint + coalesce(restored_unix_ms, 0);
+    RETURN lpad(to_hex(greatest(started_unix_ms, restored_unix_ms, recovered_unix_ms) + (rest >> 36)), 11, '0')
+        || lpad(to_hex(rest & x'fffffffff'::bigint), 9, '0');
 END $$;
 
 -- Returns the position for a read that starts now. It lists at most 8 transactions in progress, and sees nothing from the ninth on.
+-- It is STABLE so that it uses the snapshot of the caller's statement, which may also load the content.
 CREATE FUNCTION ringfence.read_position() RETURNS text LANGUAGE plpgsql STABLE AS $$
 DECLARE
     snapshot txid_snapshot := txid_current_snapshot();
@@ -48,15 +84,20 @@ DECLARE
     running bigint[] := ARRAY(
         SELECT id FROM (SELECT txid_snapshot_xip(snapshot) UNION SELECT txid_current_if_assigned()) AS listed (id)
         WHERE id < first_unseen ORDER BY id LIMIT 9);
+    epoch text := ringfence.epoch();
 BEGIN
     -- A standby's snapshot does not list the transactions in progress.
     IF pg_is_in_recovery() THEN
         RAISE 'a standby has no read positions; send the reads of agents to the primary' USING ERRCODE = 'RF500';
     END IF;
+    -- No database has this epoch, so the position conflicts with everything.
+    IF epoch IS NULL THEN
+        RETURN '00000000000000000000.0000000000000';
+    END IF;
 
     first_unseen := coalesce(running[9], first_unseen);
     running := running[:8];
-    RETURN concat(ringfence.epoch(), '.', lpad(to_hex(first_unseen - cardinality(running)), 13, '0'),
+    RETURN concat(epoch, '.', lpad(to_hex(first_unseen - cardinality(running)), 13, '0'),
         (SELECT string_agg('-' || to_hex(first_unseen - id), '' ORDER BY id) FROM unnest(running) AS id));
 END $$;
 
@@ -186,6 +227,12 @@ BEGIN
     FROM unnest(written) WHERE is_new HAVING count(*) > 0;
 
     PERFORM ringfence.lock_resources(ARRAY(SELECT resource FROM unnest(written) WHERE NOT is_new ORDER BY resource));
+    RETURN ringfence.check_written(state, written);
+END $$;
+
+-- Returns a rejection unless the positions of a write allow it to change these resources. `state` is its `ringfence.write`.
+CREATE FUNCTION ringfence.check_written(state jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql SET jit = off AS $$
+BEGIN
     IF (SELECT bool_or((ringfence.tables_of(example)).has_new_layout)
         FROM (SELECT min(resource) AS example FROM unnest(written) GROUP BY family) AS families)
     THEN

@@ -1,32 +1,49 @@
 """An epoch ends whenever transaction IDs can be reused, and the next one sorts after it."""
 
 import os
+import shutil
 import signal
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import psycopg
 import pytest
+from ringfence.guard import migrate
 
 from guard.conformance.database import Database, query
+from guard.sql.grants import await_block
 from guard.sql.support import migrations, value
 from guard.sql.test_durability import WAL_WRITER, is_disconnected, pause_if_idle, reconnect
 from harness import Postgres, wait_until
 
 from .shop import SHOP, STALE, checked, position
-from .support import OK, write
+from .support import OK, dsn_of, owned_database, write
 
 EDIT = "UPDATE products SET price = price + 1 WHERE id = 1"
+# Each recovery empties the table in this way. The first tests show that with real crashes.
+FORGET = "TRUNCATE ringfence.last_recovery"
+FOREIGN = f"{'0' * 20}.{'0' * 13}"
+READER = (
+    "DO $$ BEGIN IF to_regrole('epoch_reader') IS NULL THEN CREATE ROLE epoch_reader LOGIN; END IF; END $$"
+)
+
+
+def epoch(dsn):
+    return query(dsn, "SELECT ringfence.read_position()")[0][:20]
 
 
 def test_crash_of_one_process_ends_the_epoch(cleanup):
     """The server recovers without a new start time, and reuses the IDs that its log has lost."""
     server = cleanup.enter_context(closing(Postgres()))
-    dsn = server.create_database()
+    dsn = cleanup.enter_context(owned_database(server))
+    superuser = cleanup.enter_context(psycopg.connect(dsn, user="postgres", autocommit=True))
+    superuser.execute("REVOKE EXECUTE ON FUNCTION pg_last_wal_replay_lsn FROM PUBLIC")
     with psycopg.connect(dsn, autocommit=True) as database:
         database.execute(migrations() + SHOP)
-        writer = value(database, WAL_WRITER)
+        writer = value(superuser, WAL_WRITER)
         try:
-            wait_until("the WAL writer is idle", lambda: pause_if_idle(database, writer))
+            wait_until("the WAL writer is idle", lambda: pause_if_idle(superuser, writer))
             database.execute("BEGIN; SELECT txid_current(); ROLLBACK;" * 9)
             seen = position(database)
         finally:
@@ -44,7 +61,8 @@ def test_crash_of_one_process_ends_the_epoch(cleanup):
 
 
 @pytest.mark.matrix
-def test_epoch_rises_if_a_standby_that_started_earlier_takes_over(postgres, cleanup):
+def test_epoch_rises_with_a_promotion_and_with_a_later_crash(postgres, cleanup):
+    """The standby has started before its primary, so the start time alone would fall."""
     database = cleanup.enter_context(closing(Database(postgres.bin_dir)))
     database.start()
     standby = database.lagging_replica()
@@ -53,11 +71,120 @@ def test_epoch_rises_if_a_standby_that_started_earlier_takes_over(postgres, clea
     query(standby.dsn, f"ALTER SYSTEM SET primary_conninfo = '{database.primary.dsn}'")
     query(standby.dsn, "SELECT pg_reload_conf()")
 
-    postgres.sql(database.dsn, migrations())
-    [before] = query(database.dsn, "SELECT ringfence.epoch()")
+    postgres.sql(database.dsn, migrations() + SHOP)
+    first = epoch(database.dsn)
     [sent] = query(database.dsn, "SELECT pg_current_wal_flush_lsn()")
     replayed = "SELECT pg_last_wal_replay_lsn() >= %s"
     wait_until("the standby has caught up", lambda: query(standby.dsn, replayed, sent)[0])
+    with pytest.raises(psycopg.DatabaseError, match="send the reads of agents to the primary"):
+        epoch(standby.dsn)
+    assert query(standby.dsn, "SELECT ringfence.version('product/1')") != [None]
 
     database.fail_over(standby)
-    assert query(database.dsn, "SELECT ringfence.epoch()")[0] > before
+    with psycopg.connect(database.dsn, autocommit=True) as connection:
+        promoted = position(connection)
+        connection.execute("CHECKPOINT")
+        os.kill(connection.info.backend_pid, signal.SIGKILL)
+        wait_until("PostgreSQL has crashed", lambda: is_disconnected(connection))
+    wait_until("the recovery has begun", lambda: "reinitializing" in database.log)
+
+    with wait_until("PostgreSQL has recovered", lambda: reconnect(database.dsn)) as connection:
+        recovered = position(connection)
+        assert first < promoted[:20] < recovered[:20]
+        assert write(connection, checked(promoted), EDIT)["outcome"] == STALE
+        assert write(connection, checked(promoted, f"product/1={recovered}"), EDIT)["outcome"] == OK
+
+
+@pytest.mark.matrix
+def test_restored_copies_have_their_own_epochs(postgres, cleanup, tmp_path):
+    """Both copies have the row of `last_recovery`, and the copy of a stopped server needs no recovery."""
+    database = cleanup.enter_context(closing(Database(postgres.bin_dir)))
+    database.start()
+    postgres.sql(database.dsn, migrations() + SHOP)
+    server, first = database.primary, epoch(database.dsn)
+
+    server.shut_down()
+    subprocess.run(["cp", "-a", server.directory, tmp_path / "copy"], check=True)
+    server.start()
+    restarted = epoch(database.dsn)
+    server.shut_down()
+    shutil.rmtree(server.directory)
+    subprocess.run(["cp", "-a", tmp_path / "copy", server.directory], check=True)
+    server.start()
+    epochs = [first, restarted, epoch(database.dsn)]
+    assert first < restarted < epochs[-1]
+
+    for flags in ((), ("--no-unlogged-table-data",)):
+        database.restore(database.dump(*flags))
+        epochs.append(epoch(database.dsn))
+    assert len({*epochs, FOREIGN[:20]}) == 6
+
+
+def test_read_only_transaction_gets_a_foreign_position_until_a_refill(agent, person):
+    agent.execute(SHOP)
+    person.execute("SET default_transaction_read_only = on")
+    assert write(agent, checked(position(person)), EDIT)["outcome"] == OK
+
+    agent.execute(FORGET)
+    assert position(person) == FOREIGN
+    assert write(agent, checked(FOREIGN), EDIT)["outcome"] == STALE
+
+    # The call of `observe` after that rejection has refilled the table.
+    assert write(agent, checked(FOREIGN, f"product/1={position(person)}"), EDIT)["outcome"] == OK
+
+
+@pytest.mark.parametrize("ending", ["COMMIT", "ROLLBACK"])
+def test_reader_waits_for_a_concurrent_refill(agent, person, ending):
+    agent.execute(SHOP + FORGET)
+    person.execute("BEGIN")
+    first = position(person)
+    with ThreadPoolExecutor() as pool:
+        pid = agent.info.backend_pid
+        waiting = pool.submit(position, agent)
+        await_block(person, pid)
+        person.execute(f"SELECT pg_sleep(0.002); {ending}")
+
+    # On a slow machine, the reader may have given up.
+    present = position(agent)
+    assert waiting.result()[:20] in (present[:20], FOREIGN[:20])
+    assert first[:20] <= present[:20]
+    assert write(agent, checked(first), EDIT)["outcome"] == (OK if ending == "COMMIT" else STALE)
+
+
+@pytest.mark.matrix
+def test_open_refill_blocks_neither_a_read_nor_a_write_for_long(agent, person):
+    agent.execute(SHOP + FORGET)
+    with person.transaction():
+        position(person)
+        assert position(agent) == FOREIGN
+        assert write(agent, checked(FOREIGN), EDIT)["outcome"] == STALE
+
+
+def test_snapshot_from_before_a_refill_gets_a_foreign_position(agent, person):
+    agent.execute(FORGET)
+    person.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT")
+    assert position(agent) != FOREIGN
+    assert position(person) == FOREIGN
+
+
+def test_reseed_that_overlaps_a_refill_raises_the_epoch(agent, person):
+    for _ in range(10):
+        agent.execute(FORGET)
+        with person.transaction():
+            person.execute("SELECT ringfence.skip_versions(), pg_sleep(0.002)")
+            before = position(agent)
+        assert before[:20] < position(agent)[:20]
+
+
+def test_upgrade_raises_the_epoch_and_keeps_a_reader_working(empty, postgres):
+    postgres.sql(dsn_of(empty, "postgres"), READER)
+    empty.execute(migrations("00[01]*") + migrations("0020*") + SHOP)
+    empty.execute("GRANT USAGE ON SCHEMA ringfence TO epoch_reader")
+    empty.execute("GRANT SELECT ON ALL TABLES IN SCHEMA ringfence TO epoch_reader")
+    reader = dsn_of(empty, "epoch_reader")
+    before = epoch(reader)
+
+    migrate(empty)
+    upgraded = epoch(reader)
+    empty.execute(FORGET)
+    assert before < upgraded < epoch(reader) == position(empty)[:20]

@@ -67,6 +67,20 @@ def test_change_gives_up_at_the_caller_s_lock_timeout(empty, connect, change):
 
 
 @pytest.mark.parametrize("change", ["migrate"], indirect=True)
+def test_statement_timeout_does_not_end_the_retries_of_a_migration(empty, connect, change):
+    empty.execute("SET lock_timeout = '1s'; SET statement_timeout = '500ms'")
+    with (report := connect()).transaction():
+        report.execute(edit(1))
+        with pytest.raises(psycopg.errors.LockNotAvailable, match="pg_stat_activity, and try again"):
+            change(empty)
+
+    with empty.transaction():
+        change(empty)
+        assert value(empty, "SHOW statement_timeout") == "500ms"
+    assert value(empty, "SHOW statement_timeout") == "500ms"
+
+
+@pytest.mark.parametrize("change", ["migrate"], indirect=True)
 def test_deadlock_with_the_caller_s_own_lock_is_not_retried(empty, connect, change):
     """No retry can release that lock. The person looks for a deadlock only once, before there is one."""
     person = connect()

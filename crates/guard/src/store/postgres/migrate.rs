@@ -7,7 +7,7 @@ use crate::error::GuardError;
 use serde_json::Value as Json;
 
 /// The migrations, in order. A released migration is never modified.
-pub const STEPS: [&str; 20] = [
+pub const STEPS: [&str; 21] = [
     include_str!("../../../sql/0001_tables.sql"),
     include_str!("../../../sql/0002_marks.sql"),
     include_str!("../../../sql/0003_operations.sql"),
@@ -31,6 +31,7 @@ pub const STEPS: [&str; 20] = [
         include_str!("../../../sql/0019_denials_and_locks.sql")
     ),
     include_str!("../../../sql/0020_read_positions.sql"),
+    include_str!("../../../sql/0021_early_checks.sql"),
 ];
 /// The newest supported schema version. A step raises the version only if older guards cannot use its result;
 /// compatible steps record themselves in the migrations table instead.
@@ -51,6 +52,12 @@ const CREATE_RUN_YIELDING: &str = include_str!("../../../sql/0019_before_migrati
 const RUN_YIELDING_STEP: u64 = 19;
 const RUN_YIELDING: &str =
     "SELECT to_jsonb(ringfence.run_yielding('migrate the schema ringfence', $1) IS NULL)";
+/// `run_yielding` retries within one statement, for `lock_timeout` or two minutes. Its last try can add 2 s.
+const EXTEND_TIMEOUT: &str = "
+    SELECT set_config('statement_timeout', least(own.setting::bigint + 3000
+        + coalesce(nullif(waiting.setting::bigint, 0), 120000), 2147483647)::text, true)
+    FROM pg_settings AS own, pg_settings AS waiting
+    WHERE own.name = 'statement_timeout' AND own.setting <> '0' AND waiting.name = 'lock_timeout'";
 const HAS_MIGRATIONS: &str = "SELECT to_jsonb(to_regclass('ringfence.migrations') IS NOT NULL)";
 const LAST_STEP: &str = "SELECT to_jsonb(max(step)) FROM ringfence.migrations";
 const SELECT_VERSION: &str = "SELECT to_jsonb(version) FROM ringfence.schema_version";
@@ -87,7 +94,7 @@ const fn advice<E>(error: &GuardError<E>) -> &'static str {
 
 /// Applies pending migrations in one transaction and commits.
 pub(crate) async fn apply_migrations<S: Session>(mut session: S) -> Result<(), MigrateError<S::Error>> {
-    let repair = [LOCK_MIGRATIONS, AFTER_SCHEMA_DUMP].map(Statement::command);
+    let repair = [EXTEND_TIMEOUT, LOCK_MIGRATIONS, AFTER_SCHEMA_DUMP].map(Statement::command);
     session.send(repair.into()).await.map_err(MigrateError::Database)?;
 
     let found = number(&mut session, HAS_SCHEMA, SELECT_VERSION).await.map_err(MigrateError::Database)?;

@@ -10,6 +10,12 @@ const REPLICA_IDENTITY = "0001_tables_with_replication.sql";
 const RUN_YIELDING = "0019_before_migrations.sql";
 /** Needs the `CREATE` privilege on the database even if the schema exists. */
 const CREATE_SCHEMA = "CREATE SCHEMA IF NOT EXISTS ringfence;";
+/** `run_yielding` retries within one statement, for `lock_timeout` or two minutes. Its last try can add 2 s. */
+const EXTEND_TIMEOUT = `
+  SELECT set_config('statement_timeout', least(own.setting::bigint + 3000
+    + coalesce(nullif(waiting.setting::bigint, 0), 120000), 2147483647)::text, true)
+  FROM pg_settings AS own, pg_settings AS waiting
+  WHERE own.name = 'statement_timeout' AND own.setting <> '0' AND waiting.name = 'lock_timeout'`;
 
 /**
  * Installs or upgrades the schema in one transaction. Several processes can call it concurrently.
@@ -19,6 +25,7 @@ const CREATE_SCHEMA = "CREATE SCHEMA IF NOT EXISTS ringfence;";
 export async function migrate(pool: Pool): Promise<void> {
   await checkPool(pool);
   await inTransaction(pool, async (db) => {
+    await db.query(EXTEND_TIMEOUT);
     await db.query("SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'))");
     await db.query(SCRIPTS[AFTER_SCHEMA_DUMP]!);
     const files = await pendingFiles(db);

@@ -57,6 +57,21 @@ export default function migrations() {
     await assertCurrent();
   });
 
+  test("`statement_timeout` does not end the retries of a migration", async () => {
+    const last = SCRIPTS.findIndex((script) => script.includes("ringfence.migrations VALUES (20)"));
+    await pool.query(SCRIPTS.slice(0, last + 1).join(""));
+    const options = "-c statement_timeout=500 -c lock_timeout=1000";
+    const report = await pool.connect();
+    await report.query("BEGIN; TABLE ringfence.unchecked_changes");
+    try {
+      const migrated = migrate(postgres.connect({ database: "migrations", options }));
+      await assert.rejects(migrated, /kept a table in use/);
+    } finally {
+      await report.query("COMMIT");
+      report.release();
+    }
+  });
+
   test("a schema without its rows is completed", async () => {
     await migrate(pool);
     await pool.query("TRUNCATE ringfence.schema_version, ringfence.migrations, ringfence.history");

@@ -1,6 +1,7 @@
 """Installs and upgrades the `ringfence` schema, with the same lock and steps as the Rust guard."""
 
-from contextlib import nullcontext
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from importlib.resources import files
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,12 @@ _CREATE_SCHEMA = "CREATE SCHEMA IF NOT EXISTS ringfence;"
 _ENSURE_SCHEMA = (
     "DO $$ BEGIN IF to_regnamespace('ringfence') IS NULL THEN CREATE SCHEMA ringfence; END IF; END $$"
 )
+# `run_yielding` retries within one statement, for `lock_timeout` or two minutes. Its last try can add 2 s.
+_EXTEND_TIMEOUT = """
+    SELECT set_config('statement_timeout', least(own.setting::bigint + 3000
+        + coalesce(nullif(waiting.setting::bigint, 0), 120000), 2147483647)::text, true)
+    FROM pg_settings AS own, pg_settings AS waiting
+    WHERE own.name = 'statement_timeout' AND waiting.name = 'lock_timeout'"""
 
 
 def migrate(database: Source | Any) -> None:
@@ -31,7 +38,7 @@ def migrate(database: Source | Any) -> None:
     `schema_editor.connection` in Django, `op.get_bind()` in Alembic, or a psycopg connection.
     """
     is_source = isinstance(database, str) or callable(database)
-    with connect(database) if is_source else nullcontext(database) as db, transaction_on(db) as run:
+    with connect(database) if is_source else nullcontext(database) as db, yielding_transaction(db) as run:
         run("SELECT pg_advisory_xact_lock(hashtext('ringfence.schema_version'))")
         run(_scripts()[_AFTER_SCHEMA_DUMP])
         if not (pending := _pending(run)):
@@ -44,6 +51,18 @@ def migrate(database: Source | Any) -> None:
             f"$script${text.replace(_CREATE_SCHEMA, '')}$script$" for text in pending.values()
         )
         run(f"SELECT ringfence.run_yielding('migrate the schema ringfence', ARRAY[{scripts}])")
+
+
+@contextmanager
+def yielding_transaction(connection: Any) -> Iterator[Run]:
+    """Begin a transaction whose `statement_timeout` leaves time for the retries of a wait for tables."""
+    with transaction_on(connection) as run:
+        own_timeout = run("SELECT setting::integer FROM pg_settings WHERE name = 'statement_timeout'")
+        if own_timeout:
+            run(_EXTEND_TIMEOUT)
+        yield run
+        # The application's migration may continue in this transaction.
+        run(f"SET LOCAL statement_timeout = {own_timeout}")
 
 
 def require_migrated(database: Source) -> None:

@@ -1,0 +1,124 @@
+-- 14. Checks at a handler's own commit
+--
+-- A guard turns its handler's commit into a savepoint. The handler takes its changes for durable, and may go on to remove a file, which
+-- no rollback restores. So the guard calls `check_so_far` at that commit, and the handler stops there if `settle` would reject the write.
+--
+-- The check leaves the notes in `unchecked_changes`, and `settle` checks all of them again. It can therefore pass whatever a later
+-- statement may still put right, such as a row whose parent has yet to be inserted.
+--
+-- It adds these to the settings of section 10, so a rollback to a savepoint undoes it together with its changes and its locks:
+--   ringfence.early_checks   The number of checks in this transaction.
+--   ringfence.early_locks    An array of the resources that they have locked.
+--   ringfence.write          Gains `early_checks`, the value of the first setting after the last check of this write.
+
+-- The notes of one resource since the last check.
+CREATE TYPE ringfence.noted_resource AS (
+    resource text COLLATE "C", family text COLLATE "C", needs_grant boolean, is_new boolean, sets_independent boolean
+);
+
+-- Raises the rejection that `settle` would raise for the changes since the last call. Outside a guarded write, it does nothing.
+CREATE FUNCTION ringfence.check_so_far() RETURNS void LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    state jsonb;
+    noted ringfence.noted_resource[];
+    checks integer := coalesce(nullif(current_setting('ringfence.early_checks', true), ''), '0')::integer + 1;
+BEGIN
+    -- If the transaction has changed nothing, a conflict may be the handler's own write on a second connection. A guard must leave the
+    -- outcome of such a write unknown, which it decides at the end.
+    IF coalesce(current_setting('ringfence.open_key', true), '') = ''
+        OR concat(current_setting('ringfence.subject_state', true), current_setting('ringfence.has_unchecked', true)) = ''
+    THEN
+        RETURN;
+    END IF;
+    state := ringfence.current_write();
+    noted := ringfence.noted_since(coalesce((state->>'early_checks')::integer, 0));
+
+    -- The order is that of `settle`, so that a write with several faults gets the same rejection.
+    PERFORM ringfence.check_grant_so_far(state, noted);
+    IF ringfence.checks_positions(state->'attempt') THEN
+        PERFORM ringfence.lock_early(ARRAY(SELECT resource FROM unnest(noted) WHERE NOT is_new ORDER BY resource));
+        PERFORM ringfence.reject(ringfence.check_written(state,
+            ARRAY(SELECT (resource, family, is_new, sets_independent)::ringfence.written_resource FROM unnest(noted))));
+    END IF;
+    PERFORM ringfence.check_version_so_far(state);
+
+    PERFORM set_config('ringfence.early_checks', checks::text, true),
+        set_config('ringfence.write', jsonb_set(state, '{early_checks}', to_jsonb(checks))::text, true);
+END $$;
+
+-- Returns the resources that the current write has changed after so many checks. One counts as new unless it certainly is not.
+CREATE FUNCTION ringfence.noted_since(checks integer) RETURNS ringfence.noted_resource[]
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    own_id bigint := txid_current();
+    of_depth integer := current_setting('ringfence.depth');
+    state jsonb := ringfence.current_write();
+    known_new jsonb := coalesce(state->'created', '{}') || coalesce(state->'inserted', '{}');
+BEGIN
+    RETURN ARRAY(
+        SELECT (resource, family, bool_or(needs_grant), CASE
+                WHEN known_new ? resource THEN true
+                -- These two spare most resources the lookup, and also hold for a row that the lookup misses.
+                WHEN bool_or(is_parent AND removes_old_row) THEN false
+                WHEN bool_or(is_parent AND added_rows = 0) AND NOT ringfence.has_added_row(resource, array_agg(table_number)) THEN false
+                ELSE NOT ringfence.has_old_rows(resource, array_agg(table_number) FILTER (WHERE removes_old_row)) END,
+            bool_or(sets_independent))::ringfence.noted_resource
+        FROM ringfence.unchecked_changes JOIN ringfence.protected_tables ON number = table_number
+        WHERE transaction_id = own_id AND depth = of_depth AND earlier_checks >= checks AND resource IS NOT NULL
+        GROUP BY resource, family ORDER BY resource);
+END $$;
+
+-- Returns whether a resource has, or has lost, a row that this transaction did not add. `losing_tables` have lost such a row.
+CREATE FUNCTION ringfence.has_old_rows(of_resource text, losing_tables integer[]) RETURNS boolean
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+DECLARE
+    present record := ringfence.find_rows(of_resource);
+BEGIN
+    -- As in `has_added_row`, the addition selects the index.
+    RETURN coalesce(losing_tables && present.numbers, false) OR present.row_count > (SELECT count(*) FROM ringfence.unchecked_changes
+        WHERE resource = of_resource AND table_number = ANY (present.numbers) AND transaction_id + 0 = txid_current() AND added_rows > 0);
+END $$;
+
+-- Raises a rejection unless the grant allows the changes of these resources.
+CREATE FUNCTION ringfence.check_grant_so_far(state jsonb, noted ringfence.noted_resource[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    attempt jsonb := jsonb_set(state->'attempt', '{grant}', ringfence.expand_grant(state #> '{attempt,grant}'));
+    item ringfence.noted_resource;
+BEGIN
+    FOREACH item IN ARRAY noted LOOP
+        CONTINUE WHEN NOT item.needs_grant OR state->'created' ? item.resource;
+        PERFORM ringfence.reject(CASE WHEN item.is_new AND ringfence.is_create_route(state)
+            THEN ringfence.denial(attempt, item.resource) ELSE ringfence.lack_of_cover(attempt, item.resource) END);
+    END LOOP;
+END $$;
+
+-- Takes the locks of `lock_resources` for the first 64 resources of the transaction, and leaves any others to `settle`.
+--
+-- The handler may run for long after this, so it does not take the lock that all checked writes share. Holding that would make a large
+-- write fail beside any slow handler, and two handlers that grow beyond 64 resources would deadlock. Two handlers can still lock the
+-- same resources in different orders. The short `lock_timeout` ends that, and one of them would have conflicted with the other anyway.
+CREATE FUNCTION ringfence.lock_early(resources text[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    locked text[] := coalesce(nullif(current_setting('ringfence.early_locks', true), ''), '{}');
+    resource text;
+BEGIN
+    FOREACH resource IN ARRAY resources LOOP
+        EXIT WHEN cardinality(locked) >= 64;
+        CONTINUE WHEN resource = ANY (locked);
+        PERFORM pg_advisory_xact_lock(hashtextextended('ringfence.subject ' || resource, 0));
+        locked := locked || resource;
+    END LOOP;
+    PERFORM set_config('ringfence.early_locks', locked::text, true);
+END $$;
+
+-- Raises a rejection if the subject has changed since the admission, and no later statement can make that acceptable.
+CREATE FUNCTION ringfence.check_version_so_far(state jsonb) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    -- Without an expected version, the positions decide if the write goes on to change its subject.
+    IF ringfence.checks_positions(state->'attempt') AND state #>> '{attempt,expected_versions}' IS NULL THEN
+        RETURN;
+    END IF;
+    IF state #> '{attempt,compare}' = 'true' AND state #> '{verdict,protected}' = 'true' THEN
+        PERFORM ringfence.final_version(state->'attempt', state->'verdict');
+    END IF;
+END $$;
