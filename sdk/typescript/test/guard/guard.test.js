@@ -5,6 +5,7 @@ import autocommit from "./suites/autocommit.js";
 import batches from "./suites/batches.js";
 import bodies from "./suites/bodies.js";
 import cluster from "./suites/cluster.js";
+import commitChecks from "./suites/commit-checks.js";
 import databases from "./suites/databases.js";
 import effects from "./suites/effects.js";
 import escapes from "./suites/escapes.js";
@@ -73,6 +74,7 @@ describe("guard", { timeout: 900_000 }, () => {
     resources,
     furtherActions,
     positions,
+    commitChecks,
     sequelize,
   ];
   for (const suite of [vectors, ...requests, startup, keys, migrations, cluster]) describe(suite.name, suite);

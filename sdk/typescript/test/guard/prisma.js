@@ -7,7 +7,13 @@ import { PrismaClient as OutputClient } from "../../../../tests/e2e/guard/prisma
 import { TABLES } from "../conformance/_notes.js";
 import { PrismaClient, PrismaPg, pg } from "../conformance/_prisma.js";
 import { until } from "../support/wait.js";
-import { assertChecksPositions, notesPool, serveForm, serveNotes } from "./support/notes.js";
+import {
+  assertChecksPositions,
+  assertStopsAtCommit,
+  notesPool,
+  serveForm,
+  serveNotes,
+} from "./support/notes.js";
 import { postgres } from "./support/postgres.js";
 import { idOf, serve } from "./support/service.js";
 
@@ -159,6 +165,17 @@ describe("Prisma", { timeout: 300_000 }, () => {
     await assertChecksPositions(t, "guard.db", { open, pool }, (db, id) =>
       db.note.updateMany({ where: { id }, data: { text: "agent" } }),
     );
+    t.after(() => pool.end());
+  });
+
+  test("interactive and batch transactions stop at their commit if their changes are stale", async (t) => {
+    const pool = new pg.Pool({ ...(await notesPool()).options });
+    const open = (pool) => new PrismaClient({ adapter: new PrismaPg(pool) });
+    const update = (db, id) => db.note.updateMany({ where: { id }, data: { text: "agent" } });
+    await assertStopsAtCommit(t, "guard.db", { open, pool }, (db, id) =>
+      db.$transaction((tx) => update(tx, id)),
+    );
+    await assertStopsAtCommit(t, "guard.db", { open, pool }, (db, id) => db.$transaction([update(db, id)]));
     t.after(() => pool.end());
   });
 

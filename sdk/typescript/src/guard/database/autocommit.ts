@@ -3,6 +3,8 @@ import { debugGuard } from "../common/diagnostics.js";
 import { usesSavepoints } from "./statements.js";
 
 const SAVEPOINT = "SAVEPOINT ringfence_statement";
+/** Keeps the session's advisory locks until the real commit. */
+const RETAIN_LOCKS = "SELECT ringfence.retain_advisory_locks()";
 const UNLOCK = /advisory_unlock/i;
 
 /** Rolls back to the savepoint of a statement that has failed. */
@@ -33,7 +35,7 @@ export class Autocommit {
   precede(sql: string, failsAlone = false): Undo | undefined {
     const steps = this.#hasSavepoint ? [`RELEASE ${SAVEPOINT}`] : [];
     // This is outside the savepoints, because a rollback to one releases the locks that were taken after it.
-    if (this.#hasCommitted || mentionsUnlock(sql)) steps.push(retainingLocks(this.role()));
+    if (this.#hasCommitted || mentionsUnlock(sql)) steps.push(asRole(this.role(), RETAIN_LOCKS));
     this.#hasCommitted = false;
     // Releasing our savepoint would also release one that the statement sets.
     this.#hasSavepoint = failsAlone && !usesSavepoints(sql);
@@ -58,11 +60,11 @@ export function mentionsUnlock(sql: string): boolean {
   return UNLOCK.test(sql);
 }
 
-/** Keeps the session's advisory locks until the real commit. The handler's role may have no access to the function. */
-function retainingLocks(role: string): string {
+/** Returns a script that runs a statement under the guard's role. The handler's may have no access to the schema. */
+export function asRole(role: string, sql: string): string {
   return `SELECT set_config('ringfence.handler_role', current_setting('role'), true);
     SET LOCAL ROLE "${role.replaceAll('"', '""')}";
-    SELECT ringfence.retain_advisory_locks();
+    ${sql};
     SELECT set_config('role', current_setting('ringfence.handler_role'), true)`;
 }
 

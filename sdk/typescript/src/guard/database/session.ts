@@ -2,7 +2,7 @@
 import type { ClientBase, PoolClient, QueryResult } from "pg";
 import { override } from "../common/held.js";
 import type { Rejection } from "../common/rejection.js";
-import { Autocommit, mentionsUnlock } from "./autocommit.js";
+import { Autocommit, asRole, mentionsUnlock } from "./autocommit.js";
 import {
   asRejection,
   isFailedNowait,
@@ -25,6 +25,8 @@ const SAVEPOINT = "SAVEPOINT ringfence_nested";
 const SAVE_ROLE = "SELECT set_config('ringfence.nested_role', current_setting('role'), true)";
 const RESTORE_ROLE = `SELECT set_config('role', current_setting('ringfence.nested_role'), true)
   WHERE current_setting('ringfence.nested_role') NOT IN ('', current_setting('role'))`;
+/** The handler may remove a file after its commit, so it must stop there if the guard is going to reject its changes. */
+const CHECK_CHANGES = "SELECT ringfence.check_so_far()";
 export const HAS_ENDED = "the guarded write has ended; await every query in the handler";
 const ENDS_TRANSACTION =
   "the handler tried to end the guard's transaction; return to commit the write, or throw to roll it back";
@@ -65,7 +67,7 @@ export class Session {
   constructor(
     readonly db: ClientBase,
     /** Returns the role of the guard's own statements. */
-    role: () => string,
+    private readonly role: () => string,
     /** Set if the handler was not written for the guard, and so may rely on its commits. */
     private readonly protection?: { commits?: boolean },
   ) {
@@ -220,12 +222,21 @@ export class Session {
   }
 
   async #commit(owner: object): Promise<QueryResult> {
+    // The handler has caught the guard's error, and must not take its later changes for durable.
+    if (this.#rejection) return this.#failCommit(owner, this.#rejection);
+
     this.#open.delete(owner);
-    if (this.#open.size > 0) return tagged("COMMIT");
+    const check = asRole(this.role(), CHECK_CHANGES);
+    if (this.#open.size > 0) {
+      await this.#sendControl(check);
+      return tagged("COMMIT");
+    }
+
     const queries = this.#queries;
     try {
-      await this.#sendControl(`RELEASE ${SAVEPOINT}; ${RESTORE_ROLE}`);
+      await this.#sendControl(`${check}; RELEASE ${SAVEPOINT}; ${RESTORE_ROLE}`);
     } catch (error) {
+      if (this.#rejection) return this.#failCommit(owner, error);
       // A statement of the transaction failed. Its owner can still roll back, unless others have followed.
       if (queries !== this.#queries) {
         this.#misuse ??= error as Error;
@@ -239,6 +250,12 @@ export class Session {
     }
     this.#autocommit.noteCommit();
     return tagged("COMMIT");
+  }
+
+  /** A failed commit ends its transaction and leaves the connection usable, so the handler can release its locks. */
+  async #failCommit(owner: object, error: unknown): Promise<never> {
+    if (!this.#ended) await this.#rollBack(owner);
+    throw error;
   }
 
   async #rollBack(owner: object): Promise<QueryResult> {

@@ -4,7 +4,13 @@ import { AsyncResource } from "node:async_hooks";
 import { test } from "node:test";
 import pg from "pg";
 import { Sequelize } from "sequelize";
-import { UPDATE, assertChecksPositions, notesPool, serveForm } from "../support/notes.js";
+import {
+  UPDATE,
+  assertChecksPositions,
+  assertStopsAtCommit,
+  notesPool,
+  serveForm,
+} from "../support/notes.js";
 import { newKey } from "../support/service.js";
 
 async function connect(t) {
@@ -40,6 +46,13 @@ export default function sequelize() {
     const orm = await connect(t);
     await assertChecksPositions(t, "redirection", {}, (_db, id) =>
       orm.query(UPDATE, { bind: [id, "agent"] }),
+    );
+  });
+
+  test("Sequelize stops at its commit if its changes are stale", async (t) => {
+    const orm = await connect(t);
+    await assertStopsAtCommit(t, "redirection", {}, (_db, id) =>
+      orm.transaction((transaction) => orm.query(UPDATE, { bind: [id, "agent"], transaction })),
     );
   });
 }

@@ -153,3 +153,16 @@ export async function assertChecksPositions(t, form, options, update) {
   assert.equal(await save(old), "412 stale_version: person");
   assert.equal(await save(await read()), "200 created: agent");
 }
+
+/** Does the same for an `update` that commits, after which the handler removes a file. */
+export async function assertStopsAtCommit(t, form, options, update) {
+  const removedIn = new Set();
+  let attempts = 0;
+  await assertChecksPositions(t, form, options, async (db, id) => {
+    const attempt = ++attempts;
+    const removeFile = () => removedIn.add(attempt);
+    await update(db, id, removeFile);
+    removeFile();
+  });
+  assert.deepEqual([...removedIn], [2]);
+}

@@ -12,6 +12,7 @@ from typing import Any
 import psycopg
 
 from ..._common.log import guard_log as log
+from .confinement import Confinement
 from .drivers import observing_errors, raised_rejection
 
 _LOCK_NOT_AVAILABLE = "55P03"
@@ -35,26 +36,26 @@ def owning_rejections(write: object) -> Iterator[None]:
 
 
 @contextmanager
-def raising_caught_errors(connection: object, with_lock_conflicts: bool) -> Iterator[None]:
+def raising_caught_errors(
+    connection: object, confinement: Confinement, with_lock_conflicts: bool
+) -> Iterator[None]:
     """Replace the block's result or error with the first such error on the driver's `connection`, if any."""
     write = _WRITE.get()
-    errors: list[Exception] = []
 
     def note(error: Exception) -> None:
         # A thread of the handler may lack its context.
         is_own_rejection = _WRITE.get(write) is write and raised_rejection(error) is not None
         if is_own_rejection or (with_lock_conflicts and _is_conflict(error)):
             log.debug("the write will fail with SQLSTATE %s, whatever its handler returns", _state_of(error))
-            errors.append(error)
+            confinement.failure = confinement.failure or error
 
     try:
         with observing_errors(connection, note):
             yield
     except Exception:
-        if not errors:
+        if not confinement.failure:
             raise
-    if errors:
-        raise errors[0]
+    confinement.raise_failure()
 
 
 def _state_of(error: Exception) -> str | None:

@@ -50,6 +50,13 @@ class Confinement:
         """Whether the handler has run `CLOSE ALL`, which also closes the cursor that rejects a commit."""
         self.has_missed_unlock = False
         """Whether the handler's last advisory unlock could not run, so that its session keeps the lock."""
+        self.failure: Exception | None = None
+        """The first error with which the guard has stopped a statement. The write fails with it."""
+
+    def raise_failure(self) -> None:
+        """Fail a commit of a handler that has caught the guard's error, because nothing will be durable."""
+        if self.failure:
+            raise self.failure
 
     async def prepare(self, query: str, is_idle: bool, execute: Callable[[str], object]) -> None:
         """Check a query, and retain the advisory locks if it releases one. `execute` may be `async`."""

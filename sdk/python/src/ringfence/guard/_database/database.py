@@ -83,7 +83,14 @@ class Database(ABC):
     async def disconnect(self) -> None:
         """Close the connection on which the handler has run, so that no pool reuses its session."""
 
-    def imitating_autocommit(self) -> AbstractContextManager[None]:
+    def checking_blocks(self, confinement: Confinement) -> AbstractContextManager[None]:
+        """Return a context manager that checks the changes after each block which would commit for a person.
+
+        It is for a route without `commits`, and for a driver whose other context managers leave that out.
+        """
+        return nullcontext()
+
+    def imitating_autocommit(self, confinement: Confinement) -> AbstractContextManager[None]:
         """Return a context manager within which a statement fails as it would in a person's request."""
         return nullcontext()
 

@@ -11,6 +11,7 @@ from .._common.overrides import overridden
 from .confinement import Confinement
 from .database import Database, entered, resolved
 from .psycopg_patches import (
+    Blocks,
     Savepoints,
     confined,
     imitating_autocommit,
@@ -44,7 +45,10 @@ class Psycopg(Database):
         with overridden(self.native, **savepoints.methods(self.is_async)):
             yield
 
-    def imitating_autocommit(self) -> AbstractContextManager[None]:
+    def checking_blocks(self, confinement: Confinement) -> AbstractContextManager[None]:
+        return overridden(self.native, **Blocks(self.native, confinement).methods(self.is_async))
+
+    def imitating_autocommit(self, confinement: Confinement) -> AbstractContextManager[None]:
         return imitating_autocommit(self.native) if self._expects_autocommit else nullcontext()
 
     async def disconnect(self) -> None:

@@ -12,7 +12,7 @@ from psycopg.rows import tuple_row
 
 from ..._common.log import guard_log as log
 from .._common.overrides import overridden, require_names
-from .advisory_locks import RETAIN_AT_COMMIT
+from .commit_check import CHECK_COMMIT
 from .confinement import Confinement, controls_transaction
 from .database import ErrorListener, resolved, run_blocking
 from .second_connections import current_watch
@@ -28,6 +28,7 @@ _AUTOCOMMIT = "x_ringfence_autocommit"
 _QUERY_METHODS = ("execute", "executemany", "copy", "stream")
 _STATEMENT = "SAVEPOINT ringfence_statement"
 _SET = "SAVEPOINT ringfence_handler"
+_CHECK = "SAVEPOINT ringfence_check"
 
 
 def require_patchable(connection: Connection) -> None:
@@ -225,8 +226,8 @@ def _checked_async_copy(method: Method) -> Method:
     return call
 
 
-class Savepoints:
-    """Stands in for the transaction methods of a connection, and turns commits into savepoints."""
+class Blocks:
+    """Stands in for a connection's `transaction()`, and checks the changes where a block would commit."""
 
     def __init__(self, connection: Connection, confinement: Confinement) -> None:
         self._connection = connection
@@ -236,27 +237,24 @@ class Savepoints:
         self._settled_queries = 0
 
     def methods(self, is_async: bool) -> dict[str, object]:
-        if is_async:
-            return {"commit": self._commit, "rollback": self._rollback, "transaction": self._async_block}
-        return {
-            "commit": lambda: run_blocking(self._commit()),
-            "rollback": lambda: run_blocking(self._rollback()),
-            "transaction": self._block,
-        }
-
-    async def set(self) -> None:
-        await self._run(_SET)
+        return {"transaction": self._async_block if is_async else self._block}
 
     async def _commit(self) -> None:
-        if self._connection.pgconn.transaction_status == TransactionStatus.INERROR:
-            await self._rollback()  # PostgreSQL does the same with the commit of a failed transaction.
-        else:
-            await self._run(f"RELEASE {_SET}; {RETAIN_AT_COMMIT}; {_SET}")
+        # A pipeline takes one statement at a time, and reports its errors later.
+        pgconn = self._connection.pgconn
+        is_open = pgconn.transaction_status == TransactionStatus.INTRANS
+        if is_open and pgconn.pipeline_status == PipelineStatus.OFF:
+            await self._check(f"RELEASE {_CHECK}")
 
-    async def _rollback(self) -> None:
-        # In autocommit mode, the handler takes each of its statements for committed.
-        if not self._connection.autocommit:
-            await self._run(f"ROLLBACK TO {_SET}")
+    async def _check(self, release: str) -> None:
+        self._confinement.raise_failure()
+        try:
+            await self._run(f"{_CHECK}; {CHECK_COMMIT}; {release}")
+        except psycopg.Error:
+            # A failed commit leaves the connection usable, so that the handler can release its locks.
+            if self._confinement.failure:
+                await self._run(f"ROLLBACK TO {_CHECK}")
+            raise
 
     @contextmanager
     def _block(self, *args: object, **options: object) -> Iterator[object]:
@@ -288,3 +286,30 @@ class Savepoints:
         log.debug("standing in for the handler's transaction with `%s`", statement)
         await resolved(self._connection.execute(statement, prepare=False))
         self._settled_queries = self._confinement.queries
+
+
+class Savepoints(Blocks):
+    """Stands in for all transaction methods of a connection, and turns commits into savepoints."""
+
+    def methods(self, is_async: bool) -> dict[str, object]:
+        if is_async:
+            return super().methods(is_async) | {"commit": self._commit, "rollback": self._rollback}
+        return super().methods(is_async) | {
+            "commit": lambda: run_blocking(self._commit()),
+            "rollback": lambda: run_blocking(self._rollback()),
+        }
+
+    async def set(self) -> None:
+        await self._run(_SET)
+
+    async def _commit(self) -> None:
+        if self._connection.pgconn.transaction_status == TransactionStatus.INERROR:
+            await self._rollback()  # PostgreSQL does the same with the commit of a failed transaction.
+            return self._confinement.raise_failure()
+
+        await self._check(f"RELEASE {_SET}; {_SET}")
+
+    async def _rollback(self) -> None:
+        # In autocommit mode, the handler takes each of its statements for committed.
+        if not self._connection.autocommit:
+            await self._run(f"ROLLBACK TO {_SET}")

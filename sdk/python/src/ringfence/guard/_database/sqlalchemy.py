@@ -50,7 +50,7 @@ class SqlAlchemy(Database):
 
     @asynccontextmanager
     async def absorbing_commits(self, confinement: Confinement) -> AsyncIterator[None]:
-        db, savepoints = await self._sync(lambda db: (db, Savepoints(db)))
+        db, savepoints = await self._sync(lambda db: (db, Savepoints(db, confinement)))
         try:
             with overridden(db, **savepoints.methods()):
                 yield

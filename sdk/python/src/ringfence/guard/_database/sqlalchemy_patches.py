@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 
 from ..._common.log import guard_log as log
 from .._common.overrides import require_names
-from .advisory_locks import RETAIN_AT_COMMIT
+from .commit_check import CHECK_COMMIT
 from .confinement import Confinement
 from .database import ErrorListener, run_blocking
 from .psycopg_patches import is_idle, text_of
@@ -109,8 +109,9 @@ def watch_connections() -> None:
 class Savepoints:
     """Stands in for the transaction methods of a session or connection, and for the result of `begin()`."""
 
-    def __init__(self, db: Session | Connection) -> None:
+    def __init__(self, db: Session | Connection, confinement: Confinement) -> None:
         self._db = db
+        self._confinement = confinement
         self._plain_begin: Callable[..., object] = db.begin
         self._outer = db.get_nested_transaction()
         self._set()
@@ -123,9 +124,14 @@ class Savepoints:
 
     def commit(self) -> None:
         log.debug("the handler's commit sets a savepoint")
+        self._confinement.raise_failure()
         self.end(keep=True)
+
+        # A failed commit leaves the connection usable, so that the handler can release its locks.
         connection = self._db.connection() if isinstance(self._db, Session) else self._db
-        connection.exec_driver_sql(RETAIN_AT_COMMIT)
+        with connection.begin_nested():
+            connection.exec_driver_sql(CHECK_COMMIT)
+
         if isinstance(self._db, Session) and self._db.expire_on_commit:
             self._db.expire_all()
         self._set()

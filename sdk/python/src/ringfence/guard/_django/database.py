@@ -55,10 +55,13 @@ class Django(Database):
         return self.native.execute_wrapper(check)
 
     def absorbing_commits(self, confinement: Confinement) -> Any:
-        return overridden(self.native, **django_patches.Savepoints(self.native).attributes())
+        savepoints = django_patches.Savepoints(self.native, confinement, self._expects_autocommit)
+        return overridden(self.native, **savepoints.attributes())
 
-    def imitating_autocommit(self) -> AbstractContextManager[None]:
-        return django_patches.imitating_autocommit(self.native) if self._expects_autocommit else nullcontext()
+    def imitating_autocommit(self, confinement: Confinement) -> AbstractContextManager[None]:
+        if not self._expects_autocommit:
+            return nullcontext()
+        return django_patches.imitating_autocommit(self.native, confinement)
 
     async def disconnect(self) -> None:
         if self.native.connection and not self.in_test_case():

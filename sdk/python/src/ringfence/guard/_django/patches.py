@@ -14,8 +14,8 @@ from django.http import HttpRequest
 
 from ..._common.log import guard_log as log
 from .._common.overrides import overridden, require_names
-from .._database.advisory_locks import RETAIN_AT_COMMIT
-from .._database.confinement import controls_transaction
+from .._database.commit_check import CHECK_COMMIT
+from .._database.confinement import Confinement, controls_transaction
 from .._database.psycopg_patches import text_of
 
 if TYPE_CHECKING:
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 # The attribute of a connection whose handler expects autocommit.
 _AUTOCOMMIT = "x_ringfence_autocommit"
+# The attribute of a connection whose handler may commit.
+_SAVEPOINTS = "x_ringfence_savepoints"
 # The attribute of a request with the function to call after its authentication.
 _AUTHENTICATED = "x_ringfence_authenticated"
 _STATEMENT = "SAVEPOINT ringfence_statement"
@@ -49,8 +51,14 @@ def in_test_case(connection: BaseDatabaseWrapper) -> bool:
 class Savepoints:
     """Stands in for the methods of manual transaction management, which Django forbids in `atomic`."""
 
-    def __init__(self, connection: BaseDatabaseWrapper) -> None:
+    def __init__(
+        self, connection: BaseDatabaseWrapper, confinement: Confinement, expects_autocommit: bool
+    ) -> None:
+        _wrap_atomic()
         self._connection = connection
+        self._confinement = confinement
+        self._expects_autocommit = expects_autocommit
+        self._outer_blocks = len(connection.savepoint_ids)
         self._savepoint: str | None = None
         self._committed_hooks = 0
         self._set_autocommit(connection.settings_dict["AUTOCOMMIT"])
@@ -62,7 +70,21 @@ class Savepoints:
             "set_autocommit": self._set_autocommit,
             # `atomic(durable=True)` fails if it finds an enclosing block here.
             "atomic_blocks": [],
+            _SAVEPOINTS: self,
         }
+
+    def is_at_depth(self, blocks: int) -> bool:
+        """Whether the handler is in autocommit mode and in so many `atomic` blocks, which are not doomed."""
+        if self._savepoint or not self._expects_autocommit or self._connection.needs_rollback:
+            return False
+        return len(self._connection.savepoint_ids) == self._outer_blocks + blocks
+
+    def commit_block(self) -> None:
+        """A failed commit leaves the connection usable, so that the handler can release its locks."""
+        self._confinement.raise_failure()
+        driver = self._connection.connection
+        with self._connection.wrap_database_errors, driver.transaction():
+            driver.execute(CHECK_COMMIT, prepare=False)
 
     def _set_autocommit(self, autocommit: bool, **_: object) -> None:
         # In autocommit mode, the handler takes each of its statements for committed.
@@ -74,10 +96,14 @@ class Savepoints:
     def _commit(self) -> None:
         if self._savepoint:
             log.debug("the handler's commit sets a savepoint")
+            self._confinement.raise_failure()
             self._connection.savepoint_commit(self._savepoint)
-            with self._connection.cursor() as cursor:
-                cursor.execute(RETAIN_AT_COMMIT)
-            self._set()
+            try:
+                self.commit_block()
+            finally:
+                self._set()
+        elif self.is_at_depth(0):
+            self.commit_block()
 
     def _rollback(self) -> None:
         if self._savepoint:
@@ -97,8 +123,9 @@ class _Autocommit:
     A failure then undoes only that part. Deferred constraints, such as foreign keys, are checked at its end.
     """
 
-    def __init__(self, connection: BaseDatabaseWrapper) -> None:
+    def __init__(self, connection: BaseDatabaseWrapper, confinement: Confinement) -> None:
         self._connection = connection
+        self._confinement = confinement
         self._outer_blocks = len(connection.savepoint_ids)
         self._plain_set_autocommit = connection.set_autocommit
         self._is_manual = False
@@ -115,8 +142,9 @@ class _Autocommit:
             self._run(f"SET CONSTRAINTS {self._constraints} {mode}")
 
     def commit_block(self) -> None:
+        self._confinement.raise_failure()
         self.set_constraints("IMMEDIATE")
-        self._run(RETAIN_AT_COMMIT)
+        self._run(CHECK_COMMIT)
 
     def set_autocommit(self, autocommit: bool, **_: object) -> None:
         # This comes first, so that a rollback to the handler's savepoint does not undo it.
@@ -147,9 +175,9 @@ class _Autocommit:
 
 
 @contextmanager
-def imitating_autocommit(connection: BaseDatabaseWrapper) -> Iterator[None]:
+def imitating_autocommit(connection: BaseDatabaseWrapper, confinement: Confinement) -> Iterator[None]:
     _wrap_atomic()
-    autocommit = _Autocommit(connection)
+    autocommit = _Autocommit(connection, confinement)
     autocommit.set_constraints("IMMEDIATE")
     with (
         overridden(connection, set_autocommit=autocommit.set_autocommit, **{_AUTOCOMMIT: autocommit}),
@@ -161,6 +189,12 @@ def imitating_autocommit(connection: BaseDatabaseWrapper) -> Iterator[None]:
 def _autocommit_at(depth: int, using: str | None) -> _Autocommit | None:
     autocommit: _Autocommit | None = getattr(transaction.get_connection(using), _AUTOCOMMIT, None)
     return autocommit if autocommit and autocommit.is_at_depth(depth) else None
+
+
+def _committer_of_block(using: str | None) -> _Autocommit | Savepoints | None:
+    """Return the stand-in for the commit, if the block that is ending would commit without the guard."""
+    savepoints: Savepoints | None = getattr(transaction.get_connection(using), _SAVEPOINTS, None)
+    return _autocommit_at(1, using) or (savepoints if savepoints and savepoints.is_at_depth(1) else None)
 
 
 @functools.cache
@@ -188,9 +222,9 @@ def _wrap_atomic() -> None:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if kind is None and (autocommit := _autocommit_at(1, block.using)):
+        if kind is None and (committer := _committer_of_block(block.using)):
             try:
-                autocommit.commit_block()
+                committer.commit_block()
             except Exception as failure:
                 plain_exit(block, type(failure), failure, None)
                 raise

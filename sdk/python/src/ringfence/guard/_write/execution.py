@@ -18,6 +18,7 @@ from .._common.messages import POSITION_HEADER, RESOURCE_HEADER, Response, split
 from .._common.rejection import Json, Rejection, from_verdict, is_about_positions
 from .._common.spellings import fold
 from .._database.caught_errors import owning_rejections, raising_caught_errors
+from .._database.commit_check import NOTE_ROLE
 from .._database.confinement import transaction_ended
 from .._database.connection import Source, transact
 from .._database.database import Database, entered, resolved, run_blocking
@@ -35,7 +36,7 @@ from .write import Write
 
 T = TypeVar("T")
 
-_ENTER = "SELECT ringfence.enter(CAST(%s AS jsonb), CAST(%s AS text), CAST(%s AS bigint))::text"
+_ENTER = f"SELECT ringfence.enter(CAST(%s AS jsonb), CAST(%s AS text), CAST(%s AS bigint))::text, {NOTE_ROLE}"
 _COMPLETE = """
     SELECT ringfence.complete(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
         CAST(%s AS text), CAST(%s AS bigint), CAST(%s AS jsonb))"""
@@ -365,10 +366,12 @@ class Execution:
 
     async def _call_handler(self) -> Response:
         # A handler that serves only agents was written for the guard's transaction.
-        is_shared = self._attempt.route.protected and self._attempt.request.account is not None
+        route, db, confinement = self._attempt.route, self._db, self._write._confinement
+        is_shared = route.protected and self._attempt.request.account is not None
         self._rollback_hook.is_due = True
         with (
-            self._db.imitating_autocommit() if is_shared else nullcontext(),
+            db.imitating_autocommit(confinement) if is_shared else nullcontext(),
+            db.checking_blocks(confinement) if is_shared and not route.commits else nullcontext(),
             accepting_inner_routes(OpenWrite(self._services, self._db, self._write, self._document)),
         ):
             return _as_response(await resolved(self._handler(self._write)))
@@ -381,7 +384,9 @@ class Execution:
             return
 
         route, connection = self._attempt.route, await self._db.driver_connection()
-        caught_errors = raising_caught_errors(connection, with_lock_conflicts=route.protected)
+        caught_errors = raising_caught_errors(
+            connection, self._write._confinement, with_lock_conflicts=route.protected
+        )
         if not route.protected:
             with caught_errors:
                 yield

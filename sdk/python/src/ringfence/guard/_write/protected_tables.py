@@ -6,6 +6,7 @@ from ...errors import ConfigurationError
 from .._common.headers import reject_preconditions
 from .._common.messages import Response, version_headers
 from .._common.rejection import Json, Rejection
+from .._database.commit_check import NOTE_ROLE
 from .._database.database import Database
 from .._database.second_connections import REMEDY, Watch
 from .attempt import Attempt
@@ -13,7 +14,7 @@ from .attempt import Attempt
 _CONCLUDE = """
     SELECT ringfence.conclude(CAST(%s AS jsonb), CAST(%s AS integer), CAST(%s AS jsonb), CAST(%s AS bytea),
         NULL, '[]', CAST(%s AS boolean), CAST(%s AS text), CAST(%s AS integer))::text"""
-RESUME = "SELECT ringfence.resume(CAST(%s AS jsonb), CAST(%s AS jsonb))"
+RESUME = f"SELECT ringfence.resume(CAST(%s AS jsonb), CAST(%s AS jsonb)), {NOTE_ROLE}"
 RECORD_UNKNOWN = "SELECT ringfence.record_unknown(CAST(%s AS jsonb))"
 LEAVE = "SELECT ringfence.leave()"
 _IS_UNCHANGED = """
