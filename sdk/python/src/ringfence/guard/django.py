@@ -24,7 +24,7 @@ from ._database.connection import Connection, open_with_timeout
 from ._django.database import Django, connection_of
 from ._django.etags import arrival_headers, read_value
 from ._django.messages import from_native, hide_version, read_request, request_among, to_native
-from ._django.models import protect_models, require_protected
+from ._django.models import naming_rejection, protect_models, require_protected
 from ._django.positions import accept_arrival, add_position, databases_with_positions, environment_of
 from ._django.router import PrimaryRouter, has_primary_router, route_reads, warn_of_other_routers
 from ._django.screening import refuser_of, screen, screeners_of, screening_of
@@ -119,6 +119,8 @@ def guarded(
                 return _UNGUARDED
             if native.method not in allowed:
                 return HttpResponseNotAllowed(allowed)
+            if rejection := naming_rejection(using):
+                return problem_response(rejection)
             route_reads(is_agents=True)
             hide_version(native, endpoint)
 
@@ -172,7 +174,8 @@ def guard_router(
     The actions are `create`, `edit` and `delete`, also for bulk routes. An extra action has its own name, or
     one such as `star.post` if it has several write methods. If a URL lacks the row's key, its resource is
     the collection, such as `shop/product`, and it covers all rows. A view set stays closed to agents unless
-    its `queryset` has a model with its own resources. Handlers that you have decorated stay as they are.
+    its `queryset` has a model with its own resources, whose rows, parts and children are all in the database
+    `using`. Handlers that you have decorated stay as they are.
 
     Args:
         guard: A guard with `unguarded`.
@@ -180,7 +183,8 @@ def guard_router(
         exclude: The view sets, or pairs such as `(Products, "delete")`, to leave closed. List those that
             act outside the database. To open a search, list it both here and in `unguarded`.
         options: The `resource`, the `action` or the options of `Route`, for a view set or a pair.
-        direct: The view sets whose `retrieve` shows all of its resource, or `True` for all of them.
+        direct: The view sets whose `retrieve` shows all of its resource in every API version, or `True` for
+            all of them.
         using: The database.
     """
     if not guard._unguarded:

@@ -1,5 +1,6 @@
 """Keeps the tables of a Django project's models protected."""
 
+import json
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -10,9 +11,12 @@ from django.db.models.signals import post_migrate
 
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
-from .._database.migrations import migrate
+from .._common.rejection import Rejection
+from .._database.migrations import migrate, yielding_transaction
 from .database import connection_of
-from .resources import Resources, cannot_protect
+from .placement import warn_of_other_databases
+from .renames import former_collections
+from .resources import Naming, Resources, cannot_protect
 
 _COLUMNS = (
     "SELECT to_regclass(name)::oid, ringfence.columns_of(to_regclass(name)) FROM unnest(%s::text[]) AS name"
@@ -35,9 +39,12 @@ _OTHER_TEMPLATE = """
     SELECT table_name, quote_literal(table_name), template FROM ringfence.protections_of(%(name)s)
     WHERE template <> %(template)s
         AND ringfence.template_columns(template) <@ ringfence.columns_of(%(name)s::text::regclass)"""
+_TEMPLATE = "SELECT template FROM ringfence.protections_of(%s)"
 _PROTECT = "SELECT ringfence.protect(%s::text::regclass, %s, %s::text[], %s::text[])"
 
 _declared: dict[str, Resources] = {}
+# The databases in which `start` has found resources under other names than the declared ones.
+_misnamed: set[str] = set()
 
 
 class _Protection(NamedTuple):
@@ -106,11 +113,42 @@ def require_protected(using: str) -> None:
         cursor.execute("SELECT to_regproc('ringfence.read_position') IS NULL")
         if cursor.fetchone()[0]:
             raise ConfigurationError("the `ringfence` schema is out of date; run Django's `migrate`")
-        for table in _tables(cursor, _declared[using]):
-            if not table.installed or table.installed.template != table.wanted.template:
-                raise ConfigurationError(
-                    f"{table.name} is not protected as {table.wanted.template}; run Django's `migrate`"
-                )
+        tables = list(_tables(cursor, _declared[using]))
+
+    for table in tables:
+        if not table.installed:
+            raise ConfigurationError(
+                f"{table.name} is not protected as {table.wanted.template}; run Django's `migrate`"
+            )
+    warn_of_other_databases(_declared[using].namings, using)
+
+    # Only rules and leases depend on the names, so people can go on working.
+    if problem := _misnaming(tables):
+        _misnamed.add(using)
+        log.error("agents cannot write, because %s; run Django's `migrate`, and follow its advice", problem)
+
+
+def naming_rejection(using: str) -> Rejection | None:
+    """Return the response for agents while the routes and the tables disagree about a resource's name."""
+    if using not in _misnamed:
+        return None
+
+    with connection_of(using).cursor() as cursor:
+        problem = _misnaming(list(_tables(cursor, _declared[using])))
+    if problem:
+        return Rejection("busy", f"{problem}; retry once the service's owner has chosen one of these names")
+    _misnamed.discard(using)
+    return None
+
+
+def _misnaming(tables: list[_Table]) -> str | None:
+    for table in tables:
+        if not table.installed or table.installed.template != table.wanted.template:
+            present = f"as {table.installed.template}" if table.installed else "under no name"
+            return (
+                f"{table.model._meta.label} is declared as {table.wanted.template}, but protected {present}"
+            )
+    return None
 
 
 def _protect(using: str, **_: object) -> None:
@@ -124,7 +162,8 @@ def _protect(using: str, **_: object) -> None:
         prefixes = {naming.collection.partition("/")[0] for naming in resources.namings.values()}
         cursor.execute(_UNPROTECT_DROPPED, [list(prefixes)])
 
-        tables = list(_tables(cursor, resources))
+        declared = list(_tables(cursor, resources))
+        tables = [_under_former_name(cursor, table, resources.namings[table.model]) for table in declared]
         _require_same_templates(cursor, tables)
 
         # Each table has its own transaction, so that people never wait for more than one.
@@ -136,6 +175,43 @@ def _protect(using: str, **_: object) -> None:
                     raise
                 problem = str(error).partition("\n")[0]
                 raise cannot_protect(table.model, f"{problem}, choose a template in `resources`") from error
+
+    if kept := [table for table in tables if table not in declared]:
+        _warn_of_renamed_models(kept, resources)
+
+
+def _under_former_name(cursor: Any, table: _Table, naming: Naming) -> _Table:
+    """Keep the resources of a renamed model, because rules and leases name them.
+
+    An error would stop a deploy whose migration has already renamed the table under the running servers.
+    """
+    if table.installed == table.wanted:
+        return table
+
+    cursor.execute(_TEMPLATE, [table.name])
+    for (template,) in cursor.fetchall():
+        collection = template.partition("/{")[0]
+        if collection != naming.collection and collection in former_collections():
+            former = Naming(collection, naming.key).template
+            return table._replace(wanted=table.wanted._replace(template=former))
+    return table
+
+
+def _warn_of_renamed_models(kept: list[_Table], resources: Resources) -> None:
+    # Parts and children follow their parent.
+    templates = {
+        table.model._meta.label: table.wanted.template
+        for table in kept
+        if not resources.has_parent(table.model)
+    }
+    names = (table.name.replace("'", "''") for table in kept)
+    log.warning(
+        "a model was renamed, so agents cannot write until you choose the name of its resources. To keep it, "
+        "call `protect_models(resources=%s)`. To change it, adapt the rules that name those resources, run "
+        "`SELECT %s;` and run `migrate` again",
+        json.dumps(templates),
+        ", ".join(f"ringfence.unprotect('{name}')" for name in names),
+    )
 
 
 def _require_same_templates(cursor: Any, tables: list[_Table]) -> None:
@@ -164,7 +240,8 @@ def _protect_if_changed(cursor: Any, table: _Table) -> None:
             return
 
     log.info("protecting %s as %s", table.name, table.wanted.template)
-    cursor.execute(_PROTECT, [table.name, *table.wanted])
+    with yielding_transaction(cursor.db):
+        cursor.execute(_PROTECT, [table.name, *table.wanted])
 
 
 def _tables(cursor: Any, resources: Resources) -> Iterator[_Table]:

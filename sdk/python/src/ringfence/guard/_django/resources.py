@@ -64,6 +64,14 @@ class Resources:
             if (other := owners.setdefault(model._meta.db_table, model)) is not model:
                 raise cannot_protect(model, f"{other._meta.label} has the same table; make it a proxy")
 
+    def has_parent(self, model: type[Model]) -> bool:
+        """Return whether the model's rows are named after those of another model."""
+        return model not in self._templates and (self.namings[model].is_part or bool(model._meta.parents))
+
+    def sharing(self, naming: Naming) -> list[type[Model]]:
+        """Return the models whose rows make up the same resources."""
+        return [model for model, each in self.namings.items() if each.collection == naming.collection]
+
     def independent_columns(self, model: type[Model]) -> set[str]:
         return {field.column for field in self._independent if field.model is model}
 

@@ -20,8 +20,9 @@ from .._route.route import WRITE_METHODS, RouteOptions, require_parameters
 from .._web.startup import endpoint_of
 from .etags import read_value
 from .models import resources_in
+from .placement import Placement
 from .resources import Naming
-from .views import BY_METHOD, declared_by, is_rest_framework, view_of
+from .views import BY_METHOD, SUBCLASS, declared_by, is_rest_framework, view_of
 
 View = Callable[..., Any]
 Selector = type | tuple[type, str]
@@ -43,9 +44,13 @@ class _Url:
         self._model: Any = getattr(self._setting("queryset"), "model", None)
 
         # A write to a part also changes its parent, whose rules may name another action.
-        namings = resources_in(using).namings
-        naming = namings.get(self._model._meta.concrete_model) if self._model else None
+        resources = resources_in(using)
+        naming = resources.namings.get(self._model._meta.concrete_model) if self._model else None
         self._naming: Naming | None = None if naming and naming.is_part else naming
+
+        self._placement = naming and Placement(
+            self.view_set.__name__, self._setting("queryset"), resources.sharing(naming), using
+        )
 
     def _setting(self, name: str) -> Any:
         return self.callback.initkwargs.get(name, getattr(self.view_set, name, None))
@@ -53,6 +58,23 @@ class _Url:
     def handler(self, method: str) -> View:
         handler: View = getattr(self.view_set, self.callback.actions[method])
         return handler
+
+    def guarded_view(
+        self, method: str, declaration: Json, guarded: Callable[..., Callable[[View], View]]
+    ) -> View:
+        def is_guarded(request: Any) -> bool:
+            return bool(endpoint and endpoint.enclosing_write(request.headers))
+
+        handler = self.handler(method)
+        # With `effect`, the owner has declared that the handler acts outside the guard's database.
+        if self._placement and not declaration.get("effect"):
+            handler = self._placement.checking(handler, is_guarded)
+
+        view = guarded(**declaration)(handler)
+        endpoint = endpoint_of(view)
+        assert endpoint
+        require_parameters(endpoint.route, str(self.pattern.pattern), list(self.params))
+        return view
 
     def undeclared_writes(self) -> Iterator[tuple[str, str]]:
         """Yield each write method that has no decorator of the guard, with its action."""
@@ -77,15 +99,15 @@ class _Url:
         if not self._naming or param not in self.params:
             return None
 
-        has_key = (self._lookup_column(),) == self._naming.key
+        has_key = self._lookup_field() in _key_fields(self._model, self._naming)
         return f"{self._naming.collection}/{{{param}}}" if has_key else None
 
-    def _lookup_column(self) -> str | None:
+    def _lookup_field(self) -> Any:
         lookup, meta = self._setting("lookup_field"), self._model._meta
         fields = (
             [meta.pk] if lookup == "pk" else [it for it in meta.fields if lookup in (it.name, it.attname)]
         )
-        return fields[0].column if fields else None
+        return fields[0] if fields else None
 
     def lacks_key(self) -> bool:
         """Return whether only the URL keeps a `retrieve` from being a direct read."""
@@ -93,7 +115,7 @@ class _Url:
 
     def template_by_lookup(self) -> dict[str, str]:
         """Return the entry of `resources` that names a row after its lookup field, if that is a column."""
-        meta, column = self._model._meta.concrete_model._meta, self._lookup_column()
+        meta, column = self._model._meta.concrete_model._meta, getattr(self._lookup_field(), "column", None)
         return {meta.label: f"{meta.app_label}/{meta.model_name}/{{{column}}}"} if column else {}
 
     def declaration(self, action: str, own: Json) -> Json | None:
@@ -140,7 +162,10 @@ class _Url:
                 f"a decorator wraps the view of {base.__name__} at {self.pattern.pattern}; "
                 "apply it after `guard_router`, or list the view set in `exclude`"
             )
-        vars(callback).update(vars(self.callback) | vars(callback) | {_ORIGINAL: self.callback})
+
+        # Other packages identify a view by `cls`, as the view extensions of drf-spectacular do.
+        marks = {_ORIGINAL: self.callback, SUBCLASS: callback.cls, "cls": base}
+        vars(callback).update(vars(self.callback) | vars(callback) | marks)
         return callback
 
 
@@ -211,11 +236,7 @@ class ViewSets:
                     log.info("%s", problem)
                 continue
 
-            view = guarded(**declaration)(url.handler(method))
-            endpoint = endpoint_of(view)
-            assert endpoint
-            require_parameters(endpoint.route, str(url.pattern.pattern), list(url.params))
-            yield method, view
+            yield method, url.guarded_view(method, declaration, guarded)
 
 
 def _urls(patterns: Iterable[Any], outer_params: set[str], using: str) -> Iterator[_Url]:
@@ -228,6 +249,15 @@ def _urls(patterns: Iterable[Any], outer_params: set[str], using: str) -> Iterat
             yield from _urls(entry.url_patterns, params, using)
         elif is_rest_framework(entry.callback) and hasattr(entry.callback, "actions"):
             yield _Url(entry, params, using)
+
+
+def _key_fields(model: Any, naming: Naming) -> list[Any]:
+    """Return the fields whose value is the resource's key. A child's link has that of its parent's key."""
+    meta = model._meta.concrete_model._meta
+    fields = [each for each in meta.local_fields if (each.column,) == naming.key]
+    while fields and getattr(fields[-1].remote_field, "parent_link", False):
+        fields.append(fields[-1].target_field)
+    return fields
 
 
 def _lack_of_keys(urls: list[_Url]) -> str:

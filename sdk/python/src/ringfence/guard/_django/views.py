@@ -17,17 +17,19 @@ from .._web.startup import Endpoint, endpoint_of
 METHODS = "x_ringfence_methods"
 # The attribute of a view set's handler with the views that `guard_router` has made of it.
 BY_METHOD = "x_ringfence_by_method"
+# The attribute of a URL callback with the subclass that serves it, if `guard_router` has made one.
+SUBCLASS = "x_ringfence_subclass"
 
 
 def view_of(callback: Any, method: str) -> Any:
     if actions := getattr(callback, "actions", None):  # A ViewSet maps methods to its own names.
-        name = actions.get(method, "")
-        view = getattr(callback.cls, name, None)
+        name, view_set = actions.get(method, ""), getattr(callback, SUBCLASS, callback.cls)
+        view = getattr(view_set, name, None)
         if derived := getattr(view, BY_METHOD, {}).get(method):
             return derived
         # The mixin's `partial_update` calls `update`. A guard's wrapper of it has the same module.
         is_inherited = name == "partial_update" and getattr(view, "__module__", "") == "rest_framework.mixins"
-        return callback.cls.update if is_inherited and not endpoint_of(view) else view
+        return view_set.update if is_inherited and not endpoint_of(view) else view
     view = getattr(getattr(callback, "view_class", None), method, callback)
     if (
         getattr(view, "__module__", "") == "rest_framework.decorators"
