@@ -130,15 +130,16 @@ def test_an_undeclared_route_is_a_refusal_only_with_the_option(take, order, prod
 
 
 @both_sdks
-def test_the_refusal_of_an_undeclared_route_does_not_settle_a_lost_write(take, guarded):
-    """During a deploy that declares the route, another replica may have applied the first copy."""
+def test_a_job_finishes_after_losing_a_write_to_an_undeclared_route(take, order, guarded, warnings):
     guarded.fail(lose_response)
     guarded.save(take(), 90, action="undeclared")
 
     worker = take()
     guarded.save(worker, 90, guarded.read(worker), action="undeclared")
     finished = worker.finish()
-    assert finished.error == "OutcomeUnknown" and "job resolve" in finished.text
+    assert finished.error is None and order.is_finished, finished.text
+    assert [reason for reason, _ in finished.unapplied] == ["refused"]
+    assert "does not answer lookups" not in warnings()
 
 
 @python_in_ci
