@@ -175,7 +175,10 @@ describe("Prisma", { timeout: 300_000 }, () => {
     await assertStopsAtCommit(t, "guard.db", { open, pool }, (db, id) =>
       db.$transaction((tx) => update(tx, id)),
     );
-    await assertStopsAtCommit(t, "guard.db", { open, pool }, (db, id) => db.$transaction([update(db, id)]));
+    // Prisma sends a batch of one statement without a transaction.
+    await assertStopsAtCommit(t, "guard.db", { open, pool }, (db, id) =>
+      db.$transaction([update(db, id), update(db, id)]),
+    );
     t.after(() => pool.end());
   });
 
