@@ -1,15 +1,18 @@
 """`wait_for_approval` of `assigned_task`, one delivery at a time. `test_celery.py` has a real worker."""
 
 from contextlib import suppress
+from unittest.mock import Mock
 
 import pytest
 import ringfence
 from celery import Celery, Task, signals
-from celery.exceptions import Ignore
+from celery.exceptions import Ignore, Retry, SoftTimeLimitExceeded, TimeLimitExceeded
+from kombu import Exchange
+from kombu import Queue as BrokerQueue
 from ringfence._transport.session import Session
 from ringfence.celery import assigned_task
 
-from harness import wait_until
+from harness import reserve_port, wait_until
 
 from .approvals import Approver, deploy, gated_name
 
@@ -17,7 +20,7 @@ from .approvals import Approver, deploy, gated_name
 class Queue:
     """Delivers the message of one job, and records the delays of its replacements."""
 
-    def __init__(self, client, function=deploy, prefix="gated", wait_for_approval=True):
+    def __init__(self, client, function=deploy, prefix="gated", wait_for_approval=True, **options):
         self.client, self.name, self.sent = client, gated_name(prefix), []
         self.assignment = client.assign_job(self.name, self.name)
 
@@ -27,16 +30,20 @@ class Queue:
 
         app = Celery(broker="memory://", set_as_current=False)
         app.conf.broker_transport_options = {"visibility_timeout": 5}
-        self.task = assigned_task(app, client, base=Recording, wait_for_approval=wait_for_approval)(function)
+        self.task = assigned_task(
+            app, client, base=Recording, wait_for_approval=wait_for_approval, **options
+        )(function)
 
-    def deliver(self):
+    def deliver(self, **request):
         headers = self.sent[-1]["headers"] if self.sent else None
-        self.task.push_request(id=self.name, args=[self.assignment], called_directly=False, headers=headers)
+        self.task.push_request(
+            id=self.name, args=[self.assignment], called_directly=False, headers=headers, **request
+        )
         return self.task.run(self.assignment)
 
-    def postpone(self):
+    def postpone(self, **request):
         with pytest.raises(Ignore):
-            self.deliver()
+            self.deliver(**request)
 
     @property
     def job(self):
@@ -78,6 +85,73 @@ def test_denial_reaches_the_function_and_its_failure_cancels_the_continuation(or
 
     signals.task_failure.send(queue.task, args=[queue.assignment], exception=raised.value)
     assert queue.job["state"] == "canceled"
+
+
+def test_denial_is_not_retried_unless_the_function_asks(orchestrator, approver):
+    def insist(lease):
+        try:
+            return deploy(lease)
+        except ringfence.ApprovalDenied as error:
+            raise insisting.task.retry(exc=error) from error
+
+    insisting = Queue(orchestrator, insist)
+    for queue, error in [
+        (Queue(orchestrator, autoretry_for=[Exception]), ringfence.ApprovalDenied),
+        (insisting, Retry),
+    ]:
+        queue.postpone()
+        approver.deny(queue.name)
+        with pytest.raises(error):
+            queue.deliver()
+
+
+@pytest.mark.parametrize("source", ["message", "task", "worker"])
+def test_check_in_an_outage_ends_before_the_time_limit(orchestrator, approver, monkeypatch, source):
+    queue = Queue(orchestrator, time_limit=0.4 if source == "task" else None)
+    monkeypatch.setattr("ringfence.celery._request._worker_time_limits", [None, None])
+    if source == "worker":
+        signals.worker_init.send(Mock(time_limit=None, soft_time_limit=0.4))
+
+    # Without the limit, this client would outlast the test's timeout.
+    with ringfence.Client(f"http://127.0.0.1:{reserve_port()}", "unused", timeout=3600) as unreachable:
+        queue.task.ringfence_client = unreachable
+        queue.postpone(timelimit=[3600, 0.4] if source == "message" else None)
+
+
+def test_time_limit_in_a_check_does_not_cancel_the_job(orchestrator, approver, monkeypatch):
+    def interrupt(*_):
+        raise SoftTimeLimitExceeded
+
+    queue = Queue(orchestrator)
+    queue.postpone()
+    with monkeypatch.context() as patch:
+        patch.setattr(Session, "send", interrupt)
+        queue.postpone()
+
+    def exceed_hard_limit():
+        signals.task_failure.send(queue.task, args=[queue.assignment], exception=TimeLimitExceeded(1))
+        return queue.job["state"]
+
+    assert exceed_hard_limit() == "expired"
+    approver.approve(queue.name)
+    latest = orchestrator.continue_job(queue.assignment)
+    assert exceed_hard_limit() == "reserved"
+
+    # The limit still ends a job whose function has used up the time.
+    with pytest.raises(ringfence.LeaseLost), orchestrator.take(latest):
+        assert exceed_hard_limit() == "canceled"
+
+
+@pytest.mark.parametrize(
+    ("exchange", "routing_key", "name"),
+    [("jobs", "slow", "slow"), ("celery_delayed_0", "0." * 27 + "1.slow", "slow"), ("other", "slow", None)],
+)
+def test_delayed_message_names_its_queue(orchestrator, approver, exchange, routing_key, name):
+    queue = Queue(orchestrator)
+    for each in ("fast", "slow"):
+        queue.task.app.amqp.queues.select_add(BrokerQueue(each, Exchange("jobs", "topic"), each))
+    queue.postpone(delivery_info={"exchange": exchange, "routing_key": routing_key})
+    assert queue.sent[0].get("queue") == name
 
 
 def test_expired_request_is_made_again(orchestrator, approver):

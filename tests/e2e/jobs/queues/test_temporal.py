@@ -125,6 +125,17 @@ async def test_workflow_waits_for_its_approver_without_a_retry_or_a_longer_histo
     await Replayer(workflows=[RunJob]).replay_workflow(await handle.fetch_history())
 
 
+async def test_denial_is_not_retried(serve, approver, orchestrator):
+    job = gated_name()
+    handle = await (await serve(deploy_async))(job, job, strict=True, waits=True, max_attempts=3)
+    await asyncio.to_thread(approver.paused, job)
+    approver.deny(job)
+
+    assert (await failure(handle)).cause.type == "ApprovalDenied"
+    [ended] = orchestrator.jobs(job=job)
+    assert ended["state"] == "canceled" and len(orchestrator.get_job(ended["id"])["attempts"]) == 2
+
+
 async def test_canceling_a_waiting_workflow_cancels_its_job(serve, approver, orchestrator):
     job, handle = await start_waiting(await serve(lambda lease, _: deploy(lease), orchestrator, ()), approver)
     await checks_of(handle, 2)

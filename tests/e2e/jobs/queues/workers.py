@@ -6,7 +6,7 @@ from pathlib import Path
 
 from harness import REPOSITORY, Process
 
-CELERY = "celery -A queues.celery_worker worker -c 2 -l INFO --without-mingle --without-gossip"
+CELERY = "celery -A jobs.queues.celery_worker worker -c 2 -l INFO --without-mingle --without-gossip"
 TEMPORAL = "jobs.queues.temporal_worker"
 
 

@@ -3,10 +3,14 @@
 import json
 import time
 
+import httpx
 import pytest
 import ringfence
 from celery import Celery
 from ringfence.celery import assigned_task
+from ringfence.temporal import assigned
+from temporalio.exceptions import ApplicationError
+from temporalio.testing import ActivityEnvironment
 
 from approvals.rules.tenant import GATED, RELEASE, Tenant
 from harness import wait_until
@@ -191,3 +195,31 @@ def test_task_pauses_for_the_request_of_a_gateway_write(client, tenant, shop, ra
     tenant.approve({"approval": request, **client.get_approval(request)})
     task(order.assignment)
     assert order.effects == ["ship"]
+
+
+@pytest.mark.parametrize("raises", [True, False])
+@gateway_only
+def test_queues_do_not_retry_the_denial_of_a_gateway_write(client, approver, tenant, shop, raises):
+    order = PythonOrder(shop, client)
+    tenant.set_rules({"scope": order.resource, "approval": "per_operation"})
+
+    def ship(lease):
+        write = order.write if raises else lambda *args: order.send(*args).status_code
+        lease.step("ship", lambda: write(lease, "ship"))
+
+    def run_activity():
+        ActivityEnvironment().run(assigned(client)(ship), order.assignment)
+
+    kind = httpx.HTTPStatusError if raises else ringfence.WriteRejected
+    with pytest.raises(kind):
+        run_activity()
+    [request] = (each for each in approver.approvals() if each["resource"] == order.resource)
+    approver.deny(request["id"], "not today")
+
+    with pytest.raises(ApplicationError) as raised:
+        run_activity()
+    assert (raised.value.type, raised.value.non_retryable) == (kind.__name__, True)
+
+    task = assigned_task(Celery(set_as_current=False), client, autoretry_for=[Exception])(ship)
+    assert task.apply([order.assignment]).failed()
+    assert len(order.job["attempts"]) == 3

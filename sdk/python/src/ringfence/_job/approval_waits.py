@@ -1,11 +1,11 @@
-"""The part of `wait_for_approval` that the queues share: pausing a job whose function awaits an approver."""
+"""The part of approvals that the queues share: pausing a job for an approver, and recognizing a denial."""
 
 from collections.abc import Sequence
 
 from .._common.log import warn_once
 from .._request.responses import field_of
 from .._transport.session import route
-from ..errors import ApprovalPending, Error
+from ..errors import ApprovalDenied, ApprovalPending, Error
 from .assignment import Takeover
 
 MIN_POLL_S = 1
@@ -27,12 +27,20 @@ async def pause_if_pending(takeover: Takeover, error: Exception) -> bool:
     return bool(approvals)
 
 
+def is_denial(error: Exception) -> bool:
+    """Return whether a job's function has failed on a denial, which each retry would get again."""
+    return isinstance(error, ApprovalDenied) or _is_rejection(error, ApprovalDenied.code)
+
+
 def _is_pending(error: Exception) -> bool:
-    if isinstance(error, Error) and error.code in (ApprovalPending.code, "job_unfinished"):
-        return True
+    is_own = isinstance(error, Error) and error.code in (ApprovalPending.code, "job_unfinished")
+    return is_own or _is_rejection(error, ApprovalPending.code)
+
+
+def _is_rejection(error: Exception, code: str) -> bool:
     # A gateway's rejection arrives as `WriteRejected`, or as the error of `raise_for_status`.
     headers = getattr(getattr(error, "response", None), "headers", None) or {}
-    return bool(headers.get("Ringfence-Error") == ApprovalPending.code)
+    return bool(headers.get("Ringfence-Error") == code)
 
 
 async def _approvals_of(takeover: Takeover, error: Exception) -> Sequence[str]:

@@ -1,5 +1,6 @@
 """Handles one delivery of a message that carries an assignment."""
 
+import math
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -7,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, NoReturn
 
 from celery import states
-from celery.exceptions import Ignore, Reject, Retry
+from celery.exceptions import Ignore, Reject, Retry, SoftTimeLimitExceeded
 
 from .._client import Client
 from .._common.dual import block
@@ -16,7 +17,9 @@ from .._common.time import now
 from .._common.types import Json
 from .._handles import TakenLease
 from .._job.approval_waits import MAX_POLL_S, MIN_POLL_S, pause_if_pending
+from .._job.assignment_ids import path_of
 from .._superseded.job_kind import has_history
+from .._transport.session import Call, route
 from ..errors import (
     AssignmentError,
     AssignmentExpired,
@@ -31,6 +34,7 @@ from ..errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from ._request import queue_of, time_limit_of
 
 AWAITED_RESULT = "ringfence_awaited_result"
 READINESS_CHECKS = "ringfence_readiness_checks"
@@ -58,12 +62,17 @@ class Delivery:
     waits_for_approval: bool = False
     # An exception of the job's own code, which says nothing about this assignment whatever its type.
     _job_error: Exception | None = None
+    _read_timeout_s: float = math.inf
 
     def run(self, job: Callable[[TakenLease], Any]) -> Any:
+        if self._is_queued:
+            # In an outage, the message must return to the queue before its time limit fails the task.
+            self._read_timeout_s = time_limit_of(self.task) / 2
+
         has_returned = False
         try:
             if self.waits_for_approval:
-                self._continue_if_ready()
+                self._check_readiness()
             with self._take() as lease:
                 result = self._call(job, lease)
                 has_returned = True
@@ -88,7 +97,7 @@ class Delivery:
         if not self.waits_for_approval:
             return None
         try:
-            job = self.client.get_job(self.assignment)
+            job = self._read(path_of(self.assignment))
         except (AssignmentError, NotFound):
             return None
         if not (job.get("waits_for") or job["state"] in ("finished", "canceled")):
@@ -99,7 +108,7 @@ class Delivery:
     def has_worker(self) -> bool:
         """Return whether a worker holds the write set. At all other times, the assignment's own run does."""
         try:
-            run = self.client.get_run(self.assignment)
+            run = self._read(route("/v1/runs/{}", self.assignment))
         except (InvalidRequest, NotFound):
             return False
         return run["state"] == "active" and not run["leases"]
@@ -111,6 +120,17 @@ class Delivery:
     @property
     def _is_queued(self) -> bool:
         return not (self.task.request.called_directly or self.task.request.is_eager)
+
+    def _read(self, path: str) -> Json:
+        session = self.client._root
+        extra_s = min(self._read_timeout_s - session.nodes.timeout_s, 0)
+        return dict(block(session.send(Call("GET", path), extra_s)).body)
+
+    def _check_readiness(self) -> None:
+        try:
+            self._continue_if_ready()
+        except SoftTimeLimitExceeded as error:
+            self._postpone(error)
 
     def _continue_if_ready(self) -> None:
         job = self.follow_continuation()
@@ -251,6 +271,9 @@ class Delivery:
             delay_s = min(delay_s, timeout_s / 2)
 
         message = self.task.signature_from_request(countdown=delay_s)
+        # On quorum queues, Celery sends a delayed message to the default queue unless it names another.
+        if "queue" not in message.options and (queue := queue_of(self.task)):
+            message.set(queue=queue.name)
         try:
             message.apply_async(headers={**(message.options["headers"] or {}), **headers})
         except Exception as error:

@@ -6,11 +6,12 @@ from collections.abc import Callable, Sequence
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from celery import Celery, Task, signals
-from celery.exceptions import Reject
+from celery.exceptions import Reject, SoftTimeLimitExceeded, TimeLimitExceeded
 
 from .._client import Client
 from .._common.time import Duration, seconds
 from .._handles import TakenLease
+from .._job.approval_waits import is_denial
 from ..errors import AssignmentError, AssignmentPaused, ConfigurationError, StepError, WriteLost
 from ._delivery import Delivery, is_held_error
 
@@ -43,9 +44,10 @@ def assigned_task(
     Only the delivery that finishes the job continues a chain, calls links or counts towards a chord. If its
     worker dies just before that, they do not run, and the next delivery logs a warning.
 
-    `AssignmentExpired`, `AssignmentCanceled`, `ForeignAssignment`, `StepError` and `WriteLost` fail the task,
-    whatever `autoretry_for` lists. So does `AssignmentPaused` once the function has called `job.pause()`
-    and returned, which stops a chain but does not cancel the job.
+    `ApprovalDenied`, `AssignmentExpired`, `AssignmentCanceled`, `ForeignAssignment`, `StepError` and
+    `WriteLost` fail the task, whatever `autoretry_for` lists. So does an error whose `response` is a
+    gateway's `approval_denied`, and `AssignmentPaused` once the function has called `job.pause()` and
+    returned, which stops a chain but does not cancel the job.
 
     Args:
         app: The application. With Redis, its `visibility_timeout` must be at most 300 s. Otherwise, starting
@@ -87,7 +89,12 @@ def assigned_task(
 
         @functools.wraps(function)
         def run(assignment: str, /, *args: Any, **kwargs: Any) -> Any:
-            return task.delivery_of(assignment).run(lambda lease: function(lease, *args, **kwargs))
+            try:
+                return task.delivery_of(assignment).run(lambda lease: function(lease, *args, **kwargs))
+            except Exception as error:
+                if is_denial(error):
+                    task.request.ringfence_denial = error
+                raise
 
         # Celery checks a call against this before it sends the message.
         cast(Any, run).__signature__ = inspect.signature(function)
@@ -110,6 +117,13 @@ class AssignedTask:
     def on_bound(cls, app: Celery) -> None:
         _check_visibility_timeout(app.conf)
         cast(Any, super()).on_bound(app)
+
+    def retry(self: Any, *args: Any, **options: Any) -> Any:
+        """A gateway's denial has no class for `dont_autoretry_for`. The function itself can still retry."""
+        error = options.get("exc")
+        if isinstance(error, Exception) and error is self.request.get("ringfence_denial"):
+            raise error
+        return cast(Any, super()).retry(*args, **options)
 
     def delivery_of(self, assignment: str) -> Delivery:
         return Delivery(
@@ -140,7 +154,11 @@ def _check_visibility_timeout(conf: Any) -> None:
 def _cancel_failed(sender: object, args: Sequence[Any], exception: BaseException, **_: Any) -> None:
     if isinstance(sender, AssignedTask) and args and not isinstance(exception, AssignmentPaused):
         delivery = sender.delivery_of(args[0])
-        delivery.follow_continuation()
+        job = delivery.follow_continuation()
+        # The time has run out in a check of a waiting job, which a person can still continue.
+        is_timeout = isinstance(exception, SoftTimeLimitExceeded | TimeLimitExceeded)
+        if is_timeout and job and (job.get("is_paused") or job.get("is_ready")):
+            return
         # An eager call cannot return to the queue, so it fails if its wait for another worker times out.
         if not (is_held_error(exception) and delivery.has_worker()):
             delivery.cancel()

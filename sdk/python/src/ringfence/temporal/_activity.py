@@ -52,9 +52,10 @@ def assigned(
     attempt starts at the beginning. If the job has finished, the activity returns `None` without running.
     A later attempt replaces the worker of a job at once, and any other delivery waits for that worker.
 
-    `AssignmentExpired`, `AssignmentCanceled`, `ForeignAssignment`, `StepError` and `WriteLost` become a
-    non-retryable `ApplicationError` with that `type`. If the function calls `job.pause()` and returns,
-    the activity fails in the same way with `AssignmentPaused`.
+    `ApprovalDenied`, `AssignmentExpired`, `AssignmentCanceled`, `ForeignAssignment`, `StepError` and
+    `WriteLost` become a non-retryable `ApplicationError` with that `type`. So does an error whose `response`
+    is a gateway's `approval_denied`. If the function calls `job.pause()` and returns, the activity fails in
+    the same way with `AssignmentPaused`.
 
     Args:
         client: A client with the worker's token: an `AsyncClient` for an `async def`, otherwise a `Client`.

@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 from temporalio.exceptions import ApplicationError
 
+from .._job.approval_waits import is_denial
 from ..errors import (
     ApprovalDenied,
     AssignmentCanceled,
@@ -38,8 +39,10 @@ def classified_job_errors() -> Iterator[None]:
     """Mark the errors that need a person as non-retryable. Any other may be about a different job."""
     try:
         yield
-    except (StepError, WriteLost) as error:
-        raise _final(error, type(error)) from error
+    except Exception as error:
+        if isinstance(error, StepError | WriteLost) or is_denial(error):
+            raise _final(error, type(error)) from error
+        raise
 
 
 def cancellation(error: AssignmentCanceled, is_strict: bool) -> ApplicationError:
@@ -47,5 +50,5 @@ def cancellation(error: AssignmentCanceled, is_strict: bool) -> ApplicationError
     return _final(error, AssignmentCanceled if is_strict else AssignmentExpired)
 
 
-def _final(error: Error, kind: type[Error]) -> ApplicationError:
+def _final(error: Exception, kind: type[Exception]) -> ApplicationError:
     return ApplicationError(str(error), type=kind.__name__, non_retryable=True)
