@@ -76,6 +76,8 @@ def test_subscriber_follows_a_migration_and_takes_over(cleanup, start):
     pair.follow_manual()
     pair.publisher.execute(PROTECT + edit(1) * 20)
     seen = write(pair.publisher, request(version(pair.publisher)))["version"]
+    # The subscriber has its own row in this table, and would halt if the refill were published.
+    pair.publisher.execute("DELETE FROM ringfence.last_recovery; SELECT ringfence.read_position()")
     pair.catch_up()
 
     pair.subscriber.execute(PROTECT)

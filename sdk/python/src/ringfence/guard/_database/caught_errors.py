@@ -47,7 +47,7 @@ def raising_caught_errors(
         is_own_rejection = _WRITE.get(write) is write and raised_rejection(error) is not None
         if is_own_rejection or (with_lock_conflicts and _is_conflict(error)):
             log.debug("the write will fail with SQLSTATE %s, whatever its handler returns", _state_of(error))
-            confinement.failure = confinement.failure or error
+            confinement.fail(error)
 
     try:
         with observing_errors(connection, note):

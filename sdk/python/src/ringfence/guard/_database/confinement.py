@@ -51,7 +51,10 @@ class Confinement:
         self.has_missed_unlock = False
         """Whether the handler's last advisory unlock could not run, so that its session keeps the lock."""
         self.failure: Exception | None = None
-        """The first error with which the guard has stopped a statement. The write fails with it."""
+        """The first error with which the guard has stopped the handler. The write fails with it."""
+
+    def fail(self, error: Exception) -> None:
+        self.failure = self.failure or error
 
     def raise_failure(self) -> None:
         """Fail a commit of a handler that has caught the guard's error, because nothing will be durable."""

@@ -365,8 +365,8 @@ class Execution:
         return response
 
     async def _call_handler(self) -> Response:
-        # A handler that serves only agents was written for the guard's transaction.
         route, db, confinement = self._attempt.route, self._db, self._write._confinement
+        # A handler that serves only agents was written for the guard's transaction.
         is_shared = route.protected and self._attempt.request.account is not None
         self._rollback_hook.is_due = True
         with (

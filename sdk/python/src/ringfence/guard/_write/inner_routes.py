@@ -66,6 +66,7 @@ class OpenWrite:
             run_blocking(self._require_grant(resource, [route.action, *further.actions]))
         except Rejection as rejection:
             self.rejection = self.rejection or rejection
+            self.write._confinement.fail(rejection)
             raise
 
         with overridden(self.write, command=copy.deepcopy(command)):

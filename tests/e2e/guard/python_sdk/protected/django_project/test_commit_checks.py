@@ -4,7 +4,7 @@ import uuid
 from contextlib import suppress
 
 from django.db import DatabaseError, transaction
-from django.http import HttpResponse
+from django.http import HttpRequest, HttpResponse
 from django.test import TransactionTestCase, override_settings
 from django.urls import path
 from notes.models import Note
@@ -39,6 +39,14 @@ def caught():
         Note.objects.create(text="other")
 
 
+def caught_route():
+    request = HttpRequest()
+    request.method = "PUT"
+    with suppress(Exception):
+        checked(shared_guard, alone=True)(request)
+    transaction.atomic(edit)()
+
+
 def undone():
     transaction.set_autocommit(False)
     transaction.atomic(edit)()
@@ -56,6 +64,7 @@ STEPS = {
     "manual": manual,
     "redundant": redundant,
     "caught": caught,
+    "route": caught_route,
     "undone": undone,
 }
 
@@ -110,6 +119,9 @@ class CommitChecks(TransactionTestCase):
                 with self.subTest(route=route, step=step):
                     assert self.put(route, step, is_stale=True) == ("stale_version", [])
                     assert self.put(route, step, is_stale=False) == ("created", ["file"])
+
+    def test_a_view_that_catches_the_rejection_of_an_inner_view_cannot_commit(self):
+        assert self.put("shared", "route", is_stale=False) == ("forbidden", [])
 
     def test_a_block_that_the_view_can_still_undo_is_not_checked(self):
         for route in ("shared", "agents"):
