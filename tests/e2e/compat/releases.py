@@ -29,8 +29,9 @@ class Release:
         return FIXTURES / self.version / name
 
     def read_bytes(self, name: str) -> bytes:
-        data = self.path(name).read_bytes()
-        return lzma.decompress(data) if name.endswith(".xz") else data
+        """Read a file, which later releases may have stored with the suffix `.xz`."""
+        file = self.path(name) if self.path(name).exists() else self.path(f"{name}.xz")
+        return lzma.decompress(file.read_bytes()) if file.suffix == ".xz" else file.read_bytes()
 
     def read_json(self, name: str) -> Any:
         return json.loads(self.read_bytes(name))
@@ -65,7 +66,16 @@ def since(version: str) -> pytest.MarkDecorator:
 
 def matrix_since(version: str) -> pytest.MarkDecorator:
     """Like `since`, but only the newest release is tested on every commit."""
-    *earlier, newest = _releases_since(version)
+    return _matrix(_releases_since(version))
+
+
+def matrix_with(name: str) -> pytest.MarkDecorator:
+    """Like `matrix_since`, for the releases that have this file."""
+    return _matrix([release for release in RELEASES if release.path(name).exists()])
+
+
+def _matrix(releases: list[Release]) -> pytest.MarkDecorator:
+    *earlier, newest = releases
     cases = [pytest.param(release, marks=pytest.mark.matrix) for release in earlier]
     return pytest.mark.parametrize("release", [*cases, newest], ids=str)
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from typing import Any
+from urllib.parse import parse_qsl
 
 from harness import Api
 
@@ -28,8 +29,9 @@ def visible_state(urls: Sequence[str], tokens: Mapping[str, str]) -> Json:
     leases = [f"leases?state={name}&" for name in ("held", "ended")]
     for query in ("runs?", *leases, "operations?", "approvals?", "tokens?", "audit?"):
         api = Api(urls, tokens["auditor" if query == "audit?" else "admin"])
-        items = api.call("GET", f"/v1/{query}limit=1000")["items"]
-        assert 0 < len(items) < 1000, f"{query} has {len(items)} items"
+        name, _, filters = query.partition("?")
+        items = api.items(f"/v1/{name}", limit=1000, **dict(parse_qsl(filters)))
+        assert items, f"{query} has no items"
         state[query[:-1]] = stable(items)
     return state
 

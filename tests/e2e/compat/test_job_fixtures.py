@@ -9,7 +9,7 @@ from harness import Api, wait_until
 
 from .clock import SOON_AFTER_S, backdated
 from .levels import HOLD, wait_level_raised
-from .releases import matrix_since, only
+from .releases import matrix_since, matrix_with
 from .transparent.continued_jobs import ContinuedJobs
 from .transparent.ready_jobs import ReadyJobs
 from .transparent.upstreams import Upstreams
@@ -63,13 +63,15 @@ def test_jobs_in_the_archive_and_in_memory_are_listed_and_continue(cluster, reco
     histories = [(WaitingJobs, record) for record in records.values()]
     for level, kind, name in ((13, ContinuedJobs, "continued-jobs.json"), (14, ReadyJobs, "ready-jobs.json")):
         if release.level >= level:
-            histories += [(kind, each) for each in json.loads((cluster.directory / name).read_text()).values()]
+            histories += [
+                (kind, each) for each in json.loads((cluster.directory / name).read_text()).values()
+            ]
     wait_level_raised(cluster.start())
     resume(cluster, histories)
 
 
 @pytest.mark.matrix
-@only("0.1.6")
+@matrix_with("renewed-jobs.tar.xz")
 def test_jobs_that_the_log_renews_are_listed_and_continue(unpack_node, release, resume):
     cluster = unpack_node("renewed-jobs.tar.xz")
     cluster.nodes[0].env |= backdated(SOON_AFTER_S)

@@ -80,7 +80,7 @@ ACCEPTED = {
 
 
 def assert_accepted(release, changes):
-    accepted = ACCEPTED.get(release.version, {}) | ACCEPTED_0_1_6
+    accepted = ACCEPTED.get(release.version, {}) | (ACCEPTED_0_1_6 if release.version in ACCEPTED else {})
     unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in accepted)]
     assert not unexpected, "\n".join(unexpected)
 

@@ -12,7 +12,7 @@ from harness.selection import first_in_ci
 from operating.data_files.damage import is_compressed
 
 from .levels import HOLD, levels, wait_level_raised
-from .releases import RELEASES, matrix_since, oldest_and_newest_in_ci, since
+from .releases import RELEASES, matrix_since, matrix_with, oldest_and_newest_in_ci, since
 from .replication import append_entries, snapshots
 from .state import assert_preserved, replay, visible_state
 from .webhooks import send_webhooks
@@ -94,7 +94,7 @@ def test_the_audit_journal_continues_the_old_chain(opened, expected):
     assert_chain_continues(opened, expected["audit_head"])
 
 
-@matrix_since("0.1.2")
+@matrix_with("compressed.tar.xz")
 def test_compressed_segments_serve_reads_retries_and_exports(unpack_node):
     cluster = unpack_node("compressed.tar.xz")
     for journal in ("audit", "archive"):

@@ -38,6 +38,8 @@ GROUPS = {
     "settings": settings.write,
     "api": api.write,
 }
+# A thousand operations make this group large. An earlier release's file covers its formats while they are unchanged.
+ON_REQUEST = {"compressed"}
 
 
 def main() -> None:
@@ -45,13 +47,15 @@ def main() -> None:
     parser.add_argument("binaries", type=Path, help="directory with the release's ringfence and examples/")
     parser.add_argument("source", type=Path, help="the release's source tree, with the TypeScript SDK built")
     parser.add_argument("output", type=Path, help="directory for the fixtures")
-    parser.add_argument("--only", choices=GROUPS, help="group of fixtures to write. Default: all")
+    parser.add_argument(
+        "--only", choices=GROUPS, help="group of fixtures to write. Default: all but compressed"
+    )
     args = parser.parse_args()
     args.output.mkdir(parents=True, exist_ok=True)
     build = Build(Binaries(args.binaries), args.source)
     os.environ.update(backdated(WRITTEN_AT_S))
     with tempfile.TemporaryDirectory() as scratch:
-        for name in [args.only] if args.only else GROUPS:
+        for name in [args.only] if args.only else [name for name in GROUPS if name not in ON_REQUEST]:
             print(f"writing {name}", flush=True)
             GROUPS[name](build, Path(scratch, name), args.output)
 

@@ -16,7 +16,11 @@ from .build import Build
 from .files import pack_node, write_json
 
 # By the name of their file.
-KINDS: dict[str, type[Actors]] = {"jobs": WaitingJobs, "continued-jobs": ContinuedJobs, "ready-jobs": ReadyJobs}
+KINDS: dict[str, type[Actors]] = {
+    "jobs": WaitingJobs,
+    "continued-jobs": ContinuedJobs,
+    "ready-jobs": ReadyJobs,
+}
 # A test build then archives a job as soon as it ends, instead of after a thousand others that would fill the fixture.
 SMALL_CACHE = "RINGFENCE_SMALL_ARCHIVE_CACHE"
 
@@ -28,7 +32,9 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         node.env[SMALL_CACHE] = "1"
         cluster.start()
         archived = {name: _leave(cluster, kind, f"{name}-archived") for name, kind in KINDS.items()}
-        assert node.metric("ringfence_archived_operations"), "no job has left memory; build with --all-features"
+        assert node.metric("ringfence_archived_operations"), (
+            "no job has left memory; build with --all-features"
+        )
 
         # The log of those jobs would replay differently without the variable, so a snapshot must cover it.
         append_entries(cluster, cluster.run(), 250)

@@ -17,8 +17,10 @@ from ..state import visible_state
 from ..workload import Workload, lease_request
 from .build import Build
 from .files import pack_node, write_json
-from .node import RECENT_OPERATIONS, wait_signed
+from .node import wait_signed
 
+# A finished operation moves to the archive once this many others have finished after it.
+RECENT_OPERATIONS = 1000
 # Slightly more than an archive segment holds.
 BULKY_OPERATIONS = 70
 LONG_SCOPES = [f"{number}/" + "/".join(["x" * 120] * 4) for number in range(40)]

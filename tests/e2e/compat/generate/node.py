@@ -6,12 +6,11 @@ from pathlib import Path
 
 from harness import Api, Cluster, Node, wait_until
 from harness.gateway import MockUpstream
-from operating.capacity.history import finish_many
 
 from .. import client_frames
 from ..framing import frame, varint
 from ..mcp import Mcp
-from ..replication import CONFIG, snapshots
+from ..replication import CONFIG, append_entries, snapshots
 from ..sdks import SDKS, run_agent, run_worker
 from ..state import replay, visible_state
 from ..targets import approve_release
@@ -19,12 +18,9 @@ from ..webhooks import send_webhooks
 from ..workload import Workload
 from . import features, guards
 from .build import Build
-from .files import pack, pack_node, write_json
+from .files import pack, pack_node, write_bytes, write_json
 from .gateway import GatewayFixtures
 from .transparent import TransparentFixtures
-
-# A finished operation moves to the archive once this many others have finished after it.
-RECENT_OPERATIONS = 1000
 
 
 def write(build: Build, scratch: Path, output: Path) -> None:
@@ -35,22 +31,18 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         node = cluster.nodes[0]
         send_webhooks(node, receiver)
         cluster.start()
-        (output / "openapi.json").write_bytes(node.get("/openapi.json").content)
-        # The workload runs three times, so that its results are in the archive, the snapshot and the log.
-        archived = Workload(cluster.operator, "archived").run().recover().assign().replace().resolve()
-        gateways.run("archived", archived)
-        _write_audit_export(cluster, archived.api("auditor"), output / "audit-export.tar.xz")
-        filler = cluster.role("orchestrator", tenant="filler")
+        write_bytes(output / "openapi.json.xz", node.get("/openapi.json").content)
+        # The workload runs twice, so that its results are in the snapshot and in the log.
+        in_snapshot = Workload(cluster.operator, "snapshot").run().recover().assign().replace().resolve()
+        gateways.run("snapshot", in_snapshot)
+        _write_audit_export(cluster, in_snapshot.api("auditor"), output / "audit-export.tar.xz")
         # With a second tenant, an export hides the records of the other one.
         redacted = output / "audit-export-redacted.tar.xz"
         _write_audit_export(cluster, cluster.role("auditor", tenant="filler"), redacted)
-        transparent.run("archived")
-        finish_many(filler, RECENT_OPERATIONS - 100)
-        in_snapshot = Workload(cluster.operator, "snapshot").run().recover().assign().replace().resolve()
-        gateways.run("snapshot", in_snapshot)
         transparent.run("snapshot")
         reads = features.use(cluster, "snapshot")
-        finish_many(filler, 100)
+        filler = cluster.role("orchestrator", tenant="filler").call("POST", "/v1/runs", {"name": "filler"})
+        append_entries(cluster, Api(cluster.urls, filler["token"]), 150)
         node.stop()
         before = snapshots(node)
         node.config |= {"raft.snapshot_every": 200_000, "operations.retention_days": 30}
@@ -70,7 +62,7 @@ def write(build: Build, scratch: Path, output: Path) -> None:
         write_json(output / "feature-reads.json.xz", reads)
         features.wait_delivered(receiver)
 
-        workloads = {"archived": archived, "snapshot": in_snapshot, "default": in_log}
+        workloads = {"snapshot": in_snapshot, "default": in_log}
         tokens = {tenant: each.tokens for tenant, each in workloads.items()}
         tokens |= {tenant: record["tokens"] for tenant, record in transparent.tenants.items()}
         _write_expected_state(cluster, tokens, output)
@@ -125,7 +117,7 @@ def _write_sdk_stores(build: Build, cluster: Cluster, workload: Workload, output
 def _write_expected_state(cluster: Cluster, tokens: dict[str, dict[str, str]], output: Path) -> None:
     node = cluster.nodes[0]
     wait_signed(node)
-    gauges = ("fence", "leases", "runs", "tokens", "request_records", "archived_operations")
+    gauges = ("fence", "leases", "runs", "tokens", "request_records")
     metrics = {f"ringfence_{name}": node.metric(f"ringfence_{name}") for name in gauges}
     assert all(metrics.values()), metrics
     expected = {

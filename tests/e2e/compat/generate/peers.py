@@ -14,9 +14,9 @@ from ..workload import Workload
 from .build import Build
 from .transparent import TransparentFixtures
 
-MAX_FILE_BYTES = 1_000_000
+MAX_FILE_BYTES = 400_000
 # Hexadecimal digits kept per message variant, beyond its first frame.
-VARIANT_BUDGET = 220_000
+VARIANT_BUDGET = 40_000
 # The enum variants that the capture must contain. Raft response 5 (`Failed`) needs a failing node.
 VARIANTS = {
     "greeting": {0, 1},

@@ -80,6 +80,8 @@ SUITES = [
     *_split("python-protected", GUARD, "protected/test_*.py", "django", since="0.1.5"),
     Suite("python-stacks", GUARD, "differential/test_*.py", since="0.1.6"),
     *_split("together", "tests/e2e/together", "test_*.py", "test_table", since="0.1.6"),
+    Suite("habits", "tests/e2e/habits", "test_*.py", since="0.1.7"),
+    Suite("queues", "tests/e2e/queues", "test_*.py", since="0.1.7"),
     Suite("python-guard", GUARD, "library/test_*.py"),
     Suite("python-pytest", EXAMPLES, "test_pytest_plugin.py"),
     Suite("python-frameworks", EXAMPLES, "test_frameworks.py", since="0.1.2"),

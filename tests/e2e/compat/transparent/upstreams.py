@@ -82,7 +82,9 @@ class Upstreams:
         assert self.notes.http
         files = dict.fromkeys(["docs.secret", *SECRET_FILES], SECRETS["shop.token"])
         gateway = Gateway(self._directory / name, self._cluster, "", files, tenant)
-        ports = {f"{host}.test:80": self.shop.port for host in ("docs", "gated", "guarded", *PRESETS.values())}
+        ports = {
+            f"{host}.test:80": self.shop.port for host in ("docs", "gated", "guarded", *PRESETS.values())
+        }
         if "[upstreams.forge]" in config:
             gateway.write_file("forge.secret", HttpBackend.password)
             ports |= {f"{host}.test:80": store.relay.port for host, store in self.stores.items()}
