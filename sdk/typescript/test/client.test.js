@@ -16,6 +16,5 @@ import "./client/assignments.js";
 import "./client/redeliveries.js";
 import "./client/revocations.js";
 import "./client/steps.js";
-import "./client/finishing.js";
 import "./client/positions.js";
 import "./client/failover.js";

@@ -3,18 +3,12 @@ import { InvalidRequest, messageOf } from "../common/errors.js";
 import type { TakenLease } from "../lease.js";
 import { type Message, type ModelOutput, Replies, withReceipt } from "./ai-messages.js";
 import type { FailedCall, UnappliedCall } from "./calls.js";
-import { unsentCall } from "./finishing.js";
+import { asUnapplied } from "./finishing.js";
 import { type AgentJobOptions, Rule } from "./rule.js";
 
-export {
-  type FailedCall,
-  isRefusal,
-  Refused,
-  type ToolCall,
-  type UnappliedCall,
-  Unfinished,
-} from "./calls.js";
+export { type FailedCall, Refused, type ToolCall, type UnappliedCall, Unfinished } from "./calls.js";
 export type { AgentJobOptions } from "./rule.js";
+export { isRefusal } from "./superseded.js";
 
 /** The result of a wrapped tool. It keeps its receipt in stored model messages and UI messages. */
 export interface ToolResult {
@@ -94,7 +88,7 @@ export class AgentJob {
       .filter(({ type, output }) => type === "tool-result" && !output?.ringfenceReceipt)
       .map(({ toolName }) => toolName!);
     const calls = await this.#rule.finish(steps.length > 0 && isFinal(steps.at(-1)!), dismiss, bypassed);
-    return calls.map((call) => ("state" in call ? call : unsentCall(call)));
+    return calls.map((call) => ("state" in call ? call : asUnapplied(call)));
   }
 
   #wrap(name: string, tool: AiTool): object {

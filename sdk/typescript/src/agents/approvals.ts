@@ -4,18 +4,22 @@ import { isRunOver } from "../lease/keeper.js";
 import type { TakenLease } from "../lease.js";
 import type { CallRecord } from "./ledger.js";
 import { PositionHeader } from "./position-header.js";
-import { type ApprovalRequest, operationsOf, type Row, rowOf } from "./table.js";
+import { type ApprovalRequest, awaitsApproval, operationsOf, requestOf, type Row, rowOf } from "./table.js";
 
 /** Returns the present state of each call. */
 export async function rowsOf(lease: TakenLease, records: CallRecord[]): Promise<Row[]> {
   const requests = new Map<string, ApprovalRequest>();
   for (const record of records) {
-    for (const operation of operationsOf(record)) {
+    for (const id of operationsOf(record)) {
       try {
-        requests.set(operation, await requestOf(lease, operation));
+        const operation = await lease.run.getOperation(id);
+        const approval = awaitsApproval(operation)
+          ? await lease.run.getApproval(operation.approval!)
+          : undefined;
+        requests.set(id, requestOf(operation, approval?.state));
       } catch (error) {
         throwUnlessEvicted(lease, error);
-        requests.set(operation, { state: record.failure.kind === "pending" ? "expired" : "failed" });
+        requests.set(id, { state: record.failure.kind === "pending" ? "expired" : "failed" });
       }
     }
   }
@@ -44,18 +48,4 @@ export async function requestedPositions(
 function throwUnlessEvicted(lease: TakenLease, error: unknown): void {
   if (isRunOver(error)) throw new LeaseLost(lease.id, "run_ended", STOP_ATTEMPT);
   if (!(error instanceof NotFound || error instanceof Gone)) throw error;
-}
-
-async function requestOf({ run }: TakenLease, id: string): Promise<ApprovalRequest> {
-  const { approval, ...operation } = await run.getOperation(id);
-  if (operation.cancel_reason === "approval_denied") return { state: "denied" };
-  if (!approval || !["awaiting_approval", "queued", "canceled"].includes(operation.state))
-    return { state: "failed" };
-  if (operation.state === "canceled") return { state: "expired" };
-
-  // An operation still waits after its approval has been superseded.
-  const { state } = await run.getApproval(approval);
-  if (state === "pending") return { state: "pending", approval };
-  if (state === "denied") return { state: "denied" };
-  return { state: state === "approved" || state === "consumed" ? "approved" : "expired" };
 }

@@ -63,15 +63,6 @@ export class Refused extends NoEffect {
   override readonly code: string = "refused";
 }
 
-/**
- * Returns whether a call of a guarded tool was definitely refused, and has had no effect. Without `allowUnapplied`, pass
- * this to `finish` as `dismiss`. It accepts the service's own 400, 404, 410 and 422, an invalid command, a denial and
- * `Refused`.
- */
-export function isRefusal(call: FailedCall): boolean {
-  return call.isRefused === true;
-}
-
 /** An agent's job cannot finish yet. The worker still holds it, so the agent can continue. */
 export class Unfinished extends RingfenceError {
   /** The calls that block the job. Empty if the agent's run has not ended. */

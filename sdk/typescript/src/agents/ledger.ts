@@ -1,4 +1,4 @@
-/** The rule's decisions, from a job's history and a conversation's receipts. This module does no I/O. */
+/** A job's history as its writing calls, and what a conversation has seen of them. This module does no I/O. */
 import type { HistoryEntry } from "../common/types.js";
 import { type Call, type FailedCall, shortHash, summaryOf, type ToolCall } from "./calls.js";
 import { type Failure, isFinal } from "./failures.js";
@@ -91,40 +91,17 @@ function recordOf(job: string, entry: HistoryEntry, parts: HistoryEntry[]): Call
   };
 }
 
-export function failedCallOf(record: CallRecord): FailedCall {
-  const { kind, status } = record.failure;
-  const approval = kind === "pending" || kind === "denied" ? kind : undefined;
-  return { ...summaryOf(record), status, approval, isRefused: record.isRefused };
+export function failedCallOf(record: CallRecord, state: string, isRefused: boolean): FailedCall {
+  const approval = state === "pending" || state === "denied" ? state : undefined;
+  return { ...summaryOf(record), status: record.failure.status, approval, isRefused };
 }
 
 /** Returns whether a call is a later success with the same arguments. */
-function repeats(later: CallRecord, failed: CallRecord): boolean {
+export function repeats(later: CallRecord, failed: CallRecord): boolean {
   const isEqual = later.hasSucceeded && later.entry.arguments === failed.entry.arguments;
   // A half-done call is completed only by its own steps.
   const hasStepsLeft = failed.parts.size > 0 && failed.hasWritten && failed.mayContinue;
   return later.order > failed.order && isEqual && !hasStepsLeft;
-}
-
-/**
- * Returns whether a call is a repetition that could not continue the failed call's own step. Otherwise the two are equal
- * calls of one reply, which are separate writes.
- */
-function applies(later: CallRecord, failed: CallRecord): boolean {
-  const isOutOfReach = !(failed.mayContinue && failed.conversation.startsWith(later.conversation));
-  return repeats(later, failed) && isOutOfReach;
-}
-
-/** Takes the place of `applies` without `allowUnapplied`. */
-function closes(later: CallRecord, failed: CallRecord): boolean {
-  if (repeats(later, failed)) return true;
-  if (later.order <= failed.order) return false;
-  if (!failed.isStale || failed.hasWritten || later.tool !== failed.tool) return false;
-
-  // After a 412, the model must read again, so its next write has other arguments. If that one is refused or awaits
-  // approval, it stays open in place of the stale one.
-  const isRedone =
-    (later.hasSucceeded && later.hasWritten) || later.isRefused || later.failure.kind === "pending";
-  return isRedone && later.subjects.some((each) => failed.subjects.includes(each));
 }
 
 /** The writing calls of a job, in the order in which they last ran. A conversation includes its sub-agents. */
@@ -133,10 +110,9 @@ export class Ledger {
   readonly unknown: HistoryEntry[];
 
   constructor(
-    job: string,
+    readonly job: string,
     readonly attempt: number,
     history: HistoryEntry[],
-    readonly allowsUnapplied = false,
   ) {
     this.unknown = history.filter((entry) => entry.outcome === "unknown" && !entry.resolution);
 
@@ -158,17 +134,18 @@ export class Ledger {
   }
 
   openCalls(conversation = ""): CallRecord[] {
-    const ends = this.allowsUnapplied ? applies : closes;
     return this.records
       .filter((each) => !each.hasSucceeded && each.conversation.startsWith(conversation))
-      .filter((failed) => !this.records.some((later) => ends(later, failed)));
+      .filter((failed) => !this.records.some((later) => this.ends(later, failed)));
   }
 
-  /** Returns the open calls that are a model's own, and that the same arguments can complete. */
-  #repeatableCalls(conversation: string): CallRecord[] {
-    return this.openCalls(conversation).filter(
-      (each) => each.reply && each.mayContinue && !each.isStale && !each.isRefused,
-    );
+  /**
+   * Returns whether `later` is a repetition that could not continue the failed call's own step. Otherwise the two are
+   * equal calls of one reply, which are separate writes.
+   */
+  protected ends(later: CallRecord, failed: CallRecord): boolean {
+    const isOutOfReach = !(failed.mayContinue && failed.conversation.startsWith(later.conversation));
+    return repeats(later, failed) && isOutOfReach;
   }
 
   /**
@@ -186,7 +163,7 @@ export class Ledger {
   }
 
   /** If a provider repeats its IDs, the last call of "stop, start, stop" can look exactly like the first. */
-  isSuperseded({ conversation, order, reply }: CallRecord): boolean {
+  hasLaterReply({ conversation, order, reply }: CallRecord): boolean {
     return this.writes(conversation).some(
       (each) => each.order > order && each.conversation === conversation && each.reply !== reply,
     );
@@ -199,19 +176,8 @@ export class Ledger {
     return latest(others, call.conversation).every((each) => call.receipts.includes(each.receipt));
   }
 
-  /**
-   * Returns whether an earlier attempt has left a call of this tool open, which the model may not know. Only the same
-   * arguments close that call, so the model must see them before it writes in other words.
-   */
-  rewordsUnseenFailure(call: Call): boolean {
-    if (this.allowsUnapplied) return false;
-    return this.#repeatableCalls(call.conversation).some(
-      ({ tool, entry, reply, receipt }) =>
-        tool === call.tool &&
-        entry.called_in !== this.attempt &&
-        reply !== call.reply &&
-        !call.receipts.includes(receipt),
-    );
+  mayWrite(call: Call): boolean {
+    return this.hasSeenWrites(call);
   }
 }
 

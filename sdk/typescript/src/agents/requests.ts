@@ -167,6 +167,15 @@ export class Writing implements Observer {
   }
 }
 
+/**
+ * The version that a write requires. A write starts `unnamed`, or `expected` if its route has needed a version before. A
+ * 428 names the resource, which is then `required`, or `unread` if the conversation has no version of it.
+ */
+type Precondition =
+  | { state: "unnamed"; resource?: undefined; version?: undefined }
+  | { state: "unread"; resource: string; version?: undefined }
+  | { state: "expected" | "required"; resource: string; version: string };
+
 /** One write. Only its target knows its resource and whether it needs a version, and says so in a 428. */
 class Write {
   hasSucceeded = false;
@@ -176,7 +185,7 @@ class Write {
   advice?: string;
   /** Why the guard or the gateway has forbidden the write. */
   reason?: string;
-  /** The resource, once the target has named it. */
+  /** The resource to report to the model and in the history, which an error's body can also name. */
   resource?: string;
   conflict?: PositionConflict;
   readonly #headers: Headers;
@@ -185,9 +194,7 @@ class Write {
   readonly #service: string;
   readonly #ownPositions: PositionHeader;
   #positions = new PositionHeader();
-  #expected?: string;
-  #resource?: string;
-  #version?: string;
+  #precondition: Precondition = { state: "unnamed" };
 
   constructor(
     private readonly call: Writing,
@@ -219,10 +226,11 @@ class Write {
   }
 
   #addExpectedVersion(): void {
-    this.#expected = routes.expectedResource(targetOf(this.request), this.call.versions.recentResources());
-    if (!this.#expected) return;
-    this.#chooseVersion(this.#expected);
-    this.#headers.set(RESOURCE, this.#expected);
+    const { versions } = this.call;
+    const resource = routes.expectedResource(targetOf(this.request), versions.recentResources());
+    if (!resource) return;
+    this.#require(resource, versions.versionOf(resource)!, "expected");
+    this.#headers.set(RESOURCE, resource);
     this.#headers.set(WANT_RESOURCE, "true");
   }
 
@@ -237,16 +245,16 @@ class Write {
     return !this.#positions.isEmpty;
   }
 
-  #require(resource: string, version: string): void {
-    this.#resource = resource;
-    this.#version = this.call.outdated.includes(resource) ? NO_VERSION : version;
-    this.isOverruled = this.#own !== "" && this.#own.replaceAll('"', "") !== this.#version;
-    this.#headers.set(this.#header, `"${this.#version}"`);
+  #require(resource: string, read: string, state: "expected" | "required" = "required"): void {
+    const version = this.call.outdated.includes(resource) ? NO_VERSION : read;
+    this.#precondition = { state, resource, version };
+    this.isOverruled = this.#own !== "" && this.#own.replaceAll('"', "") !== version;
+    this.#headers.set(this.#header, `"${version}"`);
   }
 
   /** Returns whether the write has a version with which to resend it. */
   #chooseVersion(resource: string): boolean {
-    this.#resource = resource;
+    this.#precondition = { state: "unread", resource };
     this.#headers.delete(WANT_RESOURCE);
     const read = this.call.versions.versionOf(resource);
     if (read) this.#require(resource, oldest([read, numberIn(this.#own) ?? read])!);
@@ -264,19 +272,20 @@ class Write {
     const [{ status }, named, target] = [response, response.headers.get(RESOURCE), targetOf(this.request)];
     const needsVersion = status === 428 && named !== null;
 
-    if (this.#expected) {
+    if (this.#precondition.state === "expected") {
+      const { resource } = this.#precondition;
       const isUnversioned = status === 400 && (await problemOf(response)).error === "invalid_precondition";
       // After a 412 too, because the route may now check positions, and need no version.
-      if (needsVersion || isUnversioned || status === 412) routes.remove(target, this.#expected);
+      if (needsVersion || isUnversioned || status === 412) routes.remove(target, resource);
       if (needsVersion || isUnversioned) {
         for (const name of [RESOURCE, WANT_RESOURCE, "If-Match"]) this.#headers.delete(name);
-        this.#expected = this.#resource = this.#version = undefined;
+        this.#precondition = { state: "unnamed" };
       }
       if (isUnversioned) return true;
     }
 
-    this.resource = this.#resource ?? named ?? this.resource;
-    if (needsVersion && !this.#resource) {
+    this.resource = this.#precondition.resource ?? named ?? this.resource;
+    if (needsVersion && this.#precondition.state === "unnamed") {
       if (!this.isGateway) routes.add(target, named);
       return this.#chooseVersion(named);
     }
@@ -295,13 +304,13 @@ class Write {
     const received = positionsIn(response.headers);
     this.call.advance(this.call.positions.receiptsOf(this.#service, this.#positions, received, isReplay));
 
-    const resource = this.#resource;
+    const { resource, version } = this.#precondition;
     this.advice = this.conflict = undefined;
     this.hasSucceeded = isSuccess(response);
     if (this.hasSucceeded) {
       const after = versionIn(response);
-      if (resource && this.#version && after && (named ?? resource) === resource)
-        this.call.advance([receiptOf(ADVANCE, resource, this.#version, after)]);
+      if (version && after && (named ?? resource) === resource)
+        this.call.advance([receiptOf(ADVANCE, resource, version, after)]);
       return false;
     }
 
@@ -316,7 +325,7 @@ class Write {
       const path = pathOf(this.request.url);
       this.resource = ((await problemOf(response)).resource as string | undefined) ?? this.resource ?? path;
       this.advice = texts.unread(this.resource, versions.toolsOf(path));
-    } else if (kind === "stale" && resource && (this.#version || status === 428)) {
+    } else if (kind === "stale" && resource && (version || status === 428)) {
       const paths = versions.of(resource).map(({ path }) => path);
       this.advice = texts.stale(resource, paths, versions.toolsOf(resource), isSuperseded);
     }

@@ -1,12 +1,14 @@
-/** The rule: a tool call may write only if its conversation has seen the job's latest writes. */
+/**
+ * The rule: a tool call may write only if its conversation has seen the job's latest writes.
+ *
+ * This module reads the history, and carries out what decisions.ts and finishing.ts decide.
+ */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { Conflict, LeaseLost, OutcomeUnknown, StepError, warnOnce, WriteLost } from "../common/errors.js";
-import { resolveCommand } from "../job/advice.js";
+import { Conflict, LeaseLost, StepError, warnOnce, WriteLost } from "../common/errors.js";
 import type { Worker } from "../job/worker.js";
 import type { TakenLease } from "../lease.js";
 import { debugJob } from "../common/log.js";
 import { rejectUnknown } from "../common/options.js";
-import type { HistoryEntry } from "../common/types.js";
 import { rowsOf } from "./approvals.js";
 import {
   type Call,
@@ -15,20 +17,27 @@ import {
   causes,
   type FailedCall,
   type Outcome,
-  summaryOf,
   type ToolCall,
   type UnappliedCall,
   Unfinished,
 } from "./calls.js";
-import { failedCall, unappliedCalls, unfinished, unsentCall } from "./finishing.js";
+import {
+  AttemptState,
+  decideWrite,
+  type Guarded,
+  isGuarded,
+  unguardedFailure,
+  unknownWrite,
+} from "./decisions.js";
+import { Finishing } from "./finishing.js";
 import { Holds } from "./holds.js";
-import { type CallRecord, latest, Ledger } from "./ledger.js";
+import { type CallRecord, latest, type Ledger } from "./ledger.js";
 import { Positions } from "./positions.js";
 import { Reads } from "./reads.js";
 import { TOLD } from "./receipts.js";
 import type { Writing } from "./requests.js";
 import { hadNoEffect, Notice, Steps } from "./steps.js";
-import { blocks } from "./table.js";
+import { SupersededFinishing, SupersededHolds, SupersededSteps } from "./superseded.js";
 import * as texts from "./texts.js";
 import { Turns } from "./turns.js";
 import { Versions } from "./versions.js";
@@ -76,23 +85,16 @@ export class Rule {
   readonly tools = new Set<string>();
   dismissed: FailedCall[] = [];
   readonly #delegates: Set<string>;
-  readonly #guarded: boolean | Set<string>;
-  readonly #allowsUnapplied: boolean;
+  readonly #guarded: Guarded;
   readonly #lease: TakenLease;
   readonly #worker: Worker;
   readonly #steps: Steps;
   readonly #reads: Reads;
   readonly #holds: Holds;
+  readonly #finishing: Finishing;
+  readonly #state = new AttemptState();
   readonly #turns = new Turns();
-  /** The receipts for the states of calls that this attempt's conversations have, or were given. */
-  readonly #told = new Set<string>();
   readonly #frames = new Set<Frame>();
-  readonly #held = new Map<string, Call>();
-  /** The writing calls without an outcome. One that is aborted while it waits is in no history. */
-  readonly #unrecorded = new Set<Call>();
-  readonly #withoutEffect = new Set<string>();
-  /** The writes of earlier attempts that this one's lookups have not settled. */
-  readonly #leftUnknown = new Set<number>();
   #fatal?: Error;
 
   constructor(
@@ -102,13 +104,16 @@ export class Rule {
     rejectUnknown(rest);
     this.reads = new Set(reads);
     this.#delegates = new Set(delegates);
-    this.#guarded = typeof guarded === "boolean" ? guarded : new Set(guarded);
-    this.#allowsUnapplied = allowUnapplied;
+    this.#guarded = typeof guarded === "boolean" ? guarded : [...new Set(guarded)];
     this.#lease = lease;
     this.#worker = lease.strictWorker("AgentJob");
-    this.#steps = new Steps(this.#worker, lease, allowUnapplied);
     this.#reads = new Reads(this.#worker, lease.job, this.#turns, this.reads);
-    this.#holds = new Holds(lease, this.#steps, this.#reads);
+    this.#steps = new (allowUnapplied ? Steps : SupersededSteps)(this.#worker, lease);
+    this.#holds = new (allowUnapplied ? Holds : SupersededHolds)(lease, this.#steps, this.#reads);
+    this.#finishing = new (allowUnapplied ? Finishing : SupersededFinishing)(
+      this.#state,
+      this.#reads.conflicts,
+    );
 
     this.#worker.requireLevel12("wrapping an agent");
     if (this.#worker.finishRefusal)
@@ -160,7 +165,7 @@ export class Rule {
       const outcome = this.#carryPositions(frame, await frames.run(frame, () => this.#dispatch(frame)));
       for (const receipt of [...request.receipts, ...outcome.receipts]) {
         parent?.receipts.add(receipt);
-        if (receipt.startsWith(TOLD)) this.#told.add(receipt);
+        if (receipt.startsWith(TOLD)) this.#state.told.add(receipt);
       }
       parent?.results.push(...outcome.receipts);
       return outcome;
@@ -184,23 +189,17 @@ export class Rule {
 
   async #dispatch(frame: Frame): Promise<Outcome> {
     const { call } = frame;
-    const isRead = this.reads.has(call.tool);
-    if (this.#allowsUnapplied) {
-      if (!isRead && !this.#delegates.has(call.tool)) this.#unrecorded.add(call);
-      const notice = await this.#holds.notice(call, () => this.#ledger({ settle: false }));
-      if (notice) {
-        this.#unrecorded.delete(call);
-        if (!isRead) this.#held.set(call.digest, call);
-        return notice;
-      }
-    }
+    const [isRead, isDelegation] = [this.reads.has(call.tool), this.#delegates.has(call.tool)];
+    if (!isRead && !isDelegation) this.#state.waiting.add(call);
 
-    if (isRead) return this.#reads.run(call, frame.versions, frame.work);
-    if (this.#delegates.has(call.tool)) return this.#delegate(frame);
+    const readLedger = () => this.#ledger({ settle: false });
+    let outcome = this.#holds.holdsFirstReply ? await this.#holds.notice(call, readLedger) : undefined;
+    if (outcome && !isRead) this.#state.noteHeld(call);
 
-    this.#unrecorded.add(call);
-    const outcome = await this.#turns.take(() => this.#write(frame));
-    this.#unrecorded.delete(call);
+    if (isRead) outcome ??= await this.#reads.run(call, frame.versions, frame.work);
+    else if (isDelegation) outcome ??= await this.#delegate(frame);
+    else outcome ??= await this.#turns.take(() => this.#write(frame));
+    this.#state.waiting.delete(call);
     return outcome;
   }
 
@@ -214,7 +213,7 @@ export class Rule {
     });
     if (hold) return hold;
 
-    this.#held.delete(call.digest);
+    this.#state.held.delete(call.digest);
     const output = await work();
     this.check();
 
@@ -236,26 +235,16 @@ export class Rule {
     this.check();
     const { call } = frame;
     const ledger = await this.#ledger();
-    const failure = this.#unguardedFailure(ledger);
-    if (failure) throw (this.#fatal ??= failure);
+    const decision = decideWrite(ledger, call, this.#guarded, this.#state);
+    if (decision instanceof Error) throw (this.#fatal ??= decision);
 
-    const record = ledger.recordOf(call);
-    if (record?.hasSucceeded) {
-      if (ledger.isSuperseded(record)) return this.#hold(ledger, call);
-      // Otherwise, the tool runs again to rebuild a result that a crash has cut off.
-      if (record.entry.is_finished) {
-        debugJob(this.#lease, "replaying the call %s", record.step);
-        return this.#steps.replay(record);
-      }
+    const { action, record } = decision;
+    if (action === "hold") return this.#hold(ledger, call);
+    if (action === "block") throw this.#block(record, call);
+    if (action === "replay") {
+      debugJob(this.#lease, "replaying the call %s", record.step);
+      return this.#steps.replay(record);
     }
-
-    for (const entry of ledger.unknown) {
-      const isResend = record?.entries.includes(entry) && entry.target;
-      if (!isResend) throw this.#block(ledger, entry, call);
-    }
-
-    if (!ledger.hasSeenWrites(call) || (!record && ledger.rewordsUnseenFailure(call)))
-      return this.#hold(ledger, call);
     const hold = this.#holdForReads(call);
     if (hold) return hold;
 
@@ -274,17 +263,14 @@ export class Rule {
   async #send({ call, work, signal }: Frame, writing: Writing, record?: CallRecord): Promise<Outcome> {
     signal?.throwIfAborted();
     const start = () => {
-      this.#withoutEffect.delete(call.id);
-      // From here on, the history shows whether a call with these arguments has succeeded.
-      this.#held.delete(call.digest);
-      for (const each of this.#unrecorded) if (each.digest === call.digest) this.#unrecorded.delete(each);
+      this.#state.noteStart(call);
       return work();
     };
 
     try {
-      return await this.#steps.run(call, record, start, this.#isGuarded(call), writing);
+      return await this.#steps.run(call, record, start, isGuarded(this.#guarded, call), writing);
     } catch (error) {
-      if (hadNoEffect(error)) this.#withoutEffect.add(call.id);
+      if (hadNoEffect(error)) this.#state.withoutEffect.add(call.id);
       const repetition = await this.#closeRepetition(call, error);
       if (repetition) return repetition;
 
@@ -292,9 +278,9 @@ export class Rule {
 
       // If a resend has not settled the write, the model can do nothing more about it.
       const isRepetition = record?.entries.some(({ outcome }) => outcome === "unknown");
-      const [unknown] = isRepetition || writing.isRejectedByGuard ? (await this.#ledger()).unknown : [];
-      if (unknown) throw (this.#fatal ??= this.#unknown(unknown));
-      if (this.#allowsUnapplied || writing.failed?.conflict) await this.#noteConflicts(call, writing);
+      const ledger = isRepetition || writing.isRejectedByGuard ? await this.#ledger() : undefined;
+      if (ledger?.unknown[0]) throw (this.#fatal ??= unknownWrite(ledger, ledger.unknown[0], this.#state));
+      if (!writing.isSuperseded || writing.failed?.conflict) await this.#noteConflicts(call, writing);
       throw error;
     }
   }
@@ -311,13 +297,13 @@ export class Rule {
   async #closeRepetition(call: Call, error: unknown): Promise<Outcome | undefined> {
     const conflict = causes(error).find((each) => each instanceof Conflict);
     const operation = conflict?.code === "fingerprint_conflict" && conflict.operation;
-    if (!operation || !this.#isGuarded(call)) return undefined;
+    if (!operation || !isGuarded(this.#guarded, call)) return undefined;
 
     const ledger = await this.#ledger();
     const first = ledger.writes("").find(({ entry }) => entry.operation === operation);
     if (!first) return undefined;
     const notice = new Notice(`${texts.SLOT_USED}\n- ${texts.describe(first)}`);
-    this.#held.set(call.digest, call);
+    this.#state.noteHeld(call);
     const positions = new WritePositions(new Positions(this.#lease.job));
     const writing = this.#steps.writing(call, undefined, new Versions(), positions);
     return this.#steps.run(call, ledger.recordOf(call), () => notice, true, writing, {
@@ -326,36 +312,16 @@ export class Rule {
     });
   }
 
-  /** The outcome of a recorded write does not show what else an unguarded tool has done, or omitted. */
-  #unguardedFailure(ledger: Ledger): OutcomeUnknown | undefined {
-    for (const record of ledger.records) {
-      const isWithoutEffect = this.#withoutEffect.has(record.callId) && record.entry.outcome === "not_done";
-      if (record.isCutOff && !isWithoutEffect && !this.#isGuarded(record))
-        return new OutcomeUnknown(
-          `${this.#needsPerson(record.entry).message}. If "${record.tool}" writes only through a guard, ` +
-            "the gateway or a run-once function, list it in `guarded` instead",
-        );
-    }
-    return undefined;
-  }
-
   /** After a refused second write, the first would make the call look successful to the next attempt. */
   async #keepOpen(call: Call): Promise<void> {
     const record = (await this.#ledger()).recordOf(call);
     if (record?.hasSucceeded) await this.#steps.recordFailure(record);
   }
 
-  #isGuarded(call: ToolCall): boolean {
-    return typeof this.#guarded === "boolean" ? this.#guarded : this.#guarded.has(call.tool);
-  }
-
-  #block(ledger: Ledger, entry: HistoryEntry, call: Call): Error {
-    const unknown = ledger.records.find((each) => each.entries.includes(entry));
-    if (!unknown || !entry.target) return (this.#fatal ??= this.#unknown(entry));
-
-    debugJob(this.#lease, "the unknown write of %s blocks a call of %s", entry.name, call.tool);
-    this.#unrecorded.delete(call);
-    this.#held.set(call.digest, call);
+  #block(unknown: CallRecord, call: Call): Error {
+    debugJob(this.#lease, "the unknown write of %s blocks a call of %s", unknown.step, call.tool);
+    this.#state.waiting.delete(call);
+    this.#state.noteHeld(call);
     return new Error(texts.blocked(unknown, call.conversation));
   }
 
@@ -363,42 +329,22 @@ export class Rule {
     const tools = this.#reads.toRepeat(call);
     if (tools.length === 0) return undefined;
     debugJob(this.#lease, "holding a call of %s, whose conversation has read in another job", call.tool);
-    this.#held.set(call.digest, call);
+    this.#state.noteHeld(call);
     return { notice: texts.reread(tools), receipts: [] };
   }
 
   #hold(ledger: Ledger, call: Call): Promise<Outcome> {
-    this.#held.set(call.digest, call);
+    this.#state.noteHeld(call);
     return this.#holds.hold(ledger, call);
   }
 
   async #ledger({ settle = true } = {}): Promise<Ledger> {
     let job = await this.#worker.read();
     if (settle && job.history.some((entry) => entry.outcome === "unknown")) job = await this.#worker.settle();
-    const ledger = new Ledger(this.#lease.job, this.#worker.attempt, job.history, this.#allowsUnapplied);
-    for (const entry of ledger.unknown)
-      if (entry.attempt < ledger.attempt) this.#leftUnknown.add(entry.number);
+    const ledger = this.#steps.ledger(job.history);
+    this.#state.noteUnknown(ledger);
     this.#reads.conflicts.noteEarlier(ledger);
     return ledger;
-  }
-
-  #unknown(entry: HistoryEntry): OutcomeUnknown {
-    // A guard can rule out a late copy only once a takeover has fenced the attempt that sent it.
-    if (!entry.target || entry.operation || this.#leftUnknown.has(entry.number))
-      return this.#needsPerson(entry);
-    return new OutcomeUnknown(
-      `the call "${entry.name}" may have taken effect, so this attempt cannot write or finish; ` +
-        "retry the job, whose next attempt finds that out",
-      { key: entry.key },
-    );
-  }
-
-  #needsPerson({ name, key }: HistoryEntry): OutcomeUnknown {
-    return new OutcomeUnknown(
-      `the call "${name}" may have taken effect, so the job cannot write or finish; check its target, and run ` +
-        `${resolveCommand(this.#lease.job, name!, "--done")}, or the same with \`--again\``,
-      { key },
-    );
   }
 
   #checkWrapped(bypassed: string[]): void {
@@ -431,54 +377,18 @@ export class Rule {
       );
 
     let ledger = await this.#ledger();
-    const failure = this.#unguardedFailure(ledger);
+    const failure = unguardedFailure(ledger, this.#guarded, this.#state);
     if (failure) throw failure;
-    if (ledger.unknown[0]) throw this.#unknown(ledger.unknown[0]);
+    if (ledger.unknown[0]) throw unknownWrite(ledger, ledger.unknown[0], this.#state);
+    if (await this.#steps.reopenUnread?.(ledger, this.#reads.conflicts)) ledger = await this.#ledger();
 
-    ledger = await this.#reopenUnread(ledger);
     const rows = await rowsOf(this.#lease, ledger.openCalls());
-    const { conflicts } = this.#reads;
-    // A run has ended only after a reply without tool calls, so the model has replied to every result.
-    const answered = new Set([...this.#told, ...conflicts.reread]);
-    // A gateway checks no positions, so its admission of a later write does not show such a read.
-    const blocking = rows.filter(
-      (each) => !this.#allowsUnapplied || conflicts.awaitsRead(each.record) || blocks(each, ledger, answered),
-    );
-    const failed = [
-      ...blocking.map((each) => failedCall(each, ledger)),
-      ...[...this.#unrecorded].map(summaryOf),
-    ];
+    const dismissed = this.#finishing.check(ledger, rows, dismiss);
+    const unapplied = await this.#finishing.unapplied(ledger, rows, (each) => this.#steps.subjectsOf(each));
 
-    // The promise of an `async` function must not dismiss every call.
-    const verdicts = failed.map((call) => dismiss?.(call) !== true);
-    const isKept = (_: unknown, at: number) => verdicts[at];
-    if (verdicts.includes(true)) throw unfinished(failed.filter(isKept), blocking.filter(isKept), ledger);
-
-    const unapplied = this.#allowsUnapplied
-      ? [...(await unappliedCalls(this.#steps, ledger, rows)), ...this.#unsent(ledger)]
-      : [...this.#held.values()].map(summaryOf);
-    this.#worker.shouldWithdraw = this.#allowsUnapplied;
+    this.#worker.shouldWithdraw = !this.#steps.isSuperseded;
     await this.#worker.finish();
-    this.dismissed = failed;
+    this.dismissed = dismissed;
     return unapplied;
-  }
-
-  /** Without `allowUnapplied`, a write to the same URL closes a conflict, even one on other rows. */
-  async #reopenUnread(ledger: Ledger): Promise<Ledger> {
-    const unread = ledger.records.filter((each) => this.#reads.conflicts.awaitsRead(each));
-    const closed = unread.filter((each) => !ledger.openCalls().includes(each));
-    if (this.#allowsUnapplied || closed.length === 0) return ledger;
-    for (const record of closed) await this.#steps.reopen(record);
-    return this.#ledger();
-  }
-
-  /** A held call with the arguments of a recorded one is that call, and shares its state. */
-  #unsent(ledger: Ledger): UnappliedCall[] {
-    const calls = new Map([...this.#held].map(([digest, call]) => [digest, unsentCall(call)]));
-    for (const call of this.#unrecorded) calls.set(call.digest, unsentCall(call, "failed"));
-    for (const { entry } of ledger.records) calls.delete(entry.arguments!);
-
-    const ended = ledger.records.filter((each) => each.hasSucceeded && each.failure.kind === "slot_used");
-    return [...ended.map((each) => unsentCall(each)), ...calls.values()];
   }
 }

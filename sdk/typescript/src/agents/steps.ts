@@ -19,6 +19,7 @@ import { decodeResult, encodeResult } from "../common/values.js";
 import type { HistoryEntry } from "../common/types.js";
 import { requestedPositions } from "./approvals.js";
 import { type Call, causes, digestOf, type Outcome, Refused, shorten, shortHash } from "./calls.js";
+import type { Conflicts } from "./conflicts.js";
 import { type Failure, isOutage, REFUSING_STATUSES } from "./failures.js";
 import { formatLabel } from "./label.js";
 import { type CallRecord, Ledger, readWindows, writeReceipt } from "./ledger.js";
@@ -79,11 +80,17 @@ function unobservedFailure(
 }
 
 export class Steps {
+  readonly isSuperseded: boolean = false;
+  protected readonly ledgerType = Ledger;
+
   constructor(
     readonly worker: Worker,
     readonly lease: TakenLease,
-    private readonly allowsUnapplied: boolean,
   ) {}
+
+  ledger(history: HistoryEntry[]): Ledger {
+    return new this.ledgerType(this.lease.job, this.worker.attempt, history);
+  }
 
   writing(
     call: Call,
@@ -93,7 +100,7 @@ export class Steps {
   ): Writing {
     // A conversation that repeats an open call can have copied arguments that build on an older read.
     const pin = record?.label.pin.length && !record.isConflict ? record.label.pin : versions.pin();
-    return new Writing(call.tool, versions, pin, !this.allowsUnapplied, positions);
+    return new Writing(call.tool, versions, pin, this.isSuperseded, positions);
   }
 
   async positions(ledger: Ledger, call: Call, seen: Positions): Promise<WritePositions> {
@@ -190,21 +197,19 @@ export class Steps {
     error: unknown,
     writing: Writing,
   ): Promise<boolean> {
-    const { history } = await this.worker.read();
-    const record = new Ledger(this.lease.job, this.worker.attempt, history).recordOf(call);
+    const record = this.ledger((await this.worker.read()).history).recordOf(call);
     if (!record || record.entry.is_finished || record.entry.outcome !== "not_done") return false;
     const isDeclared = refusalIn(error) !== undefined && !writing.hasMetOutage;
     const failure = failureOf(error, writing) ?? unobservedFailure(record, earlier, isDeclared);
     if (!failure) return false;
 
     // Beginning the step again clears the cluster's own record of the rejection.
-    let kind = record.isStale && ["other", "rejected"].includes(failure.kind) ? "stale" : failure.kind;
-    // Without the option, only a repetition can finish the job, so the model must not be told to give up.
-    if (kind === "forbidden" && !this.allowsUnapplied) kind = "other";
+    const isStale = record.isStale && ["other", "rejected"].includes(failure.kind);
+    const kind = isStale ? "stale" : this.storedKind(failure.kind);
     const subjects = [...new Set([...failure.subjects, ...record.subjects])].slice(0, MAX_SUBJECTS);
     const reply = formatLabel({ ...record.label, failure: { ...failure, kind, subjects } });
     debugJob(this.lease, "the call %s has failed (%s, status %s)", record.step, kind, failure.status);
-    await this.#recordOpen({
+    await this.recordOpen({
       step: record.step,
       arguments: call.digest,
       tool: { ...record.entry.tool!, reply },
@@ -212,18 +217,20 @@ export class Steps {
     return (kind === "refused" || kind === "forbidden") && !record.hasWritten;
   }
 
+  protected storedKind(kind: Failure["kind"]): Failure["kind"] {
+    return kind;
+  }
+
   /** Adds a failed step for the rest of a call. It belongs to no reply, and no call has its digest. */
   recordFailure({ step, entry }: CallRecord): Promise<void> {
     const tool = { ...entry.tool!, reply: "#rest" };
-    return this.#recordOpen({ step: `${step}-rest`, arguments: digestOf(step), tool });
+    return this.recordOpen({ step: `${step}-rest`, arguments: digestOf(step), tool });
   }
 
-  /** Moves a failed call behind the writes that have closed it. */
-  reopen({ step, entry }: CallRecord): Promise<void> {
-    return this.#recordOpen({ step, arguments: entry.arguments!, tool: entry.tool! });
-  }
+  /** Returns whether the history has changed. Only the superseded rule can close a conflict too early. */
+  reopenUnread?(ledger: Ledger, conflicts: Conflicts): Promise<boolean>;
 
-  async #recordOpen(begin: Begin): Promise<void> {
+  protected async recordOpen(begin: Begin): Promise<void> {
     try {
       await this.worker.callStep(begin, () => Promise.reject(new NoEffect()), { encode: String });
     } catch (error) {
@@ -247,22 +254,17 @@ export class Steps {
       else lost.set(write, stored);
     }
 
-    const responses = await this.#responses([...lost.keys()].map(({ entry }) => entry));
+    const responses = await this.responses?.([...lost.keys()].map(({ entry }) => entry));
     for (const [{ step, entry }, stored] of lost) {
-      const text = await responses.get(entry.number)?.text();
+      const text = await responses?.get(entry.number)?.text();
       if (text) results.set(step, texts.returned(shorten(text, MAX_EXCERPT_BYTES)));
       else results.set(step, texts.lost(await this.#resourceOf(entry, stored)));
     }
     return results;
   }
 
-  /**
-   * A response has the fields that its tool would remove, so the model normally gets none. A program without
-   * `allowUnapplied` can depend on the gateway's, which it has always been given.
-   */
-  #responses(entries: HistoryEntry[]): Promise<Map<number, Response | undefined>> {
-    return this.worker.responses(entries.filter((each) => each.operation && !this.allowsUnapplied));
-  }
+  /** A response has the fields that its tool would remove, so only the superseded rule shows it to the model. */
+  protected responses?(entries: HistoryEntry[]): Promise<Map<number, Response | undefined>>;
 
   /** Returns what a call has written. Only the response to a create has the ID that the server chose. */
   async #resourceOf(entry: HistoryEntry, stored?: Stored): Promise<string | undefined> {
@@ -332,7 +334,7 @@ export class Steps {
   async #decode(stored: Stored, entry: HistoryEntry): Promise<Result> {
     if (stored.is_looked_up) {
       const notice = texts.lookedUp(await this.#resourceOf(entry, stored));
-      const text = await (await this.#responses([entry])).get(entry.number)?.text();
+      const text = await (await this.responses?.([entry]))?.get(entry.number)?.text();
       return { notice: text ? `${notice} The service responded: ${shorten(text, MAX_ERROR_BYTES)}` : notice };
     }
     return "value" in stored

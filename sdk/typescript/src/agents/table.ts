@@ -3,7 +3,8 @@
  *
  * It compares no versions, and never asks which call has replaced which, because both would need a guess.
  */
-import { type FailedCall, shortHash, summaryOf, type UnappliedCall } from "./calls.js";
+import type { Operation } from "../common/types.js";
+import { shortHash, type UnappliedCall } from "./calls.js";
 import type { CallRecord, Ledger } from "./ledger.js";
 import { TOLD } from "./receipts.js";
 
@@ -49,10 +50,20 @@ export function rereadReceipt(record: CallRecord): string {
   return toldReceipt(record, "read");
 }
 
-export function failedCallOfRow({ record, state }: Row): FailedCall {
-  const approval = state === "pending" || state === "denied" ? state : undefined;
-  const isRefused = state === "refused" || state === "denied";
-  return { ...summaryOf(record), status: record.failure.status, approval, isRefused };
+/** `approvalState` is that of the operation's approval, and matters only while the operation waits. */
+export function requestOf(operation: Operation, approvalState?: string): ApprovalRequest {
+  const { approval, state, cancel_reason } = operation;
+  if (cancel_reason === "approval_denied") return { state: "denied" };
+  if (!awaitsApproval(operation)) return { state: approval && state === "canceled" ? "expired" : "failed" };
+
+  if (approvalState === "pending") return { state: "pending", approval: approval! };
+  if (approvalState === "denied") return { state: "denied" };
+  // An operation still waits after its approval has been superseded.
+  return { state: approvalState === "approved" || approvalState === "consumed" ? "approved" : "expired" };
+}
+
+export function awaitsApproval({ approval, state }: Operation): boolean {
+  return Boolean(approval) && (state === "awaiting_approval" || state === "queued");
 }
 
 /** Returns the operations that decide a call's state. A later rejection overrules its request. */

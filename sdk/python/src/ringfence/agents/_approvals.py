@@ -9,7 +9,7 @@ from ..errors import Error, Gone, NotFound
 from ._failures import PENDING
 from ._ledger import Record
 from ._position_header import PositionHeader
-from ._table import Request, Row, operations_of, row_of
+from ._table import Request, Row, awaits_approval, operations_of, request_of, row_of
 
 
 async def rows_of(job: StrictJob, session: Session, records: Sequence[Record]) -> list[Row]:
@@ -45,18 +45,9 @@ async def requested_positions(job: StrictJob, session: Session, record: Record) 
 async def _request_of(session: Session, operation_id: str, record: Record) -> Request:
     try:
         operation = await session.get(route("/v1/operations/{}", operation_id))
-        approval = operation.get("approval")
-        if operation.get("cancel_reason") == "approval_denied":
-            return Request("denied")
-        if not approval or operation["state"] not in ("awaiting_approval", "queued", "canceled"):
-            return Request("failed")
-        if operation["state"] == "canceled":
-            return Request("expired")
-        # An operation still waits after its approval has been superseded.
-        state = (await session.get(route("/v1/approvals/{}", approval)))["state"]
+        if not awaits_approval(operation):
+            return request_of(operation, None)
+        approval = await session.get(route("/v1/approvals/{}", operation["approval"]))
+        return request_of(operation, approval["state"])
     except (NotFound, Gone):
         return Request("expired" if record.failure.kind == PENDING else "failed")
-
-    if state in ("pending", "denied"):
-        return Request(state, approval)
-    return Request("approved" if state in ("approved", "consumed") else "expired")

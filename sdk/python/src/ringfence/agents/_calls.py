@@ -39,6 +39,9 @@ class ToolCall:
     arguments: str
     conversation: str
 
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ToolCall) and astuple(self)[:3] == astuple(other)[:3]
+
 
 @dataclass(frozen=True, eq=False)
 class FailedCall(ToolCall):
@@ -54,10 +57,8 @@ class FailedCall(ToolCall):
     approval: Literal["pending", "denied"] | None = None
     _is_refusal: bool = field(default=False, repr=False)
 
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, ToolCall) and astuple(self)[:3] == astuple(other)[:3]
 
-    __hash__ = ToolCall.__hash__
+Dismiss = Callable[[FailedCall], bool]
 
 
 @dataclass(frozen=True, eq=False)
@@ -77,11 +78,6 @@ class UnappliedCall(ToolCall):
     status: int | None = None
     later_writes: tuple[ToolCall, ...] = ()
 
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, ToolCall) and astuple(self)[:3] == astuple(other)[:3]
-
-    __hash__ = ToolCall.__hash__
-
 
 class Refused(NoEffect):
     """Raise this in a writing tool that has had no effect, and that would never accept these arguments.
@@ -90,15 +86,6 @@ class Refused(NoEffect):
     """
 
     code = "refused"
-
-
-def is_refusal(call: FailedCall) -> bool:
-    """Return whether a call of a guarded tool was definitely refused, and has had no effect.
-
-    Without `allow_unapplied`, pass this to `finish` as `dismiss`. It accepts the service's own 400, 404, 410
-    and 422, an invalid command, a denial, `Refused`, and a tool's own `ModelRetry` before any write.
-    """
-    return call._is_refusal
 
 
 class Unfinished(Error):

@@ -1,79 +1,98 @@
-"""The results of `finish`: the error for the calls that block it, or the calls that were not applied."""
+"""Decides whether a job may finish, and which calls it has not applied. This module does no I/O."""
 
-from collections.abc import Iterable, Sequence
-from dataclasses import replace
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import astuple, replace
+from itertools import compress
 
-from .._transport.session import Session
-from ._calls import FailedCall, State, ToolCall, UnappliedCall, Unfinished
-from ._ledger import Ledger
-from ._steps import Steps
-from ._table import Row, awaited_approvals
+from ._calls import Dismiss, Ending, FailedCall, State, ToolCall, UnappliedCall, Unfinished
+from ._conflicts import Conflicts
+from ._decisions import AttemptState
+from ._ledger import Ledger, Record
+from ._table import Row, awaited_approvals, blocks
 
-
-def failed_call(row: Row, ledger: Ledger) -> FailedCall:
-    """Without `allow_unapplied`, only a denial changes what a program may dismiss."""
-    if ledger.allows_unapplied or row.state == "denied":
-        return row.failed_call
-    call = row.record.failed_call
-    return replace(call, approval="pending") if row.state == "pending" else call
-
-
-def unfinished(calls: list[FailedCall], rows: Sequence[Row], ledger: Ledger) -> Unfinished:
-    """`rows` are those of the calls that are in the history."""
-    approvals = awaited_approvals(rows) if len(rows) == len(calls) else []
-    problem = f"the job has failed calls of {', '.join(sorted({call.tool for call in calls}))}"
-    error = Unfinished(problem + _advice(calls, rows, ledger, approvals))
-    error.calls, error.approvals = calls, approvals
-    return error
+SubjectsOf = Callable[[Record], Awaitable[set[str]]]
+AWAITS_APPROVAL = (
+    ", and one awaits approval; call `lease.pause()`, and after the decision assign the job again "
+    "and have the agent repeat that call"
+)
 
 
-def _advice(calls: list[FailedCall], rows: Sequence[Row], ledger: Ledger, approvals: list[str]) -> str:
-    if approvals:
-        return (
+class Finishing:
+    """The end of one attempt. `rows` are the calls in the history that were not applied."""
+
+    def __init__(self, state: AttemptState, conflicts: Conflicts) -> None:
+        self._state, self._conflicts = state, conflicts
+
+    def check(
+        self, ledger: Ledger, rows: Sequence[Row], ending: Ending, dismiss: Dismiss | None
+    ) -> list[FailedCall]:
+        """Raise `Unfinished` unless `dismiss` accepts every call that blocks the job, and return those."""
+        # Only a reply shows that a model was told, and a run can also end with a tool's result.
+        told = self._state.told | self._conflicts.reread
+        answered = told.difference(ending.unanswered).union(ending.answered)
+
+        blocking = [each for each in rows if self._blocks(each, ledger, answered)]
+        failed = [self._failed_call(each) for each in blocking]
+        waiting = (FailedCall(*astuple(each.summary)) for each in self._state.waiting.values())
+        failed += [each for each in waiting if each not in failed]
+
+        is_kept = [not (dismiss and dismiss(call)) for call in failed]
+        if any(is_kept):
+            raise self._unfinished(list(compress(failed, is_kept)), list(compress(blocking, is_kept)))
+        return failed
+
+    def _blocks(self, row: Row, ledger: Ledger, answered: Collection[str]) -> bool:
+        # A gateway checks no positions, so its admission of a later write does not show such a read.
+        return self._conflicts.awaits_read(row.record) or blocks(row, ledger, answered)
+
+    def _failed_call(self, row: Row) -> FailedCall:
+        return row.record.failed_call(row.state, row.state in ("refused", "denied"))
+
+    def _unfinished(self, calls: list[FailedCall], rows: list[Row]) -> Unfinished:
+        approvals = awaited_approvals(rows) if len(rows) == len(calls) else []
+        advice = (
             ", which await approval; call `lease.pause()` with `approvals=error.approvals`, and continue the "
             "job when it is ready"
         )
-    is_pending = [call.approval == "pending" for call in calls]
-    if all(is_pending) or (any(is_pending) and not ledger.allows_unapplied):
+        problem = f"the job has failed calls of {', '.join(sorted({call.tool for call in calls}))}"
+        error = Unfinished(problem + (advice if approvals else self._advice(calls, rows)))
+        error.calls, error.approvals = calls, approvals
+        return error
+
+    def _advice(self, calls: list[FailedCall], rows: list[Row]) -> str:
+        if all(call.approval == "pending" for call in calls):
+            return AWAITS_APPROVAL
+        if half_done := next((each for each in rows if each.state == "half_done"), None):
+            return (
+                f", and {half_done.record.step!r} is half done; retry the job. If no retry completes that "
+                "call, check its target and run `ringfence job resolve`, or accept it in `dismiss`"
+            )
         return (
-            ", and one awaits approval; call `lease.pause()`, and after the decision assign the job again "
-            "and have the agent repeat that call"
+            "; retry the job, and ask a stored conversation to continue, so that the model is told about them"
         )
 
-    if not ledger.allows_unapplied:
-        return (
-            "; have the agent read again and redo a change that was stale, and repeat any other call with "
-            "the same arguments, or pass `dismiss=ringfence.agents.is_refusal` if the job can do without the "
-            "calls that were definitely refused. With `allow_unapplied=True`, a retry can give a call up"
-        )
-    if half_done := next((each for each in rows if each.state == "half_done"), None):
-        return (
-            f", and {half_done.record.step!r} is half done; retry the job. If no retry completes that call, "
-            "check its target and run `ringfence job resolve`, or accept it in `dismiss`"
-        )
-    return "; retry the job, and ask a stored conversation to continue, so that the model is told about them"
+    async def unapplied(self, ledger: Ledger, rows: Sequence[Row], subjects_of: SubjectsOf) -> list[ToolCall]:
+        writes = [each for each in ledger.writes("") if rows and each.order > rows[0].record.order]
+        subjects = {each: await subjects_of(each) for each in writes}
+
+        calls: list[ToolCall] = []
+        for record, state in ((row.record, row.state) for row in rows):
+            later = (
+                each.call for each in writes if each.order > record.order and subjects[each] & record.subjects
+            )
+            calls.append(
+                replace(
+                    as_unapplied(record.call, state), status=record.failure.status, later_writes=tuple(later)
+                )
+            )
+        calls += [as_unapplied(each.call) for each in ledger.records if each.has_found_slot_used]
+
+        # A held call with the arguments of a recorded one is that call, and shares its state.
+        recorded = {each.entry.arguments for each in ledger.records}
+        others = {digest: as_unapplied(each) for digest, each in self._state.held.items()}
+        others |= {each.digest: as_unapplied(each.summary, "failed") for each in self._state.waiting.values()}
+        return calls + [each for digest, each in others.items() if digest not in recorded]
 
 
-async def unapplied_calls(
-    session: Session, steps: Steps, ledger: Ledger, rows: Sequence[Row]
-) -> list[ToolCall]:
-    writes = [each for each in ledger.writes("") if rows and each.order > rows[0].record.order]
-    subjects = {each: await steps.subjects_of(session, each) for each in writes}
-
-    calls: list[ToolCall] = []
-    for row in rows:
-        record = row.record
-        later = (each for each in writes if each.order > record.order and subjects[each] & record.subjects)
-        call = unapplied(record.call, row.state)
-        calls.append(
-            replace(call, status=record.failure.status, later_writes=tuple(each.call for each in later))
-        )
-    return calls
-
-
-def unapplied(call: ToolCall, state: State = "held") -> UnappliedCall:
+def as_unapplied(call: ToolCall, state: State = "held") -> UnappliedCall:
     return UnappliedCall(call.tool, call.arguments, call.conversation, state)
-
-
-def as_held(calls: Iterable[ToolCall]) -> list[UnappliedCall]:
-    return [each if isinstance(each, UnappliedCall) else unapplied(each) for each in calls]

@@ -21,6 +21,8 @@ MAX_RESOURCES = 20
 
 
 class Holds:
+    _holds_first_reply = True
+
     def __init__(self, job: StrictJob, steps: Steps, reads: Reads) -> None:
         self._job, self._name, self._steps, self._reads = job, job.lease.job, steps, reads
         self._turns = Turns()
@@ -37,7 +39,7 @@ class Holds:
         Later replies pass, or a conversation that keeps only its last results would never get further.
         """
         delegation = call.delegation
-        if self._job.attempt == 1 and not delegation:
+        if not self._holds_first_reply or (self._job.attempt == 1 and not delegation):
             return None
 
         async with self._turns.take(session.blocking):
@@ -76,7 +78,7 @@ class Holds:
         self._listed[call.reply] = call.id, text
 
         receipts = [each.receipt for each in latest(writes, call.conversation)]
-        receipts += [each.receipt if ledger.allows_unapplied else each.record.receipt for each in rows]
+        receipts += map(self._receipt_of, rows)
         # A conversation that keeps only its last results would otherwise lose its reads to the hold.
         windows = read_windows(self._name, call)[-MAX_WINDOWS:]
         receipts += [read_receipt(self._name, call.conversation, *window) for window in windows]
@@ -88,6 +90,9 @@ class Holds:
         if unseen and positions.pin():
             receipts.append(_receipts.WRITER)
         return Outcome(text, receipts)
+
+    def _receipt_of(self, row: Row) -> str:
+        return row.receipt
 
     async def _show(
         self, session: Session, writes: list[Record], rows: list[Row]

@@ -1,17 +1,17 @@
 """The public interface that all adapters share."""
 
-from collections.abc import Callable, Collection, Coroutine, Iterable
+from collections.abc import Collection, Coroutine, Iterable
 from typing import Any, ClassVar, Generic, TypeVar, overload
 
 from .._common.dual import block
 from .._handles import AsyncTakenLease, TakenLease
 from ..errors import InvalidRequest
-from ._calls import Ending, FailedCall, Framework, UnappliedCall
-from ._finishing import as_held
-from ._rule import Roles, Rule
+from ._calls import Dismiss, Ending, FailedCall, Framework, UnappliedCall
+from ._decisions import Roles
+from ._finishing import as_unapplied
+from ._rule import Rule
 
 L = TypeVar("L", TakenLease, AsyncTakenLease)
-Dismiss = Callable[[FailedCall], bool]
 
 
 class BaseAgentJob(Generic[L]):
@@ -88,6 +88,7 @@ class BaseAgentJob(Generic[L]):
         ending = self._ending(result) if has_ended and self._allows_unapplied else None
 
         async def finish() -> list[UnappliedCall]:
-            return as_held(await self._rule.finish(has_ended, dismiss, self._bypassed(result), ending))
+            calls = await self._rule.finish(has_ended, dismiss, self._bypassed(result), ending)
+            return [each if isinstance(each, UnappliedCall) else as_unapplied(each) for each in calls]
 
         return block(finish()) if self._is_blocking else finish()

@@ -1,11 +1,12 @@
-"""The rule's decisions, from a job's history and a conversation's receipts. This module does no I/O."""
+"""A job's history as its writing calls, and what a conversation has seen of them. This module does no I/O."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
+from typing import Any
 
 from .._job.records import Entry
 from ._calls import Call, FailedCall, ToolCall, short_hash
-from ._failures import DENIED, PENDING, SLOT_USED, STALE, UNREAD, Failure
+from ._failures import SLOT_USED, STALE, UNREAD, Failure
 from ._label import Label
 from ._versions import tag
 
@@ -87,18 +88,6 @@ class Record:
         return {*self.failure.subjects, *(tag(name) for name in names if name)}
 
     @property
-    def failed_call(self) -> FailedCall:
-        call, failure = self.call, self.failure
-        return FailedCall(
-            call.tool,
-            call.arguments,
-            call.conversation,
-            failure.status,
-            "pending" if failure.kind == PENDING else "denied" if failure.kind == DENIED else None,
-            self.is_refused,
-        )
-
-    @property
     def reply(self) -> str:
         return self.call_id.rpartition("#")[0]
 
@@ -135,38 +124,17 @@ class Record:
         has_steps_left = failed.parts and failed.has_written and failed.may_continue
         return self.order > failed.order and is_equal and not has_steps_left
 
-    def applies(self, failed: "Record") -> bool:
-        """Return whether this is a repetition that could not continue the failed call's own step.
-
-        Otherwise the two are equal calls of one reply, which are separate writes.
-        """
-        is_out_of_reach = not (failed.may_continue and failed.is_within(self.call.conversation))
-        return self.repeats(failed) and is_out_of_reach
-
-    def closes(self, failed: "Record") -> bool:
-        """Take the place of `applies` without `allow_unapplied`."""
-        if self.repeats(failed):
-            return True
-        if self.order <= failed.order:
-            return False
-        if not failed.is_stale or failed.has_written or self.call.tool != failed.call.tool:
-            return False
-
-        # After a 412, the model must read again, so its next write has other arguments. If that one is
-        # refused or awaits approval, it stays open in place of the stale one.
-        is_redone = (
-            (self.has_succeeded and self.has_written) or self.is_refused or self.failure.kind == PENDING
-        )
-        return is_redone and not self.subjects.isdisjoint(failed.subjects)
+    def failed_call(self, state: str, is_refusal: bool) -> FailedCall:
+        approval: Any = state if state in ("pending", "denied") else None
+        tool, arguments, conversation = astuple(self.call)
+        return FailedCall(tool, arguments, conversation, self.failure.status, approval, is_refusal)
 
 
 class Ledger:
     """The writing calls of a job, in the order in which they last ran."""
 
-    def __init__(
-        self, job: str, attempt: int, history: Sequence[Entry], allows_unapplied: bool = False
-    ) -> None:
-        self.attempt, self.allows_unapplied = attempt, allows_unapplied
+    def __init__(self, job: str, attempt: int, history: Sequence[Entry]) -> None:
+        self.job, self.attempt = job, attempt
         self.unknown = [entry for entry in history if entry.outcome == "unknown" and not entry.resolution]
         self.records: list[Record] = []
 
@@ -195,13 +163,15 @@ class Ledger:
 
     def open_calls(self, conversation: str = "") -> list[Record]:
         failed = (each for each in self.records if not each.has_succeeded and each.is_within(conversation))
-        ends = Record.applies if self.allows_unapplied else Record.closes
-        return [each for each in failed if not any(ends(other, each) for other in self.records)]
+        return [each for each in failed if not any(self._ends(other, each) for other in self.records)]
 
-    def _repeatable_calls(self, conversation: str) -> list[Record]:
-        """Return the open calls that are a model's own, and that the same arguments can complete."""
-        calls = (each for each in self.open_calls(conversation) if each.reply and each.may_continue)
-        return [each for each in calls if not (each.is_stale or each.is_refused)]
+    def _ends(self, later: Record, failed: Record) -> bool:
+        """Return whether `later` is a repetition that could not continue the failed call's own step.
+
+        Otherwise the two are equal calls of one reply, which are separate writes.
+        """
+        is_out_of_reach = not (failed.may_continue and failed.is_within(later.call.conversation))
+        return later.repeats(failed) and is_out_of_reach
 
     def record_of(self, call: Call) -> Record | None:
         """Return the step that this call has run, or else the open one that it repeats.
@@ -238,18 +208,8 @@ class Ledger:
             others = [each for each in others if not each.reply.startswith(f"{call.reply}/")]
         return {each.receipt for each in latest(others, call.conversation)} <= set(call.receipts)
 
-    def rewords_unseen_failure(self, call: Call) -> bool:
-        """Return whether an earlier attempt has left a call of this tool open, which the model may not know.
-
-        Only the same arguments close that call, so the model must see them before it writes in other words.
-        """
-        return not self.allows_unapplied and any(
-            each.call.tool == call.tool
-            and each.entry.called_in != self.attempt
-            and each.reply != call.reply
-            and each.receipt not in call.receipts
-            for each in self._repeatable_calls(call.conversation)
-        )
+    def may_write(self, call: Call) -> bool:
+        return self.has_seen_writes(call)
 
 
 def latest(writes: Sequence[Record], conversation: str) -> list[Record]:

@@ -1,7 +1,7 @@
 """Follows the requests of a tool call: notes what its reads have seen, and makes its writes require that."""
 
 import re
-from typing import Any
+from typing import Any, Literal, NamedTuple
 from urllib.parse import urlsplit
 
 from .._common.log import log, warn_once
@@ -184,13 +184,25 @@ class Writing(Observer):
         return write.receive
 
 
+class _Precondition(NamedTuple):
+    """The version that a write requires.
+
+    A write starts `unnamed`, or `expected` if its route has needed a version before. A 428 names the
+    resource, which is then `required`, or `unread` if the conversation has no version of it.
+    """
+
+    state: Literal["unnamed", "expected", "required", "unread"] = "unnamed"
+    resource: str = ""
+    version: str = ""
+
+
 class Write:
     """One write. Only its target knows its resource and whether it needs a version, and says so in a 428."""
 
     def __init__(self, call: Writing, request: Any, is_gateway: bool) -> None:
         self.target = f"{request.method} {_url_of(request)}"
         self.resource: str | None = None
-        """The resource, once the target has named it."""
+        """The resource to report to the model and in the history, which an error's body can also name."""
         self.request, self.is_gateway = request, is_gateway
         self.has_succeeded = self.is_overruled = False
         self.failure = Failure()
@@ -206,11 +218,9 @@ class Write:
 
         self._call, self._service = call, _service_of(request, is_gateway)
         self._own_positions, self._positions = _positions_in(request), PositionHeader()
-        self._expected: str | None = None
         self._header = "Ringfence-If-Version" if "Ringfence-If-Version" in request.headers else "If-Match"
         self._own = str(request.headers.get(self._header, ""))
-        self._resource: str | None = None
-        self._version: str | None = None
+        self._precondition = _Precondition()
 
     @property
     def subjects(self) -> tuple[str, ...]:
@@ -230,7 +240,7 @@ class Write:
             request.headers[WANT_RESOURCE] = "true"
         elif resource := ROUTES.expected_resource(self.target, call.versions.recent_resources()):
             self._choose_version(request, resource)
-            self._expected = resource
+            self._precondition = self._precondition._replace(state="expected")
             request.headers.update({RESOURCE: resource, WANT_RESOURCE: "true"})
 
     def _add_positions(self, request: Any, is_whole_origin: bool = False) -> bool:
@@ -250,18 +260,18 @@ class Write:
         if resource in self._call.outdated:
             version = NO_VERSION
         log.debug("a write of %s requires %s to be at version %s", self._call.tool, resource, version)
-        self._resource, self._version = resource, version
+        self._precondition = _Precondition("required", resource, version)
         self.is_overruled = bool(self._own) and self._own.strip('"') != version
         request.headers[self._header] = f'"{version}"'
 
     def _choose_version(self, request: Any, resource: str) -> bool:
         """Return whether the write has a version with which to resend it."""
-        self._resource = resource
         request.headers.pop(WANT_RESOURCE, None)
         if read := self._call.versions.version_of(resource):
             self._require(request, resource, oldest([read, _number_in(self._own) or read]))
             return True
 
+        self._precondition = _Precondition("unread", resource)
         if self._own:
             warn_once(
                 f"the tool {self._call.tool!r} sends its own ETag, which can hide an edit that the model has "
@@ -276,17 +286,18 @@ class Write:
         is_unversioned = status == 400 and field_of(response, "error") == "invalid_precondition"
         needs_version = status == 428 and named
 
-        # After a 412 too, because the route may now check positions, and need no version.
-        if self._expected and (needs_version or is_unversioned or status == 412):
-            ROUTES.remove(self.target, self._expected)
-        if self._expected and (needs_version or is_unversioned):
-            _remove_expectation(request)
-            self._expected = self._resource = self._version = None
+        if self._precondition.state == "expected":
+            # After a 412 too, because the route may now check positions, and need no version.
+            if needs_version or is_unversioned or status == 412:
+                ROUTES.remove(self.target, self._precondition.resource)
+            if needs_version or is_unversioned:
+                _remove_expectation(request)
+                self._precondition = _Precondition()
             if is_unversioned:
                 return True
 
-        self.resource = self._resource or named or self.resource
-        if needs_version and not self._resource:
+        self.resource = self._precondition.resource or named or self.resource
+        if needs_version and self._precondition.state == "unnamed":
             if not self.is_gateway:
                 ROUTES.add(self.target, named)
             return self._choose_version(request, named)
@@ -307,12 +318,13 @@ class Write:
             call.positions.receipts_of(self._service, self._positions, received, is_replay(response))
         )
 
-        resource, self.advice, self.conflict = self._resource, None, None
+        _, resource, version = self._precondition
+        self.advice = self.conflict = None
         self.has_succeeded = is_success(response)
         if self.has_succeeded:
             after = _version_in(response)
-            if resource and self._version and after and named in (None, resource):
-                self._call.advance([receipt_of(_receipts.ADVANCE, resource, self._version, after)])
+            if version and after and named in (None, resource):
+                self._call.advance([receipt_of(_receipts.ADVANCE, resource, version, after)])
             return False
 
         kind = kind_of(response, self.is_gateway)
@@ -323,7 +335,7 @@ class Write:
         elif kind == UNREAD:
             self.resource = str(field_of(response, "resource") or self.resource or _path_of(request))
             self.advice = _texts.unread(self.resource, call.versions.tools_of(_path_of(request)))
-        elif kind == STALE and resource and (self._version or status == 428):
+        elif kind == STALE and resource and (version or status == 428):
             paths = [each.path for each in call.versions.of(resource)]
             self.advice = _texts.stale(resource, paths, call.versions.tools_of(resource), call.is_superseded)
         self.reason = str(field_of(response, "detail") or "") if kind == FORBIDDEN else ""

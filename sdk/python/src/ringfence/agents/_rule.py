@@ -1,23 +1,24 @@
-"""The rule: a tool call may write only if its conversation has seen the job's latest writes."""
+"""The rule: a tool call may write only if its conversation has seen the job's latest writes.
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+This module reads the history, and carries out what `_decisions` and `_finishing` decide.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import astuple, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
-from itertools import compress
 from typing import Any, NoReturn
 
 from .._common.log import warn_once
-from .._job.advice import resolve_command
 from .._job.job import StrictJob
-from .._job.records import Entry
 from .._transport.session import Session
-from ..errors import Conflict, Error, LeaseLost, OutcomeUnknown, StepError, WriteLost
-from . import _finishing, _receipts, _texts
+from ..errors import Conflict, Error, LeaseLost, StepError, WriteLost
+from . import _receipts, _texts
 from ._approvals import rows_of
 from ._calls import (
     Call,
+    Dismiss,
     Ending,
     FailedCall,
     Framework,
@@ -27,32 +28,21 @@ from ._calls import (
     causes,
     short_hash,
 )
+from ._decisions import AttemptState, Decision, Roles, decide_write, unguarded_failure, unknown_write
 from ._failures import SLOT_USED, Failure
+from ._finishing import Finishing
 from ._holds import Holds
 from ._ledger import Ledger, Record, latest
 from ._positions import Positions
 from ._reads import Reads
 from ._requests import Writing
 from ._steps import Steps
-from ._table import Row, blocks
+from ._superseded import SupersededFinishing, SupersededHolds, SupersededSteps
 from ._turns import Turns
 from ._versions import Versions
 from ._write_positions import WritePositions
 
 Function = Callable[[], Any]
-
-
-@dataclass(frozen=True)
-class Roles:
-    reads: Collection[str]
-    delegates: Collection[str]
-    guarded: bool | Collection[str]
-
-    def writes(self, tool: str) -> bool:
-        return tool not in self.reads and tool not in self.delegates
-
-    def is_guarded(self, tool: str) -> bool:
-        return self.guarded if isinstance(self.guarded, bool) else tool in self.guarded
 
 
 @dataclass(eq=False)
@@ -90,21 +80,16 @@ class Rule:
         """The names of the tools that the program has given to the wrapper."""
         self.dismissed: list[FailedCall] = []
         self._job, self._name = job, job.lease.job
-        self._allows_unapplied = allows_unapplied
-        self._steps, self._turns = Steps(job, framework, allows_unapplied), Turns()
-        self._reads = Reads(job, self._turns, roles.reads)
-        self._holds = Holds(job, self._steps, self._reads)
-        self._told: set[str] = set()
-        """The receipts for the states of calls that this attempt's conversations have, or were given."""
-        self._interrupts, self._answer_advice = framework.interrupts, framework.answer_advice
+        self._framework, self._state, self._turns = framework, AttemptState(), Turns()
         self._frames: set[_Frame] = set()
         self._fatal: Error | None = None
-        self._without_effect: set[str] = set()
-        self._left_unknown: set[int] = set()
-        """The writes of earlier attempts that this one's lookups have not settled."""
-        self._held: dict[str, ToolCall] = {}
-        self._unrecorded: dict[tuple[str, str], Call] = {}
-        """The writing calls without an outcome. One that is canceled while it waits is in no history."""
+
+        self._reads = Reads(job, self._turns, roles.reads)
+        self._steps = (Steps if allows_unapplied else SupersededSteps)(job, framework)
+        self._holds = (Holds if allows_unapplied else SupersededHolds)(job, self._steps, self._reads)
+        self._finishing = (Finishing if allows_unapplied else SupersededFinishing)(
+            self._state, self._reads.conflicts
+        )
 
     def check(self) -> None:
         """Raise the error that must end the agent, even if its framework has passed it to the model."""
@@ -131,7 +116,7 @@ class Rule:
                     self._fatal = self._fatal or cause
             raise
 
-        self._told.update(_told([*call.receipts, *outcome.receipts]))
+        self._state.told.update(_told([*call.receipts, *outcome.receipts]))
         if parent:
             parent.receipts.update(call.receipts, outcome.receipts)
             parent.results.extend(outcome.receipts)
@@ -174,31 +159,22 @@ class Rule:
             _FRAME.reset(token)
 
     async def _dispatch(self, session: Session, frame: _Frame, function: Function) -> Outcome:
-        call = frame.call
+        call, waiting = frame.call, self._state.waiting
         if self.roles.writes(call.tool):
-            self._unrecorded[call.id, call.digest] = call
-        if notice := await self._notice(session, frame):
-            self._unrecorded.pop((call.id, call.digest), None)
-            return notice
+            waiting[call.id, call.digest] = call
 
-        if call.tool in self.roles.reads:
-            return await self._reads.run(session, call, frame.versions, function)
-        if call.tool in self.roles.delegates:
-            return await self._delegate(session, frame, function)
-
-        async with self._turns.take(session.blocking):
-            outcome = await self._write(session, frame, function)
-            self._unrecorded.pop((call.id, call.digest), None)
-            return outcome
-
-    async def _notice(self, session: Session, frame: _Frame) -> Outcome | None:
-        if not self._allows_unapplied:
-            return None
-        call, read_ledger = frame.call, partial(self._ledger, session, settle=False)
-        notice = await self._holds.notice(session, call, read_ledger)
-        if notice and call.tool not in self.roles.reads:
-            self._held[call.digest] = call.summary
-        return notice
+        if outcome := await self._holds.notice(session, call, partial(self._ledger, session, settle=False)):
+            if call.tool not in self.roles.reads:
+                self._state.note_held(call)
+        elif call.tool in self.roles.reads:
+            outcome = await self._reads.run(session, call, frame.versions, function)
+        elif call.tool in self.roles.delegates:
+            outcome = await self._delegate(session, frame, function)
+        else:
+            async with self._turns.take(session.blocking):
+                outcome = await self._write(session, frame, function)
+        waiting.pop((call.id, call.digest), None)
+        return outcome
 
     async def _delegate(self, session: Session, frame: _Frame, function: Function) -> Outcome:
         # A sub-agent needs only its own receipts, so it would repeat a write that another agent has made.
@@ -210,7 +186,7 @@ class Rule:
         if hold := self._hold_for_reads(call):
             return hold
 
-        self._held.pop(call.digest, None)
+        self._state.held.pop(call.digest, None)
         value = await session.io.call(function)
         self.check()
 
@@ -228,25 +204,20 @@ class Rule:
     async def _write(self, session: Session, frame: _Frame, function: Function) -> Outcome:
         self.check()
         call, ledger = frame.call, await self._ledger(session)
-        if error := self._unguarded_failure(ledger):
-            self.stop(error)
+        decision = decide_write(ledger, call, self.roles, self._state)
+        if isinstance(decision, Error):
+            self.stop(decision)
 
-        record = ledger.record_of(call)
-        if record and record.has_succeeded:
-            if not ledger.may_replay(record):
+        match decision:
+            case Decision("hold"):
                 return await self._hold(session, ledger, call)
-            # Otherwise, the tool runs again to rebuild a result that a crash or an interrupt has cut off.
-            if record.entry.is_finished:
+            case Decision("replay", Record() as record):
                 self._job.debug("replaying the call %s", record.step)
                 return await self._steps.replay(session, record)
-
-        for entry in ledger.unknown:
-            is_resend = record and entry in record.entries and entry.target
-            if not is_resend:
-                return self._block(ledger, entry, call)
-
-        if not ledger.has_seen_writes(call) or (not record and ledger.rewords_unseen_failure(call)):
-            return await self._hold(session, ledger, call)
+            case Decision("block", Record() as unknown):
+                self._job.debug("the unknown write of %s blocks a call of %s", unknown.step, call.tool)
+                self._state.note_held(call)
+                return Outcome(_texts.blocked(unknown, call.conversation), is_error=True)
         if hold := self._hold_for_reads(call):
             return hold
 
@@ -258,8 +229,8 @@ class Rule:
                 frame.positions.apply(advances)
 
         positions = await self._steps.positions(session, ledger, call, frame.positions)
-        writing = self._steps.writing(call, record, frame.versions, positions)
-        return await self._send(session, call, record, writing, function)
+        writing = self._steps.writing(call, decision.record, frame.versions, positions)
+        return await self._send(session, call, decision.record, writing, function)
 
     async def _send(
         self, session: Session, call: Call, record: Record | None, writing: Writing, function: Function
@@ -267,25 +238,20 @@ class Rule:
         is_guarded = self.roles.is_guarded(call.tool)
 
         def start() -> Any:
-            self._without_effect.discard(call.id)
-            # From here on, the history shows whether a call with these arguments has succeeded.
-            self._held.pop(call.digest, None)
-            for key in self._unrecorded.copy():
-                if key[1] == call.digest:
-                    self._unrecorded.pop(key, None)
+            self._state.note_start(call)
             return function()
 
         try:
             outcome = await self._steps.run(session, call, record, start, is_guarded, writing)
         except Exception as error:
             if self._steps.had_no_effect(error):
-                self._without_effect.add(call.id)
+                self._state.without_effect.add(call.id)
             if repetition := await self._close_repetition(session, call, error):
                 return repetition
 
             if any(isinstance(cause, StepError) for cause in causes(error)):
                 await self._keep_open(session, call)
-            elif not isinstance(error, self._interrupts):
+            elif not isinstance(error, self._framework.interrupts):
                 await self._check_resend(session, record, writing)
                 await self._note_conflicts(session, call, writing)
             raise
@@ -296,7 +262,7 @@ class Rule:
 
     async def _note_conflicts(self, session: Session, call: Call, writing: Writing) -> None:
         conflict = writing.failed.conflict if writing.failed else None
-        if not (self._allows_unapplied or conflict):
+        if writing.is_superseded and not conflict:
             return
         ledger = await self._ledger(session, settle=False)
         self._reads.conflicts.note_open(ledger)
@@ -315,21 +281,10 @@ class Rule:
         if not first:
             return None
         text = f"{_texts.SLOT_USED}\n- {_texts.describe(first.call)}"
-        self._held[call.digest] = call.summary
+        self._state.note_held(call)
         record = ledger.record_of(call)
         writing = self._steps.writing(call, None, Versions(), WritePositions(Positions(self._name)))
         return await self._steps.run(session, call, record, lambda: text, True, writing, Failure(SLOT_USED))
-
-    def _unguarded_failure(self, ledger: Ledger) -> OutcomeUnknown | None:
-        """The outcome of a recorded write does not show what else an unguarded tool has done, or omitted."""
-        for record in ledger.records:
-            had_no_effect = record.call_id in self._without_effect and record.entry.outcome == "not_done"
-            if record.is_cut_off and not (had_no_effect or self.roles.is_guarded(record.call.tool)):
-                return OutcomeUnknown(
-                    f"{self._needs_person(record.entry)}. If {record.call.tool!r} writes only through a "
-                    "guard, the gateway or a run-once function, list it in `guarded` instead"
-                )
-        return None
 
     async def _keep_open(self, session: Session, call: Call) -> None:
         """After a refused second write, the first would make the call look successful to the next attempt."""
@@ -341,53 +296,29 @@ class Rule:
         """If a resend has not settled an unknown write, the model can do nothing more about it."""
         is_repetition = record and any(each.outcome == "unknown" for each in record.entries)
         if is_repetition or writing.is_rejected_by_guard:
-            for entry in (await self._ledger(session)).unknown:
-                self.stop(self._unknown(entry))
-
-    def _block(self, ledger: Ledger, entry: Entry, call: Call) -> Outcome:
-        unknown = next((each for each in ledger.records if entry in each.entries), None)
-        if not (unknown and entry.target):
-            self.stop(self._unknown(entry))
-
-        self._job.debug("the unknown write of %s blocks a call of %s", entry.name, call.tool)
-        self._held[call.digest] = call.summary
-        return Outcome(_texts.blocked(unknown, call.conversation), is_error=True)
+            ledger = await self._ledger(session)
+            for entry in ledger.unknown:
+                self.stop(unknown_write(ledger, entry, self._state))
 
     def _hold_for_reads(self, call: Call) -> Outcome | None:
         if not (tools := self._reads.to_repeat(call)):
             return None
         self._job.debug("holding a call of %s, whose conversation has read in another job", call.tool)
-        self._held[call.digest] = call.summary
+        self._state.note_held(call)
         return Outcome(_texts.reread(tools))
 
     async def _hold(self, session: Session, ledger: Ledger, call: Call) -> Outcome:
-        self._held[call.digest] = call.summary
+        self._state.note_held(call)
         return await self._holds.hold(session, ledger, call)
 
     async def _ledger(self, session: Session, settle: bool = True) -> Ledger:
         job = await self._job.read(session)
         if settle and any(entry.outcome == "unknown" for entry in job.history):
             job = await self._job.settle(session)
-        ledger = Ledger(self._name, self._job.attempt, job.history, self._allows_unapplied)
-        self._left_unknown.update(each.number for each in ledger.unknown if each.attempt < ledger.attempt)
+        ledger = self._steps.ledger_type(self._name, self._job.attempt, job.history)
+        self._state.note_unknown(ledger)
         self._reads.conflicts.note_earlier(ledger)
         return ledger
-
-    def _unknown(self, entry: Entry) -> OutcomeUnknown:
-        # A guard can rule out a late copy only once a takeover has fenced the attempt that sent it.
-        if entry.target and not entry.operation and entry.number not in self._left_unknown:
-            return OutcomeUnknown(
-                f"the call {entry.name!r} may have taken effect, so this attempt cannot write or finish; "
-                "retry the job, whose next attempt finds that out"
-            )
-        return self._needs_person(entry)
-
-    def _needs_person(self, entry: Entry) -> OutcomeUnknown:
-        command = resolve_command(self._name, str(entry.name), "--done")
-        return OutcomeUnknown(
-            f"the call {entry.name!r} may have taken effect, so the job cannot write or finish; check its "
-            f"target, and run {command}, or the same with `--again`"
-        )
 
     def _check_wrapped(self, bypassed: Iterable[str]) -> None:
         advice = "give the agent the wrapped tools, and check that no helper rebuilds them"
@@ -401,13 +332,17 @@ class Rule:
                 f"the tool {tool!r} has a result without a receipt, so the job has not recorded its call"
             )
             if tool in self.tools:
-                self.stop(StepError(". ".join(filter(None, [f"{problem}; {advice}", self._answer_advice]))))
+                self.stop(
+                    StepError(
+                        ". ".join(filter(None, [f"{problem}; {advice}", self._framework.answer_advice]))
+                    )
+                )
             warn_once(f"{problem}; wrap it, or list it in `reads` if it does not write")
 
     async def finish(
         self,
         has_ended: bool,
-        dismiss: Callable[[FailedCall], bool] | None,
+        dismiss: Dismiss | None,
         bypassed: Iterable[str] = (),
         ending: Ending | None = None,
     ) -> list[ToolCall]:
@@ -421,64 +356,21 @@ class Rule:
 
         session = self._job.session(self._job.lease.blocking)
         ledger = await self._ledger(session)
-        if failure := self._unguarded_failure(ledger):
+        if failure := unguarded_failure(ledger, self.roles, self._state):
             raise failure
         if ledger.unknown:
-            raise self._unknown(ledger.unknown[0])
+            raise unknown_write(ledger, ledger.unknown[0], self._state)
+        if await self._steps.reopen_unread(session, ledger, self._reads.conflicts):
+            ledger = await self._ledger(session)
 
-        ledger = await self._reopen_unread(session, ledger)
         rows = await rows_of(self._job, session, ledger.open_calls())
-        answered = self._answered(ending or Ending())
-        blocking = [each for each in rows if self._blocks(each, ledger, answered)]
-        failed = [_finishing.failed_call(each, ledger) for each in blocking]
-        unrecorded = (FailedCall(*astuple(each.summary)) for each in self._unrecorded.values())
-        failed += [each for each in unrecorded if each not in failed]
+        dismissed = self._finishing.check(ledger, rows, ending or Ending(), dismiss)
+        unapplied = await self._finishing.unapplied(ledger, rows, partial(self._steps.subjects_of, session))
 
-        is_kept = [not (dismiss and dismiss(call)) for call in failed]
-        if any(is_kept):
-            calls, kept = list(compress(failed, is_kept)), list(compress(blocking, is_kept))
-            raise _finishing.unfinished(calls, kept, ledger)
-
-        unapplied = list(self._held.values())
-        if self._allows_unapplied:
-            recorded = await _finishing.unapplied_calls(session, self._steps, ledger, rows)
-            unapplied = recorded + self._unsent(ledger)
-
-        self._job.finish_refusal, self._job.should_withdraw = None, self._allows_unapplied
+        self._job.finish_refusal, self._job.should_withdraw = None, not self._steps.is_superseded
         await self._job.lease.release(check=True)
-        self.dismissed = failed
+        self.dismissed = dismissed
         return unapplied
-
-    async def _reopen_unread(self, session: Session, ledger: Ledger) -> Ledger:
-        """Without `allow_unapplied`, a write to the same URL closes a conflict, even one on other rows."""
-        unread = [each for each in ledger.records if self._reads.conflicts.awaits_read(each)]
-        closed = [each for each in unread if each not in ledger.open_calls()]
-        if self._allows_unapplied or not closed:
-            return ledger
-        for record in closed:
-            await self._steps.reopen(session, record)
-        return await self._ledger(session)
-
-    def _blocks(self, row: Row, ledger: Ledger, answered: set[str]) -> bool:
-        # A gateway checks no positions, so its admission of a later write does not show such a read.
-        is_unread = self._reads.conflicts.awaits_read(row.record)
-        return not self._allows_unapplied or is_unread or blocks(row, ledger, answered)
-
-    def _answered(self, ending: Ending) -> set[str]:
-        """Return the receipts to which a model has replied. A run can also end with a tool's result."""
-        return (
-            (self._told | self._reads.conflicts.reread).difference(ending.unanswered).union(ending.answered)
-        )
-
-    def _unsent(self, ledger: Ledger) -> list[ToolCall]:
-        """A held call with the arguments of a recorded one is that call, and shares its state."""
-        recorded = {each.entry.arguments for each in ledger.records}
-        calls = {digest: _finishing.unapplied(each) for digest, each in self._held.items()}
-        for call in self._unrecorded.values():
-            calls[call.digest] = _finishing.unapplied(call.summary, "failed")
-
-        ended = [_finishing.unapplied(each.call) for each in ledger.records if each.has_found_slot_used]
-        return [*ended, *(each for digest, each in calls.items() if digest not in recorded)]
 
 
 def _told(receipts: Iterable[str]) -> list[str]:

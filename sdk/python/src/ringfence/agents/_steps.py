@@ -27,6 +27,7 @@ from ..errors import (
 from . import _texts
 from ._approvals import requested_positions
 from ._calls import Call, Framework, Outcome, Refused, causes, digest_of, short_hash, shorten
+from ._conflicts import Conflicts
 from ._failures import (
     DENIED,
     FORBIDDEN,
@@ -72,8 +73,10 @@ def _failure_of(error: Exception, writing: Writing) -> Failure | None:
 
 
 class Steps:
-    def __init__(self, job: StrictJob, framework: Framework, allows_unapplied: bool) -> None:
-        self._job, self._framework, self._allows_unapplied = job, framework, allows_unapplied
+    is_superseded, ledger_type = False, Ledger
+
+    def __init__(self, job: StrictJob, framework: Framework) -> None:
+        self._job, self._framework = job, framework
         self._results: dict[str, Stored] = {}
         """The results of finished calls, by receipt."""
 
@@ -82,7 +85,7 @@ class Steps:
     ) -> Writing:
         # A conversation that repeats an open call can have copied arguments that build on an older read.
         pin = (record.label.pin if record and not record.is_conflict else ()) or versions.pin()
-        return Writing(call.tool, versions, pin, not self._allows_unapplied, positions)
+        return Writing(call.tool, versions, pin, self.is_superseded, positions)
 
     async def positions(
         self, session: Session, ledger: Ledger, call: Call, seen: Positions
@@ -199,7 +202,7 @@ class Steps:
         If the worker stops first, the call is merely open.
         """
         history = (await self._job.read(session)).history
-        record = Ledger(self._job.lease.job, self._job.attempt, history).record_of(call)
+        record = self.ledger_type(self._job.lease.job, self._job.attempt, history).record_of(call)
         if (
             not (record and record.entry.tool)
             or record.entry.is_finished
@@ -211,16 +214,24 @@ class Steps:
             return False
 
         # Beginning the step again clears the cluster's own record of the rejection.
-        kind = STALE if record.is_stale and failure.kind in (OTHER, REJECTED) else failure.kind
-        # Without the option, only a repetition can finish the job, so the model must not be told to give up.
-        if kind == FORBIDDEN and not self._allows_unapplied:
-            kind = OTHER
+        kind = (
+            STALE
+            if record.is_stale and failure.kind in (OTHER, REJECTED)
+            else self._stored_kind(failure.kind)
+        )
         subjects = tuple(dict.fromkeys([*failure.subjects, *sorted(record.subjects)]))[:MAX_SUBJECTS]
         label = replace(record.label, failure=Failure(kind, failure.status, subjects))
         self._job.debug("the call %s has failed (%s, status %s)", record.step, kind, failure.status)
         tool = replace(record.entry.tool, reply=str(label))
         await self._record_open(session, records.Begin(record.step, call.digest, tool=tool))
         return kind in (REFUSED, FORBIDDEN) and not record.has_written
+
+    def _stored_kind(self, kind: str) -> str:
+        return kind
+
+    def _may_miss_outage(self) -> bool:
+        """A write of another client leaves no trace if its server or the gateway is down."""
+        return self._job.is_adopting
 
     def _unobserved_failure(
         self, record: Record, earlier: Record | None, error: Exception, writing: Writing
@@ -242,8 +253,7 @@ class Steps:
             return earlier.label.failure
 
         has_attempted = record.subjects or record.is_cut_off
-        # A write of another client leaves no trace if its server or the gateway is down.
-        may_hide_outage = writing.has_met_outage or (self._allows_unapplied and self._job.is_adopting)
+        may_hide_outage = writing.has_met_outage or self._may_miss_outage()
         if not (has_attempted or may_hide_outage) and any(
             map(self._framework.rejects_arguments, causes(error))
         ):
@@ -257,10 +267,9 @@ class Steps:
             session, records.Begin(f"{record.step}-rest", digest_of(record.step), tool=tool)
         )
 
-    async def reopen(self, session: Session, record: Record) -> None:
-        """Move a failed call behind the writes that have closed it."""
-        entry = record.entry
-        await self._record_open(session, records.Begin(record.step, entry.arguments or "", tool=entry.tool))
+    async def reopen_unread(self, session: Session, ledger: Ledger, conflicts: Conflicts) -> bool:
+        """Return whether the history has changed. No other write ends a conflict, so none needs reopening."""
+        return False
 
     async def _record_open(self, session: Session, begin: records.Begin) -> None:
         def fail() -> None:
@@ -292,12 +301,8 @@ class Steps:
         return results
 
     async def _responses(self, session: Session, entries: list[records.Entry]) -> dict[int, str]:
-        """A response has the fields that its tool would remove, so the model normally gets none.
-
-        A program without `allow_unapplied` can depend on the gateway's, which it has always been given.
-        """
-        shown = [each for each in entries if each.operation and not self._allows_unapplied]
-        return {number: each.text for number, each in (await self._job.responses(session, shown)).items()}
+        """A response has the fields that its tool would remove, so the model gets none."""
+        return {}
 
     async def _resource_of(self, session: Session, entry: records.Entry, stored: Stored) -> str:
         """Return what a call has written. Only the response to a create has the ID that the server chose."""

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Literal
 
+from .._common.types import Json
 from . import _receipts
-from ._calls import FailedCall, State, short_hash
+from ._calls import State, short_hash
 from ._failures import DENIED, FORBIDDEN, PENDING, REFUSED
 from ._ledger import Ledger, Record
 
@@ -58,17 +59,6 @@ class Row:
         """Proves that a conversation was shown the call in this state."""
         return _receipts.TOLD + short_hash(self.record.receipt, self.state)[:10]
 
-    @property
-    def failed_call(self) -> FailedCall:
-        call, state = self.record.call, self.state
-        approval: Literal["pending", "denied"] | None = (
-            "pending" if state == "pending" else "denied" if state == "denied" else None
-        )
-        is_refusal = state in ("refused", "denied")
-        return FailedCall(
-            call.tool, call.arguments, call.conversation, self.record.failure.status, approval, is_refusal
-        )
-
 
 def reread_receipt(record: Record) -> str:
     """Return the proof that a conversation has read the resource of a conflict again."""
@@ -81,6 +71,27 @@ def operations_of(record: Record) -> list[str]:
         return []
     unwritten = (each for each in record.entries if each.outcome == "not_done")
     return list(filter(None, (each.approval_operation or each.operation for each in unwritten)))
+
+
+def request_of(operation: Json, approval_state: str | None) -> Request:
+    """`approval_state` is that of the operation's approval, and matters only while the operation waits."""
+    if operation.get("cancel_reason") == "approval_denied":
+        return Request("denied")
+    if not awaits_approval(operation):
+        return Request(
+            "expired" if operation.get("approval") and operation["state"] == "canceled" else "failed"
+        )
+
+    if approval_state == "pending":
+        return Request("pending", operation["approval"])
+    if approval_state == "denied":
+        return Request("denied")
+    # An operation still waits after its approval has been superseded.
+    return Request("approved" if approval_state in ("approved", "consumed") else "expired")
+
+
+def awaits_approval(operation: Json) -> bool:
+    return bool(operation.get("approval")) and operation["state"] in ("awaiting_approval", "queued")
 
 
 def row_of(record: Record, requests: Mapping[str, Request]) -> Row:

@@ -1,0 +1,20 @@
+"""Builds the records of the shared vectors, in which a call's arguments are a short name."""
+
+from ringfence._job.records import Entry
+from ringfence.agents._calls import Call, digest_of
+from ringfence.agents._ledger import Ledger
+from ringfence.agents._superseded import SupersededLedger
+
+
+def ledger_of(case, job="job"):
+    history = []
+    for number, entry in enumerate(case["history"], 1):
+        tool = entry["tool"] | {"arguments": f'"{entry["name"]}"'}
+        fields = {"tool": tool, "arguments": digest_of([tool["name"], entry["arguments"]])}
+        history.append(Entry.parse(entry | fields | {"number": number, "order": number, "key": ""}))
+    return (Ledger if case.get("allow_unapplied", True) else SupersededLedger)(job, case["attempt"], history)
+
+
+def call_of(arguments, id="new#0", tool="save", conversation="", receipts=()):
+    reply, _, position = id.partition("#")
+    return Call(tool, arguments, reply, int(position), receipts, conversation)

@@ -1,0 +1,192 @@
+// The decisions of an agent's job. sdk/python/tests/agents reads the same vectors.
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { describe, it } from "node:test";
+import { isRefusal, Unfinished } from "ringfence/ai";
+import { Conflicts } from "../dist/agents/conflicts.js";
+import { AttemptState, decideWrite, unknownWrite } from "../dist/agents/decisions.js";
+import { kindOf } from "../dist/agents/failures.js";
+import { Finishing } from "../dist/agents/finishing.js";
+import { Ledger } from "../dist/agents/ledger.js";
+import { Positions } from "../dist/agents/positions.js";
+import { SupersededFinishing, SupersededLedger } from "../dist/agents/superseded.js";
+import { requestOf, rereadReceipt, rowOf, toldReceipt } from "../dist/agents/table.js";
+import { hold } from "../dist/agents/texts.js";
+import { tag, Versions } from "../dist/agents/versions.js";
+
+const DISMISS = { refusals: isRefusal, all: () => true };
+const POSITION = `${"a".repeat(20)}.${"1".padStart(13, "0")}`;
+
+function describeVectors(title, file, check) {
+  const { cases } = JSON.parse(readFileSync(new URL(`../../vectors/${file}.json`, import.meta.url)));
+  describe(title, () => {
+    for (const each of cases) it(each.name, () => check(each));
+  });
+}
+
+function ledgerOf({ attempt, history, allow_unapplied = true }, job = "job") {
+  const entries = history.map(({ tool, ...entry }, at) => ({
+    ...entry,
+    number: at + 1,
+    order: at + 1,
+    arguments: `${tool.name} ${entry.arguments}`,
+    tool: { conversation: "", reply: "", ...tool, arguments: entry.name },
+  }));
+  return new (allow_unapplied ? Ledger : SupersededLedger)(job, attempt, entries);
+}
+
+function callOf({ arguments: name, id = "new#0", tool = "save", conversation = "" }, receipts = []) {
+  return {
+    tool,
+    arguments: name,
+    id,
+    reply: id.split("#")[0],
+    digest: `${tool} ${name}`,
+    conversation,
+    receipts,
+  };
+}
+
+function refusalOf(finishing, ...input) {
+  try {
+    finishing.check(...input);
+  } catch (error) {
+    assert.ok(error instanceof Unfinished, error);
+    return error;
+  }
+}
+
+function stateOf({ told = {}, read = [], held = [], waiting = [] }, { records }) {
+  const state = new AttemptState();
+  for (const record of records) {
+    if (record.step in told) state.told.add(toldReceipt(record, told[record.step]));
+    if (read.includes(record.step)) state.told.add(rereadReceipt(record));
+  }
+  for (const name of held) state.noteHeld(callOf({ arguments: name }));
+  for (const name of waiting) state.waiting.add(callOf({ arguments: name }));
+  return state;
+}
+
+function conflict(name = "a", resource = "doc/1") {
+  const tool = { name: "save", reply: `${name}#0;failure=stale;on=${tag(resource)};at=pin` };
+  return { name, arguments: name, outcome: "not_done", called_in: 1, tool };
+}
+
+function directReads(resources = []) {
+  return new Positions("job", [
+    `p,shop,${POSITION}`,
+    ...resources.map((each) => `p,shop,${POSITION},${each}`),
+  ]);
+}
+
+describeVectors("the decision about a writing call", "tool-calls", (vector) => {
+  const seen = ledgerOf(vector, vector.seen_in).records.filter(({ step }) => vector.seen?.includes(step));
+  const call = callOf(
+    vector.call,
+    seen.map(({ receipt }) => receipt),
+  );
+  const state = new AttemptState();
+  for (const id of vector.without_effect ?? []) state.withoutEffect.add(id);
+
+  const decision = decideWrite(ledgerOf(vector), call, ["save", "add"], state);
+  if (vector.decision === "resolve") assert.match(decision.message, /ringfence job resolve/);
+  else assert.deepEqual([decision.action, decision.record?.step], [vector.decision, vector.step]);
+});
+
+describeVectors("the kind of a failed write", "write-failures", async ({ status, problem, ...vector }) => {
+  const headers = { ...vector.headers, ...(problem && { "Content-Type": "application/problem+json" }) };
+  const response = new Response(JSON.stringify(problem), { status, headers });
+  assert.equal(await kindOf(response, vector.is_gateway ?? false), vector.kind);
+});
+
+describeVectors("the calls that block a job", "finishing", async (vector) => {
+  const ledger = ledgerOf(vector);
+  const rows = ledger.openCalls().map((each) => rowOf(each, new Map(Object.entries(vector.requests ?? {}))));
+  assert.deepEqual(Object.fromEntries(rows.map(({ record, state }) => [record.step, state])), vector.states);
+  assert.ok(hold([], new Map(), rows, new Versions()).includes(vector.notice ?? ""));
+
+  const Rule = vector.allow_unapplied === false ? SupersededFinishing : Finishing;
+  const finishing = new Rule(stateOf(vector, ledger), new Conflicts());
+  const error = refusalOf(finishing, ledger, rows, DISMISS[vector.dismiss]);
+  assert.deepEqual(error?.calls.map((each) => each.arguments) ?? [], vector.blocking);
+  assert.deepEqual(error?.approvals ?? [], vector.approvals);
+  if (vector.advice) assert.ok(error.message.includes(vector.advice), error.message);
+  if (!vector.unapplied) return;
+
+  const details = ({ state, laterWrites }) =>
+    state ? [state, ...laterWrites.map((each) => each.arguments)] : [];
+  const unapplied = await finishing.unapplied(ledger, rows, ({ subjects }) => subjects);
+  assert.deepEqual(
+    unapplied.map((each) => [each.arguments, ...details(each)]),
+    vector.unapplied,
+  );
+});
+
+describeVectors(
+  "the state of a request for approval",
+  "approval-states",
+  ({ operation, approval, state }) => {
+    assert.deepEqual(
+      requestOf(operation, approval),
+      state === "pending" ? { state, approval: "apr_1" } : { state },
+    );
+  },
+);
+
+describeVectors("the reads that clear a conflict", "conflicts", ({ resources, reads, ...vector }) => {
+  const [ledger, conflicts] = [ledgerOf({ attempt: 1, history: [conflict()] }), new Conflicts()];
+  if (vector.is_repeated) conflicts.noteEarlier(ledgerOf({ attempt: 2, history: [conflict()] }));
+  conflicts.noteOpen(ledger);
+  const [record] = ledger.records;
+  if (resources)
+    conflicts.notePositions(
+      record,
+      { resources, unreadService: vector.unread_service },
+      directReads(vector.seen),
+    );
+
+  const finishing = new Finishing(new AttemptState(), conflicts);
+  const blocks = reads.map((read) => {
+    conflicts.noteRead(new Set(read.map((each) => tag(each))), directReads(read));
+    return refusalOf(finishing, ledger, [rowOf(record, new Map())]) !== undefined;
+  });
+  assert.deepEqual(blocks, vector.blocks);
+});
+
+it("a read clears only its own conflict", () => {
+  const ledger = ledgerOf({ attempt: 1, history: [conflict(), conflict("b", "doc/2")] });
+  const conflicts = new Conflicts();
+  conflicts.noteOpen(ledger);
+  conflicts.noteRead(new Set([tag("doc/1")]), new Positions("job"));
+
+  const rows = ledger.records.map((each) => rowOf(each, new Map()));
+  const { calls } = refusalOf(new Finishing(new AttemptState(), conflicts), ledger, rows);
+  assert.deepEqual(
+    calls.map((each) => each.arguments),
+    ["b"],
+  );
+});
+
+it("a retry is advised only if its lookup can settle the write", () => {
+  const entry = {
+    name: "a",
+    attempt: 1,
+    outcome: "unknown",
+    target: "PUT http://shop/1",
+    tool: { name: "save" },
+  };
+  const [ledger, state] = [ledgerOf({ attempt: 1, history: [entry] }), new AttemptState()];
+  const [unknown] = ledger.unknown;
+  state.noteUnknown(ledger);
+  assert.match(unknownWrite(ledger, unknown, state).message, /retry the job/);
+  assert.match(unknownWrite(ledger, { ...unknown, operation: "op_1" }, state).message, /job resolve/);
+  state.noteUnknown(ledgerOf({ attempt: 2, history: [entry] }));
+  assert.match(unknownWrite(ledger, unknown, state).message, /job resolve/);
+});
+
+it("a hold has a limited size", () => {
+  const entry = { outcome: "done", is_finished: true, tool: { name: "add" } };
+  const history = Array.from({ length: 12 }, (_, at) => ({ ...entry, name: at + "é".repeat(2000) }));
+  const text = hold(ledgerOf({ attempt: 1, history }).records, new Map(), [], new Versions());
+  assert.ok(text.split("\n- add").length === 13 && Buffer.byteLength(text) < 30_000);
+});
