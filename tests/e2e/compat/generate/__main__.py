@@ -38,7 +38,7 @@ GROUPS = {
     "settings": settings.write,
     "api": api.write,
 }
-# A thousand operations make this group large. An earlier release's file covers its formats while they are unchanged.
+# This group is large, and an earlier release's file covers its formats while they are unchanged.
 ON_REQUEST = {"compressed"}
 
 

@@ -21,7 +21,7 @@ KINDS: dict[str, type[Actors]] = {
     "continued-jobs": ContinuedJobs,
     "ready-jobs": ReadyJobs,
 }
-# A test build then archives a job as soon as it ends, instead of after a thousand others that would fill the fixture.
+# A test build then archives a job when it ends, and not after a thousand others that would fill the fixture.
 SMALL_CACHE = "RINGFENCE_SMALL_ARCHIVE_CACHE"
 
 
