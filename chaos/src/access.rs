@@ -8,7 +8,7 @@ use crate::{
 };
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use ringfence_client::{Client, Error, SendError, Transport, fresh_key};
+use ringfence_client::{Client, Error, SendError, Transport};
 use ringfence_protocol::{
     RunId,
     body::{ClusterStatus, CreateRun, CreateToken},
@@ -108,8 +108,13 @@ impl Access {
         let name = format!("guard-{}", rand::random::<u32>());
         let body =
             serde_json::from_value(serde_json::json!({"name": name, "role": "target", "tenant": "default"}))?;
-        let token =
-            self.operator()?.create_token(&body, Some(fresh_key())).await?.body.secret.unwrap_or_default();
+        let token = self
+            .operator()?
+            .create_token(&body, None)
+            .await?
+            .body
+            .secret
+            .context("the token has no secret")?;
 
         let mut urls = self.urls.clone();
         urls.retain(|(id, _)| self.members.borrow().contains(id));
@@ -129,7 +134,7 @@ impl Access {
         let body: CreateToken = serde_json::from_value(body)?;
         let started = Instant::now();
         let made = loop {
-            match operator.create_token(&body, Some(fresh_key())).await {
+            match operator.create_token(&body, None).await {
                 Ok(made) => break made,
                 Err(error) if started.elapsed() > READY_TIMEOUT => {
                     return Err(error).context("timed out waiting for the cluster to start");

@@ -100,9 +100,7 @@ async fn client(file: &Path, operator: &Client) -> Result<Client, Failure> {
         tokio::time::sleep(Duration::from_secs(3)).await;
         created = operator.api().create_token(&request, None).await;
     }
-    let token = created?.body.secret.ok_or_else(|| {
-        Failure::Local("the gateway token was lost in transit; run `ringfence up` again".to_owned())
-    })?;
+    let token = created?.body.secret.expect("a token created without a key has its secret");
     write_private(file, token.as_bytes())
         .map_err(|error| Failure::local(&file.display().to_string(), error))?;
     operator.with_token(&token).map_err(|error| Failure::local("failed to create the API client", error))

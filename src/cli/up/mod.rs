@@ -298,7 +298,5 @@ async fn make_token(client: &Client, role: Role) -> Result<String, Failure> {
     let name: Name = name.parse().expect("a name");
     let tenant = Some("default".parse().expect("a tenant"));
     let made = client.api().create_token(&CreateToken::new(name, role.into(), tenant), None).await?;
-    made.body.secret.ok_or_else(|| {
-        Failure::Local("the response for a new token has no secret; run `ringfence up` again".to_owned())
-    })
+    Ok(made.body.secret.expect("a token created without a key has its secret"))
 }

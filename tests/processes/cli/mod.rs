@@ -14,5 +14,6 @@ mod operations;
 mod plan;
 mod queue;
 mod restore;
+mod tokens;
 mod up;
 mod watch;

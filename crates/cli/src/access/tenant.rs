@@ -118,12 +118,8 @@ async fn write_profile(
         let request = CreateToken::new(name.parse().expect("a name"), role, Some(tenant.clone()));
         let token = client.api().create_token(&request, None).await?.body;
         created.push(token.id);
-        let lost = || {
-            Failure::Local(format!(
-                "the secret of the {name} token was lost in transit; run the command again"
-            ))
-        };
-        directory.write(&token_file_name(name), format!("{}\n", token.secret.ok_or_else(lost)?))?;
+        let secret = token.secret.expect("a token created without a key has its secret");
+        directory.write(&token_file_name(name), format!("{secret}\n"))?;
     }
     if let Some(file) = target.ca_path() {
         directory.write(CA_FILE, connection::read(&file)?)?;

@@ -52,7 +52,17 @@ pub(crate) async fn run(
     let client = target.client(target.available_role(&[Role::Admin, Role::Operator]))?;
     match command {
         TokenCommand::Create { name, role, tenant, key } => {
-            show(how, &client.api().create_token(&CreateToken::new(name, role, tenant), key.get()?).await?)
+            let created =
+                client.api().create_token(&CreateToken::new(name, role, tenant), key.get()?).await?;
+            // A script may repeat the command with its key on purpose, so this is not an error.
+            if created.body.secret.is_none() {
+                output::note(&format!(
+                    "warning: this key has already created {0}, and a secret is shown only once; if you do not have \
+                     it, run `ringfence token delete {0}`, and create the token again without that key",
+                    created.body.id
+                ));
+            }
+            show(how, &created)
         }
         TokenCommand::List { paging } => Listing::new(&client).show::<Token>(paging, how).await,
         TokenCommand::Delete { token } => {

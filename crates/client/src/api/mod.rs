@@ -21,6 +21,8 @@ use ringfence_protocol::{
 };
 use std::time::Duration;
 
+/// The number of tokens that one call creates before it gives up on receiving a secret.
+const MAX_LOST_SECRETS: usize = 5;
 /// Timeout for a backup, which is as large as the whole state.
 const BACKUP_DEADLINE: Duration = Duration::from_secs(600);
 /// Time that a membership change may take. An earlier retry would conflict with its own first attempt.
@@ -256,9 +258,31 @@ impl Api<'_> {
         self.0.ask(Call::read_only_post("/v1/verify", question)).await
     }
 
-    /// Creates a token. The secret is returned once and omitted from replays.
+    /// Creates a token.
+    ///
+    /// The cluster stores only a hash of the secret, so a replay has none. Without a `key`, a token whose first
+    /// response was lost is revoked and replaced, and the result has a secret. With a `key`, you get the replay.
+    ///
+    /// # Errors
+    /// Returns [`Error::Unreadable`] if the secrets of several tokens in a row were lost. See also [`Client::send`].
     pub async fn create_token(&self, token: &CreateToken, key: Option<IdempotencyKey>) -> Result<Token> {
-        self.0.ask(keyed(Call::post("/v1/tokens", token), key)).await
+        let call = || Call::post("/v1/tokens", token);
+        if let Some(key) = key {
+            return self.0.ask(call().key(key)).await;
+        }
+
+        for _ in 0..MAX_LOST_SECRETS {
+            let created: ApiResponse<Token> = self.0.ask(call()).await?;
+            if created.body.secret.is_some() {
+                return Ok(created);
+            }
+            self.0.delete_token(created.body.id).await?;
+        }
+        let detail = format!(
+            "the secrets of {MAX_LOST_SECRETS} new tokens were lost in transit, and those tokens are revoked; check the \
+             connection to the cluster, and create the token again"
+        );
+        Err(Error::Unreadable { status: 201, detail })
     }
 
     /// Returns a page of tokens, without their secrets.
