@@ -15,6 +15,11 @@ use ringfence_protocol::{ErrorCode, Problem, api::Lookup};
 #[cfg_attr(not(any(feature = "postgres", feature = "sqlx")), allow(dead_code))]
 pub(super) struct Account(pub(super) String);
 
+/// A request extension for a lookup of a write that the layer refuses. No handler has run for such a write.
+#[derive(Clone)]
+#[cfg_attr(not(any(feature = "postgres", feature = "sqlx")), allow(dead_code))]
+pub(super) struct RefusedRoute;
+
 /// Answers a GET request that has `Ringfence-Lookup`. No handler runs.
 ///
 /// `guards_every_route` is the service's promise that all handlers under the layer write through the guard.
@@ -44,7 +49,7 @@ pub(super) async fn answer(
     });
     let account = head.extensions.get::<Account>().map(|account| account.0.clone());
     let mut found = guard.look_up_as(account, grant, lookup).await?;
-    found.fenced &= is_guarded;
+    found.fenced &= is_guarded || head.extensions.get::<RefusedRoute>().is_some();
 
     let headers = [
         ("content-type", "application/json"),

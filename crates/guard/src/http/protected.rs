@@ -2,7 +2,7 @@
 use super::{
     GuardLayer, OUTCOME_HEADER, Rejection, Route, Routes,
     headers::read_positions,
-    lookup::Account,
+    lookup::{Account, RefusedRoute},
     response::name_resource,
     writer::{Agent, Caller},
 };
@@ -65,7 +65,7 @@ impl fmt::Debug for UnknownCaller {
 /// Guards the writes of agents to protected tables, and leaves those of people as they are.
 ///
 /// Add it to the outermost router with `Router::layer`, after all routes, because it refuses an agent's write to any
-/// route that is not declared. Each declared write must go through its [`Writer`](super::Writer). A middleware that logs
+/// route that is not declared, and reports to a job that a lost write to such a route had no effect. Each declared write must go through its [`Writer`](super::Writer). A middleware that logs
 /// callers in must run before this layer, so add it afterwards, and not with `route_layer`.
 #[derive(Clone)]
 pub struct ProtectLayer {
@@ -133,6 +133,10 @@ impl ProtectLayer {
         self.routes.0.iter().find(|route| route.method == method && Some(route.path) == matched_path(head))
     }
 
+    fn is_unguarded(&self, method: &Method, head: &Parts) -> bool {
+        self.unguarded.iter().any(|(listed, path)| listed == method && matched_path(head) == Some(path))
+    }
+
     async fn connected_guard(&self) -> Result<Guard, Response> {
         let detail = "the guard has not reached the cluster yet, and nothing was written; retry the request";
         self.guard.after_first_attempt().await.ok_or_else(|| reject(ErrorCode::Busy, detail))
@@ -189,14 +193,31 @@ impl ProtectLayer {
         let account = (self.agent)(head.clone()).await.ok().flatten();
         head.extensions.insert(Account(account.unwrap_or_default()));
 
+        // The store still answers, because a newer replica may declare the route and have a record.
+        let is_refused = self.refuses_looked_up_write(&head);
+        if is_refused {
+            head.extensions.insert(RefusedRoute);
+        }
+
         // A write to an unguarded route leaves no record, so the lookup must not take that route for a guarded one.
         let routes = self.routes.0.iter().filter(|route| Some(route.path) == matched_path(&head));
         let routes = Routes(routes.cloned().collect());
-        if routes.is_empty() {
+        if routes.is_empty() && !is_refused {
             return Err(reject(ErrorCode::NotFound, "this path has no guarded route"));
         }
         let layer = GuardLayer::new(self.connected_guard().await?).with_routes(routes);
         Ok(call(layer.layer(inner), Request::from_parts(head, body)).await)
+    }
+
+    fn refuses_looked_up_write(&self, head: &Parts) -> bool {
+        let Ok(lookup) = serde_json::from_slice::<Lookup>(head.headers[Lookup::HEADER].as_bytes()) else {
+            return false;
+        };
+        let Ok(method) = lookup.method.parse::<Method>() else { return false };
+
+        // A client may send `post` as `POST`, which could be an unguarded route.
+        let is_write = !method.is_safe() && !lookup.method.bytes().any(|byte| byte.is_ascii_lowercase());
+        is_write && self.route_of(&method, head).is_none() && !self.is_unguarded(&method, head)
     }
 
     /// Reads the version before the handler reads the rows, so that the content is never older than its `ETag`.
@@ -242,9 +263,7 @@ impl ProtectLayer {
 
     async fn caller_of(&self, head: &Parts) -> Result<Caller, Response> {
         let route = self.route_of(&head.method, head);
-        let is_listed =
-            |(method, path): &(Method, &str)| head.method == method && matched_path(head) == Some(path);
-        if route.is_none() && self.unguarded.iter().any(is_listed) {
+        if route.is_none() && self.is_unguarded(&head.method, head) {
             if head.headers.get_all(PREVIEW_HEADER).iter().any(|value| value != "false") {
                 return Err(reject(
                     ErrorCode::InvalidPrecondition,

@@ -173,6 +173,31 @@ async fn without_the_cluster_people_are_served_and_agents_have_no_side_door() {
 }
 
 #[tokio::test]
+async fn a_lookup_is_conclusive_on_a_refused_route_and_never_on_an_unguarded_one() {
+    let grants = TestGrants::default();
+    let notes = Notes::start(|db| grants.guard().with_lookups(db).into()).await;
+    let (old, new) = (grants.grant(&["note/1"]), grants.grant(&["note/1"]));
+    for (method, path, is_conclusive) in [
+        ("DELETE", "/notes/1", true),
+        ("PUT", "/login", true),
+        ("POST", "/unknown", true),
+        ("POST", "/login", false),
+        ("post", "/login", false),
+        ("GET", "/login", false),
+    ] {
+        let lookup = serde_json::json!({"method": method, "keys": ["lost"]}).to_string();
+        let headers = [AGENT, ("ringfence-grant", &new), ("ringfence-lookup", &lookup)];
+        let body = notes.send(&format!("GET {path}"), &headers, "").await.into_body();
+        let found: serde_json::Value =
+            serde_json::from_slice(&axum::body::to_bytes(body, usize::MAX).await.unwrap()).unwrap();
+        assert_eq!(found["fenced"] == true, is_conclusive, "{method} {path}: {found}");
+    }
+
+    // A late copy can reach a replica that declares the route.
+    assert_eq!(notes.edit(&old, &notes.etag().await, "late").await, 409);
+}
+
+#[tokio::test]
 async fn a_failed_statement_that_the_handler_ignores_is_never_a_success() {
     let grants = TestGrants::default();
     let notes = Notes::start(|db| grants.guard().with_lookups(db).into()).await;
