@@ -119,8 +119,17 @@ impl Client {
         (limits.ttl_ms, limits.max_hold_ms, limits.stall_ms) =
             (terms.ttl_ms, terms.max_hold_ms, terms.stall_ms);
         let timing = Timing::new(&limits.into(), keep).map_err(|error| Error::Invalid(error.to_string()))?;
-        self.failed_takes.insert(id);
-        let reply = self.exchange(Call::post(format!("/v1/assignments/{id}/take"), terms)).await?;
+
+        let take = self.failed_takes.begin(id);
+        let reply = match self.exchange(Call::post(format!("/v1/assignments/{id}/take"), terms)).await {
+            Ok(reply) => reply,
+            Err(error) => {
+                Box::pin(self.excuse_duplicate(take, &error)).await;
+                return Err(error);
+            }
+        };
+        drop(take);
+
         let run: Run = decode(reply.response)?.body;
         let view = run.leases.clone().and_then(|mut leases| {
             let stall = terms.stall_ms.map(Duration::from_millis);

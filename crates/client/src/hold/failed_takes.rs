@@ -17,7 +17,11 @@ impl FailedTakes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn insert(&self, id: RunId) {
+    pub(super) const fn begin(&self, id: RunId) -> PendingTake<'_> {
+        PendingTake { takes: self, id, counts: true }
+    }
+
+    fn insert(&self, id: RunId) {
         let mut ids = self.ids();
         ids.retain(|other| *other != id);
         if ids.len() == MAX_FAILED_TAKES {
@@ -35,19 +39,56 @@ impl FailedTakes {
     }
 }
 
+/// A take without a response. It counts when it is dropped, so that an abandoned call counts too.
+pub(super) struct PendingTake<'a> {
+    takes: &'a FailedTakes,
+    id: RunId,
+    counts: bool,
+}
+
+impl Drop for PendingTake<'_> {
+    fn drop(&mut self) {
+        if self.counts {
+            self.takes.insert(self.id);
+        }
+    }
+}
+
 impl Client {
+    /// Keeps the second delivery of a message from counting as a failure, which would stop a later cancel of the job.
+    pub(super) async fn excuse_duplicate(&self, mut take: PendingTake<'_>, error: &Error) {
+        let Some(problem) = error.problem() else { return };
+
+        // The holder may be another task of this client, whose own take still counts.
+        if problem.error == ErrorCode::WriteSetConflict {
+            take.counts = false;
+        }
+
+        // Once a paused job has continued, the message is a late one.
+        let is_paused =
+            problem.error == ErrorCode::AssignmentExpired && problem.field.as_deref() == Some("paused");
+        if is_paused && !self.latest_id(take.id).await.is_ok_and(|latest| latest != take.id) {
+            take.counts = false;
+            self.failed_takes.remove(take.id);
+        }
+    }
+
+    async fn latest_id(&self, id: RunId) -> Result<RunId, Error> {
+        match Box::pin(self.job(id)).await {
+            Ok(response) => Ok(response.body.continued_by.unwrap_or(response.body.id)),
+            // An old node has no such route, and no pauses.
+            Err(error) if error.code() == Some(ErrorCode::NotFound) => Ok(id),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Fails if this client's take of `id` has failed and the job has continued. Ending an ID that was paused would
     /// also end the later one.
     pub(crate) async fn check_not_late(&self, id: RunId) -> Result<(), Error> {
         if !self.failed_takes.contains(id) {
             return Ok(());
         }
-        let latest = match Box::pin(self.job(id)).await {
-            Ok(response) => response.body.continued_by.unwrap_or(response.body.id),
-            // An old node has no such route, and no pauses.
-            Err(error) if error.code() == Some(ErrorCode::NotFound) => id,
-            Err(error) => return Err(error),
-        };
+        let latest = self.latest_id(id).await?;
         if latest == id {
             return Ok(());
         }
