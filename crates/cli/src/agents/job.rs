@@ -5,6 +5,7 @@ use crate::shared::{
     input::{flags::explained, scope},
     listing::{Listed, Listing},
     options::Paging,
+    output,
     show::{Output, Rows, columns, optional, print_result, show, write_set},
 };
 use clap::{Args, Subcommand};
@@ -63,7 +64,8 @@ pub(crate) enum JobCommand {
     /// List jobs. A table has the open ones first, and then the newest.
     List {
         /// Filter by state: waiting, reserved, taken, paused, finished, canceled or expired. `ready` selects the jobs
-        /// that can continue after an approval, and `stuck` those that need a person.
+        /// that can continue after an approval, and `stuck` those that need a person or keep retrying without a write.
+        /// Only those that need a person have `attention` in the JSON output.
         #[arg(long)]
         state: Option<JobFilter>,
         #[command(flatten)]
@@ -105,6 +107,9 @@ pub(crate) struct ResolveArgs {
     evidence: String,
 }
 
+const STUCK_INCLUDES_RETRIES: &str = "note: this list includes jobs that are only retrying, and a cancel can leave one half \
+    done; to select the jobs that need a person, keep those with `attention` in `--output json`";
+
 pub(crate) async fn run(
     command: JobCommand,
     target: &ConnectionArgs,
@@ -133,6 +138,9 @@ pub(crate) async fn run(
             print_result(how, &assignment, || assignment.id.to_string()).map(|()| ExitCode::SUCCESS)
         }
         JobCommand::List { state, paging } => {
+            if state == Some(JobFilter::Stuck) {
+                output::note(STUCK_INCLUDES_RETRIES);
+            }
             Listing::new(&client)
                 .with("state", state.map(JobFilter::as_str))
                 .show::<AssignedJob>(paging, how)
