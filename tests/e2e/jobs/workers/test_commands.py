@@ -40,6 +40,7 @@ def test_paused_and_stuck_jobs_are_listed_until_they_are_canceled(cluster, team)
     assert listed(team, "paused") == {"waits"}
     assert listed(team, "expired") == {"untouched", "abandoned"}
     assert listed(team, "stuck") == {"abandoned", "deployed"}
+    assert "keep those with `attention`" in run(team, "list", "--state=stuck").stderr
     assert "jobs that need a person" in cluster.cli("doctor", check=False).stdout
     assert "paused" in run(team, "list", "--state=paused").stdout
     assert "expired half done" in run(team, "show", "abandoned").stdout
