@@ -376,6 +376,21 @@ JUSTIFIED = [
         )
         for sdk in ("python", "typescript")
     ),
+    *(
+        ExpectedFailure(
+            "0.1.7",
+            "agent-jobs-other",
+            f"agent_jobs.{test.format(sdk)}",
+            f"{result}'.endswith",
+            "The test expects the notice of a lost response. The model now gets the tool's own result.",
+        )
+        for test, result in [
+            ("test_finishing.test_the_model_gets_no_response_that_a_lookup_has_found[{}-False]", "98765"),
+            ("test_notices.test_the_model_gets_no_response_of_the_gateway[{}]", "row 1 pay"),
+            ("test_positions.test_a_lookup_names_the_resource_that_no_428_has_named[{}]", '"costs 90"'),
+        ]
+        for sdk in ("python", "typescript")
+    ),
 ]
 
 # A correct program of the release no longer works. Fix the SDK, and then remove the entry.
