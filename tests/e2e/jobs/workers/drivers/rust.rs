@@ -129,8 +129,8 @@ async fn send(job: &StrictJob, write: Option<&mut JobWrite<'_>>, command: &Value
 #[derive(Default)]
 struct Driver {
     workers: RefCell<BTreeMap<String, Rc<(RunId, StrictJob)>>>,
-    /// The client of the latest `take`.
-    client: RefCell<Option<Client>>,
+    /// The URL and token of the latest `take`, and its client.
+    client: RefCell<Option<([String; 2], Client)>>,
 }
 
 impl Driver {
@@ -152,7 +152,7 @@ impl Driver {
     }
 
     async fn cancel(&self, command: &Value) -> Result<Value, Failure> {
-        let client = self.client.borrow().clone().expect("an earlier take");
+        let (_, client) = self.client.borrow().clone().expect("an earlier take");
         let id = text(&command["assignment"]).parse().expect("an assignment");
         match client.api().end_run(id, Reason::shortened("canceled"), None).await {
             Err(error) if error.code() != Some(ErrorCode::InvalidTransition) => {
@@ -162,9 +162,19 @@ impl Driver {
         }
     }
 
+    /// Reuses the client, which retains its failed takes. Beside another worker, `settled` would wait for that one.
+    fn client_for(&self, command: &Value) -> Client {
+        let address = ["url", "token"].map(|name| text(&command[name]).to_owned());
+        let client = match self.client.take() {
+            Some((latest, client)) if latest == address && self.workers.borrow().is_empty() => client,
+            _ => Client::new([address[0].as_str()], &address[1]).expect("a client"),
+        };
+        *self.client.borrow_mut() = Some((address, client.clone()));
+        client
+    }
+
     async fn take(&self, command: &Value) -> Result<Value, Failure> {
-        let client = Client::new([text(&command["url"])], text(&command["token"])).expect("a client");
-        *self.client.borrow_mut() = Some(client.clone());
+        let client = self.client_for(command);
         let id = text(&command["assignment"]).parse().expect("an assignment");
         let terms = from_value(json!({"ttl_ms": command["ttl_ms"], "queue_attempt": command["attempt"]}))
             .expect("terms");
