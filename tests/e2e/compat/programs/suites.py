@@ -70,6 +70,7 @@ SUITES = [
     Suite("python-concurrency", CLIENT, "test_concurrency.py", since="0.1.2"),
     Suite("python-assignments", CLIENT, "test_assignments.py test_redeliveries.py", since="0.1.3"),
     Suite("python-retries", CLIENT, "test_retries.py", since="0.1.3"),
+    Suite("python-revocations", CLIENT, "test_revocations.py", since="0.1.7"),
     Suite("python-uploads", CLIENT, "test_uploads.py", since="0.1.4"),
     *_split(
         "python-strict", CLIENT, "strict/test_*.py", "test_property test_steps", since="0.1.4", until="0.1.4"

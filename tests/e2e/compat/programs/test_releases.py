@@ -42,7 +42,7 @@ def test_every_sdk_test_file_is_in_a_suite(release, tmp_path):
     # These test how the release's packages were built.
     files -= set(tree.glob("tests/e2e/sdk_packages/*"))
     # Other tests run these through Django's test runner.
-    files -= set(tree.glob("tests/e2e/sdk_guard/protected/django_project/*"))
+    files -= set(tree.glob("tests/e2e/sdk_guard/protected/django_*/*"))
     covered = {file for suite in SUITES if release in suite.releases() for file in suite.files(tree)}
     assert files and files <= covered
 
