@@ -69,18 +69,20 @@ ACCEPTED_0_1_6 = {
     f"*.{name}: Parameter default was changed": "`routing` is `None`, so that `()` can turn probes off."
     for name in ("take", "assigned_task", "assigned")
 }
+ACCEPTED_0_1_7 = {"*Call.__hash__: *removed": "It is inherited from `ToolCall`, and gives the same value."}
 ACCEPTED = {
     "0.1.1": ACCEPTED_0_1_1 | ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
     "0.1.2": ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
     "0.1.3": ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
     "0.1.4": ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
     "0.1.5": ACCEPTED_0_1_5,
-    "0.1.6": ACCEPTED_0_1_6,
 }
 
 
 def assert_accepted(release, changes):
-    accepted = ACCEPTED.get(release.version, {}) | (ACCEPTED_0_1_6 if release.version in ACCEPTED else {})
+    accepted = ACCEPTED_0_1_7
+    if release.version != "0.1.7":
+        accepted = accepted | ACCEPTED_0_1_6 | ACCEPTED.get(release.version, {})
     unexpected = [change for change in changes if not any(fnmatchcase(change, glob) for glob in accepted)]
     assert not unexpected, "\n".join(unexpected)
 
