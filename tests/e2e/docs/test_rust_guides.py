@@ -12,6 +12,7 @@ from .guides.programs import shows
 from .pages import blocks
 
 CLIENT, GUARD, JOBS = "guides/client.md", "guides/guard.md", "guides/rust-jobs.md"
+APPROVALS = "guides/job-approvals.md"
 
 
 @pytest.mark.parametrize(("page", "file"), [(CLIENT, "hold.rs"), (GUARD, "service.rs")])
@@ -41,9 +42,9 @@ def database(postgres, env):
 
 @pytest.fixture
 def assert_output(binaries, env, tmp_path, cleanup):
-    """Run a script in which 8080 stands for a free port, and compare its output with a page's."""
+    """Run a script in which 8080 stands for a free port, and compare its output with a page's and `more`."""
 
-    def run(page, script):
+    def run(page, script, more=""):
         port = str(reserve_port())
         path = f"PATH={binaries.ringfence.parent}:{binaries.example('shop').parent}:$PATH\n"
         command = ["bash", "-euc", path + script.replace("8080", port)]
@@ -51,7 +52,7 @@ def assert_output(binaries, env, tmp_path, cleanup):
         cleanup.callback(shell.kill)
 
         assert shell.wait(120) == 0, shell.stderr
-        assert shows("".join(blocks(page, "text")), shell.stdout), shell.stdout + shell.stderr
+        assert shows("".join(blocks(page, "text")) + more, shell.stdout), shell.stdout + shell.stderr
 
     return run
 
@@ -75,6 +76,7 @@ def test_a_write_from_before_an_edit_is_rejected(assert_output):
 
 
 @pytest.mark.usefixtures("database")
-def test_a_takeover_an_edit_and_an_approval(assert_output):
-    script = "".join(blocks(JOBS, "sh")[1:]) + "kill %1"
-    assert_output(JOBS, script.replace("shop serve", "shop serve --listen 127.0.0.1:8080"))
+def test_a_duplicate_a_takeover_an_edit_and_an_approval(assert_output):
+    script = "".join(blocks(JOBS, "sh")[1:] + blocks(APPROVALS, "sh")[1:]) + "kill %1"
+    script = script.replace("shop serve", "shop serve --listen 127.0.0.1:8080")
+    assert_output(JOBS, script, more=blocks(APPROVALS, "text")[-1])

@@ -1,61 +1,35 @@
 """The programs in docs/guides/assignments.md."""
 
-import json
-from contextlib import closing
-
-import pytest
-
-from harness import wait_until
+from harness import REPOSITORY
 
 from ..pages import blocks
 from . import runs
-from .cluster import LocalCluster
+from .programs import programs
 
 PAGE = "guides/assignments.md"
 
 
-@pytest.fixture(scope="module")
-def local_cluster(project, binaries):
-    with closing(LocalCluster(project, binaries, "--sample")) as cluster:
-        wait_until("the gateway listens", (cluster.directory / "gateway.url").exists)
-        yield cluster
+def serve_shop(guide):
+    """Start this guide's shop for a later guide."""
+    guide.programs |= {"shop.py": programs(REPOSITORY / "docs" / PAGE)["shop.py"]}
+    guide.serve("shop.py")
 
 
-@runs("announce.py")
-def test_first_job_needs_only_the_sample_store(guide):
-    guide.run("announce.py", command=blocks(PAGE, "sh")[0])
-    assert guide.shell("ringfence exec -- curl -sf https://notes.test/news") == "Version 7 is out."
+@runs("two_alerts.py")
+def test_first_job_needs_only_the_service_of_the_tutorial(guide):
+    guide.alerts()
+    guide.run("two_alerts.py", command=blocks(PAGE, "sh")[0])
+    assert guide.get("/v1/notification-policies/memory", 8088).json()["destinations"] == ["pager"]
 
 
 def test_worker_has_at_most_15_lines(page_programs):
     assert len(page_programs["worker.py"].code.splitlines()) <= 15
 
 
-@runs("shop.py", "worker.py", "undo.py", "review.py", "reword.py", "fallback.py", "redraft.py")
-@runs("refund.py", "ready.py")
-def test_retries_and_redo(guide):
-    _first_job, _setup, *scripts, approval, redo = blocks(PAGE, "sh")
-    _first_job, worker, _fallback, undo, _redraft, *reviews, refunded = blocks(PAGE, "text")
+@runs("shop.py", "worker.py", "reword.py", "review.py")
+def test_retries_and_a_pause(guide):
+    _first_job, _setup, worker, review = blocks(PAGE, "sh")
     guide.serve("shop.py")
-    for name, script, output in zip(
-        ("worker.py", "undo.py", "review.py", "review.py"), scripts, [worker, undo, *reviews], strict=True
-    ):
-        # The shop's responses have no final newline.
-        guide.run(name, command=script, output=output.rstrip())
+    guide.run("worker.py", command=worker)
     guide.run("reword.py")
-    guide.run("fallback.py")
-    guide.run("redraft.py")
-
-    # An earlier test may have replaced the policy.
-    version = guide.cluster.role("admin").send("GET", "/v1/policies").headers["etag"].strip('"')
-    script = approval.replace("--if-match 0", f"--if-match {version}")
-    guide.run("refund.py", command=script, output=refunded.rstrip())
-    guide.run("ready.py", output="")
-
-    # A restore removes a write together with the guard's record of it.
-    key = json.loads(guide.shell("ringfence job show ship-7 --output json"))["history"][-1]["key"]
-    guide.sql(
-        f"DELETE FROM actions WHERE action = 'ship'; DELETE FROM ringfence.operations WHERE key = '{key}'"
-    )
-    guide.run("worker.py", command=redo, output="")
-    assert guide.get("/orders/7").json() == ["reserve", "pay", "ship"]
+    guide.run("review.py", command=review)
