@@ -11,7 +11,7 @@ CHARGE = {"slot": "one", "resource": "invoice/a", "action": "charge"}
 
 @pytest.fixture(autouse=True)
 def short_timeout(monkeypatch):
-    monkeypatch.setattr("holders.mcp_host.RESPONSE_TIMEOUT_S", 15)
+    monkeypatch.setattr("leases.holders.mcp_host.RESPONSE_TIMEOUT_S", 15)
 
 
 def test_a_call_beyond_the_recursion_limit_is_rejected(mcp):
