@@ -1,4 +1,5 @@
-// Stands in for a model. It lowers a price by 10%, and reads again if it is told to.
+// Stands in for a model. It lowers a price by 10%, and reads again if it is told to. It calls no tool after thanks,
+// or after a note about an earlier job.
 
 import { simulateStreamingMiddleware, wrapLanguageModel } from "ai";
 import { MockLanguageModelV3 } from "ai/test";
@@ -18,8 +19,9 @@ async function plan(last: string) {
 
 const scripted = new MockLanguageModelV3({
   async doGenerate({ prompt }) {
-    const last = prompt.at(-1);
-    const call = await plan(last?.role === "tool" ? JSON.stringify(last) : "Read ");
+    const last = JSON.stringify(prompt.at(-1));
+    const isRequest = prompt.at(-1)?.role !== "tool" && !/Thanks|has ended/.test(last);
+    const call = await plan(isRequest ? "Read " : last);
     return {
       content: call ? [{ type: "tool-call", toolCallId: `call-${prompt.length}`, ...call }] : [],
       finishReason: { unified: call ? "tool-calls" : "stop", raw: undefined },

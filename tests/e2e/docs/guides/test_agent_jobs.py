@@ -66,7 +66,9 @@ def test_another_framework_keeps_the_edit(guide, prices, name):
 def send(guide, chat, text):
     """Add a message and its reply to a chat, as the AI SDK's client does. Return the reply's parts."""
     chat.append({"id": str(len(chat)), "role": "user", "parts": [{"type": "text", "text": text}]})
-    lines = HTTP.post(guide.url(3000), json={"id": "a", "messages": chat}, timeout=120).text.splitlines()
+    lines = HTTP.post(
+        guide.url(3000), json={"id": guide.directory.name, "messages": chat}, timeout=120
+    ).text.splitlines()
 
     parts = []
     for chunk in (json.loads(line[6:]) for line in lines if line.startswith("data: {")):
@@ -78,25 +80,83 @@ def send(guide, chat, text):
             parts.append({"type": f"tool-{chunk.pop('toolName')}", **chunk})
         elif kind.startswith("tool-output-"):
             parts[-1] |= {"state": kind.removeprefix("tool-"), **chunk}
+        elif kind == "text-delta":
+            parts.append({"type": "text", "text": chunk["delta"]})
         elif kind.startswith("data-"):
             parts.append({"type": kind, **chunk})
     chat.append({"id": str(len(chat)), "role": "assistant", "parts": parts})
     return {part["type"]: part for part in parts}
 
 
-@pytest.mark.matrix
-@runs("chat.ts", "scripted-model.ts")
-def test_the_next_message_of_a_chat_continues_its_paused_job(guide, prices):
+def pending(guide):
+    return guide.cluster.role("approver").items("/v1/approvals", state="pending")
+
+
+def unapplied(reply):
+    return [call["state"] for call in reply["data-unapplied"]["data"]]
+
+
+@pytest.fixture
+def chat(guide, prices):
+    """Return a chat whose job has paused for the approval of a price of 180."""
     guide.cluster.set_rules({"scope": "product/**", "lease": "forbidden", "approval": "per_operation"})
     guide.serve("chat.ts", port=3000)
+    guide.unchecked.clear()
     chat = []
-    assert "data-unfinished" in send(guide, chat, "Go.") and prices() == ["200"]
+    assert "data-unapplied" not in send(guide, chat, "Go.") and prices() == ["200"]
+    return chat
+
+
+def check_that_a_new_job_can_write(guide, prices, chat, price):
+    send(guide, chat, "Lower it once more.")
+    guide.cluster.approve()
+    assert unapplied(send(guide, chat, "Go on.")) == [] and prices() == [price]
+
+
+@pytest.mark.matrix
+@runs("chat.ts", "scripted-model.ts")
+def test_the_next_message_of_a_chat_continues_its_paused_job(guide, prices, chat):
+    assert "data-unapplied" not in send(guide, chat, "Thanks.") and len(pending(guide)) == 1
 
     guide.cluster.approve()
-    unapplied = send(guide, chat, "It is approved, go on.")["data-unapplied"]["data"]
-    assert [call["state"] for call in unapplied] == ["conflict"] and prices() == ["180"]
-    assert not guide.cluster.role("approver").items("/v1/approvals", state="pending")
-    guide.unchecked.clear()
+    assert unapplied(send(guide, chat, "It is approved, go on.")) == ["conflict"]
+    assert prices() == ["180"] and not pending(guide)
+    assert "text" not in send(guide, chat, "Thanks.")
+
+
+@pytest.mark.matrix
+@runs("chat.ts", "scripted-model.ts")
+def test_a_chat_learns_of_the_write_in_a_lost_reply(guide, prices, chat):
+    guide.cluster.approve()
+    send(guide, chat, "It is approved, go on.")
+    chat.pop()
+
+    reply = send(guide, chat, "Go on.")
+    assert 'setPrice {"cents":180,"id":1}: done' in reply["text"]["text"]
+    assert unapplied(reply) == [] and prices() == ["180"] and not pending(guide)
+    check_that_a_new_job_can_write(guide, prices, chat, "162")
+
+
+@pytest.mark.matrix
+@runs("chat.ts", "scripted-model.ts")
+def test_a_chat_continues_after_its_job_is_canceled(guide, prices, chat):
+    orchestrator = guide.cluster.role("orchestrator")
+    jobs = orchestrator.items("/v1/assignments", state="paused")
+    [job] = [each["job"] for each in jobs if guide.directory.name in each["job"]]
+    guide.shell(f"ringfence job cancel {job}")
+
+    reply = send(guide, chat, "Go on.")
+    assert 'setPrice {"cents":180,"id":1}: not_done' in reply["text"]["text"]
+    assert unapplied(reply) == [] and prices() == ["200"] and not pending(guide)
+    check_that_a_new_job_can_write(guide, prices, chat, "180")
+
+
+@pytest.mark.matrix
+@runs("chat.ts", "scripted-model.ts")
+def test_a_chat_reports_an_approval_that_its_model_leaves_unused(guide, prices, chat):
+    guide.cluster.approve()
+    assert unapplied(send(guide, chat, "Thanks.")) == ["conflict", "approved"] and prices() == ["200"]
+    check_that_a_new_job_can_write(guide, prices, chat, "180")
 
 
 @pytest.mark.matrix
