@@ -126,7 +126,12 @@ async function finish(lease) {
     return task.approved;
   }
 
-  const job = new AgentJob(lease, { reads: ["read", "echo"], delegates: ["helper"], guarded: true });
+  const job = new AgentJob(lease, {
+    reads: ["read", "echo"],
+    delegates: ["helper"],
+    guarded: true,
+    allowUnapplied: task.allow_unapplied,
+  });
   try {
     await job.finish(await run(toolsOf(lease, job)), { dismiss: task.chat ? isRefusal : undefined });
     return true;

@@ -7,7 +7,7 @@ import pytest
 
 from . import day, model
 from .runs import Workers
-from .shop import Order, lose_response, no_fault, throttle
+from .shop import Order, lose_response, no_fault, throttle, time_out
 
 FRAMEWORKS = ["langgraph", "langchain", "pydantic", "openai", "ai"]
 VARIANTS = ["langgraph-async", "langchain-async", "openai-stream", "ai-stream", "ai6"]
@@ -113,6 +113,14 @@ def test_failures(workers, shop):
 
     seen = script(workers, lambda: shop.client.cancel_assignment(order.assignment) or [PAY])
     assert workers.attempt(order) == "LeaseLost" and seen == []
+
+
+@pytest.mark.matrix
+def test_a_tool_runs_again_for_the_result_of_a_lost_response(workers, order):
+    order.network_faults = [lose_response, no_fault, time_out]
+    seen = script(workers, [PAY], [{"name": "add", "args": {"action": "pack", "words": "return"}}])
+    assert workers.attempt(order, allow_unapplied=True) == "finished"
+    assert "row 1 pay" in seen[0] and "row 2 pack" in seen[1] and order.rows == ["pay", "pack"]
 
 
 @pytest.mark.matrix

@@ -23,6 +23,7 @@ class Task:
     checkpoints: bool = False
     approved: bool = False
     unwrapped: bool = False
+    allow_unapplied: bool = False
     chat: bool = False
     """Whether to add a message to the stored conversation, and to dismiss refusals."""
     lease: ringfence.TakenLease | None = None
@@ -92,7 +93,8 @@ def work(task: Task, agent_job: Any, run: Callable[[Task, Any], Any]) -> str:
             is_waiting = not task.approved
         else:
             task.lease = lease
-            job = agent_job(lease, reads=["read", "echo"], delegates=["helper"], guarded=True)
+            roles = {"reads": ["read", "echo"], "delegates": ["helper"], "guarded": True}
+            job = agent_job(lease, **roles, allow_unapplied=task.allow_unapplied)
             is_waiting = not _finish(job, run(task, job), task.chat)
 
         if is_waiting:
