@@ -1,12 +1,15 @@
 """Builds the records of the shared vectors, in which a call's arguments are a short name."""
 
+from collections.abc import Sequence
+
+from ringfence._common.types import Json
 from ringfence._job.records import Entry
 from ringfence.agents._calls import Call, digest_of
 from ringfence.agents._ledger import Ledger
 from ringfence.agents._superseded import SupersededLedger
 
 
-def ledger_of(case, job="job"):
+def ledger_of(case: Json, job: str = "job") -> Ledger:
     history = []
     for number, entry in enumerate(case["history"], 1):
         tool = entry["tool"] | {"arguments": f'"{entry["name"]}"'}
@@ -15,6 +18,12 @@ def ledger_of(case, job="job"):
     return (Ledger if case.get("allow_unapplied", True) else SupersededLedger)(job, case["attempt"], history)
 
 
-def call_of(arguments, id="new#0", tool="save", conversation="", receipts=()):
+def call_of(
+    arguments: str,
+    id: str = "new#0",
+    tool: str = "save",
+    conversation: str = "",
+    receipts: Sequence[str] = (),
+) -> Call:
     reply, _, position = id.partition("#")
     return Call(tool, arguments, reply, int(position), receipts, conversation)

@@ -19,7 +19,8 @@ import ringfence
 from ringfence._common.dual import block
 from ringfence.agents import Refused, is_refusal
 from ringfence.agents._calls import Call, Framework
-from ringfence.agents._rule import Roles, Rule
+from ringfence.agents._decisions import Roles
+from ringfence.agents._rule import Rule
 
 from harness.api import HTTP
 

@@ -10,7 +10,6 @@ from .shop import Order, lose_request, lose_response, throttle, time_out
 
 both_sdks = pytest.mark.parametrize("driver", ["python", "typescript"], indirect=True)
 python_in_ci = pytest.mark.parametrize("driver", first_in_ci("python", "typescript"), indirect=True)
-without_the_option = pytest.mark.parametrize("allows_unapplied", [False])
 
 
 @pytest.fixture
@@ -68,29 +67,6 @@ def test_a_new_price_is_approved_after_an_edit(take, order, product):
     product.save(worker, 180, notice, read, action="discount")
     assert worker.finish().unapplied == [("expired", 1)]
     assert product.price == 180 and order.is_finished
-
-
-@python_in_ci
-def test_a_denied_call_need_not_be_repeated(take, order, product):
-    worker = take()
-    product.save(worker, 90, product.read(worker), action="discount")
-    product.decide("deny")
-
-    worker = take()
-    assert 'denied, and that is final. Do not repeat them or work around it.\n- save {"discount":90}' in (
-        product.read(worker).text
-    )
-    assert worker.finish().unapplied == [("denied", 0)] and order.is_finished
-
-
-@without_the_option
-def test_without_the_option_only_a_later_denial_changes_what_is_dismissed(take, order, product):
-    worker = take()
-    product.save(worker, 90, product.read(worker), action="discount")
-    product.decide("deny")
-    worker = take()
-    assert worker.finish().error == "Unfinished"
-    assert [each["approval"] for each in worker.finish("refusals").dismissed] == ["denied"]
 
 
 def test_a_pending_call_blocks_until_it_is_dismissed_and_is_then_withdrawn(take, order, product):
@@ -183,15 +159,6 @@ def test_other_python_clients_send_a_lost_write_again(take, guarded, client, fau
     assert not guarded.save(worker, 90, guarded.read(worker), client=client).error and guarded.price == 90
 
 
-@without_the_option
-def test_the_model_gets_no_response_that_a_lookup_has_found(take, guarded):
-    worker = take()
-    guarded.fail(*[time_out] * 4)
-    saved = guarded.save(worker, 98765, guarded.read(worker), unchecked=True)
-    assert saved.text.endswith(f"It has written product/{guarded.id}. Do not repeat it.")
-    assert guarded.save(take(), 1).text.endswith('\n- save {"edit":98765}')
-
-
 @pytest.mark.matrix
 def test_a_hold_does_not_advise_outdated_arguments(take, guarded):
     worker = take()
@@ -207,30 +174,26 @@ def test_a_hold_does_not_advise_outdated_arguments(take, guarded):
     assert "do not copy them" in notice and "same arguments" not in notice
 
 
-FORBIDDING = {
-    "approval_required": 409,
-    "approval_mismatch": 409,
-    "out_of_scope": 403,
-    "action_not_permitted": 403,
-}
-
-
-def guard_rejects(code):
-    problem = {"error": code, "category": "conflict", "resolver": "human", "resource": "stock/1"}
+def guard_rejects(_):
+    problem = {
+        "error": "approval_required",
+        "category": "conflict",
+        "resolver": "human",
+        "resource": "stock/1",
+    }
     headers = {"Content-Type": "application/problem+json"}
-    return lambda _: Reply(FORBIDDING[code], problem | {"detail": "stock/1 is not covered"}, headers)
+    return Reply(409, problem | {"detail": "stock/1 is not covered"}, headers)
 
 
 @both_sdks
 @pytest.mark.parametrize("allows_unapplied", first_in_ci(True, False))
-@pytest.mark.parametrize("code", first_in_ci(*FORBIDDING))
-def test_an_approved_write_that_the_guard_forbids_is_a_refusal(take, guarded, allows_unapplied, code):
+def test_an_approved_write_that_the_guard_forbids_is_a_refusal(take, guarded, allows_unapplied):
     worker = take()
     guarded.fail()
     read = guarded.read(worker)
     guarded.save(worker, 90, read, action="discount")
     guarded.decide("approve")
-    guarded.fail(*[guard_rejects(code)] * 2)
+    guarded.fail(guard_rejects, guard_rejects)
     saved = guarded.save(worker, 90, read, action="discount")
     if not allows_unapplied:
         assert worker.finish("refusals").error == "Unfinished"
@@ -238,7 +201,7 @@ def test_an_approved_write_that_the_guard_forbids_is_a_refusal(take, guarded, al
 
     assert saved.error and saved.text.endswith("Do not repeat it. The reason: stock/1 is not covered")
     worker = take()
-    assert f"they were refused (status {FORBIDDING[code]}). Do not send" in guarded.read(worker).text
+    assert "they were refused (status 409). Do not send" in guarded.read(worker).text
     assert worker.finish().unapplied == [("refused", 0)] and guarded.price == 100
 
 

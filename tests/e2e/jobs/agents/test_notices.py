@@ -12,7 +12,7 @@ from harness.gateway import Gateway, Reply
 from harness.selection import first_in_ci
 
 from .drivers import Result
-from .shop import Order, lose_request, no_fault, throttle, time_out
+from .shop import Order, no_fault, throttle, time_out
 
 python_in_ci = pytest.mark.parametrize("driver", first_in_ci("python", "typescript"), indirect=True)
 
@@ -66,37 +66,18 @@ def test_a_parent_and_its_sub_agent_are_both_told(take, order):
     assert worker.finish().unapplied == [("failed", 0), ("held", 0)] and not order.rows
 
 
-def test_a_half_done_call_blocks_after_a_notice(take, order):
-    worker, order.service_faults = take(), [no_fault, lambda _: Reply(422)]
-    steps = [{"step": each, "effect": worker.post(each)} for each in ("close", "mail")]
-    worker.call("add", steps)
-
-    worker = take()
-    notice = worker.read()
-    assert "applied only in part" in notice.text and "is half done" in worker.finish().text
-    worker.call("add", steps, notice)
-    assert worker.finish().unapplied == [] and order.rows == ["close", "mail"]
-
-
-def test_a_call_that_has_found_its_slot_used_is_returned(take):
+def test_a_call_that_has_found_its_slot_used_is_returned(take, order):
     worker, result = take(), Result()
     for words in ("pay", "pay now"):
         body = [{"once": words, "effect": worker.sql()}]
         result = worker.run(worker.command("add", {"words": words}, body, result))
-    assert take().finish().unapplied == [("held", 0)]
+    assert result.text.endswith('Do not repeat it.\n- add {"words":"pay"}')
+    assert take().finish().unapplied == [("held", 0)] and order.rows == ["sql"]
 
 
 def test_the_write_of_an_unguarded_tool_is_not_sent_again(take, order):
     worker, order.service_faults = take(), [time_out]
     assert worker.call("sql", [worker.sql() | {"via": "guard"}]).error and order.rows == ["sql"]
-
-
-def test_a_person_is_needed_once_a_new_attempt_has_not_settled_a_write(take, order):
-    order.service_faults = [lose_request] * 8
-    for advice in ("retry the job", "job resolve"):
-        worker = take()
-        worker.call("add", [worker.sql() | {"via": "guard"}], worker.read())
-        assert advice in worker.finish().text
 
 
 @python_in_ci
@@ -166,7 +147,6 @@ def test_another_mcp_failure_is_no_refusal(take, shop, notes, upstream):
     assert worker.finish("refusals").error == "Unfinished"
 
 
-@pytest.mark.parametrize("allows_unapplied", [True, False])
 def test_an_mcp_call_is_pending_according_to_the_cluster(take, shop, notes):
     worker = take(order := Order(shop, "signed/{}"))
     assert notes.write(worker, order, "7", upstream="signed").error

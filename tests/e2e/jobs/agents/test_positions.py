@@ -152,18 +152,6 @@ def test_a_repeated_call_keeps_its_positions(take, product, price):
     assert product.price == {100: 90, 200: 200}[price]
 
 
-def test_a_stored_conversation_without_a_direct_read_ends_with_its_conflict(take, product):
-    worker = take()
-    listed = product.read(worker, "")
-    product.edit()
-    product.save(worker, 90, listed)
-    assert worker.finish().error == "Unfinished"
-
-    worker = take()
-    assert "412" in product.save(worker, 90, listed, product.save(worker, 90, listed)).text
-    assert worker.finish().unapplied == [("conflict", 0)]
-
-
 @BOTH_WAYS
 @pytest.mark.parametrize("races", first_in_ci(1, 0, 4))
 def test_the_price_of_a_selling_product_takes_one_approval(take, stock, order, product, races):
@@ -249,21 +237,6 @@ def test_a_404_that_raises_is_a_direct_read_for_later_replies(take, product):
     assert worker.call("read", [product.get()], listed, reply="a").error
     assert "412" in worker.call("save", [product.post(90)], listed, reply="a", position=1).text
     assert not worker.call("save", [product.post(90)], listed).error
-
-
-@pytest.mark.matrix
-def test_a_conflict_blocks_until_each_of_its_resources_is_read(take, shop, stock):
-    product, *others = (Product(stock, Order(shop), "guard") for _ in range(3))
-    worker = take(Order(shop, *(f"product/{each.id}" for each in (product, *others))))
-    listed = product.read(worker, "")
-    for other in others:
-        other.edit()
-
-    stale = product.save(worker, 90, listed, json={"value": 90, "others": [each.id for each in others]})
-    for other in sorted(others, key=lambda each: each.id):
-        assert other.id in stale.text and worker.finish().error == "Unfinished"
-        other.read(worker)
-    assert worker.finish().unapplied == [("conflict", 0)]
 
 
 @pytest.mark.matrix

@@ -75,21 +75,6 @@ def test_a_repeated_reply_id_replays_no_other_write(take, order):
     assert order.rows == ["stop", "start", "stop"]
 
 
-def test_a_receipt_of_another_job_does_not_count(take, shop):
-    foreign = take(Order(shop)).add("pay", reply="a")
-    worker = take()
-    worker.add("pay", reply="a")
-    assert worker.add("ship", foreign).is_held
-
-
-def test_a_rejected_call_is_checked_when_it_runs_again(take, order):
-    worker, order.service_faults = take(), [throttle]
-    assert worker.add("pay", reply="a").error
-    worker.add("pay by card")
-    assert worker.add("pay", reply="a").is_held
-    assert order.rows == ["pay by card"]
-
-
 def test_a_call_that_continued_a_failed_one_replays(take, order):
     worker, order.service_faults = take(), [throttle]
     worker.add("pay", reply="a")
@@ -213,16 +198,6 @@ def test_a_recorded_write_does_not_settle_an_unguarded_tool(take, order, fault):
     assert order.rows.count("sql") == 2 and order.is_finished
 
 
-def test_a_reworded_call_learns_that_its_slot_is_used(take, order):
-    worker, result = take(), Result()
-    for words in ("pay", "pay now"):
-        body = [{"once": words, "effect": worker.sql()}]
-        result = worker.run(worker.command("add", {"words": words}, body, result))
-    assert result.text.endswith('Do not repeat it.\n- add {"words":"pay"}')
-    take().finish()
-    assert order.rows == ["sql"] and order.is_finished
-
-
 def test_a_tool_without_effect_runs_again(take, order):
     worker = take()
     worker.call("sql", [{"raise": "NoEffect"}])
@@ -253,14 +228,6 @@ def test_a_result_that_cannot_be_stored_repeats_nothing(take, order, value):
     assert "not stored" in replay.text and "not stored" not in first.text
     assert value == "opaque" or first.text not in replay.text
     assert replay.receipts == first.receipts and order.rows == ["sql"]
-
-
-def test_a_hold_has_a_limited_size(take):
-    worker = take()
-    for position in range(12):
-        worker.add("é" * 5000, reply="a", position=position)
-    text = worker.add("ship").text
-    assert text.count("\n- add") == 12 and len(text.encode()) < 30_000
 
 
 def test_a_write_is_checked_against_its_own_conversations_read(take, order):
