@@ -1,6 +1,6 @@
 //! A protected shop, an orchestrator that assigns a discount, and the worker that applies it.
 //!
-//! `docs/guides/rust-jobs.md` runs all three through a takeover, a person's edit and an approval.
+//! `docs/guides/rust-jobs.md` runs all three, and `docs/guides/job-approvals.md` adds a takeover and an approval.
 mod orchestrator;
 mod service;
 mod worker;
