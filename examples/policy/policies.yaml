@@ -1,4 +1,4 @@
-# Policies for the example services and plans. docs/guides/walkthrough.md uses this file.
+# Policies for the example services and plans. docs/reference/approvals.md uses this file.
 # `ringfence collide` cannot obtain approvals: test `payments` and `releases` in a tenant without these rules.
 
 # Leases and operations outside these scopes are rejected, which catches typos and vague names such as `backend`.

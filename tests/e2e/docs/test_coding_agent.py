@@ -22,7 +22,7 @@ def deny_held_push(user, command):
 
 
 def test_from_setup_to_removal(tmp_path, binaries, cleanup):
-    add, start, rule, confined, check, down, remove = blocks("guides/coding-agent.md", "sh")
+    add, start, check, rule, confined, down, remove = blocks("guides/coding-agent.md", "sh")
     user = User.create(tmp_path, binaries, cleanup)
     server = cleanup.enter_context(closing(HttpBackend(tmp_path / "server")))
     server.root.mkdir()

@@ -63,17 +63,28 @@ def up(tmp_path, binaries, spawn):
     return start
 
 
-@pytest.mark.parametrize("page", ["guides/exec.md", "guides/confine.md", "guides/rules.md", "guides/undo.md"])
-def test_guide_on_the_sample_store(tmp_path, up, run, page):
+@pytest.mark.parametrize(
+    "pages",
+    [
+        ["guides/exec.md", "reference/exec.md", "guides/exec-once.md"],
+        ["guides/confine.md"],
+        ["guides/gateway-rules.md"],
+        ["guides/undo.md"],
+    ],
+    ids=lambda pages: pages[0],
+)
+def test_guide_on_the_sample_store(tmp_path, up, run, pages):
     start = blocks("guides/exec.md", "sh")[0]
-    commands = [block for block in blocks(page, "sh") if block != start]
-    if page == "guides/rules.md":
-        (tmp_path / "policy.yaml").write_text(blocks(page, "yaml")[0])
+    commands = [block for page in pages for block in blocks(page, "sh") if block != start]
+    expected = "".join(block for page in pages for block in blocks(page, "text"))
+    if "guides/gateway-rules.md" in pages:
+        (tmp_path / "policy.yaml").write_text(blocks("guides/gateway-rules.md", "yaml")[0])
+
     up(start)
     # A reader sees the link before approving.
     link = 'until tail -n 1 output | grep -q "waiting for approval"; do sleep 0.05; done\n'
     output = run("".join(block + link if block.endswith("&\n") else block for block in commands))
-    assert re.fullmatch(pattern("".join(blocks(page, "text"))), output), output
+    assert re.fullmatch(pattern(expected), output), output
 
 
 def test_git_preset_guide(tmp_path, up, run):

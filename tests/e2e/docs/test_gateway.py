@@ -35,7 +35,8 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
     env = {"PATH": f"{binaries.ringfence.parent}:{os.environ['PATH']}", "no_proxy": "*"}
 
     def guide(language):
-        found = blocks("guides/gateway.md", language)
+        """Return the guide's blocks, and then the one with which the reference continues it."""
+        found = blocks("guides/gateway.md", language) + blocks("reference/explicit-mode.md", language)
         return [re.sub("|".join(ports), lambda port: ports[port[0]], block) for block in found]
 
     def start(script):
@@ -47,7 +48,7 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
         return shell.stdout
 
     # The part about presets is in test_exec.py, and tests/e2e/jobs/together drafts the guarded service.
-    api, check, up, *commands, _, init = guide("sh")[3:]
+    api, check, up, *commands, init, _, with_a_lease = guide("sh")[3:]
     transparent, explicit = guide("toml")
     cleanup.callback(start(api).kill)
     wait_until("the API listens", lambda: HTTP.get(f"http://127.0.0.1:{ports['3000']}").status_code == 401)
@@ -57,7 +58,7 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
     cluster = start(f"exec {up.strip()} --port 0")
     wait_until("the gateway listens", lambda: "listening" in cluster.stdout or not cluster.running)
     assert cluster.running, cluster.stderr
-    output += run("".join(commands) + CONTROLS)
+    output += run("".join(commands) + with_a_lease + CONTROLS)
     expected = "".join(guide("text")[1:]) + CONTROLS_OUTPUT
     assert re.fullmatch(r"\S+".join(map(re.escape, expected.split("…"))), output), output
     assert cluster.stop() == 0

@@ -75,6 +75,13 @@ def test_the_first_part_needs_few_terms():
     assert len(terms) <= MAX_CORE_TERMS
 
 
+def test_the_part_on_approvals_never_mentions_the_gateway():
+    title = "Rules, approvals and the audit journal"
+    pages = navigation.paths({title: navigation.read(read("README.md"))[title]})
+    found = [page for page in pages if re.search(r"(?i)gateway|\bexec\b", read(page))]
+    assert pages and not found, f"use a guarded service, or move the topic to the next part: {found}"
+
+
 def test_no_guide_says_strict():
     guides = [README, "quickstart.md", *(page for page in PAGES if page.startswith("guides/"))]
     found = [page for page in guides if STRICT.search(read(page))]

@@ -1,15 +1,15 @@
-"""The commands in the walkthrough run outside the checkout and print what the page shows."""
+"""The reference's commands for an approval by hand run outside the checkout and print what the page shows."""
 
 import re
 import shutil
 
 from harness import REPOSITORY
 
-PAGE = REPOSITORY / "docs/guides/walkthrough.md"
+PAGE = REPOSITORY / "docs/reference/approvals.md"
 PRELUDE = "set -euo pipefail\ntrap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT\n"
 
 
-def test_the_walkthrough_runs_as_written(binaries, spawn, tmp_path):
+def test_an_approval_by_hand_runs_as_written(binaries, spawn, tmp_path):
     commands = "".join(re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL))
     build, script = commands.split("\n", 1)
     # The binaries under test replace the build.
