@@ -77,6 +77,6 @@ def test_a_write_from_before_an_edit_is_rejected(assert_output):
 
 @pytest.mark.usefixtures("database")
 def test_a_duplicate_a_takeover_an_edit_and_an_approval(assert_output):
-    script = "".join(blocks(JOBS, "sh")[1:] + blocks(APPROVALS, "sh")[1:]) + "kill %1"
+    script = "".join(blocks(JOBS, "sh")[1:] + blocks(APPROVALS, "sh")[2:]) + "kill %1"
     script = script.replace("shop serve", "shop serve --listen 127.0.0.1:8080")
     assert_output(JOBS, script, more=blocks(APPROVALS, "text")[-1])

@@ -1,4 +1,4 @@
-"""The programs in docs/guides/agent-jobs.md."""
+"""The programs in docs/guides/agent-jobs.md, one of which docs/guides/job-approvals.md runs."""
 
 import json
 
@@ -13,7 +13,7 @@ from . import runs
 from .programs import programs
 from .test_guard_python import wait_for_guard
 
-PAGE = "guides/agent-jobs.md"
+PAGE, APPROVALS = "guides/agent-jobs.md", "guides/job-approvals.md"
 
 
 @pytest.fixture
@@ -28,23 +28,30 @@ def prices(guide):
     return lambda: guide.sql("SELECT cents FROM products ORDER BY id").split()
 
 
-@runs("on_pydantic.py", "tools.py", "scripted.py")
+@runs("with_approval.py", "tools.py", "scripted.py")
 def test_an_agent_redoes_its_change_after_an_edit_and_is_approved(guide, prices):
     admin = guide.cluster.role("admin")
     version = admin.send("GET", "/v1/policies").headers["etag"]
-    script = "".join(blocks(PAGE, "sh")).replace("--if-match 0", f"--if-match {version}")
-    worker = guide.start("on_pydantic.py", command=script)
+    script = blocks(APPROVALS, "sh")[1].replace("--if-match 0", f"--if-match {version}")
+    worker = guide.start("with_approval.py", command=script)
 
     def has_paused():
         assert worker.running, worker.stderr
-        return any(each["job"] == "discount-1" for each in admin.items("/v1/assignments", state="paused"))
+        return any(each["job"] == "discount-2" for each in admin.items("/v1/assignments", state="paused"))
 
     # The console sends this same request.
     wait_until("the job pauses", has_paused, 180)
     approval = guide.cluster.approve()
-    guide.finish("on_pydantic.py", worker, "".join(blocks(PAGE, "text")[:2]))
+    guide.finish("with_approval.py", worker, "".join(blocks(APPROVALS, "text")[1:3]))
     assert prices() == ["180"] and len(guide.cluster.role("approver").items("/v1/approvals")) == 1
     assert approval["expires_in_ms"] > 2 * 86_400_000
+
+
+@pytest.mark.matrix
+@runs("on_pydantic.py", "tools.py", "scripted.py")
+def test_an_agent_keeps_the_edit(guide, prices):
+    guide.run("on_pydantic.py", command=blocks(PAGE, "sh")[0], output=blocks(PAGE, "text")[0])
+    assert prices() == ["180"]
 
 
 @pytest.mark.matrix
@@ -57,9 +64,15 @@ def test_an_agent_redoes_its_change_after_an_edit_and_is_approved(guide, prices)
 )
 def test_another_framework_keeps_the_edit(guide, prices, name):
     job = guide.shell(f"ringfence job assign {name} --scope 'product/**:optimistic'").strip()
-    first, second, *_ = blocks(PAGE, "text")
-    lines = first.splitlines(keepends=True)[:2] + second.splitlines(keepends=True)[-4:]
-    guide.run(name, job, output="".join(lines))
+    guide.run(name, job, output=blocks(PAGE, "text")[0])
+    assert prices() == ["180"]
+
+
+@pytest.mark.matrix
+@runs("on-vercel.ts", "scripted-model.ts")
+def test_the_ai_sdk_keeps_the_edit(guide, prices):
+    job = guide.shell("ringfence job assign vercel --scope 'product/**:optimistic'").strip()
+    guide.run("on-vercel.ts", job)
     assert prices() == ["180"]
 
 
