@@ -421,7 +421,19 @@ fn of_conflict(first: Option<&Conflict>, queue_position: Option<u64>) -> String 
     if let Some(position) = queue_position {
         detail.push_str(&format!("; timed out at queue position {position}"));
     }
+    if let Some(Conflict { run, .. }) = first.filter(|conflict| is_reservation(conflict)) {
+        detail.push_str(&format!(
+            "; that is a job, which keeps its write set for the next worker, also after one has failed; \
+             take that job, or free its write set with `ringfence job cancel {run}`"
+        ));
+    }
     detail
+}
+
+/// A conflict has no other sign of a job than this purpose, which the cluster stores and so never changes.
+fn is_reservation(conflict: &Conflict) -> bool {
+    conflict.state == LeaseState::Held
+        && conflict.purpose.as_ref().is_some_and(|purpose| purpose.as_str() == "reserved for a worker")
 }
 
 fn of_assignment(refusal: &AssignmentRefusal) -> String {

@@ -83,7 +83,11 @@ fn suggestion(text: &str) -> Option<String> {
         return Some("use a single resource ID, not a scope".into());
     }
     if let Some((literal, _)) = text.split_once('*') {
-        let parent = ResourceId::from_name(literal.rsplit_once('/')?.0).ok()?;
+        let parent = literal.rsplit_once('/').map_or("", |(parent, _)| parent);
+        if parent.is_empty() {
+            return Some("start a scope with the prefix of your resources, as in `shop/**`".into());
+        }
+        let parent = ResourceId::from_name(parent).ok()?;
         return Some(format!("the scope that covers this pattern is `{parent}/**`"));
     }
     let doubts = [
@@ -128,6 +132,8 @@ mod tests {
             ("env/eu staging", "`env/eu~20staging`"),
             ("repo/src/**/*.py", "`repo/src/**`"),
             ("./a/b/", "`a/b`"),
+            ("**", "as in `shop/**`"),
+            ("/**", "as in `shop/**`"),
         ] {
             assert!(parse_explained::<Scope>(text).unwrap_err().ends_with(expected));
         }
