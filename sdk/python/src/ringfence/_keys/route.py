@@ -172,7 +172,8 @@ def parts_of(request: Any, names: RoutingNames) -> Parts:
 
 def headers_of(request: Any, host: str) -> list[Part]:
     """Return the headers by name, without a `Host` that only repeats the URL."""
-    headers = sorted(Part(_text(name).lower(), _text(value)) for name, value in request.headers.items())
+    pairs = request.headers.items()
+    headers = sorted(Part(header_text(name).lower(), header_text(value)) for name, value in pairs)
     return [part for part in headers if part != Part("host", host)]
 
 
@@ -181,5 +182,5 @@ def _query_part(pair: str) -> Part:
     return Part(f"?{name}", value) if name and equals else Part("?", pair)
 
 
-def _text(value: str | bytes) -> str:
+def header_text(value: str | bytes) -> str:
     return value.decode("latin-1") if isinstance(value, bytes) else str(value)

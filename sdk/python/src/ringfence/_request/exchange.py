@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from .._common.dual import block
 from .._common.green import has_green_threads
-from .._keys.route import RoutingNames, headers_of
+from .._keys.route import RoutingNames, header_text, headers_of
 from .._keys.write_keys import Identity, Outcome, Write, WriteKeys
 from .._lease.evidence import Writes, count_write
 from .._transport.session import key_header, new_key
@@ -38,12 +38,8 @@ def needs_key(request: Any) -> bool:
     return is_write(request) and KEY not in request.headers
 
 
-def _text(value: str | bytes) -> str:
-    return value.decode("latin-1") if isinstance(value, bytes) else str(value)
-
-
 def key_of(request: Any) -> str:
-    key = _text(request.headers[KEY])
+    key = header_text(request.headers[KEY])
     return re.sub(r"\\(.)", r"\1", key[1:-1]) if key.startswith('"') else key
 
 
@@ -167,7 +163,7 @@ class Exchange:
 
     def _observe(self, request: Any) -> None:
         name = _observed_header(request)
-        value = request.headers[name] = _ObservedHeader(_text(request.headers[name]))
+        value = request.headers[name] = _ObservedHeader(header_text(request.headers[name]))
         value.exchange = self
 
     def on_send(self) -> str | None:
