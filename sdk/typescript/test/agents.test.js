@@ -26,9 +26,9 @@ function describeVectors(title, file, check) {
 
 function ledgerOf({ attempt, history, allow_unapplied = true }, job = "job") {
   const entries = history.map(({ tool, ...entry }, at) => ({
-    ...entry,
     number: at + 1,
     order: at + 1,
+    ...entry,
     arguments: `${tool.name} ${entry.arguments}`,
     tool: { conversation: "", reply: "", ...tool, arguments: entry.name },
   }));
@@ -56,7 +56,7 @@ function refusalOf(finishing, ...input) {
   }
 }
 
-function stateOf({ told = {}, read = [], held = [], waiting = [] }, { records }) {
+function stateOf({ told = {}, read = [], held = [], waiting = [], started = [] }, { records }) {
   const state = new AttemptState();
   for (const record of records) {
     if (record.step in told) state.told.add(toldReceipt(record, told[record.step]));
@@ -64,11 +64,12 @@ function stateOf({ told = {}, read = [], held = [], waiting = [] }, { records })
   }
   for (const name of held) state.noteHeld(callOf({ arguments: name }));
   for (const name of waiting) state.waiting.add(callOf({ arguments: name }));
+  for (const name of started) state.noteStart(callOf({ arguments: name }));
   return state;
 }
 
-function conflict(name = "a", resource = "doc/1") {
-  const tool = { name: "save", reply: `${name}#0;failure=stale;on=${tag(resource)};at=pin` };
+function conflict(name = "a", resource = "doc/1", label = "failure=stale;at=pin") {
+  const tool = { name: "save", reply: `${name}#0;${label};on=${tag(resource)}` };
   return { name, arguments: name, outcome: "not_done", called_in: 1, tool };
 }
 
@@ -80,7 +81,8 @@ function directReads(resources = []) {
 }
 
 describeVectors("the decision about a writing call", "tool-calls", (vector) => {
-  const seen = ledgerOf(vector, vector.seen_in).records.filter(({ step }) => vector.seen?.includes(step));
+  const earlier = { ...vector, history: vector.seen_history ?? vector.history };
+  const seen = ledgerOf(earlier, vector.seen_in).records.filter(({ step }) => vector.seen?.includes(step));
   const call = callOf(
     vector.call,
     seen.map(({ receipt }) => receipt),
@@ -88,7 +90,10 @@ describeVectors("the decision about a writing call", "tool-calls", (vector) => {
   const state = new AttemptState();
   for (const id of vector.without_effect ?? []) state.withoutEffect.add(id);
 
-  const decision = decideWrite(ledgerOf(vector), call, ["save", "add"], state);
+  if ("may_delegate" in vector)
+    assert.equal(ledgerOf(vector).hasSeenWrites(call, { isDelegation: true }), vector.may_delegate);
+
+  const decision = decideWrite(ledgerOf(vector), call, vector.guarded ?? ["save", "add"], state);
   if (vector.decision === "resolve") assert.match(decision.message, /ringfence job resolve/);
   else assert.deepEqual([decision.action, decision.record?.step], [vector.decision, vector.step]);
 });
@@ -103,6 +108,8 @@ describeVectors("the calls that block a job", "finishing", async (vector) => {
   const ledger = ledgerOf(vector);
   const rows = ledger.openCalls().map((each) => rowOf(each, new Map(Object.entries(vector.requests ?? {}))));
   assert.deepEqual(Object.fromEntries(rows.map(({ record, state }) => [record.step, state])), vector.states);
+  const parts = rows.map(({ record }) => [...record.parts.keys()]);
+  if (vector.parts) assert.deepEqual(parts, vector.parts);
   assert.ok(hold([], new Map(), rows, new Versions()).includes(vector.notice ?? ""));
 
   const Rule = vector.allow_unapplied === false ? SupersededFinishing : Finishing;
@@ -111,6 +118,8 @@ describeVectors("the calls that block a job", "finishing", async (vector) => {
   assert.deepEqual(error?.calls.map((each) => each.arguments) ?? [], vector.blocking);
   assert.deepEqual(error?.approvals ?? [], vector.approvals);
   if (vector.advice) assert.ok(error.message.includes(vector.advice), error.message);
+  const given = error?.calls.map(({ status = null, approval = null }) => [status, approval]);
+  if (vector.details) assert.deepEqual(given, vector.details);
   if (!vector.unapplied) return;
 
   const details = ({ state, laterWrites }) =>
@@ -134,8 +143,12 @@ describeVectors(
 );
 
 describeVectors("the reads that clear a conflict", "conflicts", ({ resources, reads, ...vector }) => {
-  const [ledger, conflicts] = [ledgerOf({ attempt: 1, history: [conflict()] }), new Conflicts()];
-  if (vector.is_repeated) conflicts.noteEarlier(ledgerOf({ attempt: 2, history: [conflict()] }));
+  const { attempt = 1, earlier } = vector;
+  const [ledger, conflicts] = [ledgerOf({ attempt, history: [conflict()] }), new Conflicts()];
+  if (earlier) {
+    const history = [conflict("a", "doc/1", earlier.label), conflict("b", "doc/9")];
+    conflicts.noteEarlier(ledgerOf({ attempt: earlier.attempt, history }));
+  }
   conflicts.noteOpen(ledger);
   const [record] = ledger.records;
   if (resources)
@@ -182,6 +195,13 @@ it("a retry is advised only if its lookup can settle the write", () => {
   assert.match(unknownWrite(ledger, { ...unknown, operation: "op_1" }, state).message, /job resolve/);
   state.noteUnknown(ledgerOf({ attempt: 2, history: [entry] }));
   assert.match(unknownWrite(ledger, unknown, state).message, /job resolve/);
+});
+
+it("a call that runs again must declare again that it had no effect", () => {
+  const state = new AttemptState();
+  state.withoutEffect.add("a#0").add("b#0");
+  state.noteStart(callOf({ arguments: "a", id: "a#0" }));
+  assert.deepEqual([...state.withoutEffect], ["b#0"]);
 });
 
 it("a hold has a limited size", () => {

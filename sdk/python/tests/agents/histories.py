@@ -14,7 +14,7 @@ def ledger_of(case: Json, job: str = "job") -> Ledger:
     for number, entry in enumerate(case["history"], 1):
         tool = entry["tool"] | {"arguments": f'"{entry["name"]}"'}
         fields = {"tool": tool, "arguments": digest_of([tool["name"], entry["arguments"]])}
-        history.append(Entry.parse(entry | fields | {"number": number, "order": number, "key": ""}))
+        history.append(Entry.parse({"number": number, "order": number, "key": ""} | entry | fields))
     return (Ledger if case.get("allow_unapplied", True) else SupersededLedger)(job, case["attempt"], history)
 
 

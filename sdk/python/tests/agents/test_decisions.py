@@ -6,23 +6,27 @@ import pytest
 from ringfence.agents import _texts
 from ringfence.agents._decisions import AttemptState, Decision, Roles, decide_write, unknown_write
 from ringfence.agents._failures import kind_of
+from ringfence.agents._ledger import read_receipt, read_windows
 from ringfence.agents._versions import Versions
 
 from ..support import vectors
 from .histories import call_of, ledger_of
 
-ROLES = Roles(reads=[], delegates=[], guarded=["save", "add"])
-
 
 @pytest.mark.parametrize("case", vectors("tool-calls"), ids=lambda case: case["name"])
 def test_the_decision_about_a_writing_call(case):
-    seen = ledger_of(case, case.get("seen_in", "job")).records
+    earlier = case | {"history": case.get("seen_history", case["history"])}
+    seen = ledger_of(earlier, case.get("seen_in", "job")).records
     call = call_of(
         **case["call"], receipts=[each.receipt for each in seen if each.step in case.get("seen", ())]
     )
     state = AttemptState(without_effect=set(case.get("without_effect", ())))
+    roles = Roles(reads=[], delegates=[], guarded=case.get("guarded", ["save", "add"]))
 
-    decision = decide_write(ledger_of(case), call, ROLES, state)
+    if "may_delegate" in case:
+        assert ledger_of(case).has_seen_writes(call, is_delegation=True) == case["may_delegate"]
+
+    decision = decide_write(ledger_of(case), call, roles, state)
     if case["decision"] == "resolve":
         assert not isinstance(decision, Decision) and "ringfence job resolve" in str(decision)
     else:
@@ -30,6 +34,23 @@ def test_the_decision_about_a_writing_call(case):
             case["decision"],
             case.get("step"),
         )
+
+
+def test_a_tool_writes_unless_it_has_another_role():
+    roles = Roles(reads=["get"], delegates=["ask"], guarded=False)
+    assert list(filter(roles.writes, ["get", "ask", "save"])) == ["save"]
+
+
+def test_a_call_that_runs_again_must_declare_again_that_it_had_no_effect():
+    state = AttemptState(without_effect={"a#0", "b#0"})
+    state.note_start(call_of("a", "a#0"))
+    assert state.without_effect == {"b#0"}
+
+
+def test_a_conversation_has_only_its_own_read_windows():
+    own = [read_receipt("job", "", 10, 11), read_receipt("job", "", 2, 3)]
+    others = [read_receipt("job", "billing/", 4, 5), read_receipt("another job", "", 6, 7)]
+    assert read_windows("job", call_of("a", receipts=own + others)) == [(2, 3), (10, 11)]
 
 
 @pytest.mark.parametrize("case", vectors("write-failures"), ids=lambda case: case["name"])

@@ -52,6 +52,8 @@ def state_of(case, ledger):
     for name in case.get("held", ()):
         state.note_held(call_of(name))
     state.waiting = {(call.id, call.digest): call for call in map(call_of, case.get("waiting", ()))}
+    for name in case.get("started", ()):
+        state.note_start(call_of(name))
     return state
 
 
@@ -61,6 +63,8 @@ def test_the_calls_that_block_a_job(case):
     requests = {operation: Request(**each) for operation, each in case.get("requests", {}).items()}
     rows = [row_of(each, requests) for each in ledger.open_calls()]
     assert {each.record.step: each.state for each in rows} == case["states"]
+    if "parts" in case:
+        assert [list(each.record.parts) for each in rows] == case["parts"]
     assert case.get("notice", "") in _texts.hold([], {}, rows, Versions())
 
     rule = Finishing if case.get("allow_unapplied", True) else SupersededFinishing
@@ -69,6 +73,8 @@ def test_the_calls_that_block_a_job(case):
     assert [name_of(each) for each in (error.calls if error else ())] == case["blocking"]
     assert (error.approvals if error else []) == case["approvals"]
     assert case.get("advice", "") in str(error)
+    if "details" in case:
+        assert [[each.status, each.approval] for each in error.calls] == case["details"]
     if "unapplied" in case:
         assert list(map(describe, block(finishing.unapplied(ledger, rows, subjects_of)))) == case["unapplied"]
 
@@ -79,8 +85,8 @@ def test_the_state_of_a_request_for_approval(case):
     assert request_of(case["operation"], case.get("approval")) == Request(case["state"], approval)
 
 
-def conflict(name="a", resource="doc/1"):
-    reply = f"{name}#0;failure=stale;on={tag(resource)};at=pin"
+def conflict(name="a", resource="doc/1", label="failure=stale;at=pin"):
+    reply = f"{name}#0;{label};on={tag(resource)}"
     tool = {"name": "save", "reply": reply}
     return {"name": name, "arguments": name, "outcome": "not_done", "called_in": 1, "tool": tool}
 
@@ -91,9 +97,10 @@ def direct_reads(resources):
 
 @cases("conflicts")
 def test_the_reads_that_clear_a_conflict(case):
-    ledger, conflicts = ledger_of({"attempt": 1, "history": [conflict()]}), Conflicts()
-    if case.get("is_repeated"):
-        conflicts.note_earlier(ledger_of({"attempt": 2, "history": [conflict()]}))
+    ledger, conflicts = ledger_of({"attempt": case.get("attempt", 1), "history": [conflict()]}), Conflicts()
+    if earlier := case.get("earlier"):
+        history = [conflict(label=earlier["label"]), conflict("b", "doc/9")]
+        conflicts.note_earlier(ledger_of({"attempt": earlier["attempt"], "history": history}))
     conflicts.note_open(ledger)
     [record] = ledger.records
     if "resources" in case:

@@ -11,7 +11,7 @@ from ringfence._request.exchange import identity_of
 from ringfence._request.responses import READ_POSITION
 from ringfence.agents._label import Label
 from ringfence.agents._position_header import FOREIGN, PositionHeader
-from ringfence.agents._positions import Positions
+from ringfence.agents._positions import Positions, read_receipts, service_of, without_writer
 from ringfence.agents._write_positions import WritePositions
 
 from ..support import URL, response, vectors
@@ -64,6 +64,64 @@ def test_only_a_conversations_own_write_gives_it_a_writer(received, is_replay, i
     call = WritePositions(positions(), is_repetition=is_repetition)
     receipts = call.receipts_of("shop", header(), header(received), is_replay)
     assert str(positions(receipts).header("shop")) == expand(following)
+
+
+def test_the_receipts_of_a_read_restore_its_positions():
+    receipts = read_receipts("shop", header("A1,doc/1=A2"))
+    assert str(positions(receipts).header("shop")) == expand("A1,doc/1=A2")
+
+
+def test_only_a_position_of_a_new_epoch_is_new():
+    assert positions(["p,shop,A1"]).of_new_epochs([expand("A2"), expand("B1")]) == [expand("B1")]
+
+
+def test_positions_are_passed_on_without_becoming_newer():
+    seen = positions(["p,shop,A1", "p,shop,A2,doc/1"])
+    assert str(positions(seen.report()).header("shop")) == expand("A1")
+    assert str(positions(seen.carried() + seen.direct_receipts()).header("shop")) == expand("A1,doc/1=A2")
+    assert not positions(seen.direct_receipts()).header("shop").general
+    assert not Positions("another job", seen.carried()).header("shop").general
+
+
+def test_another_conversation_does_not_get_the_writer():
+    assert without_writer(["p,shop,A1", "i,job,shop,W1"]) == ["p,shop,A1"]
+
+
+def test_a_repetition_keeps_the_pin_of_the_call_that_it_repeats():
+    earlier = positions(["p,shop,A1"]).pin()
+    assert WritePositions(positions(["p,shop,A2"]), earlier).pin == earlier
+
+
+@pytest.mark.parametrize(("is_whole_origin", "following"), [(False, "A2,writer=W1"), (True, "")])
+def test_a_write_passes_on_only_the_positions_of_its_service(is_whole_origin, following):
+    call = WritePositions(positions(["p,shop,A2", "p,shop,A1", "i,fd45ec28ee,shop,W1"]))
+    _, receipts = call.choose("shop", "step", header(), is_whole_origin)
+    assert str(positions(receipts).header("shop")) == expand(following)
+
+
+@pytest.mark.parametrize(("service", "receipts"), [("shop", []), ("bank", ["p,,A2"])])
+def test_the_position_of_a_response_does_not_count_as_a_read_of_its_service(service, receipts):
+    call = WritePositions(positions(["p,shop,A1"]))
+    received = call.receipts_of(service, header("A1,writer=W1"), header("A2,writer=W1"), is_replay=False)
+    assert received == list(map(expand, receipts))
+
+
+@pytest.mark.parametrize(
+    ("url", "is_same_origin", "is_same_upstream"),
+    [
+        ("http://a.test/shop/2/notes", True, True),
+        ("http://a.test/chop/1", True, False),
+        ("http://b.test/shop/1", False, False),
+        ("https://a.test/shop/1", False, False),
+    ],
+)
+def test_a_service_is_an_origin_or_an_upstream_of_a_gateway(url, is_same_origin, is_same_upstream):
+    assert (service_of(url, False) == service_of("http://a.test/shop/1", False)) == is_same_origin
+    assert (service_of(url, True) == service_of("http://a.test/shop/1", True)) == is_same_upstream
+
+
+def test_the_host_header_selects_an_upstream():
+    assert service_of(URL, True, "shop.test") != service_of(URL, True, "bank.test")
 
 
 def test_a_position_is_a_stale_condition_but_no_part_of_an_identity_or_a_route():
