@@ -8,9 +8,13 @@
 -- positions sort by age. Each AGE is the distance from the snapshot's `xmax` to a transaction that was in progress.
 --
 -- The header `Ringfence-Read-Position` is a list of these items:
---   POSITION            Applies to every resource that has none of its own.
---   RESOURCE=POSITION   From a direct read, which has shown all of the resource.
---   writer=ID           The writer whose own changes do not conflict.
+--   POSITION                    Applies to every resource that has none of its own.
+--   RESOURCE=POSITION           From a direct read, which has shown all of the resource.
+--   RESOURCE;VERSION=POSITION   The version of that read. The position ties it to the read and to its epoch.
+--   writer=ID                   The writer whose own changes do not conflict.
+--
+-- A position can miss a change that its read has shown, as it does beside many open transactions. A version depends on no snapshot, so a
+-- resource that still has the version of its direct read does not conflict. If the version differs, the position decides.
 --
 -- A write adds these to the settings of section 10:
 --   ringfence.writer             The ID for its change records. While it is set, nothing is compacted, which would drop that ID.
@@ -101,6 +105,15 @@ BEGIN
         (SELECT string_agg('-' || to_hex(first_unseen - id), '' ORDER BY id) FROM unnest(running) AS id));
 END $$;
 
+-- Returns the header for a direct read that starts now. It has no version if the resource certainly has no row.
+-- One statement takes both values, because a version from before a failover must not get a position from after it.
+CREATE FUNCTION ringfence.direct_read(resource text) RETURNS text LANGUAGE plpgsql STABLE STRICT AS $$
+DECLARE
+    read_position text := ringfence.read_position();
+BEGIN
+    RETURN concat_ws(',', resource || '=' || read_position, resource || ';' || ringfence.version(resource) || '=' || read_position);
+END $$;
+
 -- Returns the snapshot of a position, or null if the position is not from the past of this epoch.
 CREATE FUNCTION ringfence.snapshot_of(read_position text, epoch text) RETURNS txid_snapshot LANGUAGE plpgsql STABLE STRICT AS $$
 DECLARE
@@ -118,12 +131,13 @@ BEGIN
     RETURN format('%s:%s:%s', first_running, first_unseen, array_to_string(running, ','));
 END $$;
 
--- Splits a header into its items. `kind` is `general`, `direct`, `writer`, or null for an invalid item.
+-- Splits a header into its items. `kind` is `general`, `direct`, `version`, `writer`, or null for an invalid item.
 CREATE FUNCTION ringfence.position_items(header text) RETURNS TABLE (kind text, resource text, value text, ordinal bigint)
 LANGUAGE sql IMMUTABLE AS $$
     SELECT CASE
             WHEN item ~ '^writer=[0-9a-f]{32}$' THEN 'writer'
-            WHEN item !~ '^([A-Za-z0-9._:@+~/-]+=)?[0-9a-f]{20}[.][0-9a-f]{13}(-[0-9a-f]{1,8}){0,8}$' THEN NULL
+            WHEN item !~ '^([A-Za-z0-9._:@+~/-]+(;[0-9]{1,19})?=)?[0-9a-f]{20}[.][0-9a-f]{13}(-[0-9a-f]{1,8}){0,8}$' THEN NULL
+            WHEN strpos(item, ';') > 0 THEN 'version'
             WHEN strpos(item, '=') > 0 THEN 'direct'
             ELSE 'general' END,
         split_part(item, '=', 1), substr(item, strpos(item, '=') + 1), ordinal
@@ -143,12 +157,40 @@ BEGIN
 
     WITH items AS (SELECT kind, resource, value COLLATE "C" AS value, ordinal FROM ringfence.position_items(header))
     SELECT
-        ARRAY(SELECT min(value) FROM items WHERE kind = (SELECT max(kind) FROM items WHERE kind <> 'writer')
+        ARRAY(SELECT min(value) FROM items WHERE kind = (SELECT max(kind) FROM items WHERE kind IN ('general', 'direct'))
             GROUP BY split_part(value, '.', 1) ORDER BY 1 LIMIT 2),
         (SELECT jsonb_object_agg(resource, value ORDER BY value DESC) FROM items WHERE kind = 'direct'),
         (SELECT value FROM items WHERE kind = 'writer' ORDER BY ordinal LIMIT 1),
         (SELECT count(*) = count(kind) AND count(*) FILTER (WHERE kind = 'direct') <= 64 FROM items)
     INTO general, direct, writer, is_valid;
+END $$;
+
+-- Maps resources to the versions of their direct reads. `direct` is from `parse_positions`. A client that has limited a read to an older
+-- position has thereby voided its version.
+CREATE FUNCTION ringfence.read_versions(header text, direct jsonb) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE SET jit = off AS $$
+BEGIN
+    RETURN (SELECT coalesce(jsonb_object_agg(name, version), '{}') FROM (
+        SELECT name, min(version) AS version
+        FROM ringfence.position_items(header), split_part(resource, ';', 1) AS name, split_part(resource, ';', 2) AS version
+        WHERE kind = 'version' GROUP BY name HAVING min(version) = max(version) AND bool_or(value = direct->>name)) AS agreed);
+END $$;
+
+-- Adds `matched` to an attempt whose `If-Match` has passed the admission: the `resource`, its admitted `version`, and the `present` one
+-- without the write's own change. `lack_of_read` takes that for a read if there is no position.
+CREATE FUNCTION ringfence.with_match(attempt jsonb, verdict jsonb, is_admitted boolean) RETURNS jsonb LANGUAGE plpgsql AS $$
+DECLARE
+    present bigint := verdict->>'version';
+BEGIN
+    IF present IS NULL OR attempt #>> '{expected_versions,0}' IS NULL THEN
+        RETURN attempt - 'matched';
+    END IF;
+
+    IF is_admitted THEN
+        present := (ringfence.sum_changes(verdict->>'subject', ARRAY(SELECT jsonb_array_elements_text(verdict->'families')))).version
+            - (current_setting('ringfence.subject_state') <> '')::integer;
+    END IF;
+    RETURN attempt || jsonb_build_object('matched',
+        jsonb_build_object('resource', verdict->'subject', 'version', verdict->'version', 'present', present));
 END $$;
 
 -- Returns whether an attempt's route checks positions. A missing member counts as false.
@@ -184,7 +226,10 @@ BEGIN
                 format('%s has no version; remove `If-Match`, and send `Ringfence-Read-Position`', attempt->>'resource')));
         END IF;
 
-        IF verdict->>'version' IS NOT NULL AND attempt->>'check_positions' = 'direct' AND sent.direct->>subject IS NULL THEN
+        attempt := ringfence.with_match(attempt, verdict, is_admitted => false);
+        IF verdict->>'version' IS NOT NULL AND attempt->>'check_positions' = 'direct' AND sent.direct->>subject IS NULL
+            AND NOT (attempt ? 'matched' AND sent.general = '{}')
+        THEN
             RETURN ringfence.conflict_rejection('precondition_required', ARRAY[subject], 'this route needs a direct read of %s');
         END IF;
         IF verdict->>'version' IS NOT NULL AND attempt->>'action' <> 'create' THEN
@@ -195,6 +240,7 @@ BEGIN
     END IF;
 
     -- The response must not advance the caller's position, because it shows nothing of the other resources that the caller has read.
+    -- It has no version either, which would cover a change that this write has disregarded.
     sent.writer := coalesce(sent.writer, replace(gen_random_uuid()::text, '-', ''));
     RETURN coalesce(rejection, verdict || jsonb_build_object('writer', sent.writer, 'snapshot', txid_current_snapshot()::text,
         'position', concat_ws(',', coalesce(nullif(array_to_string(sent.general, ','), ''), ringfence.read_position()),
@@ -239,6 +285,7 @@ BEGIN
         PERFORM ringfence.notice_layouts();
     END IF;
 
+    state := jsonb_set(state, '{attempt}', ringfence.with_match(state->'attempt', state->'verdict', is_admitted => true));
     IF state #> '{attempt,disregards_independent}' = 'true' THEN
         RETURN ringfence.check_independent(state, written);
     END IF;
@@ -279,11 +326,22 @@ BEGIN
 END $$;
 
 -- Returns a rejection unless the caller has seen the present state of these resources, and had seen it when it requested its approval.
+--
+-- Beside a position, `If-Match` excuses nothing, because a tool may just have fetched an ETag whose content its model has not seen.
 CREATE FUNCTION ringfence.lack_of_read(attempt jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     disregards boolean := coalesce(attempt->'disregards_independent' = 'true', false);
     result record := ringfence.find_conflicts(attempt->>'positions', written, disregards);
+    matched text := attempt #>> '{matched,resource}';
+    has_changed boolean := attempt #> '{matched,present}' <> attempt #> '{matched,version}';
 BEGIN
+    IF NOT result.has_position AND matched = ANY (result.resources) THEN
+        IF has_changed THEN
+            RETURN ringfence.stale_version(matched, (attempt #>> '{matched,present}')::bigint);
+        END IF;
+        result.resources := array_remove(result.resources, matched);
+    END IF;
+
     IF result.resources <> '{}' AND NOT result.has_position THEN
         RETURN ringfence.conflict_rejection('precondition_required', result.resources,
             'the write changes %s, but has no `Ringfence-Read-Position` from a read');
@@ -294,6 +352,16 @@ BEGIN
     END IF;
 
     result := ringfence.find_conflicts(attempt #>> '{approval,read_positions}', written, disregards);
+    -- An approval that names no version would also fit a write that has read a change from during the wait.
+    IF NOT result.has_position AND matched = ANY (result.resources)
+        AND trim('"' FROM attempt #>> '{approval,expected_version}') = attempt #>> '{matched,version}'
+    THEN
+        IF has_changed THEN
+            RETURN ringfence.stale_version(matched, (attempt #>> '{matched,present}')::bigint);
+        END IF;
+        result.resources := array_remove(result.resources, matched);
+    END IF;
+
     IF result.resources = '{}' THEN
         RETURN NULL;
     ELSIF result.has_position THEN
@@ -301,7 +369,8 @@ BEGIN
             '%s changed after the read on which the approval is based, so the write needs a new approval');
     END IF;
     RETURN ringfence.refusal('approval_mismatch', jsonb_build_object('what', 'the version', 'detail',
-        'the approval has no read positions; request a new one with the write''s `Ringfence-Read-Position` in `read_positions`'));
+        'the approval has no read positions; request a new one with the write''s `Ringfence-Read-Position` in `read_positions`, '
+        'or for a write with only `If-Match`, with that version in `expected_version`'));
 END $$;
 
 -- Returns the resources that conflict with the positions in a header. It stops at 65, which is more than a caller can read directly.
@@ -315,6 +384,7 @@ DECLARE
     snapshot txid_snapshot;
     item ringfence.written_resource;
     conflicts boolean;
+    versions jsonb;
 BEGIN
     resources := '{}';
     has_position := coalesce(sent.general <> '{}', false);
@@ -330,6 +400,12 @@ BEGIN
             -- A record of the whole family spares an unused ID, because the caller cannot read one that the server has yet to choose.
             conflicts := ringfence.has_unseen_change(item.resource, snapshot, sent.writer::uuid, disregards_independent AND NOT item.sets_independent)
                 OR (ringfence.has_unseen_change(item.family, snapshot, NULL, false) AND ringfence.has_existed(item));
+
+            -- Most writes have no conflict, and are spared the versions.
+            IF conflicts AND sent.direct ? item.resource THEN
+                versions := coalesce(versions, ringfence.read_versions(header, sent.direct));
+                conflicts := NOT ringfence.is_at_version(item, versions->>item.resource);
+            END IF;
         END IF;
 
         IF conflicts AND item.resource <> ALL (resources) THEN
@@ -337,6 +413,31 @@ BEGIN
             EXIT WHEN cardinality(resources) > 64;
         END IF;
     END LOOP;
+END $$;
+
+-- Returns whether a resource is at a version, apart from the changes of this transaction's writes. A sum or a new layout that this
+-- transaction has recorded has no writer and counts, because it stands for the changes of others.
+CREATE FUNCTION ringfence.is_at_version(item ringfence.written_resource, version text) RETURNS boolean
+LANGUAGE plpgsql STABLE SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    own_id bigint := txid_current_if_assigned();
+    own_writer uuid := nullif(current_setting('ringfence.writer', true), '');
+    families text[];
+    own_weight bigint;
+BEGIN
+    IF version IS NULL THEN
+        RETURN false;
+    END IF;
+
+    -- If another template hides the row's own, the version does not count a `TRUNCATE` of its table.
+    families := (ringfence.tables_of(item.resource)).families;
+    IF (item.family = ANY (families)) IS NOT TRUE THEN
+        RETURN false;
+    END IF;
+
+    own_weight := (SELECT coalesce(sum(weight), 0) FROM ringfence.changes
+        WHERE resource = item.resource AND transaction_id = own_id AND writer = own_writer);
+    RETURN ((ringfence.sum_changes(item.resource, families)).version - own_weight)::text = version;
 END $$;
 
 -- Returns whether a resource had a row or a change record before this transaction.

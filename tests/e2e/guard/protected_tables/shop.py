@@ -25,6 +25,11 @@ def position(database: psycopg.Connection) -> str:
     return str(value(database, "SELECT ringfence.read_position()"))
 
 
+def direct_read(database: psycopg.Connection, resource: str) -> str:
+    [(header,)] = database.execute("SELECT ringfence.direct_read(%s)", [resource])
+    return str(header)
+
+
 def checked(*items: str, **fields: Any) -> Json:
     """Return an attempt with these header items. By default, its route names no row."""
     attempt = grant_for("product/**", "offer/**").attempt(compare=True, check_positions=True)

@@ -10,8 +10,8 @@ import pytest
 from guard.sql.grants import observe
 from guard.sql.support import value
 
-from .shop import SHOP, STALE, checked, position
-from .support import CONCLUDE, OK, admit, grant_for, transaction
+from .shop import SHOP, STALE, checked, direct_read, position
+from .support import CONCLUDE, OK, admit, grant_for, transaction, version
 
 CELLS = """SELECT 'product/' || id, 'price', price FROM products
     UNION ALL SELECT 'product/' || id, 'quantity', quantity FROM products
@@ -30,14 +30,44 @@ WRITES = {
         INSERT INTO stock VALUES ({id}, {new}) ON CONFLICT DO NOTHING""",
 }
 COMPACT = "SELECT ringfence.compact('product/{id}'), ringfence.compact('product/{id}', independent => true)"
+# A standby lacks the last commit of each product, and a person's next edit reuses its version.
+FAILOVER = """WITH edited AS (UPDATE products SET price = {new} RETURNING id)
+        INSERT INTO ringfence.changes SELECT 'product/' || id, -1, txid_current() FROM edited;
+    UPDATE ringfence.last_recovery SET noticed_unix_ms = noticed_unix_ms + 1"""
+# One more than a position lists.
+SLOW_TRANSACTIONS = 9
 
 
 def cells(database):
     return {(resource, column): content for resource, column, content in database.execute(CELLS)}
 
 
+def cells_of(database, resource):
+    return {key: content for key, content in cells(database).items() if key[0] == resource}
+
+
+class Conversation:
+    def __init__(self, *items):
+        self.items = items
+        self.direct, self.versions = {}, {}
+        # Only the checker uses these: what the model knows, and the cells as each direct read began.
+        self.known, self.before_read = {}, {}
+
+    def apply(self, header):
+        for item in header.split(","):
+            resource, _, seen = item.partition("=")[0].partition(";")
+            if seen:
+                self.versions[resource] = (seen, item)
+
+    def header(self):
+        return ",".join([*self.items, *self.direct.values(), *(item for _, item in self.versions.values())])
+
+
 class History:
+    """Every second seed has slow transactions, and every fourth has failovers instead of `If-Match`."""
+
     def __init__(self, seed, connect):
+        self.has_slow_transactions, self.has_failovers = seed % 2 == 1, seed % 4 == 2
         self.random, self.connect, self.values = random.Random(seed), connect, itertools.count(100)
         self.observer, self.counts = connect(), Counter()
         self.observer.execute(SHOP)
@@ -58,35 +88,79 @@ class History:
                 yield from range(self.random.choice([0, 1, 6]))
             yield from range(3)
 
+    def slow_writers(self, rounds):
+        sessions = [self.session() for _ in range(SLOW_TRANSACTIONS)]
+        for _ in range(rounds):
+            for database in sessions:
+                database.execute("BEGIN; SELECT txid_current()")
+            yield from range(60)
+            for database in sessions:
+                database.execute("COMMIT")
+
+    def failovers(self, times):
+        database = self.session()
+        for _ in range(times):
+            yield from range(20)
+            with transaction(database):
+                database.execute(FAILOVER.format(new=next(self.values)))
+
     def agent(self, conversations):
         database = self.session()
         for _ in range(conversations):
-            header = {"list": position(database), "writer": f"writer={next(self.values):032x}"}
+            caller = Conversation(position(database), f"writer={next(self.values):032x}")
             yield
-            known = cells(database)
+            caller.known = cells(database)
+            row = self.random.randint(1, 4)
             for _ in range(4):
-                yield from self.finish_write(database, header, known)
+                row = self.random.choice([row, self.random.randint(1, 4)])
+                yield from self.finish_write(database, caller, row)
 
-    def finish_write(self, database, header, known):
-        kind, row = self.random.choice(list(WRITES)), self.random.randint(1, 4)
+    def read(self, database, caller, resource):
+        header = direct_read(database, resource)
+        caller.direct[resource], caller.before_read[resource] = (
+            header.split(",")[0],
+            cells_of(database, resource),
+        )
+        caller.versions.pop(resource, None)
+        caller.apply(header)
+        yield
+        present = cells(database)
+        caller.known |= {key: present.get(key) for key in caller.known | present if key[0] == resource}
+
+    def preconditions(self, database, caller, resource, source):
+        """A plain client sends only the ETag of its read. A writing tool can fetch the present one itself."""
+        if source == "alone" and resource in caller.versions:
+            return {"positions": "", "expected_versions": [caller.versions[resource][0]]}
+        fetched = version(database, resource) if source == "fetched" else None
+        return {"positions": caller.header(), "expected_versions": fetched and [str(fetched)]}
+
+    def finish_write(self, database, caller, row):
+        kind = self.random.choice([*WRITES, "price", "sale"])
         script = WRITES[kind].format(id=row, new=next(self.values))
-        resource = self.random.choice(["product", f"product/{row}"])
+        resource = self.random.choice(["product", f"product/{row}", f"product/{row}"])
         attempt = checked(resource=resource, disregards_independent=kind in ("price", "bulk"))
+
+        # An ETag has no epoch, and covers no other resource.
+        has_etag = resource != "product" and kind in ("price", "sale", "nested") and not self.has_failovers
+        source = self.random.choice(["", "alone", "fetched"]) if has_etag else ""
+        if source == "alone" or self.random.random() < 0.3:
+            yield from self.read(database, caller, f"product/{row}")
 
         while True:
             yield
-            attempt["positions"] = ",".join(header.values())
-            result = yield from self.send(database, attempt, script, known)
+            attempt |= self.preconditions(database, caller, resource, source)
+            result = yield from self.send(database, attempt, script, caller)
             self.counts[result["outcome"]] += 1
             if result["outcome"] == OK:
                 break
             assert result["outcome"] in (STALE, "busy"), result
 
             for named in result.get("resources", []):
-                header[named] = f"{named}={position(database)}"
-                yield
-                present = cells(database)
-                known |= {key: present.get(key) for key in known | present if key[0] == named}
+                before = caller.before_read.get(named)
+                is_unchanged = bool(before) and before == cells_of(database, named)
+                self.counts["needless"] += is_unchanged and not self.has_failovers
+            for named in result.get("resources", [resource] if result["outcome"] == STALE else []):
+                yield from self.read(database, caller, named)
 
         # The response was lost. Later changes must not turn the retry into a conflict.
         yield
@@ -94,7 +168,7 @@ class History:
             assert admit(database, attempt)["verdict"] == "done"
         assert retry["outcome"] in (OK, "busy")
 
-    def send(self, database, attempt, script, known):
+    def send(self, database, attempt, script, caller):
         with transaction(database) as result:
             verdict = admit(database, attempt)
             yield
@@ -106,12 +180,18 @@ class History:
 
         if result["outcome"] == OK:
             written = {key: after.get(key) for key in before | after if before.get(key) != after.get(key)}
-            self.counts["lost"] += any(before.get(key) != known.get(key) for key in written)
-            known |= written
+            self.counts["lost"] += any(before.get(key) != caller.known.get(key) for key in written)
+            caller.known |= written
+            caller.apply(verdict["position"])
         return result
 
     def run(self):
         actors = [self.person(70), self.person(70), self.agent(6), self.agent(6)]
+        if self.has_slow_transactions:
+            actors.append(self.slow_writers(6))
+        if self.has_failovers:
+            actors.append(self.failovers(15))
+
         for _ in range(10_000):
             actor = self.random.choice(actors)
             if next(actor, StopIteration) is StopIteration:
@@ -121,10 +201,10 @@ class History:
         pytest.fail(f"an agent is stuck although people have stopped: {self.counts}")
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 100))])
+@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(n, marks=pytest.mark.long) for n in range(3, 100))])
 def test_no_unseen_change_is_lost_and_every_write_finishes(connect, seed):
     counts = History(seed, connect).run()
-    assert (counts["lost"], counts[OK]) == (0, 48) and counts[STALE] > 0
+    assert (counts["lost"], counts["needless"], counts[OK]) == (0, 0, 48) and counts[STALE] > 0
 
 
 @pytest.mark.long
@@ -136,22 +216,44 @@ def test_no_unseen_change_is_lost_and_every_write_finishes(connect, seed):
         ("has_unseen_change", " AND disregards_independent", ""),
         ("check_positions", "resource IS NOT NULL", "operation <> 'DELETE'"),
         ("compact", "max(id)", "min(id)"),
+        pytest.param("is_at_version", "version IS NULL", "true", id="no version excuses"),
+        pytest.param("is_at_version", "::text = version", " <= version::bigint + 1", id="late version"),
+        pytest.param(
+            "compare_reads",
+            "'writer=' ||",
+            "subject || ';' || (verdict->>'version')::bigint + 1 || '=' || (sent.direct->>subject), "
+            "'writer=' ||",
+            id="a write's version is a read",
+        ),
+        pytest.param(
+            "lack_of_read",
+            "NOT result.has_position AND matched = ANY (result.resources) THEN",
+            "matched = ANY (result.resources) THEN",
+            id="If-Match wins",
+        ),
+        pytest.param(
+            "find_conflicts",
+            "conflicts := ringfence.has_existed(item)",
+            "conflicts := ringfence.has_existed(item) AND NOT "
+            "ringfence.is_at_version(item, ringfence.read_versions(header, sent.direct)->>item.resource)",
+            id="a version outlives its epoch",
+        ),
     ],
 )
 def test_checker_finds_an_injected_bug(owner, connect, function, old, new):
     source = value(owner, f"SELECT pg_get_functiondef('ringfence.{function}'::regproc)")
     assert source.count(old) == 1
 
-    def loses_a_change(seed):
+    def has_a_fault(seed):
         sessions: list[psycopg.Connection] = []
         counts = History(seed, lambda: sessions.append(connect()) or sessions[-1]).run()
         for session in sessions:
             session.close()
         owner.execute("DROP TABLE products, stock, offers")
-        return counts["lost"]
+        return counts["lost"] or counts["needless"]
 
     owner.execute(source.replace(old, new))
     try:
-        assert any(map(loses_a_change, range(40)))
+        assert any(map(has_a_fault, range(40)))
     finally:
         owner.execute(source)

@@ -1,0 +1,188 @@
+"""Within one epoch, a resource that still has the version of its direct read does not conflict."""
+
+import pytest
+
+from .shop import SHOP, STALE, UNREAD, checked, direct_read, position
+from .support import OK, admit, guarded, transaction, version, write
+
+CHECK = "SELECT ringfence.check_so_far();"
+EDIT = "UPDATE products SET price = price + 1 WHERE id = 1;"
+SALE = "UPDATE products SET quantity = quantity - 1 WHERE id = 1;"
+SHELVE = "UPDATE stock SET shelf = shelf + 1 WHERE id = 1;"
+DELETE = "DELETE FROM products WHERE id = 1;"
+WRITER = "writer=" + "a" * 32
+on_both_routes = pytest.mark.parametrize("resource", ["product", "product/1"])
+
+
+@pytest.fixture(autouse=True)
+def shop(agent):
+    agent.execute(SHOP)
+
+
+@pytest.fixture
+def read(agent, person, connect):
+    """The direct read of an edited row, whose position misses the edit because of open transactions."""
+    for _ in range(9):
+        connect().execute("BEGIN; SELECT txid_current()")
+    person.execute(EDIT)
+    return direct_read(agent, "product/1")
+
+
+def outcome(agent, handler, *items, **fields):
+    return write(agent, checked(*items, **fields), handler)["outcome"]
+
+
+def if_match(agent):
+    return {"resource": "product/1", "expected_versions": [str(version(agent, "product/1"))]}
+
+
+def approved(attempt, statement):
+    attempt["grant"]["scopes"][0]["apr"] = ["*"]
+    if statement is None:
+        return attempt
+    operation = {"requested_by": "planner", "operation": attempt["key"], "exp": 2**40}
+    return attempt | {"approval": attempt | operation | statement}
+
+
+def test_direct_read_has_a_version_unless_the_row_is_absent(agent):
+    seen = position(agent)
+    assert (
+        direct_read(agent, "product/1") == f"product/1={seen},product/1;{version(agent, 'product/1')}={seen}"
+    )
+    assert direct_read(agent, "product/9") == f"product/9={seen}"
+
+
+@on_both_routes
+@pytest.mark.parametrize("handler", [EDIT, EDIT + CHECK + SHELVE + SALE + CHECK, DELETE + CHECK])
+def test_unchanged_version_excuses_a_conflict(agent, read, resource, handler):
+    assert outcome(agent, handler, read.split(",")[0], resource=resource) == STALE
+    assert outcome(agent, handler, read, resource=resource) == OK
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        SHELVE,
+        SALE,
+        DELETE + "INSERT INTO products VALUES (1)",
+        "TRUNCATE stock",
+        f"ALTER TABLE stock DISABLE TRIGGER USER; {SHELVE} ALTER TABLE stock ENABLE TRIGGER USER",
+        "SELECT ringfence.protect('stock', 'product/{id}', ignore => '{shelf}')",
+        "SELECT ringfence.skip_versions(); UPDATE ringfence.history SET version_floor = 0",
+    ],
+    ids=["part", "sale", "recreate", "truncate", "layout", "protect", "epoch"],
+)
+def test_version_excuses_no_later_change(agent, person, read, change):
+    person.execute(change)
+    assert outcome(agent, EDIT, read) == STALE
+    assert outcome(agent, EDIT, direct_read(agent, "product/1")) == OK
+
+
+@on_both_routes
+def test_change_during_the_handler_conflicts_at_the_next_check(agent, person, read, resource):
+    with guarded(agent, checked(read, resource=resource)) as result:
+        agent.execute(EDIT + CHECK)
+        person.execute(SHELVE)
+    assert result["outcome"] == STALE
+
+
+def test_compaction_keeps_the_excuse_and_makes_none(agent, person, read):
+    person.execute("SELECT ringfence.compact('product/1')")
+    with agent.transaction(force_rollback=True):
+        assert outcome(agent, EDIT, read) == OK
+
+    person.execute(SHELVE)
+    assert outcome(agent, "SELECT ringfence.compact('product/1');" + EDIT, read) == STALE
+
+
+def test_position_decides_if_the_version_differs(agent, person):
+    read = direct_read(agent, "product/1")
+    person.execute(SALE)
+    assert outcome(agent, EDIT, read, WRITER, disregards_independent=True) == OK
+    assert outcome(agent, SALE, read, WRITER) == STALE
+
+
+def test_version_counts_only_with_the_position_of_its_read(agent, person):
+    old = position(agent)
+    person.execute(EDIT)
+    direct, item = direct_read(agent, "product/1").split(",")
+
+    assert outcome(agent, EDIT, item) == UNREAD
+    assert outcome(agent, EDIT, old, item) == STALE
+    assert outcome(agent, EDIT, f"product/1={old}", direct, item) == STALE
+
+    tied = f"product/1={old},{item.split('=')[0]}={old}"
+    assert outcome(agent, EDIT, tied, f"product/1;1={old}") == STALE
+    assert outcome(agent, EDIT, tied, tied) == OK
+
+
+def test_versions_do_not_count_as_direct_reads_but_must_be_valid(agent):
+    seen = position(agent)
+    for item in (f"product/1;={seen}", f"product/1;x={seen}", f";1={seen}", f"product/1;1;1={seen}"):
+        assert outcome(agent, EDIT, seen, item) == "invalid_precondition"
+    assert outcome(agent, EDIT, *(f"offer/{n}={seen},offer/{n};1={seen}" for n in range(64))) == OK
+
+
+def test_response_of_a_write_has_no_version(agent, read):
+    with agent.transaction(force_rollback=True):
+        assert ";" not in admit(agent, checked(read, resource="product/1"))["position"]
+
+
+def test_approval_keeps_the_version_of_its_request(agent, person, read):
+    def send(header, statement):
+        return write(agent, approved(checked(header, resource="product/1"), statement), EDIT)["outcome"]
+
+    assert send(read, None) == "approval_required"
+    assert send(read, {"read_positions": read}) == OK
+    assert send(direct_read(agent, "product/1"), {"read_positions": read}) == STALE
+
+
+@pytest.mark.parametrize("check_positions", [True, "direct"])
+@pytest.mark.parametrize("header", [None, "", WRITER])
+def test_if_match_alone_is_the_read_of_the_routes_resource(agent, header, check_positions):
+    fields = if_match(agent) | {"positions": header, "check_positions": check_positions}
+    assert outcome(agent, EDIT + CHECK + SHELVE, **fields) == OK
+    assert outcome(agent, EDIT, **fields) == STALE
+
+
+def test_if_match_alone_is_no_read_of_other_resources(agent, person):
+    person.execute("INSERT INTO offers VALUES (7, 1)")
+    result = write(agent, checked(**if_match(agent)), DELETE)
+    assert (result["outcome"], result["resources"]) == (UNREAD, ["offer/7"])
+    assert outcome(agent, EDIT + "INSERT INTO offers VALUES (8, 1)", **if_match(agent)) == OK
+
+
+def test_if_match_alone_is_compared_at_every_check(agent, person):
+    with transaction(agent) as early, agent.transaction(force_rollback=True):
+        admit(agent, checked(**if_match(agent)))
+        person.execute(SHELVE)
+        agent.execute(EDIT + CHECK)
+
+    # A deferred trigger runs after the write has ended.
+    with transaction(agent) as late:
+        assert outcome(agent, EDIT, **if_match(agent)) == OK
+        person.execute(SHELVE)
+        agent.execute(SHELVE)
+    assert (early["outcome"], late["outcome"]) == (STALE, STALE)
+
+
+def test_if_match_excuses_nothing_beside_a_position(agent, person):
+    seen = position(agent)
+    person.execute(EDIT)
+    assert outcome(agent, EDIT, seen, **if_match(agent)) == STALE
+    assert outcome(agent, EDIT, position(agent), check_positions="direct", **if_match(agent)) == UNREAD
+
+
+def test_approval_for_if_match_alone_is_bound_to_that_version(agent, person):
+    def send(statement, *items):
+        return write(agent, approved(checked(*items, **if_match(agent)), statement), EDIT)["outcome"]
+
+    def request():
+        return {"expected_version": str(version(agent, "product/1"))}
+
+    assert (send(None), send({}), send(request())) == ("approval_required", "approval_mismatch", OK)
+    assert send(request() | {"read_positions": WRITER}, position(agent)) == OK
+
+    by_version, by_position = request(), {"read_positions": position(agent)}
+    person.execute(SHELVE)
+    assert (send(by_version), send(by_position)) == ("approval_mismatch", STALE)
