@@ -13,7 +13,7 @@ from pathlib import Path
 from harness import REPOSITORY, Binaries
 from harness.process import NO_SYSTEM_CAS, environment
 
-from .checker import activity, check
+from .checker import activity, check, check_log, damage
 from .run import run
 
 
@@ -24,6 +24,12 @@ def main() -> int:
     parser.add_argument("--directory", type=Path, help="new directory for the logs. Default: in target/chaos")
     parser.add_argument(
         "--dismiss", action="store_true", help="finish with `dismiss=is_refusal`, which earlier SDKs have too"
+    )
+    parser.add_argument(
+        "--nodes", type=int, choices=(1, 3), default=3, help="a sole node has no faults. Default: 3"
+    )
+    parser.add_argument(
+        "--unguarded", action="store_true", help="run without ringfence, and only count the damage"
     )
     options = parser.parse_args()
     directory = (options.directory or REPOSITORY / f"target/chaos/shop-{time.time_ns()}").absolute()
@@ -36,13 +42,16 @@ def main() -> int:
     os.environ.update(env)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
 
-    history = run(directory, binaries, options.seed, options.seconds, options.dismiss)
+    nodes = 0 if options.unguarded else options.nodes
+    history = run(directory, binaries, options.seed, options.seconds, options.dismiss, nodes)
     (directory / "history.json").write_text(json.dumps(asdict(history)))
-    print(", ".join(f"{name}: {count}" for name, count in activity(history).items()))
-    findings = check(history)
+    for counts in (activity(history), damage(history)):
+        print(", ".join(f"{name}: {count}" for name, count in counts.items()))
+
+    findings = list(check_log(history)) if options.unguarded else check(history)
     for name, description in findings:
         print(f"FAILED, {name}: {description}")
-    if not findings:
+    if not (findings or options.unguarded):
         print("passed")
     return 1 if findings else 0
 

@@ -3,7 +3,7 @@
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import combinations, pairwise
+from itertools import pairwise
 from typing import Any
 
 from .journal import Event
@@ -22,6 +22,7 @@ ALWAYS_NEEDED = (
     "retried jobs",
     "lost messages",
     "faults",
+    "crashes of the database",
     "decisions",
     "prices approved during sales",
     "deliveries",
@@ -58,7 +59,6 @@ class Request:
     id: str
     reference: str
     value: int
-    version: str
     requested_at: float
     expired_at: float | None
 
@@ -79,6 +79,7 @@ class History:
     requests: list[Request]
     states: dict[str, str]
     """The state of each job at the end."""
+    nodes: int = 1
 
     def tasks(self, tool: str) -> list[Task]:
         return [task for plan in self.plans for task in plan.tasks if task.tool == tool]
@@ -93,9 +94,14 @@ class History:
     def of(self, kind: str) -> list[Event]:
         return [event for event in self.events if event["kind"] == kind]
 
+    @property
+    def crashes(self) -> list[float]:
+        """The times at which the database has crashed, each of which begins a new epoch."""
+        return [event["at"] for event in self.of("fault") if event["role"] == "database"]
+
 
 def check(history: History) -> list[Finding]:
-    checks = check_log, check_writes, check_reports, check_requests, check_prices, check_endings
+    checks = check_log, check_writes, check_reports, check_requests, check_endings
     return [finding for each in (*checks, check_activity) for finding in each(history)]
 
 
@@ -110,18 +116,23 @@ def check_log(history: History) -> Iterator[Finding]:
         yield "incomplete log", "the log does not lead to the final rows"
 
 
-def check_writes(history: History) -> Iterator[Finding]:
+def _agents_writes(history: History) -> Iterator[tuple[Task, Change, bool]]:
+    """Return each row that an agent has written, with its task and whether the task was already done."""
     tasks = {task.reference: task for plan in history.plans for task in plan.tasks}
+    written: Counter[Task] = Counter()
+    for change in history.changes:
+        if change.reference:
+            task = tasks[change.reference]
+            written[task] += 1
+            yield task, change, written[task] > len(task.products)
+
+
+def check_writes(history: History) -> Iterator[Finding]:
     approvals = {event["approval"] for event in history.of("decision") if event["verb"] == "approve"}
     approved = {(each.reference, each.value) for each in history.requests if each.id in approvals}
 
-    written: Counter[Task] = Counter()
-    for change in history.changes:
-        if not change.reference:
-            continue
-        task = tasks[change.reference]
-        written[task] += 1
-        if written[task] > len(task.products):
+    for task, change, is_repeated in _agents_writes(history):
+        if is_repeated:
             yield "repeated write", str(change)
         if not _is_right(task, change):
             yield "wrong row", str(change)
@@ -132,7 +143,8 @@ def check_writes(history: History) -> Iterator[Finding]:
             yield "unapproved write", str(change)
 
     for task in history.tasks("deliver"):
-        if task in written and {each.product for each in history.writes_of(task)} != set(task.products):
+        products = {each.product for each in history.writes_of(task)}
+        if products and products != set(task.products):
             yield "partial write", f"{task.reference} has changed only some of its products"
 
 
@@ -150,6 +162,19 @@ def _is_right(task: Task, change: Change) -> bool:
         "remove": None,
     }
     return change.new == results[task.tool]
+
+
+def damage(history: History) -> dict[str, int]:
+    """Count the rows that agents have written wrongly, each only once, and without the harmless cases."""
+    overwrites = repetitions = 0
+    for task, change, is_repeated in _agents_writes(history):
+        has_changed = change.old != change.new
+        if is_repeated:
+            repetitions += has_changed
+        elif not _is_right(task, change):
+            # Two equal labels lose nothing, but one of two equal discounts or deliveries is lost.
+            overwrites += has_changed or task.tool != "label"
+    return {"rows that overwrote a change": overwrites, "rows that were changed again": repetitions}
 
 
 def check_reports(history: History) -> Iterator[Finding]:
@@ -185,30 +210,51 @@ def _has_made(call: Row, change: Change) -> bool:
 
 
 def check_requests(history: History) -> Iterator[Finding]:
-    """Check the requests that name a version. `check_prices` has the others."""
-    unversioned = {task.reference for task in history.tasks("reprice")}
-    requests = [each for each in history.requests if each.reference not in unversioned]
-    for first, second in combinations(sorted(requests, key=lambda each: each.requested_at), 2):
-        is_same = (first.reference, first.value, first.version) == (
-            second.reference,
-            second.value,
-            second.version,
-        )
-        if is_same and not first.has_expired_by(second.requested_at):
-            yield "asked twice", f"{second} repeats {first}"
-
-
-def check_prices(history: History) -> Iterator[Finding]:
-    """A busy product's price takes another approval only after an expiry, or an edit since it was read."""
-    for task in history.tasks("reprice"):
-        edits = [each.at for each in history.changes if each.product == task.product and each.is_edit]
+    """A task may take one further approval for each expiry, each change by another writer and each crash."""
+    for task in (task for tool in NEEDS_APPROVAL for task in history.tasks(tool)):
+        used: set[float] = set()
         for first, second in pairwise(history.requests_of(task)):
-            listings = (event["at"] for event in history.of("listing") if event["job"] == first.job)
-            read_at = max((at for at in listings if at < first.requested_at), default=first.requested_at)
-            # The time of an edit is from before its commit, so a read just after it can show the old price.
-            is_edited = first.value != second.value or any(read_at < at < second.requested_at for at in edits)
-            if not (is_edited or first.has_expired_by(second.requested_at)):
-                yield "needless approval", f"{second} repeats {first}, although the product has only sold"
+            if first.has_expired_by(second.requested_at):
+                continue
+
+            causes = {at for at in _outdating_times(history, task, first) if at < second.requested_at} - used
+            if causes:
+                used.add(min(causes))
+            else:
+                yield "needless approval", f"{second} repeats {first}"
+
+
+def _outdating_times(history: History, task: Task, request: Request) -> list[float]:
+    """Return the times of the crashes and changes that can have outdated the reads behind a request."""
+    attempts = [event["at"] for event in history.of("attempt") if event["job"] == request.job]
+
+    def is_by_another_writer(change: Change) -> bool:
+        if not (change.reference or "").startswith(f"{request.job}/"):
+            return True
+        # Each attempt is a new conversation, and so a new writer.
+        start, end = sorted((change.at, request.requested_at))
+        return any(start < at < end for at in attempts)
+
+    changes = [
+        change.at
+        for change in history.changes
+        if change.product == task.product
+        and is_by_another_writer(change)
+        and (change.is_edit or task.tool != "reprice")
+    ]
+    # A later attempt can inherit the positions of the first.
+    return [at for at in changes + history.crashes if at > min(attempts)]
+
+
+def _approvals_across_a_crash(history: History) -> list[Request]:
+    approved_at = {
+        each["approval"]: each["at"] for each in history.of("decision") if each["verb"] == "approve"
+    }
+    return [
+        request
+        for request in history.requests
+        if any(request.requested_at < at < approved_at.get(request.id, 0) for at in history.crashes)
+    ]
 
 
 def _prices_approved_during_sales(history: History) -> list[Task]:
@@ -255,8 +301,10 @@ def activity(history: History) -> dict[str, int]:
     attempts = Counter(event["job"] for event in history.of("attempt"))
     prices, deliveries = _prices_approved_during_sales(history), history.tasks("deliver")
     conflicts = Counter(event["reference"] for event in history.of("conflict"))
+    roles = ["worker", "shop", "orchestrator", *(["node"] if history.nodes > 1 else [])]
     return {
         "jobs": len(history.plans),
+        "finished jobs": list(history.states.values()).count("finished"),
         "attempts": attempts.total(),
         "retried jobs": sum(count > 1 for count in attempts.values()),
         "agents' writes": len({each.reference for each in history.changes if each.reference}),
@@ -270,11 +318,11 @@ def activity(history: History) -> dict[str, int]:
         "conflicts of deliveries": sum(conflicts[each.reference] for each in deliveries),
         "lost messages": len(history.of("lost")),
         "faults": faults.total(),
-        **{
-            f"{fault}s of the {role}": faults[fault, role]
-            for fault in ("kill", "freeze")
-            for role in ("worker", "shop", "orchestrator")
-        },
+        **{f"{fault}s of the {role}": faults[fault, role] for fault in ("kill", "freeze") for role in roles},
+        "crashes of the database": len(history.crashes),
+        "approvals across a crash": len(_approvals_across_a_crash(history)),
+        "requests": len(history.requests),
+        "tasks with a request": len({each.reference for each in history.requests}),
         "decisions": len(decided_at),
         "early decisions": sum(id not in paused_at or at < paused_at[id] for id, at in decided_at.items()),
         "denials": sum(event["verb"] == "deny" for event in history.of("decision")),

@@ -1,4 +1,4 @@
-"""The processes that can fail, and the choice of their kills and freezes."""
+"""The processes that can fail, and the choice of their kills, freezes and crashes."""
 
 import importlib
 import itertools
@@ -11,7 +11,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 from random import Random
 
+from . import database
 from .journal import Journal
+from .nodes import Nodes
 from .settings import TTL_S, Settings
 
 FORKS = multiprocessing.get_context("forkserver")
@@ -20,9 +22,13 @@ FORKS.set_forkserver_preload([f"{__package__}.preload"])
 # A worker loses its lease in a freeze.
 FREEZE_S = TTL_S + 2
 FAULTS = [
-    *itertools.product(["kill"], ["worker", "worker", "worker", "shop", "orchestrator"]),
-    *itertools.product(["freeze"], ["worker", "worker", "shop", "orchestrator"]),
+    *itertools.product(["kill"], ["worker", "worker", "worker", "shop", "orchestrator", "node"]),
+    *itertools.product(["freeze"], ["worker", "worker", "shop", "orchestrator", "node"]),
+    ("crash", "database"),
 ]
+# The event that each fault waits for, and for how many seconds. Most wait for a write.
+MOMENTS = {"orchestrator": ("assigned", 4), "database": ("deliberating", 10)}
+AT_WRITE = "writing", 4
 
 
 def _enter(function: str, name: str, settings: Settings, env: Mapping[str, str]) -> None:
@@ -67,40 +73,77 @@ class Program:
         self.process.join()
 
 
-def inject(settings: Settings, programs: list[Program], until: float) -> None:
-    """Cause faults until a time, each while its victim is at work. Return once every program runs again."""
-    journal, random = Journal(settings.directory), Random(f"{settings.seed} faults")
-    thaws: list[threading.Timer] = []
+class Injector:
+    """Causes each fault while its victim is at work. Without `nodes`, it skips the turns of the cluster."""
 
-    def wait_for(kind: str) -> int | None:
+    def __init__(self, settings: Settings, programs: list[Program], nodes: Nodes | None) -> None:
+        self._settings, self._programs, self._nodes = settings, programs, nodes
+        self._journal = Journal(settings.directory)
+        self._thaws: list[threading.Timer] = []
+
+    def run(self, until: float) -> None:
+        """Cause faults until a time. Return once every program and node runs again."""
+        random = Random(f"{self._settings.seed} faults")
+        try:
+            for fault, role in itertools.cycle(random.sample(FAULTS, len(FAULTS))):
+                time.sleep(random.uniform(1, 3))
+                if time.time() > until:
+                    break
+                self._cause(fault, role, random.uniform(0, 0.1))
+        finally:
+            for timer in self._thaws:
+                timer.join()
+            if self._nodes:
+                self._nodes.wait_until_whole()
+
+    def _cause(self, fault: str, role: str, delay_s: float) -> None:
+        if role == "node":
+            return self._disturb_node(fault, delay_s)
+
+        # Without ringfence, no write waits for an approver.
+        has_moment = role in MOMENTS and (self._settings.is_guarded or role != "database")
+        group = self._wait_for(*(MOMENTS[role] if has_moment else AT_WRITE))
+        time.sleep(delay_s)
+        if role == "database":
+            database.crash(self._settings.dsn)
+            self._journal.add("fault", fault=fault, role=role)
+        else:
+            self._disturb_program(fault, role, group)
+
+    def _wait_for(self, kind: str, timeout_s: float) -> int | None:
         """Return the process group of the next such event."""
-        list(journal.news())
-        deadline = time.time() + 4
+        list(self._journal.news())
+        deadline = time.time() + timeout_s
         while time.time() < deadline:
             time.sleep(0.02)
-            if found := [event for event in journal.news() if event["kind"] == kind]:
+            if found := [event for event in self._journal.news() if event["kind"] == kind]:
                 return int(found[-1]["group"])
         return None
 
-    for fault, role in itertools.cycle(random.sample(FAULTS, len(FAULTS))):
-        time.sleep(random.uniform(1, 3))
-        if time.time() > until:
-            break
-        group = wait_for("assigned" if role == "orchestrator" else "writing")
-        time.sleep(random.uniform(0, 0.1))
-        victims = [each for each in programs if each.name.startswith(role) and not each.is_frozen]
+    def _disturb_node(self, fault: str, delay_s: float) -> None:
+        if not self._nodes:
+            return
+        node, is_leader = self._nodes.choose()
+        self._wait_for(*AT_WRITE)
+        time.sleep(delay_s)
+
+        self._journal.add("fault", fault=fault, role="node", is_leader=is_leader)
+        if fault == "kill":
+            self._nodes.kill(node)
+        else:
+            self._nodes.freeze(node, FREEZE_S)
+
+    def _disturb_program(self, fault: str, role: str, group: int | None) -> None:
+        victims = [each for each in self._programs if each.name.startswith(role) and not each.is_frozen]
         if not victims:
-            continue
+            return
 
         victim = next((each for each in victims if each.process.pid == group), victims[0])
-        journal.add("fault", fault=fault, role=role)
+        self._journal.add("fault", fault=fault, role=role)
         if fault == "kill":
             victim.kill()
             victim.start()
         else:
             victim.freeze()
-            thaws.append(threading.Timer(FREEZE_S, victim.thaw))
-            thaws[-1].start()
-
-    for timer in thaws:
-        timer.join()
+            self._thaws.append(threading.Timer(FREEZE_S, victim.thaw))
+            self._thaws[-1].start()

@@ -24,9 +24,11 @@ HESITATION_S = 0.2
 
 
 class Orchestrator:
+    """Sends each job to Celery, as a program without ringfence does."""
+
     def __init__(self, settings: Settings) -> None:
         self._settings, self._journal = settings, Journal(settings.directory)
-        self._app, self._client = messages.connect(settings), ringfence.Client()
+        self._app = messages.connect(settings)
         self._redis = Redis.from_url(f"redis://{settings.redis}")
         self._plans = [plan_of(settings.seed, number) for number in range(settings.jobs)]
         self._numbers = {plan.job: number for number, plan in enumerate(self._plans)}
@@ -42,10 +44,7 @@ class Orchestrator:
             # The next round repeats whatever has failed.
             with suppress(ringfence.Error):
                 self._submit()
-                if self._settings.dismisses:
-                    self._assign_decided_jobs()
-                else:
-                    self._continue_ready_jobs()
+                self._continue_jobs()
                 self._replace_lost_messages()
             time.sleep(1)
 
@@ -70,20 +69,8 @@ class Orchestrator:
             self._assign(number)
             self._journal.add("submitted", job=self._plans[number].job)
 
-    def _continue_ready_jobs(self) -> None:
-        for job in list(self._client.jobs(state="ready")):
-            number = self._numbers[job["job"]]
-            has_message = self._unhandled[number] and time.time() < self._active_at[number] + REMINDER_S
-            if not (has_message or self._plans[number].waits_in_queue):
-                self._send(self._client.continue_job(job["id"]), number)
-
-    def _assign_decided_jobs(self) -> None:
-        """Without ready jobs, assign each paused job again that has no pending request."""
-        api = Api([os.environ["RINGFENCE_URL"]], os.environ["RINGFENCE_TOKEN"])
-        paused = [job["job"] for job in api.items("/v1/assignments") if job.get("is_paused")]
-        pending = [each["command"]["reference"] for each in api.items("/v1/approvals", state="pending")]
-        for job in set(paused) - {reference.partition("/")[0] for reference in pending}:
-            self._assign(self._numbers[job])
+    def _continue_jobs(self) -> None:
+        """Without ringfence, no job pauses."""
 
     def _replace_lost_messages(self) -> None:
         """Celery can lose a message at a worker's fault. If it has lost none, a job gets no new one."""
@@ -99,15 +86,52 @@ class Orchestrator:
                 self._journal.add("overdue", number=number, messages=list(unhandled))
 
     def _assign(self, number: int) -> None:
-        with suppress(ringfence.AssignmentFinished):
-            self._send(self._client.assign_job(self._plans[number].job, WRITE_SET), number)
+        self._send(self._plans[number].job, number)
+
+    def _task_name(self, number: int) -> str:
+        return "unguarded"
 
     def _send(self, id: str, number: int) -> None:
         self._journal.add("assigned", job=self._plans[number].job)
         time.sleep(HESITATION_S)
-        is_waiting = self._plans[number].waits_in_queue and not self._settings.dismisses
-        self._app.send_task("waiting" if is_waiting else "pausing", [id, number])
+        self._app.send_task(self._task_name(number), [id, number])
+
+
+class GuardedOrchestrator(Orchestrator):
+    """Assigns each job in the cluster first."""
+
+    def __init__(self, settings: Settings) -> None:
+        super().__init__(settings)
+        self._client = ringfence.Client()
+
+    def _assign(self, number: int) -> None:
+        with suppress(ringfence.AssignmentFinished):
+            self._send(self._client.assign_job(self._plans[number].job, WRITE_SET), number)
+
+    def _task_name(self, number: int) -> str:
+        return "waiting" if self._plans[number].waits_in_queue and not self._settings.dismisses else "pausing"
+
+    def _continue_jobs(self) -> None:
+        if self._settings.dismisses:
+            self._assign_decided_jobs()
+        else:
+            self._continue_ready_jobs()
+
+    def _continue_ready_jobs(self) -> None:
+        for job in list(self._client.jobs(state="ready")):
+            number = self._numbers[job["job"]]
+            has_message = self._unhandled[number] and time.time() < self._active_at[number] + REMINDER_S
+            if not (has_message or self._plans[number].waits_in_queue):
+                self._send(self._client.continue_job(job["id"]), number)
+
+    def _assign_decided_jobs(self) -> None:
+        """Without ready jobs, assign each paused job again that has no pending request."""
+        api = Api(os.environ["RINGFENCE_URL"].split(","), os.environ["RINGFENCE_TOKEN"])
+        paused = [job["job"] for job in api.items("/v1/assignments") if job.get("is_paused")]
+        pending = [each["command"]["reference"] for each in api.items("/v1/approvals", state="pending")]
+        for job in set(paused) - {reference.partition("/")[0] for reference in pending}:
+            self._assign(self._numbers[job])
 
 
 def serve(settings: Settings) -> None:
-    Orchestrator(settings).run()
+    (GuardedOrchestrator if settings.is_guarded else Orchestrator)(settings).run()

@@ -4,13 +4,13 @@ import itertools
 import threading
 import time
 from collections import deque
+from contextlib import closing
 from random import Random
 from typing import Any
 
-import psycopg
-
 from harness import Api
 
+from .database import Session
 from .journal import Journal
 from .plan import FIRST_BUSY, KEEP, SALE, WINDOW
 from .settings import Settings
@@ -41,12 +41,12 @@ BUSY_BEHAVIOURS = [*(("approve", delay_s) for delay_s in (0, 1, 2, 3, 5)), ("den
 
 def edit_products(settings: Settings, calm: threading.Event) -> None:
     journal, random = Journal(settings.directory), Random(f"{settings.seed} people")
-    with psycopg.connect(settings.dsn, autocommit=True) as db:
+    with closing(Session(settings.dsn)) as db:
         while not calm.wait(0.05):
             for event in journal.news():
                 if random.random() < EDIT_CHANCES.get(event["kind"], 0) and not calm.is_set():
                     edits = BUSY_EDITS if event["product"] >= FIRST_BUSY else EDITS
-                    db.execute(random.choice(edits).encode(), [event["product"]])
+                    db.change(random.choice(edits), event["product"])
 
 
 def buy_products(settings: Settings, calm: threading.Event, ended: threading.Event) -> None:
@@ -56,7 +56,7 @@ def buy_products(settings: Settings, calm: threading.Event, ended: threading.Eve
     """
     journal, random = Journal(settings.directory), Random(f"{settings.seed} customers")
     recent: deque[int] = deque(maxlen=3 * WINDOW)
-    with psycopg.connect(settings.dsn, autocommit=True) as db:
+    with closing(Session(settings.dsn)) as db:
         while not ended.wait(SALE_INTERVAL_S):
             bought = []
             for event in journal.news():
@@ -69,7 +69,7 @@ def buy_products(settings: Settings, calm: threading.Event, ended: threading.Eve
             if recent and not calm.is_set():
                 bought.append(random.choice(recent))
             for product in bought:
-                db.execute(BUY, [product])
+                db.change(BUY, product)
 
 
 def approve(settings: Settings, api: Api, calm: threading.Event, ended: threading.Event) -> None:
@@ -91,6 +91,8 @@ def approve(settings: Settings, api: Api, calm: threading.Event, ended: threadin
                 journal.add("asked", approval=request["id"], product=product)
                 verb, delay_s = next(busy if product >= FIRST_BUSY else quiet)
                 plans[request["id"]] = verb or ("approve" if calm.is_set() else ""), time.time() + delay_s
+                if verb == "approve" and delay_s:
+                    journal.add("deliberating", approval=request["id"])
 
             verb, due = plans[request["id"]]
             if verb and time.time() >= due:

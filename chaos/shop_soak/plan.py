@@ -9,7 +9,7 @@ SALE, KEEP = "sale", "keep"
 NEEDS_APPROVAL = ("discount", "reprice", "remove")
 # The number of products that a job chooses from. Consecutive jobs share most of them.
 WINDOW = 5
-# The products from this ID on sell all the time. Agents list them, and change them with read positions.
+# The products from this ID on sell all the time. Agents find them in lists.
 FIRST_BUSY = 100_000
 
 

@@ -2,7 +2,8 @@
 
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -22,6 +23,8 @@ MAX_LABEL_LENGTH = 12
 # The time between loading and saving a row, in which a sale is most easily lost.
 LOADED_S = 0.05
 
+Declaration = Callable[..., Callable[[Any], Any]]
+
 
 class Change(BaseModel):
     reference: str
@@ -31,8 +34,9 @@ class Change(BaseModel):
 def create_tables(settings: Settings) -> None:
     with psycopg.connect(settings.dsn) as db:
         db.execute(Path(__file__).with_name("schema.sql").read_bytes())
-        migrate(db)
-        db.execute("SELECT ringfence.protect('products', 'product/{id}', independent => '{stock}')")
+        if settings.is_guarded:
+            migrate(db)
+            db.execute("SELECT ringfence.protect('products', 'product/{id}', independent => '{stock}')")
         for first in (1, FIRST_BUSY):
             ids = [first, first + settings.jobs + 2 * WINDOW]
             db.execute("INSERT INTO products (id) SELECT generate_series(%s::int, %s::int)", ids)
@@ -51,11 +55,27 @@ def write(db: Session, statement: str, change: Change, id: int = 0, **others: ob
     return {"id": row.id}
 
 
-def serve(settings: Settings) -> None:
-    engine = create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect(settings.dsn))
+def undeclared(*_: object, **__: object) -> Callable[[Any], Any]:
+    return lambda handler: handler
+
+
+def create_app(settings: Settings) -> tuple[FastAPI, Declaration, Declaration]:
+    """Return an application without routes, and the decorators for its direct read and for its writes."""
+    if not settings.is_guarded:
+        return FastAPI(), undeclared, undeclared
+
     guard = Guard(settings.dsn, agent=agent, unguarded=[])
     app = FastAPI(lifespan=guard.lifespan)
     install(app)
+    writes = partial(guarded, guard, protected=True, positions=True, commits=True)
+    return app, partial(etag, guard, direct=True), writes
+
+
+def serve(settings: Settings) -> None:
+    engine = create_engine(
+        "postgresql+psycopg://", creator=lambda: psycopg.connect(settings.dsn), pool_pre_ping=True
+    )
+    app, reads, writes = create_app(settings)
 
     def open_session() -> Iterator[Session]:
         with Session(engine) as session:
@@ -69,27 +89,19 @@ def serve(settings: Settings) -> None:
         return [row._asdict() for row in db.execute(query, {"first": first, "limit": WINDOW})]
 
     @app.get("/products/{id}")
-    @etag(guard, "product/{id}", direct=True)
+    @reads("product/{id}")
     def read(id: int, db: Session = session) -> dict[str, Any]:
         if not (row := db.execute(text("SELECT * FROM products WHERE id = :id"), {"id": id}).first()):
             raise HTTPException(404)
         return row._asdict()
 
     @app.put("/products/{id}/cents")
-    @guarded(guard, "product/{id}", "reprice", protected=True, commits=True)
+    @writes("product/{id}", "reprice")
     def discount(id: int, change: Change, db: Session = session) -> dict[str, int]:
         return write(db, "UPDATE products SET cents = :value WHERE id = :id", change, id)
 
     @app.put("/products/{id}/price")
-    @guarded(
-        guard,
-        "product/{id}",
-        "reprice",
-        protected=True,
-        commits=True,
-        positions=True,
-        disregards_independent=True,
-    )
+    @writes("product/{id}", "reprice", disregards_independent=True)
     def reprice(id: int, change: Change, db: Session = session) -> dict[str, int]:
         """Save the whole row, as many ORMs do."""
         row = db.execute(text("SELECT stock, label FROM products WHERE id = :id"), {"id": id}).one()
@@ -98,35 +110,35 @@ def serve(settings: Settings) -> None:
         return write(db, statement, change, id, **row._asdict())
 
     @app.post("/deliveries")
-    @guarded(guard, "product", "edit", protected=True, commits=True, positions=True)
+    @writes("product", "edit")
     def deliver(change: Change, db: Session = session) -> dict[str, int]:
         statement = "UPDATE products SET stock = value::int FROM json_each_text(:stocks) WHERE id = key::int"
         return write(db, statement, change, stocks=json.dumps(change.value))
 
     @app.put("/products/{id}/stock")
-    @guarded(guard, "product/{id}", "edit", protected=True, commits=True)
+    @writes("product/{id}", "edit")
     def restock(id: int, change: Change, db: Session = session) -> dict[str, int]:
         return write(db, "UPDATE products SET stock = :value WHERE id = :id", change, id)
 
     @app.put("/products/{id}/label")
-    @guarded(guard, "product/{id}", "edit", protected=True, commits=True)
+    @writes("product/{id}", "edit")
     def relabel(id: int, change: Change, db: Session = session) -> dict[str, int]:
         if len(str(change.value)) > MAX_LABEL_LENGTH:
             raise HTTPException(422, "the label is too long")
         return write(db, "UPDATE products SET label = :value WHERE id = :id", change, id)
 
     @app.delete("/products/{id}")
-    @guarded(guard, "product/{id}", "delete", protected=True, commits=True)
+    @writes("product/{id}", "delete")
     def remove(id: int, change: Change, db: Session = session) -> dict[str, int]:
         return write(db, "DELETE FROM products WHERE id = :id", change, id)
 
     @app.post("/products")
-    @guarded(guard, "products/new", "create", protected=True, commits=True, creates=True)
+    @writes("products/new", "create", creates=True)
     def create(change: Change, db: Session = session) -> dict[str, int]:
         return write(db, "INSERT INTO products (label) VALUES (:value)", change)
 
     @app.post("/products/{id}/purge")
-    @guarded(guard, "product/{id}", "edit", protected=True, commits=True)
+    @writes("product/{id}", "edit")
     def purge(id: int, change: Change, db: Session = session) -> dict[str, int]:
         raise HTTPException(410, "products can no longer be purged")
 

@@ -19,3 +19,9 @@ class Settings:
     lossy_shop_url: str
     dismisses: bool
     """The workers run the program that needs neither `allow_unapplied` nor ready jobs."""
+    nodes: int
+    """The size of the cluster, which is 0 in a run without ringfence."""
+
+    @property
+    def is_guarded(self) -> bool:
+        return self.nodes > 0

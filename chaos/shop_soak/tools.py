@@ -1,4 +1,4 @@
-"""The agent's tools, which send reads and writes with `GuardAuth`, as in the guide."""
+"""The agent's tools, which are the same with and without ringfence."""
 
 from collections.abc import Callable
 

@@ -1,13 +1,15 @@
-"""A Celery worker that runs the agent guide's program."""
+"""A Celery worker that runs the agent guide's program, or the same agent without ringfence."""
 
 import asyncio
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from random import Random
 from typing import Any
 
 import httpx
 import ringfence
-from celery import signals
+from celery import Celery, signals
 from pydantic_ai import Agent
 from pydantic_ai.messages import ModelMessage, ModelResponse, TextPart, ToolCallPart, ToolReturnPart
 from pydantic_ai.models.function import FunctionModel
@@ -23,6 +25,7 @@ from .settings import TTL_S, Settings
 from .tools import Tools
 
 THINKING_S = (0.05, 0.4)
+RETRIES: dict[str, Any] = {"autoretry_for": [Exception], "max_retries": None, "default_retry_delay": 1}
 
 
 def make_agent(plan: Plan, tools: Tools, journal: Journal, random: Random) -> Agent[None, str]:
@@ -73,28 +76,56 @@ def run_dismissing_program(lease: ringfence.TakenLease, agent: Agent[None, str],
         lease.pause()
 
 
-def serve(settings: Settings) -> None:
-    app, client, journal = messages.connect(settings), ringfence.Client(), Journal(settings.directory)
+@contextmanager
+def begin_attempt(
+    settings: Settings, shop: httpx.Client, plan: Plan, attempt: int | None
+) -> Iterator[Agent[None, str]]:
+    journal = Journal(settings.directory)
+    journal.add("attempt", job=plan.job)
+    random = Random(f"{settings.seed} {plan.job} {attempt}")
+    try:
+        yield make_agent(plan, Tools(shop, journal, plan), journal, random)
+    except Exception as error:
+        journal.add("error", job=plan.job, type=type(error).__name__, text=str(error))
+        raise
+
+
+def connect_to_shop(settings: Settings, auth: httpx.Auth | None) -> httpx.Client:
     headers = {"Authorization": "Bearer bot-token"}
-    shop = httpx.Client(
-        base_url=settings.lossy_shop_url, headers=headers, auth=ringfence.GuardAuth(), timeout=30
-    )
+    return httpx.Client(base_url=settings.lossy_shop_url, headers=headers, auth=auth, timeout=30)
+
+
+def add_guarded_tasks(app: Celery, settings: Settings, journal: Journal) -> None:
+    client, shop = ringfence.Client(), connect_to_shop(settings, ringfence.GuardAuth())
     program = run_dismissing_program if settings.dismisses else run_program
 
     def attempt(lease: ringfence.TakenLease, number: int) -> None:
         plan = plan_of(settings.seed, number)
-        journal.add("attempt", job=plan.job)
-        random = Random(f"{settings.seed} {plan.job} {lease.attempt}")
-        try:
-            program(lease, make_agent(plan, Tools(shop, journal, plan), journal, random), plan, journal)
-        except Exception as error:
-            journal.add("error", job=plan.job, type=type(error).__name__, text=str(error))
-            raise
+        with begin_attempt(settings, shop, plan, lease.attempt) as agent:
+            program(lease, agent, plan, journal)
 
-    options: dict[str, Any] = {"autoretry_for": [Exception], "max_retries": None, "default_retry_delay": 1}
-    assigned_task(app, client, name="pausing", ttl=TTL_S, **options)(attempt)
+    assigned_task(app, client, name="pausing", ttl=TTL_S, **RETRIES)(attempt)
     if not settings.dismisses:
-        assigned_task(app, client, name="waiting", ttl=TTL_S, wait_for_approval=True, **options)(attempt)
+        assigned_task(app, client, name="waiting", ttl=TTL_S, wait_for_approval=True, **RETRIES)(attempt)
+
+
+def add_unguarded_task(app: Celery, settings: Settings, journal: Journal) -> None:
+    """Celery alone: it retries a task that has raised, and redelivers one whose worker has died."""
+    shop = connect_to_shop(settings, None)
+
+    def attempt(task: Any, _: str, number: int) -> None:
+        plan = plan_of(settings.seed, number)
+        with begin_attempt(settings, shop, plan, task.request.retries + 1) as agent:
+            agent.run_sync("Do the tasks.")
+        journal.add("report", job=plan.job, unapplied=[])
+
+    task: Any = app.task
+    task(name="unguarded", bind=True, acks_late=True, reject_on_worker_lost=True, **RETRIES)(attempt)
+
+
+def serve(settings: Settings) -> None:
+    app, journal = messages.connect(settings), Journal(settings.directory)
+    (add_guarded_tasks if settings.is_guarded else add_unguarded_task)(app, settings, journal)
 
     signals.worker_ready.connect(lambda **_: journal.add("ready"), weak=False)
     worker: Any = app.Worker

@@ -7,13 +7,13 @@ from dataclasses import replace
 import pytest
 
 from harness import REPOSITORY
-from shop_soak.checker import LONG_RUN_JOBS, Change, History, Request, check
+from shop_soak.checker import LONG_RUN_JOBS, Change, History, Request, check, damage
 from shop_soak.plan import FIRST_BUSY, Plan, Task
 
 CALM = 100
-REQUEST = Request("apr_1", "job-0/discount", 193, "2", 10, None)
+REQUEST = Request("apr_1", "job-0/discount", 193, 10, None)
 BUSY, DELIVERED = FIRST_BUSY, FIRST_BUSY + 1
-PRICE_REQUEST = Request("apr_9", "job-0/reprice", 93, "None", 30, None)
+PRICE_REQUEST = Request("apr_9", "job-0/reprice", 93, 30, None)
 
 
 def write(history, reference, product=1, at=1, **columns):
@@ -38,6 +38,10 @@ def report(history, tool, state, **arguments):
     add(history, "report", unapplied=[{"reference": f"job-0/{tool}", "state": state, **arguments}])
 
 
+def crash(history, at):
+    add(history, "fault", at=at, fault="crash", role="database")
+
+
 def undo(history, tool):
     """Remove the writes of a task, each of which is the last of its product."""
     for change in [each for each in history.changes if each.reference == f"job-0/{tool}"]:
@@ -59,15 +63,15 @@ def history():
     write(history, None, cents=100)
     write(history, None, cents=200)
     write(history, "discount", cents=193)
-    add(history, "attempt", count=2)
+    add(history, "attempt", at=3, count=2)
     add(history, "lost")
     add(history, "fault", fault="kill", role="worker")
+    crash(history, at=1)
     add(history, "decision", approval="apr_1", verb="approve")
 
     for product in (BUSY, DELIVERED, DELIVERED + 1):
         write(history, None, product, stock=9)
         write(history, None, product, at=31, stock=8)
-    add(history, "listing", at=15)
     add(history, "decision", at=32, approval="apr_9", verb="approve")
     add(history, "conflict", reference="job-0/deliver")
     write(history, "reprice", BUSY, at=33, cents=93)
@@ -196,13 +200,12 @@ def test_an_applied_delivery_that_is_reported_as_not_applied(history, stock, exp
     [
         ({}, {"at": 25, "stock": 7}, {"needless approval"}),
         ({}, {"at": 25, "label": "keep"}, set()),
-        ({}, {"at": 16, "label": "keep"}, set()),
-        ({}, {"at": 14, "label": "keep"}, {"needless approval"}),
+        ({}, {"at": 4, "label": "keep"}, set()),
+        ({}, {"at": 2, "label": "keep"}, {"needless approval"}),
         ({}, {"at": 34, "label": "keep"}, {"needless approval"}),
         ({}, {"at": 25, "label": "keep", "product": DELIVERED}, {"needless approval"}),
         ({"expired_at": 29}, {"stock": 7}, set()),
         ({"expired_at": 31}, {"stock": 7}, {"needless approval"}),
-        ({"value": 100}, {"stock": 7}, set()),
     ],
 )
 def test_a_second_request_for_a_busy_price(history, first, change, expected):
@@ -213,17 +216,50 @@ def test_a_second_request_for_a_busy_price(history, first, change, expected):
 
 @pytest.mark.parametrize(
     ("first", "expected"),
-    [
-        ({}, {"asked twice"}),
-        ({"expired_at": 11}, {"asked twice"}),
-        ({"expired_at": 9}, set()),
-        ({"version": "1"}, set()),
-        ({"value": 93}, set()),
-    ],
+    [({}, {"needless approval"}), ({"expired_at": 11}, {"needless approval"}), ({"expired_at": 9}, set())],
 )
 def test_a_second_request(history, first, expected):
     history.requests.append(replace(REQUEST, id="apr_0", requested_at=5, **first))
     assert findings(history) == expected
+
+
+@pytest.mark.parametrize("cause", [crash, lambda history, at: write(history, None, at=at, stock=at)])
+def test_each_crash_or_change_allows_only_one_further_request(history, cause):
+    history.requests += [replace(REQUEST, id=f"apr_0{at}", requested_at=at) for at in (6, 8)]
+    for at in (2, 5, 11):
+        cause(history, at)
+        assert findings(history) == {"needless approval"}
+    cause(history, 9)
+    assert findings(history) == set()
+
+
+def test_a_jobs_own_write_allows_a_further_request_only_from_another_attempt(history):
+    add_task(history, "restock")
+    write(history, "restock", at=7, stock=5)
+    history.requests.append(replace(REQUEST, id="apr_0", requested_at=5))
+    assert findings(history) == {"needless approval"}
+    add(history, "attempt", at=6)
+    assert findings(history) == set()
+
+
+@pytest.mark.parametrize(
+    ("tool", "persons_edit", "writes", "expected"),
+    [
+        ("restock", {"stock": 3}, [{"stock": 8}], [0, 0]),
+        ("restock", {"stock": 3}, [{"stock": 5}], [1, 0]),
+        ("restock", {"stock": 5}, [{"stock": 5}], [1, 0]),
+        ("restock", {"stock": 3}, [{"stock": 8}, {"stock": 8}], [0, 0]),
+        ("restock", {"stock": 3}, [{"stock": 8}, {"stock": 13}], [0, 1]),
+        ("label", {"label": "keep"}, [{"label": "sale"}], [1, 0]),
+        ("label", {"label": "sale"}, [{"label": "sale"}], [0, 0]),
+    ],
+)
+def test_the_damage_counts_overwrites_and_repetitions(history, tool, persons_edit, writes, expected):
+    add_task(history, tool)
+    write(history, None, **persons_edit)
+    for columns in writes:
+        write(history, tool, **columns)
+    assert list(damage(history).values()) == expected
 
 
 def test_each_late_decision_or_expiry_allows_one_more_attempt(history):
@@ -235,9 +271,9 @@ def test_each_late_decision_or_expiry_allows_one_more_attempt(history):
     assert findings(history) == set()
 
     add(history, "attempt", at=CALM + 1)
-    history.requests.append(replace(REQUEST, id="apr_2", version="3", expired_at=CALM - 1))
+    history.requests.append(replace(REQUEST, id="apr_2", reference="job-0/remove", expired_at=CALM - 1))
     assert findings(history) == {"too many attempts"}
-    history.requests.append(replace(REQUEST, id="apr_3", version="4", expired_at=CALM + 1))
+    history.requests.append(replace(REQUEST, id="apr_3", reference="job-0/remove", expired_at=CALM + 1))
     assert findings(history) == set()
 
 

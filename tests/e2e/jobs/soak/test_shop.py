@@ -1,4 +1,4 @@
-"""A minute of the soak."""
+"""A minute of the soak, on one node."""
 
 import sys
 
@@ -10,5 +10,6 @@ def test_no_row_is_wrong_and_every_job_ends(spawn, binaries, tmp_path):
         "PYTHONPATH": f"{REPOSITORY}/chaos:{REPOSITORY}/tests/e2e",
         "RINGFENCE_BIN_DIR": str(binaries.directory.absolute()),
     }
-    soak = spawn(sys.executable, "-m", "shop_soak", "--seed=1", "--directory", tmp_path / "run", env=env)
+    options = ["--seed=1", "--nodes=1", "--directory", tmp_path / "run"]
+    soak = spawn(sys.executable, "-m", "shop_soak", *options, env=env)
     assert soak.wait(800) == 0, soak.stdout + soak.stderr
