@@ -18,4 +18,4 @@ def testbed(
 ) -> Iterator[Testbed]:
     directory = tmp_path_factory.mktemp("together")
     with closing(Cluster(directory / "cluster", binaries, 1)) as cluster, Testbed() as testbed:
-        yield testbed.start(cluster.start(), postgres.create_database(), directory)
+        yield testbed.start(cluster.start(), postgres, directory)

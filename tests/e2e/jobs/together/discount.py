@@ -16,7 +16,7 @@ from .workers import Task, Worker
 class Discount:
     """A job, or for `once` a slot, and its attempts. By default, it holds only its product."""
 
-    def __init__(self, testbed: Testbed, writer: str, target: str, product: Product, scope: str = "") -> None:
+    def __init__(self, testbed: Testbed, writer: str, target: str, product: Product, *scopes: str) -> None:
         self.testbed, self.writer, self.product = testbed, writer, product
         self.target = testbed.targets[target]
         self.workers: list[Worker] = []
@@ -24,7 +24,8 @@ class Discount:
         self._directory = Path(tempfile.mkdtemp(prefix=f"{writer}-{target}-", dir=testbed.directory))
         self._job = self._directory.name
         if writer != "once":
-            assigned = testbed.cli("job", "assign", self._job, "--scope", scope or product.resource)
+            options = [f"--scope={scope}" for scope in scopes or [product.resource]]
+            assigned = testbed.cli("job", "assign", self._job, *options)
             self._job = assigned.stdout.strip()
 
     @property
@@ -50,22 +51,28 @@ class Discount:
         # An agent first sends a guarded write without its version, to learn the name of the resource.
         relay.at_next("PUT", self.product.id, fault, self.writer == "agent" and self.target.has_guard)
 
-    def start(self) -> Worker:
-        target, attempt = self.target, len(self.workers) + 1
+    @property
+    def base_url(self) -> str:
+        target = self.target
         # Under `exec`, a command keeps the service's own address.
-        names_gateway = target.upstream and self.writer != "exec"
-        base = f"{target.front.url}/{target.upstream}" if names_gateway else target.back.url
-        task = Task(
+        names_gateway = target.upstream and self.writer not in ("exec", "mcp")
+        return f"{target.front.url}/{target.upstream}" if names_gateway else target.back.url
+
+    def next_task(self) -> Task:
+        target, attempt = self.target, len(self.workers) + 1
+        return Task(
             writer=self.writer,
             job=self._job,
             attempt=attempt,
             product=self.product.id,
-            url=f"{base}/products/{self.product.id}",
+            url=f"{self.base_url}/products/{self.product.id}",
             gateway_url=target.front.url if target.upstream else None,
             log=str(self._directory / f"{attempt}.log"),
             resumes="--resume" in self.remedies,
         )
-        self.workers.append(Worker(self.testbed.writers_port, task))
+
+    def start(self) -> Worker:
+        self.workers.append(Worker(self.testbed.writers_port, self.next_task()))
         return self.workers[-1]
 
     def retry(self) -> None:

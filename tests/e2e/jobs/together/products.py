@@ -35,8 +35,8 @@ class Product:
 
 
 class Products:
-    def __init__(self, db: psycopg.Connection[Any]) -> None:
-        self.db, self._ids = db, itertools.count(1000)
+    def __init__(self, db: psycopg.Connection[Any], first_id: int) -> None:
+        self.db, self._ids = db, itertools.count(first_id)
         db.execute(SCHEMA)
 
     def add(self) -> Product:

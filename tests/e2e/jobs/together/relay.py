@@ -1,5 +1,6 @@
 """A network link on which a test can delay or lose the requests for one product."""
 
+import re
 from collections.abc import Callable
 
 from harness.api import HTTP
@@ -24,7 +25,7 @@ class Relay(MockUpstream):
         self._faults[method, str(product)] = fault, needs_version
 
     def _relay(self, request: Received) -> Reply:
-        key = request.method, request.path.rpartition("/")[2]
+        key = request.method, re.split(r"\D", request.path)[-1]
         fault, needs_version = self._faults.get(key, (None, False))
         if not fault or (needs_version and "if-match" not in request.headers):
             return self._deliver(request)

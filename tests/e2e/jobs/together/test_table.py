@@ -8,12 +8,12 @@ from itertools import product
 
 import pytest
 
-from harness import REPOSITORY
-
 from .discount import Discount
 from .events import EVENTS
+from .table import read_table
 from .testbed import Testbed
 
+HEADING = "What works where"
 CONCURRENT_CELLS = 4
 # The implementations of each heading in the table.
 TARGETS = {
@@ -46,19 +46,8 @@ class Cell:
         return replace(self, event="None") if self.expected == "No" else self
 
 
-def read_table() -> dict[tuple[str, str, str], str]:
-    page = (REPOSITORY / "docs/reference/what-works.md").read_text().replace("`", "")
-    table = page[page.index("| Target | Writer |") :].partition("\n\n")[0]
-    (_, _, *events), _, *rows = (line.strip("| ").split(" | ") for line in table.splitlines())
-    return {
-        (target, writer, event): text
-        for target, writer, *texts in rows
-        for event, text in zip(events, texts, strict=True)
-    }
-
-
 def cells() -> Iterator[object]:
-    for (target_heading, writer_heading, event), expected in read_table().items():
+    for (target_heading, writer_heading, event), expected in read_table(HEADING).items():
         for target, writer in product(TARGETS[target_heading], WRITERS[writer_heading]):
             # The Rust example's worker writes only to a guard.
             if writer == "rust" and target_heading != "Guard":
@@ -98,7 +87,7 @@ def results(testbed: Testbed, request: pytest.FixtureRequest) -> Iterator[dict[C
 
 
 def test_the_table_has_every_combination() -> None:
-    assert list(read_table()) == list(product(TARGETS, WRITERS, EVENTS))
+    assert list(read_table(HEADING)) == list(product(TARGETS, WRITERS, EVENTS))
 
 
 @pytest.mark.parametrize("cell", list(cells()))

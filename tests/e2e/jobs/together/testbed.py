@@ -14,9 +14,8 @@ from urllib.parse import urlencode
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from docs.guides.programs import programs
 from docs.pages import blocks
-from harness import REPOSITORY, Cluster, Process, reserve_port, wait_until
+from harness import REPOSITORY, Cluster, Postgres, Process, reserve_port, wait_until
 from harness.api import HTTP
 from harness.gateway import Gateway, MockUpstream
 from harness.process import NO_SYSTEM_CAS, environment
@@ -38,32 +37,6 @@ routes = [
     { method = "PUT", path = "/products/{id}", resource = "product/{id}", action = "edit", etag = "compare" },
 ]
 """
-# The shop has these routes in addition to the guide's.
-MORE_ROUTES = """
-from fastapi.responses import RedirectResponse
-
-
-@app.post("/products/{id}/price")
-@guarded(guard, "product/{id}", "reprice", protected=True, commits=True)
-def reprice(id: int, price: Price, db: Db, user: User) -> None:
-    db.get_one(Product, id).cents = price.cents
-    db.commit()
-
-
-@app.post("/products/{id}/form")
-@guarded(guard, "product/{id}", "submit", protected=True, commits=True)
-def submit(id: int, price: Price, db: Db, user: User) -> RedirectResponse:
-    db.get_one(Product, id).cents = price.cents
-    db.commit()
-    return RedirectResponse(f"/products/{id}", 302)
-
-
-@app.put("/skus/{sku}")
-@guarded(guard, "product/{sku}", "edit", protected=True, commits=True)
-def edit_by_sku(sku: int, price: Price, db: Db, user: User) -> None:
-    db.get_one(Product, sku).cents = price.cents
-    db.commit()
-"""
 
 
 @dataclass(frozen=True)
@@ -80,7 +53,7 @@ class Target:
 class Testbed(ExitStack):
     __test__ = False
 
-    def start(self, cluster: Cluster, dsn: str, directory: Path) -> "Testbed":
+    def start(self, cluster: Cluster, postgres: Postgres, directory: Path) -> "Testbed":
         self.cluster, self.directory = cluster, directory
         self.orchestrator, self.approver = cluster.role("orchestrator"), cluster.role("approver")
         self.admin, self.auditor = cluster.role("admin"), cluster.role("auditor")
@@ -88,10 +61,17 @@ class Testbed(ExitStack):
         self._policy_lock = threading.Lock()
 
         command = [sys.executable, "-u", "-m", "jobs.together.writers", cluster.binaries.directory.absolute()]
-        writers = self._spawn("writers", command, self.orchestrator.token, REPOSITORY / "tests/e2e")
+        writers = self._spawn("writers", command, self.orchestrator.token)
 
-        self.shops = {"fastapi": self._start_fastapi(dsn), "axum": self._start_axum(dsn)}
-        self.products = Products(self.enter_context(psycopg.connect(dsn, autocommit=True)))
+        dsn, catalog_dsn = postgres.create_database(), postgres.create_database()
+        self.shops = {
+            "fastapi": self._start_python("fastapi", "versioned_shop", dsn),
+            "axum": self._start_axum(dsn),
+            "django": self._start_python("django", "catalog", catalog_dsn),
+        }
+        # The shops name their resources alike, so their products need different IDs.
+        self.products = Products(self.enter_context(psycopg.connect(dsn, autocommit=True)), 1000)
+        self.catalog = Products(self.enter_context(psycopg.connect(catalog_dsn, autocommit=True)), 5000)
         self._start_targets()
 
         wait_until("the writers are loaded", lambda: "\n" in writers.stdout or not writers.running, TIMEOUT_S)
@@ -99,24 +79,18 @@ class Testbed(ExitStack):
         self.writers_port = int(writers.stdout)
         return self
 
-    def _spawn(self, name: str, command: list[Any], token: str, cwd: Path) -> Process:
+    def _spawn(self, name: str, command: list[Any], token: str) -> Process:
         env = self.cluster.cli_env(token) | OFFLINE | NO_SYSTEM_CAS
-        process = Process(command, self.directory / name, env, cwd=cwd)
+        process = Process(command, self.directory / name, env, cwd=REPOSITORY / "tests/e2e")
         self.callback(process.kill)
         return process
 
     def _relay(self, destination: str) -> Relay:
         return self.enter_context(closing(Relay(destination)))
 
-    def _start_fastapi(self, dsn: str) -> str:
-        guide = programs(REPOSITORY / "docs/guides/guard-python.md")
-        for name, more in {"shop.py": "", "create_tables.py": "", "etag_app.py": MORE_ROUTES}.items():
-            code = guide[name].code.replace(":///shop", f":///?{urlencode(conninfo_to_dict(dsn))}")
-            (self.directory / name).write_text(code + more)
-
+    def _start_python(self, name: str, module: str, dsn: str) -> str:
         port = reserve_port()
-        program = f"import create_tables, uvicorn; uvicorn.run('etag_app:app', port={port})"
-        return self._start_shop("fastapi", [sys.executable, "-c", program], port)
+        return self._start_shop(name, [sys.executable, "-m", f"jobs.together.{module}", dsn, port], port)
 
     def _start_axum(self, dsn: str) -> str:
         """Serve the same table with examples/shop."""
@@ -126,7 +100,7 @@ class Testbed(ExitStack):
 
     def _start_shop(self, name: str, command: list[Any], port: int) -> str:
         url = f"http://127.0.0.1:{port}"
-        shop = self._spawn(name, command, self.cluster.role("target").token, self.directory)
+        shop = self._spawn(name, command, self.cluster.role("target").token)
 
         def has_keys() -> bool:
             assert shop.running, shop.stderr

@@ -7,7 +7,7 @@ import socket
 import socketserver
 import sys
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -27,6 +27,10 @@ class Task:
     gateway_url: str | None
     log: str
     resumes: bool
+    read_urls: Sequence[str] = ()
+    """For a service with read positions: the first read, and the one after a conflict."""
+    sends_etag: bool = False
+    rounds: int = 1
 
 
 class Worker:

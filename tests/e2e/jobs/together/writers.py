@@ -3,10 +3,7 @@
 import gc
 import json
 import re
-import subprocess
-import sys
 from pathlib import Path
-from typing import Any
 
 import httpx
 import ringfence
@@ -16,23 +13,13 @@ from pydantic_ai.models.function import FunctionModel
 from ringfence.agents import is_refusal
 from ringfence.agents.pydantic_ai import AgentJob
 
+from . import position_writers
+from .clients import connect, exec_arguments, lowered, run_program
 from .workers import TIMEOUT_S, Task, serve
 
 MAX_READS = 20
 # The writers without attempt numbers are replaced only when their lease expires.
 SHORT_TTL_S = 8
-
-
-def connect(task: Task, source: Any) -> httpx.Client:
-    if task.gateway_url:
-        auth: httpx.Auth = ringfence.GatewayAuth(source, url=task.gateway_url, wait=TIMEOUT_S)
-    else:
-        auth = ringfence.GuardAuth(wait=TIMEOUT_S)
-    return httpx.Client(headers={"Authorization": "Bearer bot-token"}, auth=auth, timeout=TIMEOUT_S)
-
-
-def lowered(cents: int) -> int:
-    return cents * 9 // 10
 
 
 def checked(response: httpx.Response) -> httpx.Response:
@@ -122,20 +109,12 @@ def once(task: Task) -> None:
 
 
 def command(task: Task) -> None:
-    options = ["--assignment", task.job, f"--attempt={task.attempt}", f"--ttl={TIMEOUT_S}s"]
-    options += ["--resume"] if task.resumes else []
-    options += ["--gateway", task.gateway_url] if task.gateway_url else []
     script = [str(Path(__file__).with_name("discount.sh")), task.url]
-    run_program("ringfence", "exec", *options, "--", "sh", *script)
+    run_program("ringfence", *exec_arguments(task), "sh", *script)
 
 
 def rust_step(task: Task) -> None:
     run_program("examples/shop", "work", task.job, task.url, f"--ttl={SHORT_TTL_S}")
-
-
-def run_program(name: str, *arguments: str) -> None:
-    if code := subprocess.call([Path(sys.argv[1], name), *arguments]):
-        raise RuntimeError(f"exit code {code}")
 
 
 if __name__ == "__main__":
@@ -143,4 +122,7 @@ if __name__ == "__main__":
     httpx.Client().close()
     Agent(FunctionModel(lambda *_: ModelResponse([TextPart("")])), tools=[lowered])
     gc.freeze()
-    serve({"step": step, "agent": agent, "once": once, "exec": command, "rust": rust_step})
+    serve(
+        {"step": step, "agent": agent, "once": once, "exec": command, "rust": rust_step}
+        | position_writers.WRITERS
+    )

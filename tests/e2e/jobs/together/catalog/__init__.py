@@ -1,0 +1,1 @@
+"""A shop on Django REST framework. `guard_router` gives all its routes read positions."""
