@@ -23,6 +23,9 @@ FLAGS = [
     "--disable-sync",
     "--disable-quic",
     "--no-first-run",
+    # Without a GPU, Chromium would emulate one, which costs more than drawing directly.
+    "--disable-gpu",
+    "--disable-software-rasterizer",
 ]
 REPORT_VIOLATIONS = """addEventListener("securitypolicyviolation", (event) =>
     reportError(new Error(`CSP violation: ${event.violatedDirective} ${event.blockedURI}`)))"""
