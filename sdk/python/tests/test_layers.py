@@ -29,7 +29,7 @@ LAYERS = [
     "guard._protection",
     "guard._guard",
     "guard._web",
-    "guard._asgi guard._django guard._flask",
+    "guard._asgi guard._django guard._flask guard._sqlalchemy",
     "guard._fastapi",
     "guard agents celery temporal",
 ]

@@ -180,6 +180,24 @@ HABITS = (
         "inner_route",
         "Inserts the tag `outer`. Then calls the guarded handler of `edit`, as a PATCH may call the PUT.",
         Result(Rows("new", ("outer", "taken"))),
-        services="python/django_*",
+        services="python/django_* python/fastapi_*",
+    ),
+    Habit(
+        "controller_method",
+        "The same as `edit`, as a method of a class whose instance is a dependency and holds the connection.",
+        EDITED,
+        services="python/fastapi_*",
+    ),
+    Habit(
+        "service_object",
+        "The same as `edit`, but the handler has only a service, into which the connection is injected.",
+        EDITED,
+        services="python/fastapi_*",
+    ),
+    Habit(
+        "blocking_in_async",
+        "An `async def` that reads the request's body, and then acts as `edit` on a synchronous connection.",
+        EDITED,
+        services="python/fastapi_*",
     ),
 )

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Annotated, Any
 
 import _orders
-from _orders_api import app, shared
+from _orders_api import add_indirect_routes, app, checked, shared
 from fastapi import Depends, Request
 from fastapi.responses import JSONResponse
 from psycopg import Connection, IntegrityError
@@ -27,6 +27,13 @@ def edit(id: int, request: Request, db: Db) -> JSONResponse:
     return respond(id, "edit", request, db)
 
 
+@app.patch("/checked/{id}")
+@checked
+def take_fee(id: int, db: Db) -> JSONResponse:
+    db.execute("SELECT take_fee(%s)", [id])
+    return JSONResponse({})
+
+
 def respond(id: int, habit: str, request: Request, db: Db) -> JSONResponse:
     stack = _orders.Stack(
         lambda query: _orders.first_value(db.execute(query)), db.transaction, IntegrityError
@@ -36,5 +43,7 @@ def respond(id: int, habit: str, request: Request, db: Db) -> JSONResponse:
     return JSONResponse({}, handlers.run(habit))
 
 
+without_headers = Request({"type": "http", "headers": []})
+add_indirect_routes(connect, lambda id, db: respond(id, "edit", without_headers, db))
 app.patch("/orders/{id}/{habit}")(shared(respond))
 _orders.serve(app)

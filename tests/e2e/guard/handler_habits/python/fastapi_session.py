@@ -5,7 +5,7 @@ from contextlib import contextmanager, nullcontext
 from typing import Annotated, Any
 
 import _orders
-from _orders_api import app, shared
+from _orders_api import add_indirect_routes, app, checked, shared
 from fastapi import Depends, Header
 from fastapi.responses import JSONResponse
 from sqlalchemy import create_engine, text
@@ -48,11 +48,19 @@ def edit(id: int, db: Db) -> JSONResponse:
     return respond(id, "edit", db)
 
 
+@app.patch("/checked/{id}")
+@checked
+def take_fee(id: int, db: Db) -> JSONResponse:
+    Statements(db).sql(f"SELECT take_fee({id})")
+    return JSONResponse({})
+
+
 def respond(id: int, habit: str, db: Db, if_match: Annotated[str | None, Header()] = None) -> JSONResponse:
     statements = Statements(db)
     stack = _orders.Stack(statements.sql, statements.transaction, IntegrityError)
     return JSONResponse({}, _orders.Handlers(stack, id, if_match, lambda: edit(id=id, db=db)).run(habit))
 
 
+add_indirect_routes(open_session, lambda id, db: respond(id, "edit", db))
 app.patch("/orders/{id}/{habit}")(shared(respond))
 _orders.serve(app)

@@ -8,7 +8,6 @@ import pytest
 from fastapi import APIRouter, BackgroundTasks, Depends, FastAPI, HTTPException, Response
 from psycopg_pool import AsyncConnectionPool
 from pydantic import BaseModel, SecretStr
-from ringfence import ConfigurationError
 from ringfence.guard import DISCOVERY_PATH, Write, starlette
 from ringfence.guard.fastapi import guarded, install
 from sqlalchemy import NullPool, create_engine, text
@@ -77,7 +76,7 @@ def client(guard, shared_dsn, sent):
     @router.post("/blocking/{id}")
     @guarded(guard, "item/{id}", "put")
     async def blocking(db: Db, write: Write):
-        pass
+        write.next_version(None)
 
     @router.post("/unguarded")
     def unguarded(item: Item):
@@ -126,9 +125,10 @@ async def test_resource_uses_the_validated_path_parameter(client):
     assert (deleted.status_code, deleted.content) == (204, b"")
 
 
-async def test_async_handler_with_a_blocking_session_is_reported(client, name):
-    with pytest.raises(ConfigurationError, match="plain `def`"):
-        await client.post(f"/v1/blocking/{name}", headers=headers_for(name))
+async def test_async_handler_can_use_a_blocking_session(client, name):
+    url, headers = f"/v1/blocking/{name}", headers_for(name)
+    outcomes = [(await client.post(url, headers=headers)).headers["ringfence-outcome"] for _ in range(2)]
+    assert outcomes == ["created", "replayed"]
 
 
 async def test_only_guarded_routes_are_declared_and_changed(client):

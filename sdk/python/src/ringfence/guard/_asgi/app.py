@@ -124,17 +124,17 @@ def to_native(response: Response) -> responses.Response:
     return native
 
 
-def _templates(routes: Any, flatten: Flatten, prefix: str = "") -> Iterator[tuple[str, Any]]:
+def templates(routes: Any, flatten: Flatten, prefix: str = "") -> Iterator[tuple[str, Any]]:
     """Yield each of the framework's routes with its path template."""
     for route in flatten(routes):
         path = prefix + (getattr(route, "path", None) or "")
-        yield from _templates(getattr(route, "routes", []), flatten, path)
+        yield from templates(getattr(route, "routes", []), flatten, path)
         yield re.sub(r":\w+}", "}", re.sub(r"{(\w+):path}", r"{*\1}", path)), route
 
 
 def endpoints(routes: Any, flatten: Flatten) -> Iterator[tuple[str, str, Endpoint, Any]]:
     """Yield the method, path template, endpoint and framework's route of each guarded route."""
-    for template, route in _templates(routes, flatten):
+    for template, route in templates(routes, flatten):
         view = getattr(route, "endpoint", None)
         for method in sorted(getattr(route, "methods", None) or WRITE_METHODS):
             if endpoint := endpoint_of(getattr(view, method.lower(), view)):
@@ -142,7 +142,7 @@ def endpoints(routes: Any, flatten: Flatten) -> Iterator[tuple[str, str, Endpoin
 
 
 def _reads(routes: Any, flatten: Flatten) -> Iterator[ReadRoute]:
-    for template, route in _templates(routes, flatten):
+    for template, route in templates(routes, flatten):
         view, methods = getattr(route, "endpoint", None), getattr(route, "methods", None)
         if (not methods or "GET" in methods) and (read := read_of(getattr(view, "get", view))):
             yield ReadRoute(template, read.resource)
@@ -150,7 +150,7 @@ def _reads(routes: Any, flatten: Flatten) -> Iterator[ReadRoute]:
 
 def _guards_with_positions(routes: Any, flatten: Flatten) -> Iterator[Guard]:
     yield from (each.guard for _, _, each, _ in endpoints(routes, flatten) if each.route.positions)
-    for _, route in _templates(routes, flatten):
+    for _, route in templates(routes, flatten):
         view = getattr(route, "endpoint", None)
         if (read := read_of(getattr(view, "get", view))) and read.is_direct:
             yield read.source

@@ -1,63 +1,42 @@
 """Keeps the tables of a Django project's models protected."""
 
 import json
-from collections.abc import Collection, Iterator, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
 
 from django.apps import apps
-from django.db import DEFAULT_DB_ALIAS, DatabaseError
-from django.db.models import Model
+from django.db import DEFAULT_DB_ALIAS
 from django.db.models.signals import post_migrate
 
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from .._common.rejection import Rejection
-from .._database.migrations import migrate, yielding_transaction
+from .._database.migrations import migrate
+from .._protection.naming import Naming
+from .._protection.tables import (
+    Declaration,
+    Query,
+    Table,
+    misnaming,
+    protect_tables,
+    read_tables,
+    require_triggers,
+    unprotect_dropped,
+)
 from .database import connection_of
 from .placement import warn_of_other_databases
 from .renames import former_collections
-from .resources import Naming, Resources, cannot_protect
+from .resources import Resources
 
-_COLUMNS = (
-    "SELECT to_regclass(name)::oid, ringfence.columns_of(to_regclass(name)) FROM unnest(%s::text[]) AS name"
-)
-# This leaves out a table that was renamed, or whose triggers are disabled.
-_INSTALLED = """
-    SELECT relation::oid, template, ignore, independent
-    FROM ringfence.installed_recorders() JOIN ringfence.protected_tables USING (number)
-    WHERE to_regclass(table_name) = relation AND ringfence.layout_of(relation) IS NOT NULL"""
-_HAS_SAME_KEY_TYPE = """
-    SELECT strpos(prosrc, (ringfence.key_of(table_name::regclass, family,
-        ringfence.template_columns(template))).condition) > 0
-    FROM ringfence.protections_of(%s) JOIN pg_proc ON oid = to_regproc('ringfence.find_' || number)"""
-_UNPROTECT_DROPPED = """
-    SELECT ringfence.unprotect(table_name) FROM ringfence.protected_tables
-    WHERE to_regclass(table_name) IS NULL AND split_part(template, '/', 1) = ANY (%s)
-        AND number NOT IN (SELECT number FROM ringfence.installed_recorders())"""
-# `protect` rejects these. It accepts a template that follows a renamed column.
-_OTHER_TEMPLATE = """
+_TEMPLATE = """
     SELECT table_name, quote_literal(table_name), template FROM ringfence.protections_of(%(name)s)
     WHERE template <> %(template)s
         AND ringfence.template_columns(template) <@ ringfence.columns_of(%(name)s::text::regclass)"""
 _TEMPLATE = "SELECT template FROM ringfence.protections_of(%s)"
-_PROTECT = "SELECT ringfence.protect(%s::text::regclass, %s, %s::text[], %s::text[])"
 
 _declared: dict[str, Resources] = {}
 # The databases in which `start` has found resources under other names than the declared ones.
 _misnamed: set[str] = set()
-
-
-class _Protection(NamedTuple):
-    template: str
-    ignore: list[str]
-    independent: list[str]
-
-
-class _Table(NamedTuple):
-    model: type[Model]
-    name: str
-    wanted: _Protection
-    installed: _Protection | None
 
 
 def protect_models(
@@ -109,21 +88,11 @@ def require_protected(using: str) -> None:
     if using not in _declared:
         return
 
-    with connection_of(using).cursor() as cursor:
-        cursor.execute("SELECT to_regproc('ringfence.read_position') IS NULL")
-        if cursor.fetchone()[0]:
-            raise ConfigurationError("the `ringfence` schema is out of date; run Django's `migrate`")
-        tables = list(_tables(cursor, _declared[using]))
-
-    for table in tables:
-        if not table.installed:
-            raise ConfigurationError(
-                f"{table.name} is not protected as {table.wanted.template}; run Django's `migrate`"
-            )
+    tables = require_triggers(_query_in(using), _declarations(using), "run Django's `migrate`")
     warn_of_other_databases(_declared[using].namings, using)
 
     # Only rules and leases depend on the names, so people can go on working.
-    if problem := _misnaming(tables):
+    if problem := misnaming(tables):
         _misnamed.add(using)
         log.error("agents cannot write, because %s; run Django's `migrate`, and follow its advice", problem)
 
@@ -133,21 +102,9 @@ def naming_rejection(using: str) -> Rejection | None:
     if using not in _misnamed:
         return None
 
-    with connection_of(using).cursor() as cursor:
-        problem = _misnaming(list(_tables(cursor, _declared[using])))
-    if problem:
+    if problem := misnaming(read_tables(_query_in(using), _declarations(using))):
         return Rejection("busy", f"{problem}; retry once the service's owner has chosen one of these names")
     _misnamed.discard(using)
-    return None
-
-
-def _misnaming(tables: list[_Table]) -> str | None:
-    for table in tables:
-        if not table.installed or table.installed.template != table.wanted.template:
-            present = f"as {table.installed.template}" if table.installed else "under no name"
-            return (
-                f"{table.model._meta.label} is declared as {table.wanted.template}, but protected {present}"
-            )
     return None
 
 
@@ -155,32 +112,20 @@ def _protect(using: str, **_: object) -> None:
     if not (resources := _declared.get(using)):
         return
 
-    connection = connection_of(using)
+    connection, query, declarations = connection_of(using), _query_in(using), _declarations(using)
     migrate(connection)
-    with connection.cursor() as cursor:
-        # The entry of a dropped table would fail every write to the resources of which it was a part.
-        prefixes = {naming.collection.partition("/")[0] for naming in resources.namings.values()}
-        cursor.execute(_UNPROTECT_DROPPED, [list(prefixes)])
+    unprotect_dropped(query, declarations)
 
-        declared = list(_tables(cursor, resources))
-        tables = [_under_former_name(cursor, table, resources.namings[table.model]) for table in declared]
-        _require_same_templates(cursor, tables)
-
-        # Each table has its own transaction, so that people never wait for more than one.
-        for table in tables:
-            try:
-                _protect_if_changed(cursor, table)
-            except DatabaseError as error:
-                if getattr(error.__cause__, "sqlstate", None) != "RF400":
-                    raise
-                problem = str(error).partition("\n")[0]
-                raise cannot_protect(table.model, f"{problem}, choose a template in `resources`") from error
+    namings = {each.label: each.naming for each in declarations}
+    declared = list(read_tables(query, declarations))
+    tables = [_under_former_name(query, table, namings[table.label]) for table in declared]
+    protect_tables(query, connection, tables)
 
     if kept := [table for table in tables if table not in declared]:
         _warn_of_renamed_models(kept, resources)
 
 
-def _under_former_name(cursor: Any, table: _Table, naming: Naming) -> _Table:
+def _under_former_name(query: Query, table: Table, naming: Naming) -> Table:
     """Keep the resources of a renamed model, because rules and leases name them.
 
     An error would stop a deploy whose migration has already renamed the table under the running servers.
@@ -188,8 +133,7 @@ def _under_former_name(cursor: Any, table: _Table, naming: Naming) -> _Table:
     if table.installed == table.wanted:
         return table
 
-    cursor.execute(_TEMPLATE, [table.name])
-    for (template,) in cursor.fetchall():
+    for (template,) in query(_TEMPLATE, [table.name]):
         collection = template.partition("/{")[0]
         if collection != naming.collection and collection in former_collections():
             former = Naming(collection, naming.key).template
@@ -197,13 +141,10 @@ def _under_former_name(cursor: Any, table: _Table, naming: Naming) -> _Table:
     return table
 
 
-def _warn_of_renamed_models(kept: list[_Table], resources: Resources) -> None:
+def _warn_of_renamed_models(kept: list[Table], resources: Resources) -> None:
     # Parts and children follow their parent.
-    templates = {
-        table.model._meta.label: table.wanted.template
-        for table in kept
-        if not resources.has_parent(table.model)
-    }
+    followers = {model._meta.label for model in resources.namings if resources.has_parent(model)}
+    templates = {table.label: table.wanted.template for table in kept if table.label not in followers}
     names = (table.name.replace("'", "''") for table in kept)
     log.warning(
         "a model was renamed, so agents cannot write until you choose the name of its resources. To keep it, "
@@ -214,51 +155,24 @@ def _warn_of_renamed_models(kept: list[_Table], resources: Resources) -> None:
     )
 
 
-def _require_same_templates(cursor: Any, tables: list[_Table]) -> None:
-    """Rules and leases name the present resources, so only the owner may rename them."""
-    changes, calls = [], []
-    for table in tables:
-        if table.installed == table.wanted:
-            continue
-        cursor.execute(_OTHER_TEMPLATE, {"name": table.name, "template": table.wanted.template})
-        for name, literal, template in cursor.fetchall():
-            changes.append(f"{name} from {template} to {table.wanted.template}")
-            calls.append(f"ringfence.unprotect({literal})")
+def _query_in(using: str) -> Query:
+    def query(statement: str, parameters: Sequence[object]) -> Any:
+        with connection_of(using).cursor() as cursor:
+            cursor.execute(statement, parameters)
+            return cursor.fetchall()
 
-    if changes:
-        raise ConfigurationError(
-            f"`protect_models` would rename the resources of {', '.join(changes)}; stop the agents, adapt "
-            f"the rules that name those resources, run `SELECT {', '.join(calls)};` and run `migrate` again"
+    return query
+
+
+def _declarations(using: str) -> list[Declaration]:
+    resources, quote = _declared[using], connection_of(using).ops.quote_name
+    return [
+        Declaration(
+            model._meta.label,
+            quote(model._meta.db_table),
+            naming,
+            resources.ignored_columns(model),
+            resources.independent_columns(model),
         )
-
-
-def _protect_if_changed(cursor: Any, table: _Table) -> None:
-    """A call of `protect` locks the table, and outdates every read of it."""
-    if table.installed == table.wanted:
-        cursor.execute(_HAS_SAME_KEY_TYPE, [table.name])
-        if cursor.fetchall() == [(True,)]:
-            return
-
-    log.info("protecting %s as %s", table.name, table.wanted.template)
-    with yielding_transaction(cursor.db):
-        cursor.execute(_PROTECT, [table.name, *table.wanted])
-
-
-def _tables(cursor: Any, resources: Resources) -> Iterator[_Table]:
-    cursor.execute(_INSTALLED)
-    installed = {
-        relation: _Protection(template, sorted(ignore), sorted(independent))
-        for relation, template, ignore, independent in cursor.fetchall()
-    }
-
-    names = [cursor.db.ops.quote_name(model._meta.db_table) for model in resources.namings]
-    cursor.execute(_COLUMNS, [names])
-    for model, name, (relation, columns) in zip(resources.namings, names, cursor.fetchall(), strict=True):
-        # The database can be at an earlier migration than the models.
-        naming, present = resources.namings[model], set(columns)
-        if present.issuperset(naming.key):
-            ignore = sorted(present & resources.ignored_columns(model))
-            independent = sorted(present & resources.independent_columns(model))
-            yield _Table(
-                model, name, _Protection(naming.template, ignore, independent), installed.get(relation)
-            )
+        for model, naming in resources.namings.items()
+    ]

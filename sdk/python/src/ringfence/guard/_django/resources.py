@@ -1,8 +1,7 @@
 """Derives the resource of each row from a Django project's models."""
 
-import re
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from django.apps import apps
@@ -10,26 +9,14 @@ from django.db import router
 from django.db.models import ForeignKey, Model
 
 from ...errors import ConfigurationError
+from .._protection import naming as names
+from .._protection.naming import Naming, listed, naming_from
 
-_TEMPLATE = re.compile(r"([^{}]+?)((?:/\{[^{}]+\})+)")
 # The primary keys of these are credentials, which change records and rejections would reveal.
 _CREDENTIALS = {
     "django.contrib.sessions.base_session.AbstractBaseSession",
     "rest_framework.authtoken.models.Token",
 }
-
-
-@dataclass(frozen=True)
-class Naming:
-    """A row's resource is `collection`, followed by its values in the columns `key`."""
-
-    collection: str
-    key: tuple[str, ...]
-    is_part: bool = False
-
-    @property
-    def template(self) -> str:
-        return self.collection + "".join(f"/{{{column}}}" for column in self.key)
 
 
 class Resources:
@@ -44,7 +31,7 @@ class Resources:
         ignore: Collection[str],
         independent: Collection[str],
     ) -> None:
-        excluded = {model for label in _listed("exclude", exclude) for model in _excluded_by(label)}
+        excluded = {model for label in listed("exclude", exclude) for model in _excluded_by(label)}
         self._models = [
             model
             for model in apps.get_models(include_auto_created=True)
@@ -88,7 +75,7 @@ class Resources:
 
     def _fields(self, option: str, labels: Collection[str]) -> list[Any]:
         found = []
-        for label in _listed(option, labels):
+        for label in listed(option, labels):
             owner, _, name = label.rpartition(".")
             fields = {each.name: each for each in self._model(option, owner)._meta.local_fields}
             if name not in fields:
@@ -105,7 +92,7 @@ class Resources:
             raise cannot_protect(model, "a row belongs to exactly one resource; correct `parts`")
 
         if model in self._templates:
-            return _parse(model, self._templates[model])
+            return naming_from(meta.label, self._templates[model], [it.column for it in meta.local_fields])
         if links:
             return replace(self._through(links[0], children), is_part=True)
         if meta.auto_created:
@@ -144,24 +131,7 @@ class Resources:
 
 
 def cannot_protect(model: type[Model], problem: str) -> ConfigurationError:
-    return ConfigurationError(
-        f"cannot protect {model._meta.label}: {problem}, or list the model in `exclude`"
-    )
-
-
-def _parse(model: type[Model], template: str) -> Naming:
-    columns = [field.column for field in model._meta.local_fields]
-    match = _TEMPLATE.fullmatch(template)
-    if not match or not {*(key := match[2][2:-1].split("}/{"))} <= {*columns}:
-        advice = f"end it with some of the columns {columns}, as in `note/{{id}}`"
-        raise cannot_protect(model, f"the template {template!r} is invalid; {advice}")
-    return Naming(match[1], tuple(key))
-
-
-def _listed(option: str, labels: Collection[str]) -> Collection[str]:
-    if isinstance(labels, str) or not all(isinstance(label, str) for label in labels):
-        raise ConfigurationError(f"invalid {option}={labels!r}; pass a list of labels")
-    return labels
+    return names.cannot_protect(model._meta.label, problem)
 
 
 def _is_left_out(model: Any, excluded: set[type[Model]]) -> bool:

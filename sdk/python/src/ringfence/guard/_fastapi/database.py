@@ -7,6 +7,7 @@ from typing import Annotated, Any, get_args, get_origin
 
 import fastapi
 from fastapi.concurrency import contextmanager_in_threadpool, run_in_threadpool
+from fastapi.dependencies.utils import get_typed_signature
 from starlette.types import Scope
 
 from ...errors import ConfigurationError
@@ -14,6 +15,9 @@ from .._common.rejection import Json
 from .._database.drivers import SUPPORTED, is_supported, is_unsupported, unsupported, wrong_style
 from .._web.startup import Endpoint
 from .inputs import dependants
+
+# The parameter that the guard adds for the dependency that the owner has named.
+DATABASE = "ringfence_database"
 
 
 def find_database(arguments: Json) -> Any:
@@ -29,14 +33,29 @@ def _require_one(count: int, kinds: Iterable[type]) -> None:
         raise unsupported(wrong)
     raise ConfigurationError(
         f"the handler has {count} database parameters; "
-        f"give it exactly one dependency that supplies {SUPPORTED}"
+        f"give it exactly one dependency that supplies {SUPPORTED}, or if a service holds the session, "
+        "name the dependency that opens it, as in `guarded(…, database=open_session)`"
     )
+
+
+def is_async_database(kind: type) -> bool:
+    return inspect.iscoroutinefunction(getattr(kind, "commit", None))
 
 
 async def check(endpoint: Endpoint, route: Any, scope: Scope) -> None:
     """Run the dependency that supplies the database, if it needs no input, and check its value."""
-    is_async = inspect.iscoroutinefunction(endpoint.handler)
-    parameters = inspect.signature(endpoint.handler, eval_str=True).parameters
+    overrides = getattr(route.dependency_overrides_provider, "dependency_overrides", {})
+    named = next((each for each in route.dependant.dependencies if each.name == DATABASE), None)
+    if named is None:
+        return await _check_parameters(endpoint, route, scope, overrides)
+
+    if _needs_no_input(named, overrides):
+        async with AsyncExitStack() as stack:
+            await _check_value(endpoint, await _Resolver(stack, fastapi.Request(scope)).solve(named))
+
+
+async def _check_parameters(endpoint: Endpoint, route: Any, scope: Scope, overrides: dict[Any, Any]) -> None:
+    parameters = get_typed_signature(endpoint.handler).parameters
     tree = list(dependants(route.dependant))
     own = [
         each for each in route.dependant.dependencies if each.name and any(each is other for other in tree)
@@ -47,11 +66,10 @@ async def check(endpoint: Endpoint, route: Any, scope: Scope) -> None:
     candidates = annotated or [each for each in own if not kinds[each.name] and _is_generator(each.call)]
     if not candidates and all(kinds.values()):
         _require_one(0, filter(None, kinds.values()))
-    overrides = getattr(route.dependency_overrides_provider, "dependency_overrides", {})
     if not candidates or not all(_needs_no_input(each, overrides) for each in candidates):
         for kind in filter(None, (kinds[each.name] for each in annotated)):
-            if inspect.iscoroutinefunction(getattr(kind, "commit", None)) != is_async:
-                raise wrong_style(kind, not is_async)
+            if is_async_database(kind) and not inspect.iscoroutinefunction(endpoint.handler):
+                raise wrong_style(kind, is_async=True)
         return
     async with AsyncExitStack() as stack:
         resolver = _Resolver(stack, fastapi.Request(scope))
@@ -61,10 +79,14 @@ async def check(endpoint: Endpoint, route: Any, scope: Scope) -> None:
             is_supported(type(each)) or is_unsupported(type(each)) for each in values.values()
         ):
             return
-        if is_async:
-            await endpoint.guard.check_async(find_database(values))
-        else:
-            await run_in_threadpool(endpoint.guard.check, find_database(values))
+        await _check_value(endpoint, find_database(values))
+
+
+async def _check_value(endpoint: Endpoint, db: Any) -> None:
+    if inspect.iscoroutinefunction(endpoint.handler) and is_async_database(type(db)):
+        await endpoint.guard.check_async(db)
+    else:
+        await run_in_threadpool(endpoint.guard.check, db)
 
 
 def _class_of(annotation: Any) -> type | None:

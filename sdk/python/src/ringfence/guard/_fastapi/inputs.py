@@ -55,17 +55,20 @@ async def read_request(native: fastapi.Request, inputs: Inputs, arguments: Json,
     request.params = _typed_params(native, tree, arguments)
     # If a dependency reads a part of the body, only the body as sent covers all of it.
     if root.body_params and not form and not any(each.body_params for each in tree[1:]):
-        values, first = (
-            {field.alias: arguments[field.name] for field in root.body_params},
-            root.body_params[0],
-        )
-        embedded = len(values) > 1 or getattr(first.field_info, "embed", False)
-        body, partial = values if embedded else values[first.alias], request.method == "PATCH"
+        body, partial = body_among(root, arguments), request.method == "PATCH"
         request.validated = to_command(body, partial)
         request.declared.nulls = [] if partial else list(explicit_nulls(body))
         if any(each.request_param_name and not isinstance(each.call, SecurityBase) for each in tree):
             request.declared.members = _unknown_members(request, body)
     return request
+
+
+def body_among(root: Any, arguments: Json) -> Any:
+    """Return the body that FastAPI has split into a function's arguments."""
+    values = {field.alias: arguments[field.name] for field in root.body_params}
+    first = root.body_params[0]
+    embedded = len(values) > 1 or getattr(first.field_info, "embed", False)
+    return values if embedded else values[first.alias]
 
 
 def _typed_params(native: fastapi.Request, tree: list[Any], arguments: Json) -> Json:

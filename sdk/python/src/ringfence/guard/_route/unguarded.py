@@ -12,6 +12,7 @@ class UnguardedRoutes:
     def __init__(self, entries: Sequence[str]) -> None:
         if isinstance(entries, str):
             raise ConfigurationError('`unguarded` is a string; pass a list such as ["POST /login"]')
+        self.entries = list(entries)
         self._patterns = [_compile(entry) for entry in entries]
 
     def has(self, method: str, path: str) -> bool:

@@ -74,14 +74,15 @@ class Screening:
         self.guards = [each.guard for each in screeners]
         self.to_ask: list[Endpoint] = []
         """The endpoints whose `agent` the adapter must call before the handler, for `note`."""
-        self.has_found_agent = False
+        self.account: str | None = None
         self.rejection: Rejection | None = None
         self._is_declared = declared is not None
         self._route = f"{method} {path}"
 
         if declared:
-            # The route refuses by itself. This call of `agent` is for `require_screened`.
-            if declared.guard in self.guards and declared.guard._agent and "ringfence-grant" in headers:
+            # The route refuses by itself. Only `require_screened` needs the account of a grant's sender.
+            is_needed = declared.asks_screening or "ringfence-grant" in headers
+            if declared.guard in self.guards and declared.guard._agent and is_needed:
                 self.to_ask = [declared]
         elif any(guard._unguarded and guard._unguarded.has(method, path) for guard in self.guards):
             log.debug("%r is listed in `unguarded`", self._route)
@@ -95,7 +96,7 @@ class Screening:
 
     def note(self, account: str | None) -> None:
         if account is not None:
-            self.has_found_agent = True
+            self.account = account
             if not self._is_declared:
                 self._refuse()
 
@@ -135,7 +136,7 @@ def require_screened(guard: Guard, request: Request, screening: Screening | None
             "call `install(app)`, or in Django, put `LookupMiddleware` last in MIDDLEWARE, "
             "and add `functools.wraps` to each decorator around the view, which otherwise hides it"
         )
-    if request.account is not None and screening.to_ask and not screening.has_found_agent:
+    if request.account is not None and screening.to_ask and screening.account is None:
         raise ConfigurationError(
             "`agent` names the account only inside the view, so it would miss agents on undeclared routes; "
             "make it read the request's credentials itself, or authenticate in middleware"

@@ -27,6 +27,8 @@ class Endpoint:
     route: Route
     handler: Callable[..., Any]
     database: Any = None
+    asks_screening: bool = False
+    """Whether the account comes from the request's `Screening`, which lets anonymous callers pass."""
 
     def attach(self, view: Callable[..., Any]) -> None:
         vars(view).update({DECLARATION: self.guard.describe(self.route), _ENDPOINT: self})

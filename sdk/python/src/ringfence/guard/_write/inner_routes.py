@@ -2,7 +2,7 @@
 
 import copy
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -56,6 +56,15 @@ class OpenWrite:
 
     def call(self, route: Route, request: Request, handler: Callable[[Write], T]) -> T:
         """Run an inner route's handler, or raise `Rejection` if this write does not meet its rules."""
+        with overridden(self.write, command=run_blocking(self._admit(route, request))):
+            return handler(self.write)
+
+    async def call_async(self, route: Route, request: Request, handler: Callable[[Write], Awaitable[T]]) -> T:
+        with overridden(self.write, command=await self._admit(route, request)):
+            return await handler(self.write)
+
+    async def _admit(self, route: Route, request: Request) -> object:
+        """Return the inner route's command."""
         request.account = self.write._attempt.request.account
         try:
             uses_command = _uses_command(route) or needs_command(route, request.params)
@@ -63,14 +72,12 @@ class OpenWrite:
             resource = resource_of(route, request, command)
             further = further_of(route, request.params, command)
             self._require_options(route, resource, command, further)
-            run_blocking(self._require_grant(resource, [route.action, *further.actions]))
+            await self._require_grant(resource, [route.action, *further.actions])
         except Rejection as rejection:
             self.rejection = self.rejection or rejection
             self.write._confinement.fail(rejection)
             raise
-
-        with overridden(self.write, command=copy.deepcopy(command)):
-            return handler(self.write)
+        return copy.deepcopy(command)
 
     def _require_options(self, route: Route, resource: str, command: object, further: Further) -> None:
         attempt = self.write._attempt

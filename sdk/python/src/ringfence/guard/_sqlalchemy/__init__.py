@@ -1,0 +1,1 @@
+"""The parts of `protect_models` for SQLAlchemy."""

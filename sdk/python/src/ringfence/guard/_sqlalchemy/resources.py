@@ -1,0 +1,140 @@
+"""Derives the resource of each row from SQLAlchemy's tables."""
+
+import json
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Any
+
+from sqlalchemy import Column, DateTime, ForeignKeyConstraint, MetaData, Table
+
+from ..._common.log import guard_log as log
+from ...errors import ConfigurationError
+from ...names import is_resource_id
+from .._protection.naming import Naming, cannot_protect, listed, naming_from
+
+
+class Resources:
+    """The checked arguments of `protect_models`. `namings` has the tables to protect."""
+
+    def __init__(
+        self,
+        metadata: MetaData,
+        prefix: str,
+        exclude: Collection[str],
+        resources: Mapping[str, str],
+        parts: Collection[str],
+        ignore: Collection[str],
+        independent: Collection[str],
+    ) -> None:
+        if not is_resource_id(prefix):
+            raise ConfigurationError(f"invalid prefix={prefix!r}; use the application's name, such as `shop`")
+        if not metadata.tables:
+            raise ConfigurationError(
+                "`protect_models` found no table; call it after you have imported the models"
+            )
+
+        self.prefix = prefix
+        self._tables = dict(metadata.tables)
+        excluded = {self._table("exclude", label) for label in listed("exclude", exclude)}
+        self._tables = {name: table for name, table in self._tables.items() if table not in excluded}
+
+        self._templates = {self._table("resources", label): text for label, text in resources.items()}
+        self._parts = self._columns("parts", parts)
+        self._ignored = self._columns("ignore", ignore)
+        self._independent = self._columns("independent", independent)
+
+        self._require_parents()
+        self.namings = {table: self._naming(table, ()) for table in self._tables.values()}
+
+    def independent_columns(self, table: Table) -> set[str]:
+        return {column.name for column in self._independent if column.table is table}
+
+    def ignored_columns(self, table: Table) -> set[str]:
+        # Every update sets these, so they would turn each independent change into an ordinary one.
+        stamps = {column.name for column in table.columns if _is_update_time(column)}
+        stamps -= {*self.namings[table].key, *self.independent_columns(table)}
+        return stamps | {column.name for column in self._ignored if column.table is table}
+
+    def _table(self, option: str, label: str) -> Table:
+        if label not in self._tables:
+            raise ConfigurationError(
+                f"`{option}` names {label!r}, which is not a protected table; "
+                f"use one of {sorted(self._tables)}"
+            )
+        return self._tables[label]
+
+    def _columns(self, option: str, labels: Collection[str]) -> list[Column[Any]]:
+        found = []
+        for label in listed(option, labels):
+            owner, _, name = label.rpartition(".")
+            columns = {column.name: column for column in self._table(option, owner).columns}
+            if name not in columns:
+                raise ConfigurationError(
+                    f"`{option}` names {label}, which is not in that table; use one of {[*columns]}"
+                )
+            found.append(columns[name])
+        return found
+
+    def _require_parents(self) -> None:
+        """Only the owner knows whose read shows the rows of a join table, or of a subclass."""
+        decided = {*self._templates, *(column.table for column in self._parts)}
+        choices = [self._candidates(table) for table in self._tables.values() if table not in decided]
+        lines = [
+            f"    {first},{'  # or ' + ', '.join(others) if others else ''}\n"
+            for first, *others in filter(None, choices)
+        ]
+        if lines:
+            raise ConfigurationError(
+                "the rows of some tables have no key of their own, so each belongs to a parent; choose the "
+                "parent through which it is read and edited, or name the table in `resources`:\n"
+                f"parts=[\n{''.join(lines)}]"
+            )
+
+    def _candidates(self, table: Table) -> list[str]:
+        key = list(table.primary_key or table.columns)
+        if table.primary_key and not all(column.foreign_keys for column in key):
+            return []
+        return [json.dumps(f"{table.fullname}.{column.name}") for column in key if self._links(column)]
+
+    def _links(self, column: Column[Any]) -> list[ForeignKeyConstraint]:
+        """Return the foreign keys from a column to protected tables."""
+        links = (each.constraint for each in column.foreign_keys)
+        return [link for link in links if link is not None and link.referred_table in self._tables.values()]
+
+    def _naming(self, table: Table, children: tuple[Table, ...]) -> Naming:
+        label, columns = table.fullname, [column for column in self._parts if column.table is table]
+        if len(columns) + (table in self._templates) > 1 or table in children:
+            raise cannot_protect(label, "a row belongs to exactly one resource; correct `parts`")
+
+        if table in self._templates:
+            return naming_from(label, self._templates[table], [column.name for column in table.columns])
+        if columns and (naming := self._through(columns[0], children)):
+            return naming
+
+        # A join table without a primary key is identified by its foreign keys.
+        key = list(table.primary_key) or [each for each in table.columns if columns and each.foreign_keys]
+        if not key:
+            raise cannot_protect(label, "the table has no primary key; name it in `resources`")
+        return Naming(f"{self.prefix}/{label}", tuple(column.name for column in key))
+
+    def _through(self, column: Column[Any], children: tuple[Table, ...]) -> Naming | None:
+        """Name a row after the one to which its foreign key points, unless it lacks that resource's key."""
+        table, links = column.table, self._links(column)
+        if len({link.referred_table for link in links}) != 1:
+            problem = f"`{column.name}` is not a foreign key to one protected table; correct `parts`"
+            raise cannot_protect(table.fullname, problem)
+        # SQLAlchemy's usual join table has neither a primary key nor `NOT NULL`.
+        if column.nullable and table.primary_key:
+            problem = f"`{column.name}` is not a required foreign key; remove it from `parts`"
+            raise cannot_protect(table.fullname, problem)
+
+        parent = self._naming(links[0].referred_table, (*children, table))
+        own = {each.column.name: each.parent.name for link in links for each in link.elements}
+        if not own.keys() >= {*parent.key}:
+            log.info("%s has its own resources, because it lacks the key of %s", table, parent.template)
+            return None
+        return replace(parent, key=tuple(own[name] for name in parent.key), is_part=True)
+
+
+def _is_update_time(column: Column[Any]) -> bool:
+    return column.onupdate is not None and isinstance(getattr(column.type, "impl", column.type), DateTime)

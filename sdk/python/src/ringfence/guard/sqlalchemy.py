@@ -1,0 +1,57 @@
+"""Protects the tables of SQLAlchemy, SQLModel and Flask-SQLAlchemy."""
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from sqlalchemy import Connection, MetaData, event
+
+from ..errors import ConfigurationError
+from ._sqlalchemy.models import ProtectedModels
+from ._sqlalchemy.resources import Resources
+
+__all__ = ["ProtectedModels", "protect_models"]
+
+
+def protect_models(
+    base: Any,
+    *,
+    prefix: str,
+    exclude: Collection[str] = (),
+    resources: Mapping[str, str] | None = None,
+    parts: Collection[str] = (),
+    ignore: Collection[str] = (),
+    independent: Collection[str] = (),
+) -> ProtectedModels:
+    """Name a resource for the rows of every table. Call this once, after you have imported the models.
+
+    A row's resource is `PREFIX/TABLE/KEY`, as in `shop/products/7`. On PostgreSQL, `create_all` then also
+    protects the tables. With Alembic, call `migrate` on the result in `env.py`.
+
+    Args:
+        base: The models' base class, such as `SQLModel` or Flask's `db.Model`, or their `MetaData`.
+        prefix: The application's name, so that one scope such as `shop/**` covers its resources.
+        exclude: The tables to leave alone, such as logs and those whose keys are secret. A table that is
+            already protected stays so until you call `ringfence.unprotect`.
+        resources: Other templates, as in `{"brands": "shop/brands/{slug}"}`.
+        parts: The foreign keys of children that belong to their parent's resource, as `"stock.product_id"`.
+            Each join table needs one. A grandchild that lacks that resource's key gets its own resource.
+        ignore: The columns whose changes do not count, besides the timestamps with `onupdate`.
+        independent: The columns that change independently, such as `"stock.quantity"`.
+
+    Raises:
+        ConfigurationError: A table's parent is not known. The error has the candidates for `parts`.
+    """
+    metadata = getattr(base, "metadata", base)
+    if not isinstance(metadata, MetaData):
+        raise ConfigurationError(f"{base!r} has no tables; pass the base class of the models")
+    models = ProtectedModels(
+        Resources(metadata, prefix, exclude, resources or {}, parts, ignore, independent)
+    )
+
+    def protect(_: MetaData, connection: Connection, **__: object) -> None:
+        # An application's tests may run on SQLite, where people need no guard.
+        if connection.dialect.name == "postgresql":
+            models.migrate(connection)
+
+    event.listen(metadata, "after_create", protect)
+    return models
