@@ -141,8 +141,11 @@ class FastifyRoutes {
     this.#add(method, path, options, route, endpoint, handler);
   }
 
-  /** Gives the reads of `path` the version of a protected resource, such as `note/{id}`, as it was on their arrival. */
-  etag(path: string, resource: string, options: ReadOptions = {}): void {
+  /**
+   * Gives the reads of `path` the version of a protected resource, such as `note/{id}`, as it was on their arrival.
+   * If the path of a `direct` read has a slug instead of the key, pass `null`, and set the response's `Ringfence-Resource`.
+   */
+  etag(path: string, resource: string | null, options: ReadOptions = {}): void {
     tagReads(this.app, this.table, joinPaths(this.app.prefix, path), resource, options);
   }
 

@@ -130,8 +130,11 @@ class HonoRoutes<E extends Env> {
     );
   }
 
-  /** Gives the reads of `path` the version of a protected resource, such as `note/{id}`, as it was on their arrival. */
-  etag(path: string, resource: string, options: ReadOptions = {}): void {
+  /**
+   * Gives the reads of `path` the version of a protected resource, such as `note/{id}`, as it was on their arrival.
+   * If the path of a `direct` read has a slug instead of the key, pass `null`, and set the response's `Ringfence-Resource`.
+   */
+  etag(path: string, resource: string | null, options: ReadOptions = {}): void {
     tagReads(this.root, this.table, this.#fullPath(path), resource, options);
   }
 

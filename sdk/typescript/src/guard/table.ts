@@ -214,26 +214,39 @@ export class RouteTable<Context = void> {
    * Adds a read position to the response to an agent. Await this for every request before you load any row. If it
    * resolves with a rejection, send that instead of serving the request.
    *
-   * @param direct - The resource, such as `note/7`, if the request's route shows all of it.
+   * @param direct - The resource, such as `note/7`, if the request's route shows all of it. With `true`, the
+   *   response names it in `Ringfence-Resource`.
    */
   async readPosition(
     request: { method?: string; url?: string; headers: RequestHeaders },
     response: ServerResponse,
-    direct?: string,
+    direct?: string | true,
   ): Promise<Rejection | undefined> {
     this.positions.use(this.guard);
     if (!this.positions.isWanted(request)) return undefined;
     // The caller chooses the path from which the resource comes, and an invalid ID would corrupt the header.
-    return this.positions.addTo(response, request, direct && isResourceId(direct) ? direct : undefined);
+    const isValid = direct === true || (direct && isResourceId(direct));
+    return this.positions.addTo(response, request, isValid ? direct : undefined);
   }
 
   /** @internal Publishes a tagged GET route, and returns the function that recognizes its requests. */
-  addRead(path: string, resource: string, options: ReadOptions): ReturnType<typeof matchReads> {
+  addRead(path: string, resource: string | null, options: ReadOptions): ReturnType<typeof matchReads> {
     checkNames(options, { direct: true });
     if (typeof (options.direct ?? false) !== "boolean")
       throw new TypeError(`GET ${path}: \`direct\` must be true or false`);
+    if (resource === null) {
+      if (!options.direct)
+        throw new TypeError(
+          `GET ${path}: a read without a resource has no ETag; name one, or add \`direct: true\``,
+        );
+      const matches = matchReads(path, "any");
+      this.positions.use(this.guard, (method, url) => (matches(method, url) ? true : undefined));
+      return () => undefined;
+    }
+
     const match = matchReads(path, resource);
     if (options.direct) this.positions.use(this.guard, match);
+    else this.positions.addPartialRead(match);
     this.#reads.push({ path: templateOf(path), resource });
     return match;
   }

@@ -112,9 +112,10 @@ export async function serve({ redirect }) {
     ? undefined
     : await Guard.connect({ pool, agent, redirect, unguarded: [] });
 
+  const dbOf = (req) => (guard && !redirect ? guard.db(req, pool) : pool);
+
   async function handler(req, res) {
-    const db = guard && !redirect ? guard.db(req, pool) : pool;
-    await HABITS[req.params.habit](db, req.params.id, res);
+    await HABITS[req.params.habit](dbOf(req), req.params.id, res);
     res.json({});
   }
 
@@ -123,9 +124,18 @@ export async function serve({ redirect }) {
   app.get("/orders/:id/seen", ({ params: { id } }, res) =>
     res.status(seen.has(id) ? 200 : 404).json({ text: seen.get(id) }),
   );
+  app.get("/slugs/:slug", ({ params: { slug } }, res) => {
+    if (slug.startsWith("no-")) res.set("Ringfence-Resource", `order/${slug.slice(3)}`);
+    res.json({});
+  });
   if (guard) {
     const routes = guardRoutes(app, guard);
-    routes.etag("/orders/:id", ROUTE.resource);
+    routes.etag("/orders/:id", ROUTE.resource, { direct: true });
+    routes.etag("/slugs/:slug", null, { direct: true });
+    routes.patch("/checked/:id", { ...ROUTE, positions: true }, async (req, res) => {
+      await dbOf(req).query("SELECT take_fee($1)", [req.params.id]);
+      res.json({});
+    });
     routes.patch("/orders/:id/:habit", ROUTE, handler);
   } else app.patch("/orders/:id/:habit", handler);
   app.listen(Number(process.env.PORT), "127.0.0.1");

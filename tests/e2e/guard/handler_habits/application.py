@@ -51,12 +51,13 @@ class _Service(Service):
 
 
 class Application:
-    def __init__(self, service: Service, db: psycopg.Connection, cluster: Cluster) -> None:
-        self.service, self._db, self._cluster = service, db, cluster
+    def __init__(self, service: Service, dsn: str, db: psycopg.Connection, cluster: Cluster) -> None:
+        self.service, self.dsn, self._db, self._cluster = service, dsn, db, cluster
+        self._grants: dict[int, str] = {}
 
     def result_of(self, habit: Habit, caller: Caller) -> Result:
         self._db.execute("UPDATE orders SET number = NULL WHERE number IS NOT NULL")
-        id = self._add_order()
+        id = self.add_order()
         headers = self._agents_headers(id) if caller == "agent" else _persons_headers(habit)
 
         response = (self._send_with_rival if habit.has_rival else self._send)(habit, id, headers)
@@ -73,7 +74,7 @@ class Application:
 
     def look_up_refused_write(self) -> tuple[httpx.Response, httpx.Response]:
         """Return the responses to an agent's write to an undeclared route, and to its lookup."""
-        id = self._add_order()
+        id = self.add_order()
         url, headers = f"{self.service.url}/orders/{id}/seen", self._agents_headers(id)
         lookup = json.dumps({"method": "POST", "keys": [headers["Idempotency-Key"]]})
 
@@ -83,7 +84,20 @@ class Application:
 
         return HTTP.post(url, headers=headers), wait_until("the service is not busy", look_up)
 
-    def _add_order(self) -> int:
+    def read(self, path: str) -> httpx.Response:
+        headers = {"Authorization": "bot", "Want-Ringfence-Read-Position": "true"}
+        return HTTP.get(self.service.url + path, headers=headers).raise_for_status()
+
+    def save(self, id: int, preconditions: dict[str, str]) -> httpx.Response:
+        """Send an agent's edit to the route with positions. Each one changes the order."""
+        self._grants[id] = self._grants.get(id) or self._cluster.run().acquire(f"order/{id}")["grant"]
+        headers = {"Authorization": "bot", "Ringfence-Grant": self._grants[id]}
+        return self._patch(f"/checked/{id}", headers | preconditions | {"Idempotency-Key": str(uuid.uuid4())})
+
+    def edit_as_person(self, id: int) -> None:
+        self._db.execute("UPDATE orders SET text = text || '?' WHERE id = %s", [id])
+
+    def add_order(self) -> int:
         id = next(_ids)
         self._db.execute("INSERT INTO orders (id) VALUES (%s)", [id])
         self._db.execute("INSERT INTO tags VALUES (%s, 'taken')", [id])
@@ -99,19 +113,21 @@ class Application:
         }
 
     def _send(self, habit: Habit, id: int, headers: dict[str, str]) -> httpx.Response:
+        return self._patch(f"/orders/{id}/{habit.name}", headers)
+
+    def _patch(self, path: str, headers: dict[str, str]) -> httpx.Response:
         """Retry a 503, which a guard sends until it has reached the cluster, or to give way to a person."""
 
         def attempt() -> httpx.Response | None:
-            url = f"{self.service.url}/orders/{id}/{habit.name}"
             # A server may close the connection after a 500.
-            response = HTTP.patch(url, headers=headers | {"Connection": "close"}, json={})
+            response = HTTP.patch(self.service.url + path, headers=headers | {"Connection": "close"}, json={})
             return None if response.status_code == 503 else response
 
         response: httpx.Response = wait_until("the service is not busy", attempt)
         return response
 
     def _send_with_rival(self, habit: Habit, id: int, headers: dict[str, str]) -> httpx.Response:
-        other = self._add_order()
+        other = self.add_order()
         self._db.execute("INSERT INTO pauses VALUES (%s)", [id])
         with ThreadPoolExecutor(2) as pool:
             try:
@@ -146,7 +162,7 @@ def running(
         service = _Service(name, directory, dsn, cluster.urls)
         service.start(**({} if is_guarded else {"UNGUARDED": "1"}))
         try:
-            yield Application(service, db, cluster)
+            yield Application(service, dsn, db, cluster)
         finally:
             service.process.kill()
 

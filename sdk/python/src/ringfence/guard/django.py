@@ -22,6 +22,7 @@ from ._common.messages import Response
 from ._common.rejection import Rejection
 from ._database.connection import Connection, open_with_timeout
 from ._django.database import Django, connection_of
+from ._django.direct_reads import warn_of_unreadable
 from ._django.etags import arrival_headers, read_value
 from ._django.messages import from_native, hide_version, read_request, request_among, to_native
 from ._django.models import naming_rejection, protect_models, require_protected
@@ -40,7 +41,7 @@ from ._django.views import (
     writes_of,
 )
 from ._guard import Guard
-from ._protection.etags import VERSION, TaggedRead
+from ._protection.etags import TaggedRead
 from ._protection.positions import require_arrival
 from ._route.route import DISCOVERY_PATH, WRITE_METHODS, Route, RouteOptions
 from ._route.sharing import READ_METHODS, wants_position
@@ -184,7 +185,7 @@ def guard_router(
             act outside the database. To open a search, list it both here and in `unguarded`.
         options: The `resource`, the `action` or the options of `Route`, for a view set or a pair.
         direct: The view sets whose `retrieve` shows all of its resource in every API version, or `True` for
-            all of them.
+            all of them. An agent's read then resolves a conflict, and has an ETag if its URL has the key.
         using: The database.
     """
     if not guard._unguarded:
@@ -198,15 +199,16 @@ def guard_router(
 
 
 def etag(
-    guard: Guard, resource: str, *, using: str = DEFAULT_DB_ALIAS, direct: bool = False
+    guard: Guard, resource: str | None, *, using: str = DEFAULT_DB_ALIAS, direct: bool = False
 ) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Add the version of a protected resource to a view's successful reads.
 
     `resource` is a format string over the URL parameters. The application must call `start`.
     `direct` declares that the view shows all of the resource, which then gets its own read position.
+    If its URL has a slug instead of the key, pass `None`, and set the response's `Ringfence-Resource`.
     """
     guard._services.uses_positions |= direct
-    read = TaggedRead(resource, functools.partial(read_value, using, VERSION), using, direct)
+    read = TaggedRead(resource, functools.partial(read_value, using), using, direct)
 
     def headers_for(request: Any, params: dict[str, Any]) -> dict[str, str]:
         if request.method not in ("GET", "HEAD"):
@@ -216,7 +218,7 @@ def etag(
         # This middleware would send a browser 304 for a page on which only other rows have changed.
         if _CONDITIONAL_GET in settings.MIDDLEWARE and _is_person(guard, request):
             return {}
-        return arrival_headers(request, read, params)
+        return arrival_headers(request, read, params) if read.has_etag else {}
 
     def decorate(handler: Callable[..., Any]) -> Callable[..., Any]:
         def view(*args: Any, **params: Any) -> Any:
@@ -337,6 +339,7 @@ def _start() -> None:
                 getattr(connection, "close_pool", bool)()
 
     warn_of_other_routers()
+    warn_of_unreadable(get_resolver())
     warn_unless_listed(endpoint for endpoint, _ in found)
     if databases_with_positions(get_resolver()):
         _require_middleware("uses read positions")

@@ -265,7 +265,7 @@ def _take_position(app: flask.Flask, **_: object) -> None:
     endpoint, read = endpoint_of(view), read_of(view)
     direct = read.direct(request.view_args or {}, request.query_string) if read else None
 
-    arrival = arrive(readers, request.method, request.headers, endpoint.route if endpoint else None)
+    arrival = arrive(readers, request.method, request.headers, endpoint.route if endpoint else None, direct)
     request.environ[ARRIVAL] = arrival
     if arrival.rejection:
         flask.abort(_to_native(problem_response(arrival.rejection)))

@@ -38,7 +38,7 @@ export function tagReads(
   root: IRouter,
   table: RouteTable<Request>,
   path: string,
-  template: string,
+  template: string | null,
   options: ReadOptions,
 ): void {
   if (!("listen" in root)) throw new TypeError(NOT_OUTERMOST);

@@ -37,7 +37,7 @@ export function tagReads(
   app: FastifyInstance,
   table: Pick<RouteTable, "etag" | "addRead">,
   path: string,
-  template: string,
+  template: string | null,
   options: ReadOptions,
 ): void {
   const resourceOf = table.addRead(path, template, options);

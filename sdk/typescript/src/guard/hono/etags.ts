@@ -8,7 +8,7 @@ export function tagReads<E extends Env>(
   app: Hono<E>,
   table: Pick<RouteTable, "etag" | "addRead">,
   path: string,
-  template: string,
+  template: string | null,
   options: ReadOptions,
 ): void {
   const resourceOf = table.addRead(path, template, options);

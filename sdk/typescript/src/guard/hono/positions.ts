@@ -2,6 +2,7 @@
 import type { Env, Hono } from "hono";
 import { POSITION_HEADER } from "../common/headers.js";
 import { Rejection } from "../common/rejection.js";
+import { RESOURCE_HEADER } from "../common/replays.js";
 import { encodeRejection } from "../common/response.js";
 import { OUTCOME_HEADER, type ReadPositions } from "../protection/positions.js";
 import type { RequestHead } from "../route/undeclared.js";
@@ -37,7 +38,7 @@ async function withPosition(
   }
 
   const original = await serve();
-  const position = positionFor(original.status);
+  const position = positionFor(original.status, original.headers.get(RESOURCE_HEADER));
   // The response of a guarded write must not advance its caller, and that of a WebSocket cannot be copied.
   if (!position || original.headers.has(OUTCOME_HEADER) || original.status < 200) return original;
 

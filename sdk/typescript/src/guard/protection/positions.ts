@@ -5,15 +5,16 @@
  * already loaded, which the response does not show.
  */
 import type { ServerResponse } from "node:http";
+import { isResourceId } from "../../common/names.js";
 import { POSITION_HEADER } from "../common/headers.js";
 import { Rejection } from "../common/rejection.js";
+import { RESOURCE_HEADER } from "../common/replays.js";
 import { evaluate } from "../database/database.js";
 import type { Guard } from "../guard.js";
 import { hasGuardHeader } from "../route/accounts.js";
 import { LOOKUP_HEADER } from "../route/lookup.js";
 import type { RequestHead } from "../route/undeclared.js";
 import type { Engine } from "../write/engine.js";
-import type { matchReads } from "./etags.js";
 
 /** The gateway asks with a header that does not get an undeclared POST rejected. */
 const WANT_HEADER = "want-ringfence-read-position";
@@ -26,16 +27,25 @@ const NO_ARRIVALS =
 const SEVERAL_DATABASES =
   "the routes with `positions` or `direct` use several databases; keep those options for one database, and " +
   "use versions for the others";
+const UNNAMED =
+  "a read is not direct, because neither its URL nor its response names a resource; set the response's " +
+  "`Ringfence-Resource` to an ID such as `product/7`";
 
-/** Returns the header's value for a response with this status, if it gets one. */
-export type PositionFor = (status: number) => string | undefined;
+/** Returns the header's value for a response with this status and `Ringfence-Resource`, if it gets one. */
+export type PositionFor = (status: number, named: unknown) => string | undefined;
+
+/** The resource of a direct read, or `true` if its response names it. */
+export type Shown = string | true;
+
+type Matcher = (method?: string, url?: string) => Shown | undefined;
 
 const applications = new WeakMap<object, ReadPositions>();
 
 /** The positions of one application, for all of its guards. */
 export class ReadPositions {
   readonly #guards = new Set<Guard>();
-  readonly #directReads: ReturnType<typeof matchReads>[] = [];
+  readonly #directReads: Matcher[] = [];
+  readonly #partialReads: Matcher[] = [];
   #hasArrivals = false;
 
   /** `install` makes the application call `isWanted` and `take` before any middleware. */
@@ -50,11 +60,16 @@ export class ReadPositions {
     return this.#guards.size > 0;
   }
 
-  use(guard: Guard, directRead?: ReturnType<typeof matchReads>): void {
+  use(guard: Guard, directRead?: Matcher): void {
     if (!this.isUsed) this.install?.(this);
     this.#guards.add(guard);
     guard.engine.usesPositions = true;
     if (directRead) this.#directReads.push(directRead);
+  }
+
+  /** Notes a read that has an ETag, and so names its resource, but may not show all of it. */
+  addPartialRead(read: Matcher): void {
+    this.#partialReads.push(read);
   }
 
   /** Fails a write whose caller's reads have had no positions. */
@@ -99,33 +114,65 @@ export class ReadPositions {
     const isGet = head.method === "GET";
     // A query could select only some fields.
     const isDirect = isGet && shown !== undefined && !/\?./.test(head.url ?? "");
-    // `writeHead` cannot wait for a query, so this is asked before the status is known.
-    const isAbsent = isDirect && (await hasNoRow(first, shown));
-    return (status) => {
-      const claimsAbsence = isGet && ABSENT.includes(status);
-      if (isDirect && (status === 200 || (claimsAbsence && isAbsent))) return `${shown}=${position}`;
-      return status < 400 || claimsAbsence ? position : undefined;
+    const directFor = isDirect ? await beginDirectRead(first, shown, position) : undefined;
+    return (status, named) => {
+      const hasContent = status < 400 || (isGet && ABSENT.includes(status));
+      return directFor?.(status, named) ?? (hasContent ? position : undefined);
     };
   }
 
   /** Does the same, and adds the position to a response when its status is known. */
-  async addTo(res: ServerResponse, head: RequestHead, shown?: string): Promise<Rejection | undefined> {
+  async addTo(res: ServerResponse, head: RequestHead, shown?: Shown): Promise<Rejection | undefined> {
     const positionFor = await this.take(head, shown);
     if (positionFor instanceof Rejection) return positionFor;
 
     const writeHead = res.writeHead.bind(res) as (...parameters: unknown[]) => ServerResponse;
     res.writeHead = (status: number, ...rest: unknown[]) => {
-      const position = positionFor(status);
-      if (position && !isGuarded(res, rest)) res.setHeader(POSITION_HEADER, position);
+      const position = positionFor(status, headerOf(res, rest, RESOURCE_HEADER));
+      // The response of a guarded write must not advance its caller's position.
+      const isGuarded = headerOf(res, rest, OUTCOME_HEADER) !== undefined;
+      if (position && !isGuarded) res.setHeader(POSITION_HEADER, position);
       return writeHead(status, ...rest);
     };
     return undefined;
   }
 
   /** If the paths of several resources match, only the framework knows which one the response shows. */
-  #shownBy({ method, url }: RequestHead): string | undefined {
+  #shownBy({ method, url }: RequestHead): Shown | undefined {
     const resources = new Set(this.#directReads.flatMap((resourceOf) => resourceOf(method, url) ?? []));
+    if (resources.has(true) && this.#partialReads.some((matches) => matches(method, url))) return undefined;
     return resources.size === 1 ? [...resources][0] : undefined;
+  }
+}
+
+/** Returns a function that gives a response its header, if it turns out to be a direct read. */
+async function beginDirectRead(engine: Engine, shown: Shown, position: string): Promise<PositionFor> {
+  if (shown === true) {
+    return (status, named) => {
+      if (status !== 200) return undefined;
+      if (typeof named === "string" && isResourceId(named)) return `${named}=${position}`;
+      engine.warnOnce(UNNAMED);
+      return undefined;
+    };
+  }
+
+  const versioned = await versionedHeader(engine, shown);
+  // `writeHead` cannot wait for a query, so this is asked before the status is known.
+  const isAbsent = !versioned && (await hasNoRow(engine, shown));
+  return (status) => {
+    const isShown = status === 200 || (isAbsent && ABSENT.includes(status));
+    return isShown ? (versioned ?? `${shown}=${position}`) : undefined;
+  };
+}
+
+/** Returns the header of a direct read, if the resource has a version. Without one, the position alone decides. */
+async function versionedHeader(engine: Engine, resource: string): Promise<string | undefined> {
+  try {
+    const header = await evaluate<string>(engine.pool, "ringfence.direct_read($1)", [resource]);
+    return header.includes(";") ? header : undefined;
+  } catch (error) {
+    engine.report(`failed to take the version of ${resource} for its direct read`, error);
+    return undefined;
   }
 }
 
@@ -139,9 +186,14 @@ async function hasNoRow(engine: Engine, resource: string): Promise<boolean> {
   }
 }
 
-/** The response of a guarded write must not advance its caller's position. */
-function isGuarded(res: ServerResponse, parameters: unknown[]): boolean {
+/** Returns a header of a response, which can also be among the `parameters` of `writeHead`. */
+function headerOf(res: ServerResponse, parameters: unknown[], name: string): unknown {
   const given = parameters.find((parameter) => typeof parameter === "object") ?? {};
-  const names = Array.isArray(given) ? given.flat() : Object.keys(given);
-  return res.hasHeader(OUTCOME_HEADER) || names.includes(OUTCOME_HEADER);
+  const list: unknown[] = Array.isArray(given) && !Array.isArray(given[0]) ? given : pairsOf(given).flat();
+  const index = list.findIndex((item, place) => place % 2 === 0 && String(item).toLowerCase() === name);
+  return index < 0 ? res.getHeader(name) : list[index + 1];
+}
+
+function pairsOf(headers: object): unknown[] {
+  return Array.isArray(headers) ? headers : Object.entries(headers);
 }

@@ -39,6 +39,23 @@ export default function positions() {
       assert.deepEqual([replayed.result, replayed.position], ["200 replayed", saved.position]);
     });
 
+    test(`${framework.name}: a direct read has the version from before the middleware`, async (t) => {
+      const edits = [];
+      const before = () => edits.length > 0 && sql(edits.pop());
+      const { a, read, sql, write } = await serveProducts(t, { framework, before });
+      edits.push(set("price = 200", a));
+      assert.equal((await write(await read(a), set("price = 80", a))).result, "412 stale_version");
+      assert.equal((await write(await read(a), set("price = 80", a))).result, "200 created");
+    });
+
+    test(`${framework.name}: a response names its resource only on a route that declares it`, async (t) => {
+      const { send } = await serveProducts(t, { framework });
+      const shown = async (path) => (await send("GET", path, READ)).position.replace(/=?[^=]+$/, "");
+      assert.equal(await shown("/slugs/7"), "product/7");
+      for (const path of ["/slugs/7?fields=id", "/slugs/7,8", "/slugs/partial"])
+        assert.equal(await shown(path), "");
+    });
+
     test(`${framework.name}: a 404 is a direct read only if the resource has no row`, async (t) => {
       const { a, own, read, sql, write } = await serveProducts(t, { framework });
       const listed = await read();
@@ -60,7 +77,7 @@ export default function positions() {
 
     test(`${framework.name}: only an agent's read gets a position, and a person pays nothing`, async (t) => {
       const { a, checkouts, get, own, read, send, write } = await serveProducts(t, { framework });
-      const kindOf = ({ position }) => position?.replace(/\w{20}\.[\w-]+$/, "P");
+      const kindOf = ({ position }) => position?.replace(/\w{20}\.[\w-]+/g, "P").replace(/;\d+/, ";V");
       const responses = [
         await get(`/${a}`),
         await get("/absent"),
@@ -70,7 +87,15 @@ export default function positions() {
         await get("/secret"),
         await write(await read(), "SELECT", PREVIEW),
       ];
-      const kinds = [`product/${a}=P`, "product/absent=P", "P", "P", "P", undefined, undefined];
+      const kinds = [
+        `product/${a}=P,product/${a};V=P`,
+        "product/absent=P",
+        "P",
+        "P",
+        "P",
+        undefined,
+        undefined,
+      ];
       assert.deepEqual(responses.map(kindOf), kinds);
 
       const before = checkouts();

@@ -16,22 +16,26 @@ const TABLES = `
 export const POSITION = "ringfence-read-position";
 export const CHECKED = { resource: "product/all", action: "edit", protected: true, positions: true };
 const READER = { "ringfence-run": "any" };
+const named = (slug) => ({ "Ringfence-Resource": `product/${slug}` });
 
-/** Each adapter's ordinary handler for `work(request, body)`, and its way to run `work()` before all routes. */
+/** Each adapter's ordinary handler for `work(request, body)`, its way to run `work()` before all routes, and a read by slug. */
 const STYLES = {
   Express: {
     handler: (work) => async (req, res) => res.sendStatus(await work(req, req.body, req.params.id)),
     before: (app, work) => app.use(express.json(), (_req, _res, next) => work().then(() => next())),
+    naming: (req, res) => res.set(named(req.params.id)).end(),
   },
   Fastify: {
     handler: (work) => async (request, reply) =>
       reply.code(await work(request, request.body, request.params.id)).send(),
     before: (app, work) => app.addHook("onRequest", work),
+    naming: (request, reply) => reply.headers(named(request.params.id)).send(),
   },
   Hono: {
     handler: (work) => async (c) =>
       c.body(null, await work(c, c.req.method === "PUT" && (await c.req.json()), c.req.param("id"))),
     before: (app, work) => app.use((_c, next) => work().then(next)),
+    naming: (c) => c.body(null, 200, named(c.req.param("id"))),
   },
 };
 
@@ -41,7 +45,10 @@ function withAdapter(framework, guard, options, { before, read, write }) {
   app.get("/products", handler(read));
   app.post("/products", handler(read));
   app.get("/products/:id", handler(read));
+  app.get("/slugs/:id", style.naming);
   const routes = framework.guardRoutes(app, guard);
+  routes.etag("/slugs/:id", null, { direct: true });
+  routes.etag("/slugs/partial", "product/partial");
   routes.etag("/products/:id", "product/{id}", { direct: true });
   routes.put("/products", options, handler(write));
   routes.put("/products/:id", { ...options, resource: "product/{id}" }, handler(write));
@@ -62,10 +69,13 @@ function withoutAdapter(_framework, guard, options, { before, read, write }) {
   return createServer(async (req, res) => {
     const { method, url, headers } = req;
     const id = /^\/products\/([^?]+)/.exec(url)?.[1];
-    const rejection = await table.readPosition(req, res, id && `product/${id}`);
+    const slug = /^\/slugs\/([^?]+)/.exec(url)?.[1];
+    const isNamed = slug !== undefined && slug !== "partial";
+    const rejection = await table.readPosition(req, res, isNamed || (id && `product/${id}`));
     if (rejection) return sendResponse(res, encodeRejection(rejection));
 
     await before();
+    if (slug) return res.writeHead(200, named(slug)).end();
     if (method !== "PUT") return res.writeHead(await read(req, undefined, id)).end();
     if (table.isPerson(headers, req)) return res.writeHead(await write(req, { sql: "SELECT" })).end();
     sendResponse(res, await endpoint({ url, headers, body: req, response: res }, req));

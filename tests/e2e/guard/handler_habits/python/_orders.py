@@ -17,6 +17,10 @@ RESOURCE = "order/{id}"
 seen: dict[int, str] = {}
 
 
+def naming_headers(slug: str) -> dict[str, str]:
+    return {"Ringfence-Resource": f"order/{slug[3:]}"} if slug.startswith("no-") else {}
+
+
 class Abandoned(Exception):
     """Rolls back a transaction."""
 

@@ -45,8 +45,19 @@ def edit(request: HttpRequest, id: int) -> JsonResponse:
     return respond(request, id, "edit")
 
 
-@if_guarded(etag(guard, RESOURCE))
+@if_guarded(etag(guard, RESOURCE, direct=True))
 def read(request: HttpRequest, id: int) -> JsonResponse:
+    return JsonResponse({})
+
+
+@if_guarded(etag(guard, None, direct=True))
+def read_by_slug(request: HttpRequest, slug: str) -> JsonResponse:
+    return JsonResponse({}, headers=_orders.naming_headers(slug))
+
+
+@if_guarded(guarded(guard, RESOURCE, "edit", protected=True, positions=True))
+def take_fee(request: HttpRequest, id: int) -> JsonResponse:
+    sql(f"SELECT take_fee({id})")
     return JsonResponse({})
 
 
@@ -55,6 +66,8 @@ def seen(request: HttpRequest, id: int) -> JsonResponse:
 
 
 urlpatterns = [
+    path("slugs/<slug>", read_by_slug),
+    path("checked/<int:id>", take_fee),
     path("orders/<int:id>", read),
     path("orders/<int:id>/seen", seen),
     path("orders/<int:id>/edit", edit),

@@ -176,6 +176,20 @@ async fn guarded(
     writer.write(transaction, json!({}), async |db| service.handle(db, (id, &habit), &headers).await).await
 }
 
+async fn checked(State(service): State<Service>, Path(id): Path<i32>, writer: Writer) -> Result<Response, Failure> {
+    let transaction = service.pool.begin().await?;
+    writer.write(transaction, json!({}), async |db| take_fee(db, id).await).await
+}
+
+async fn take_fee(db: &mut PgConnection, id: i32) -> Result<(StatusCode, Json<Value>), Failure> {
+    query("SELECT take_fee($1)").bind(id).execute(db).await?;
+    Ok((StatusCode::OK, Json(json!({}))))
+}
+
+async fn read_by_slug(Path(slug): Path<String>) -> impl IntoResponse {
+    (slug.strip_prefix("no-").map(|id| [("ringfence-resource", format!("order/{id}"))]), ())
+}
+
 async fn seen(State(service): State<Service>, Path(id): Path<i32>) -> Result<Json<Value>, StatusCode> {
     let text = service.seen.lock().unwrap_or_else(PoisonError::into_inner).get(&id).cloned();
     Ok(Json(json!({"text": text.ok_or(StatusCode::NOT_FOUND)?})))
@@ -197,9 +211,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let nodes: Vec<_> = env::var("RINGFENCE_URL")?.split(',').map(str::to_owned).collect();
         let guard = example_common::guard(&nodes, None, "default".parse()?, pool.clone()).await?;
         let routes = [
-            Route::read("/orders/{id}", "order/{id}"),
+            Route::read("/orders/{id}", "order/{id}").direct(),
+            Route::named_by_response("/slugs/{slug}"),
+            Route::write(Method::PATCH, "/checked/{id}", "order/{id}", "edit").positions(),
             Route::write(Method::PATCH, HABIT_PATH, "order/{id}", "edit"),
         ];
+        let router = router.route("/slugs/{slug}", get(read_by_slug)).route("/checked/{id}", patch(checked));
         router.route(HABIT_PATH, patch(guarded)).layer(ProtectLayer::new(guard, routes, agent))
     };
 

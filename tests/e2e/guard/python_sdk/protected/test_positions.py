@@ -42,13 +42,18 @@ def based_on(note, position):
     return note.headers("note/**", versioned=False) | {POSITION: position}
 
 
+def naming(headers):
+    return {"Ringfence-Resource": headers["x-resource"]} if "x-resource" in headers else {}
+
+
 def asgi_app(adapter, guard, note, on_request, installs=True):
     def edit():
         note._db.execute(EDIT.format(id=note.id))
         return Response()
 
     def read(request: fastapi.Request):
-        return Response(status_code=int(request.headers.get("x-status", 200)))
+        status = int(request.headers.get("x-status", 200))
+        return Response(status_code=status, headers=naming(request.headers))
 
     def write(
         db: Annotated[psycopg.Connection, fastapi.Depends(lambda: note._db)],
@@ -68,6 +73,7 @@ def asgi_app(adapter, guard, note, on_request, installs=True):
     add("/notes", view, methods=["PUT"])
     add("/notes", read, methods=["GET", "POST"])
     add("/notes/{id}", adapter.etag(guard, "note/{id}", direct=True)(read))
+    add("/slugs/{id}", adapter.etag(guard, None, direct=True)(read))
     if installs:
         adapter.install(app)
 
@@ -88,7 +94,7 @@ def flask_app(adapter, guard, note, on_request):
 
     @app.route("/notes", methods=["GET", "POST"])
     def read(id=None):
-        return "", int(flask.request.headers.get("x-status", 200))
+        return "", int(flask.request.headers.get("x-status", 200)), naming(flask.request.headers)
 
     @app.put("/notes")
     @adapter.guarded(guard, "note", "edit", database=lambda: note._db, **CHECKED)
@@ -96,6 +102,7 @@ def flask_app(adapter, guard, note, on_request):
         return {"rows": note._db.execute(EDIT.format(id=note.id)).rowcount}
 
     app.add_url_rule("/notes/<id>", "direct", adapter.etag(guard, "note/{id}", direct=True)(read))
+    app.add_url_rule("/slugs/<id>", "slug", adapter.etag(guard, None, direct=True)(read))
     adapter.install(app)
     return httpx.Client(transport=httpx.WSGITransport(app), base_url="http://notes.test")
 
@@ -148,6 +155,33 @@ def test_a_404_is_a_direct_read_only_if_the_resource_has_no_row(guard, note, bui
     assert read().startswith(f"{note.resource}=")
     with mock.patch("ringfence.guard._protection.etags.VERSION", "SELECT missing(%s)"):
         assert "=" not in read()
+
+
+@each_adapter
+def test_a_direct_read_has_the_version_from_before_the_middleware(guard, note, build, adapter):
+    http, before = build(adapter, guard, note, lambda: note.sql(EDIT)), note.etag.strip('"')
+    direct, versioned = http.get(note.path, headers=AGENT).headers[POSITION].split(",")
+    assert versioned == direct.replace("=", f";{before}=")
+
+    with mock.patch("ringfence.guard._protection.etags.DIRECT_READ", "SELECT missing(%s)"):
+        header = http.get(note.path, headers=AGENT).headers[POSITION]
+    assert header.startswith(f"{note.resource}=") and ";" not in header
+
+
+@each_adapter
+def test_a_response_names_its_resource_only_on_a_route_that_declares_it(guard, note, build, adapter, caplog):
+    http = build(adapter, guard, note, lambda: None)
+
+    def shown(path, resource="note/7", status="200"):
+        headers = AGENT | {"x-resource": resource, "x-status": status}
+        return http.get(path, headers=headers).headers[POSITION].rpartition("=")[0]
+
+    assert shown("/slugs/a") == "note/7"
+    assert not any([shown("/notes"), shown("/slugs/a?b"), shown("/slugs/a", status="404")])
+    assert not shown("/slugs/a", "note/7,note/8") and "`Ringfence-Resource`" in caplog.text
+    assert [read["path"] for read in http.get(DISCOVERY_PATH).json()["reads"]] == ["/notes/{id}"]
+    with pytest.raises(ConfigurationError, match="direct=True"):
+        adapter.etag(guard, None)
 
 
 @pytest.mark.parametrize("adapter", [on_fastapi, on_starlette])

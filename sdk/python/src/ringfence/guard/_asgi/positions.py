@@ -43,7 +43,9 @@ class PositionMiddleware:
         route = endpoint.route if endpoint else None
         direct = read.direct(routed["path_params"], scope["query_string"]) if read else None
 
-        arrival = scope[ARRIVAL] = await run_in_threadpool(arrive, self._readers(), method, headers, route)
+        arrival = scope[ARRIVAL] = await run_in_threadpool(
+            arrive, self._readers(), method, headers, route, direct
+        )
         if arrival.rejection:
             refusal = problem_response(arrival.rejection)
             return await Response(refusal.body, refusal.status, refusal.headers)(scope, receive, send)

@@ -6,11 +6,12 @@ from typing import Any
 from django.core.signals import request_started
 from django.dispatch import receiver
 from django.http import HttpRequest, HttpResponse
-from django.urls import Resolver404, URLResolver, get_resolver
+from django.urls import Resolver404, ResolverMatch, URLResolver, get_resolver
 
+from .._common.messages import POSITION_HEADER, version_headers
 from .._common.rejection import Json
 from .._protection.etags import read_of
-from .._protection.positions import ARRIVAL, READ_POSITION, Arrival, arrive, unavailable
+from .._protection.positions import ARRIVAL, READ_POSITION, Arrival, DirectRead, arrive, unavailable
 from .._route.route import WRITE_METHODS
 from .._route.sharing import wants_position
 from .etags import read_value, resolve_on_arrival
@@ -39,6 +40,11 @@ def _read_position(alias: str) -> str:
         raise unavailable(error) from error
 
 
+def _direct_read(match: ResolverMatch | None, query: str | bytes) -> DirectRead | None:
+    read = read_of(view_of(match.func, "get")) if match else None
+    return read.direct(match.kwargs, query) if match and read else None
+
+
 @receiver(request_started)
 def _take_on_arrival(environ: Json | None = None, scope: Json | None = None, **_: object) -> None:
     request, names = environ or scope or {}, header_names(environ, scope)
@@ -50,11 +56,13 @@ def _take_on_arrival(environ: Json | None = None, scope: Json | None = None, **_
         if not (aliases := databases_with_positions(get_resolver())):
             return
         try:
-            endpoint = declared_by(resolve_on_arrival(environ, scope).func, method)
+            match = resolve_on_arrival(environ, scope)
         except Resolver404:
-            endpoint = None
+            match = None
+        endpoint = declared_by(match.func, method) if match else None
+        direct = _direct_read(match, request.get("QUERY_STRING") or request.get("query_string", ""))
         readers = (functools.partial(_read_position, alias) for alias in aliases)
-        request[_PENDING] = arrive(readers, method, names, endpoint.route if endpoint else None)
+        request[_PENDING] = arrive(readers, method, names, endpoint.route if endpoint else None, direct)
     except Exception as error:
         # Django does not turn an error in this signal into a response.
         request[_PENDING] = error
@@ -80,8 +88,19 @@ def add_position(request: HttpRequest, response: HttpResponse) -> None:
     if not (arrival := environment_of(request).get(ARRIVAL)):
         return
 
-    match, direct = request.resolver_match, None
-    if match and (read := read_of(view_of(match.func, "get"))):
-        direct = read.direct(match.kwargs, request.META.get("QUERY_STRING", ""))
+    match = request.resolver_match
+    direct = _direct_read(match, request.META.get("QUERY_STRING", ""))
     for name, value in arrival.headers(request.method, response.status_code, response, direct).items():
         response[name] = value
+
+    # This gives the reads of `guard_router` their ETag. It names no resource, because an agent's job would
+    # then keep the version for `If-Match`, which a change of an independent column outdates.
+    read = arrival.versioned
+    if read and read.version and response.get(POSITION_HEADER) == read.header and _is_of_router(match):
+        for name, value in version_headers(read.version).items():
+            response.setdefault(name, value)
+
+
+def _is_of_router(match: ResolverMatch | None) -> bool:
+    read = read_of(view_of(match.func, "get")) if match else None
+    return bool(read and not read.is_for_people)

@@ -5,7 +5,6 @@ inherit from them, with another model or as an exception.
 """
 
 import functools
-import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
@@ -15,13 +14,14 @@ from django.urls import URLPattern, URLResolver
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
 from .._common.rejection import Json
-from .._protection.etags import VERSION, TaggedRead, read_of
+from .._protection.etags import TaggedRead, read_of
+from .._protection.naming import Naming
 from .._route.route import WRITE_METHODS, RouteOptions, require_parameters
 from .._web.startup import endpoint_of
+from .direct_reads import ROWS, Rows, naming_members
 from .etags import read_value
 from .models import resources_in
 from .placement import Placement
-from .resources import Naming
 from .views import BY_METHOD, SUBCLASS, declared_by, is_rest_framework, view_of
 
 View = Callable[..., Any]
@@ -109,15 +109,6 @@ class _Url:
         )
         return fields[0] if fields else None
 
-    def lacks_key(self) -> bool:
-        """Return whether only the URL keeps a `retrieve` from being a direct read."""
-        return bool(self._naming) and self._is_plain_retrieve() and not self.row_resource()
-
-    def template_by_lookup(self) -> dict[str, str]:
-        """Return the entry of `resources` that names a row after its lookup field, if that is a column."""
-        meta, column = self._model._meta.concrete_model._meta, getattr(self._lookup_field(), "column", None)
-        return {meta.label: f"{meta.app_label}/{meta.model_name}/{{{column}}}"} if column else {}
-
     def declaration(self, action: str, own: Json) -> Json | None:
         """Return the arguments of `guarded`, or `None` if the resource is not known."""
         derived: Json = {"action": action, "protected": True, "positions": True, "escape": True}
@@ -135,15 +126,15 @@ class _Url:
             covers = [f"{collection}/**", *covers]
         return derived | own | {"resource": collection, "covers": covers}
 
-    def shown_resource(self) -> str | None:
-        return self.row_resource() if self._is_plain_retrieve() else None
-
-    def _is_plain_retrieve(self) -> bool:
+    def can_be_direct(self) -> bool:
         """Another format can show less of the resource, and `etag` makes its own declaration."""
         has_suffix = self.view_set.settings.FORMAT_SUFFIX_KWARG in self.params
-        if self.callback.actions.get("get") != "retrieve" or has_suffix:
+        if not self._naming or self.callback.actions.get("get") != "retrieve" or has_suffix:
             return False
-        return not read_of(view_of(self.callback, "get"))
+
+        # Under another key, several rows or models can share a resource, of which this read shows one.
+        is_own_resource = self._model._meta.concrete_model._meta.pk.column in self._naming.key
+        return bool(self.row_resource() or is_own_resource) and not read_of(view_of(self.callback, "get"))
 
     def callback_with(self, views: dict[str, View]) -> Any:
         if not views:
@@ -151,6 +142,8 @@ class _Url:
 
         base, actions = self.view_set, dict(self.callback.actions)
         members = {name: getattr(base, name) for name in ("__doc__", "__module__", "__qualname__")}
+        if "get" in views and self._naming and not self.row_resource():
+            members |= naming_members(base, self._model, self._naming)
         for name in {actions[method] for method in views}:
             own = {method: view for method, view in views.items() if actions[method] == name}
             members[name] = _dispatching(getattr(base, name), own)
@@ -165,6 +158,10 @@ class _Url:
 
         # Other packages identify a view by `cls`, as the view extensions of drf-spectacular do.
         marks = {_ORIGINAL: self.callback, SUBCLASS: callback.cls, "cls": base}
+        if self._naming:
+            routes = [endpoint.route for view in views.values() if (endpoint := endpoint_of(view))]
+            is_editable = any(route.positions and not route.creates for route in routes)
+            marks[ROWS] = Rows(self._naming.collection, is_editable)
         vars(callback).update(vars(self.callback) | vars(callback) | marks)
         return callback
 
@@ -194,24 +191,17 @@ class ViewSets:
         if unknown := {name for each in options.values() for name in each} - _OPTIONS:
             raise ConfigurationError(f"unknown options {sorted(unknown)}; use some of {sorted(_OPTIONS)}")
 
-        readable = {url.view_set for url in self._urls if url.shown_resource()} - {*exclude}
+        readable = {url.view_set for url in self._urls if url.can_be_direct()} - {*exclude}
         self._direct: Collection[type] = readable if direct is True else direct or ()
-
-        unreadable = view_sets - readable - {*exclude}
-        keyless = [url for url in self._urls if url.view_set in unreadable and url.lacks_key()]
-        if direct is True and keyless:
-            log.warning("%s", _lack_of_keys(keyless))
-        if listed := [url for url in keyless if url.view_set in self._direct]:
-            raise ConfigurationError(_lack_of_keys(listed))
         _require_known("direct", self._direct, readable)
 
     def guard(self, guarded: Callable[..., Callable[[View], View]]) -> None:
         for url in self._urls:
             views = dict(self._writes(url, guarded))
-            if url.view_set in self._direct and (resource := url.shown_resource()):
+            if url.view_set in self._direct and url.can_be_direct():
                 views["get"] = _dispatching(url.handler("get"), {})
-                read_version = functools.partial(read_value, self._using, VERSION)
-                read = TaggedRead(resource, read_version, self._using, is_direct=True, has_etag=False)
+                query = functools.partial(read_value, self._using)
+                read = TaggedRead(url.row_resource(), query, self._using, is_direct=True, is_for_people=False)
                 read.attach(views["get"])
             url.pattern.callback = url.callback_with(views)
 
@@ -258,18 +248,6 @@ def _key_fields(model: Any, naming: Naming) -> list[Any]:
     while fields and getattr(fields[-1].remote_field, "parent_link", False):
         fields.append(fields[-1].target_field)
     return fields
-
-
-def _lack_of_keys(urls: list[_Url]) -> str:
-    names = ", ".join(sorted({url.view_set.__name__ for url in urls}))
-    templates = {label: text for url in urls for label, text in url.template_by_lookup().items()}
-    example = f", as in `protect_models(resources={json.dumps(templates)})`" if templates else ""
-    # Rows with the same value would share a resource, of which a read shows only one.
-    return (
-        f"`direct` does not apply to {names}, whose `lookup_field` is not the key of the resource, so an "
-        "agent cannot resolve a conflict there by reading; if the field is unique in its table, make it the "
-        f"key{example}, or else add a route that finds the row by its key"
-    )
 
 
 def _dispatching(handler: View, views: dict[str, View]) -> View:

@@ -11,9 +11,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
 
 from ..._common.log import guard_log as log
+from ...errors import ConfigurationError
 from ...names import resource_id
 from .._common.messages import version_headers
-from .positions import DirectRead
+from .positions import DIRECT_READ, DirectRead
 
 if TYPE_CHECKING:
     from .._guard import Guard
@@ -28,15 +29,29 @@ _READ = "x_ringfence_read"
 
 @dataclass(frozen=True)
 class TaggedRead:
-    resource: str
-    read_version: Callable[[str], int | None]
+    resource: str | None
+    """A template, or `None` if each response names its resource."""
+    query: Callable[[str, str], Any]
+    """Runs a statement for a resource, and returns its value."""
     source: Any
     """The guard, or in Django the database's alias."""
     is_direct: bool
-    has_etag: bool = True
+    is_for_people: bool = True
+    """Whether every read gets an ETag. Otherwise only an agent's direct read does, and people pay nothing."""
 
     is_used: ClassVar[bool] = False
     """Whether any view has an ETag. Other applications are spared routing each request twice."""
+
+    def __post_init__(self) -> None:
+        if self.resource is None and not self.is_direct:
+            raise ConfigurationError("a read without a resource has no ETag; name one, or add `direct=True`")
+
+    @property
+    def has_etag(self) -> bool:
+        return self.is_for_people and self.resource is not None
+
+    def read_version(self, resource: str) -> int | None:
+        return cast(int | None, self.query(VERSION, resource))
 
     def attach(self, view: Callable[..., Any]) -> None:
         vars(view)[_READ] = self
@@ -47,14 +62,15 @@ class TaggedRead:
         if not self.is_direct or query:
             return None
         try:
-            return DirectRead(resource_id(self.resource.format_map(params)), self.read_version)
+            resource = None if self.resource is None else resource_id(self.resource.format_map(params))
+            return DirectRead(resource, self.read_version, functools.partial(self.query, DIRECT_READ))
         except (LookupError, ValueError) as error:
             log.warning("failed to fill in %s, so its read is not direct: %r", self.resource, error)
             return None
 
     def headers(self, params: Mapping[str, Any]) -> dict[str, str]:
         """Read the version. Without one, an agent cannot write, but a person can still read. Blocks."""
-        if not self.has_etag:
+        if self.resource is None or not self.is_for_people:
             return {}
         try:
             resource = resource_id(self.resource.format_map(params))
@@ -69,16 +85,16 @@ def read_of(view: object) -> TaggedRead | None:
     return getattr(view, _READ, None)
 
 
-def etag(guard: "Guard", resource: str, *, direct: bool = False) -> Callable[[Handler], Handler]:
+def etag(guard: "Guard", resource: str | None, *, direct: bool = False) -> Callable[[Handler], Handler]:
     """Add the version of a protected resource to a successful read. Put this below the route's decorator.
 
     `resource` is a format string over the path parameters. The application must call `install`.
     `direct` declares that the route shows all of the resource, which then gets its own read position.
+    If its URL has a slug instead of the key, pass `None`, and set the response's `Ringfence-Resource`.
     """
     guard._services.uses_positions |= direct
 
-    def read_version(name: str) -> int | None:
-        return cast(int | None, guard._readers.rows(VERSION, name)[0][0])
+    read = TaggedRead(resource, lambda query, name: guard._readers.rows(query, name)[0][0], guard, direct)
 
     def decorate(handler: Handler) -> Handler:
         # Views of other resources may inherit the same method, so only a copy is marked.
@@ -86,7 +102,7 @@ def etag(guard: "Guard", resource: str, *, direct: bool = False) -> Callable[[Ha
             handler.__code__, handler.__globals__, None, handler.__defaults__, handler.__closure__
         )
         view.__kwdefaults__ = handler.__kwdefaults__
-        TaggedRead(resource, read_version, guard, direct).attach(functools.update_wrapper(view, handler))
+        read.attach(functools.update_wrapper(view, handler))
         return cast(Handler, view)
 
     return decorate

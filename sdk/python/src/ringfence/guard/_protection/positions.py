@@ -10,13 +10,15 @@ from typing import Protocol
 
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
-from .._common.messages import POSITION_HEADER
+from ...names import is_resource_id
+from .._common.messages import POSITION_HEADER, RESOURCE_HEADER
 from .._common.rejection import Rejection
 from .._route.route import Route
 from .._route.sharing import READ_METHODS, has_guard_header
 from .._write.lookup import LOOKUP_HEADER, OUTCOME_HEADER
 
 READ_POSITION = "SELECT ringfence.read_position()"
+DIRECT_READ = "SELECT ringfence.direct_read(%s)"
 # The key in an ASGI scope or WSGI environment for the request's `Arrival`.
 ARRIVAL = "ringfence.arrival"
 ABSENT = (404, 410)
@@ -26,26 +28,68 @@ class HeaderNames(Protocol):
     def __contains__(self, name: str, /) -> bool: ...
 
 
+class Headers(HeaderNames, Protocol):
+    def __getitem__(self, name: str, /) -> str: ...
+
+
+@dataclass(frozen=True)
+class VersionedRead:
+    """The header of a direct read, whose version and position come from one statement."""
+
+    resource: str
+    header: str
+
+    @property
+    def version(self) -> int | None:
+        item = self.header.partition(";")[2]
+        return int(item.partition("=")[0]) if item else None
+
+
 @dataclass(frozen=True)
 class DirectRead:
     """A request to a route that shows all of one resource."""
 
-    resource: str
+    resource: str | None
+    """`None` if the response names it."""
     read_version: Callable[[str], int | None]
+    read_header: Callable[[str], str] | None = None
 
-    def is_shown(self, status: int) -> bool:
-        """Return whether a response has shown the resource or its absence. Blocks for an `ABSENT` status."""
-        if status not in ABSENT:
-            return status == 200
+    def begin(self) -> VersionedRead | None:
+        """Take the version, before any row is loaded. Without it, the position alone decides. Blocks."""
+        if not (self.resource and self.read_header):
+            return None
+        try:
+            return VersionedRead(self.resource, self.read_header(self.resource))
+        except Exception as error:
+            log.warning("failed to take the version of %s for its direct read: %r", self.resource, error)
+            return None
 
+    def shown(self, status: int, sent: Headers) -> str | None:
+        """Return the resource that a response has shown, or shown to be absent. Blocks for `ABSENT`."""
+        if self.resource is None:
+            return _named_by(sent) if status == 200 else None
+        is_shown = status == 200 or (status in ABSENT and self._is_absent(self.resource))
+        return self.resource if is_shown else None
+
+    def _is_absent(self, resource: str) -> bool:
         # A wrong parent in the URL, a permission filter or a soft delete gives 404 for a row that exists.
         try:
-            return self.read_version(self.resource) is None
+            return self.read_version(resource) is None
         except Exception as error:
             log.warning(
-                "failed to find out whether %s exists, so its read is not direct: %r", self.resource, error
+                "failed to find out whether %s exists, so its read is not direct: %r", resource, error
             )
             return False
+
+
+def _named_by(sent: Headers) -> str | None:
+    if RESOURCE_HEADER in sent and is_resource_id(sent[RESOURCE_HEADER]):
+        return sent[RESOURCE_HEADER]
+    log.warning(
+        "a read is not direct, because neither its URL nor its response names a resource; "
+        "set the response's `Ringfence-Resource` to an ID such as `product/7`"
+    )
+    return None
 
 
 @dataclass(frozen=True)
@@ -54,24 +98,30 @@ class Arrival:
 
     position: str | None = None
     rejection: Rejection | None = None
+    versioned: VersionedRead | None = None
 
-    def headers(
-        self, method: str, status: int, sent: HeaderNames, direct: DirectRead | None
-    ) -> dict[str, str]:
+    def headers(self, method: str, status: int, sent: Headers, direct: DirectRead | None) -> dict[str, str]:
         """Return the headers to add to `sent`. Blocks for an `ABSENT` status."""
         # A view can pass its request on to a guarded one, whose response must not advance the caller.
         if self.position is None or OUTCOME_HEADER in sent:
             return {}
 
-        if method == "GET" and direct and direct.is_shown(status):
-            return {POSITION_HEADER: f"{direct.resource}={self.position}"}
+        if method == "GET" and direct and (shown := direct.shown(status, sent)):
+            # Middleware can have routed the request elsewhere.
+            if status == 200 and self.versioned and self.versioned.resource == shown:
+                return {POSITION_HEADER: self.versioned.header}
+            return {POSITION_HEADER: f"{shown}={self.position}"}
         if status < 400 or (method == "GET" and status in ABSENT):
             return {POSITION_HEADER: self.position}
         return {}
 
 
 def arrive(
-    readers: Iterable[Callable[[], str]], method: str, headers: HeaderNames, route: Route | None
+    readers: Iterable[Callable[[], str]],
+    method: str,
+    headers: HeaderNames,
+    route: Route | None,
+    direct: DirectRead | None = None,
 ) -> Arrival:
     """Take a position, unless the request is a lookup, or a write to the guarded `route`. Blocks."""
     is_lookup = method == "GET" and LOOKUP_HEADER in headers
@@ -90,7 +140,7 @@ def arrive(
             "the routes with `positions` or `direct` use several databases; "
             "keep those options for one database, and use versions for the others"
         )
-    return Arrival(min(positions))
+    return Arrival(min(positions), versioned=direct.begin() if direct and method == "GET" else None)
 
 
 def unavailable(error: Exception) -> Rejection:

@@ -11,12 +11,12 @@ class ReadRoute(NamedTuple):
     """The templates of a GET route that is tagged with `etag`."""
 
     path: str
-    resource: str
+    resource: str | None
 
 
 def discovery_document(writes: Iterable[tuple[str, str, Endpoint]], reads: Iterable[ReadRoute]) -> Json:
     """Describe the guarded routes, given the method, path template and endpoint of each."""
-    tagged = list(dict.fromkeys(reads))
+    tagged = [read for read in dict.fromkeys(reads) if read.resource]
     routes = []
     for method, path, endpoint in writes:
         route = {"method": method, "path": path, **endpoint.guard.describe(endpoint.route)}

@@ -16,8 +16,11 @@ from rest_framework import routers, serializers, viewsets
 from rest_framework.decorators import action
 from rest_framework.response import Response
 from ringfence import ConfigurationError
+from ringfence._common.log import guard_log
 from ringfence.guard import DISCOVERY_PATH, Guard
-from ringfence.guard.django import connect, discovery, guard_router, guarded, start
+from ringfence.guard._django.models import resources_in
+from ringfence.guard._protection.naming import Naming
+from ringfence.guard.django import connect, discovery, etag, guard_router, guarded, start
 from ringfence.testing import local_grants
 from shop.models import Bargain, Book, Log, Offer, Product, Stock, Tag
 from test_models import outdated_by_migrate, sql
@@ -54,6 +57,12 @@ class ProductSerializer(serializers.ModelSerializer):
         fields = ("id", "price")
 
 
+class TagSerializer(serializers.ModelSerializer):
+    class Meta:
+        model = Tag
+        fields = "__all__"
+
+
 class Products(viewsets.ModelViewSet):
     queryset = Product.objects.all()
     serializer_class = ProductSerializer
@@ -84,6 +93,7 @@ class Prices(viewsets.ViewSet):
 class Tags(viewsets.ModelViewSet):
     queryset = Tag.objects.all()
     lookup_field = "slug"
+    serializer_class = TagSerializer
     destroy = guarded(guard, "tags", "retire", protected=True, positions=True)(viewsets.ModelViewSet.destroy)
 
 
@@ -114,7 +124,7 @@ guard_router(
         (Products, "edit"): {"disregards_independent": lambda command: "stock" not in command},
         Prices: {"resource": "shop/price", "action": "edit", "creates": False},
     },
-    direct=[Products],
+    direct=[Products, Tags],
 )
 
 
@@ -170,6 +180,43 @@ class Router(SimpleTestCase):
             assert not self.conflicts(method, "/products/", body, f"{listed},{self.read(self.url)}")
         assert self.read(self.url).startswith(f"{self.resource}=")
 
+    def test_an_agents_direct_read_has_an_etag_that_is_enough_to_save(self):
+        def save(etag):
+            headers = {"Ringfence-Grant": self.grants.issue("shop/**"), "Idempotency-Key": str(uuid.uuid4())}
+            headers |= BOT | {"If-Match": etag}
+            return self.client.patch(self.url, {"price": 12}, "application/json", headers=headers).status_code
+
+        for get in (self.client.get, async_to_sync(self.async_client.get)):
+            in_middleware.append(self.edit)
+            assert save(get(self.url, headers=BOT)["ETag"]) == 412
+        read = self.client.get(self.url, headers=BOT)
+        assert f"{self.resource};{read['Ringfence-Version']}=" in read[POSITION]
+        assert save(read["ETag"]) == 200
+
+        # An agent's job keeps a version only if the response names its resource.
+        assert "Ringfence-Resource" not in read
+        assert "ETag" not in self.client.get(self.url)
+        assert "ETag" not in self.client.get(f"{self.url}?fields=id", headers=BOT)
+
+    def test_a_later_message_can_read_and_edit_again(self):
+        oldest = self.read()
+        assert not self.conflicts("patch", self.url, {"price": 1}, f"{oldest},writer={1:032x}")
+        later = f"{oldest},writer={2:032x}"
+        assert self.conflicts("patch", self.url, {"price": 2}, later) == [self.resource]
+        assert not self.conflicts("patch", self.url, {"price": 2}, f"{later},{self.read(self.url)}")
+
+    def test_a_read_by_slug_names_its_row(self):
+        oldest = self.read()
+        tag = Tag.objects.create(slug=str(self.product.pk + 10**6))
+        url, resource = f"/tags/{tag.slug}/", f"shop/tag/{tag.pk}"
+        assert self.conflicts("patch", url, {}, f"{oldest},{self.read(f'{url}?fields=id')}") == [resource]
+
+        read = self.client.get(url, headers=BOT)
+        assert read[POSITION].rpartition("=")[0] == resource and "ETag" not in read
+        assert not self.conflicts("patch", url, {}, f"{oldest},{read[POSITION]}")
+        assert "=" not in self.read("/tags/absent/")
+        assert "Ringfence-Resource" not in self.client.get(url)
+
     def test_a_404_for_a_hidden_row_is_not_a_direct_read(self):
         position = self.read(self.url)
         self.edit()
@@ -177,7 +224,7 @@ class Router(SimpleTestCase):
             hidden = self.read(self.url)
             with CaptureQueriesContext(connection) as log:
                 assert (self.client.get(self.url).status_code, len(log)) == (404, 0)
-        assert self.conflicts("patch", self.url, {"price": 12}, f"{position.partition('=')[2]},{hidden}")
+        assert self.conflicts("patch", self.url, {"price": 12}, f"{position.rpartition('=')[2]},{hidden}")
 
     def test_a_cascade_spares_an_unseen_row(self):
         position = self.read(self.url)
@@ -269,7 +316,7 @@ class Router(SimpleTestCase):
         for url in (f"{self.url}star/", f"/bargain/{self.product.pk}/"):
             assert "=" not in self.read(url)
 
-    def test_closed_actions_and_missing_direct_reads_are_logged_once(self):
+    def test_closed_actions_are_logged_once(self):
         def logged(**arguments):
             router = routers.DefaultRouter()
             for view_set in (Products, Tags, Prices):
@@ -280,11 +327,28 @@ class Router(SimpleTestCase):
 
         [closed] = logged(direct=[Products])
         assert "`create` of Prices is closed" in closed
-        assert logged(direct=True, exclude=[Tags]) == [closed]
+        assert logged(direct=True) == [closed]
 
-        [warning] = {*logged(direct=True)} - {closed}
-        assert warning.startswith("WARNING") and "Tags" in warning and "Products" not in warning
-        assert 'resources={"shop.Tag": "shop/tag/{slug}"}' in warning
+    def test_start_warns_of_a_view_set_that_agents_can_write_but_never_read_directly(self):
+        def warning(*others, **arguments):
+            router = routers.SimpleRouter()
+            for view_set in (Products, Tags):
+                router.register(view_set.__name__, view_set, view_set.__name__)
+            guard_router(guard, router, **arguments)
+            urls = type("Urls", (), {"urlpatterns": [*router.urls, *others]})
+            with override_settings(ROOT_URLCONF=urls), mock.patch.object(guard_log, "warning") as warn:
+                start()
+            return [call.args[1] for call in warn.call_args_list if "never read" in call.args[0]]
+
+        assert warning() == ["Products, Tags"]
+        assert warning(direct=[Products]) == ["Tags"]
+        assert warning(direct=True) == warning(direct=[Tags], exclude=[Products]) == []
+        view = etag(guard, "shop/tag/{id}", direct=True)(lambda request, id: None)
+        assert warning(path("tag/<id>", view), direct=[Products]) == []
+
+        # A read of one row does not show the others that share its resource.
+        with mock.patch.dict(resources_in("default").namings, {Tag: Naming("shelf", ("shelf_id",))}):
+            assert warning(direct=True) == ["Tags"]
 
     def test_a_wrong_argument_fails(self):
         for arguments, message in (
@@ -294,7 +358,6 @@ class Router(SimpleTestCase):
             ({"options": {Products: {"cover": []}}}, "unknown options"),
             ({"options": {Products: {"resource": "product/{id}"}}}, "lacks"),
             ({"options": {Prices: {"previews": True}}}, "give it a `resource`"),
-            ({"direct": [Tags]}, r'Tags.*resources={"shop.Tag": "shop/tag/{slug}"}'),
             ({"direct": [Prices]}, "does not apply to Prices"),
             ({"using": "other"}, "call `protect_models`"),
         ):
