@@ -9,17 +9,20 @@ from ringfence._job.step import stale_condition
 from ringfence._keys.route import RoutingNames, parts_of
 from ringfence._request.exchange import identity_of
 from ringfence._request.responses import READ_POSITION
+from ringfence.agents._conflicts import Conflicts, PositionConflict, reads_before_asking
+from ringfence.agents._failures import STALE, Failure
 from ringfence.agents._label import Label
 from ringfence.agents._position_header import FOREIGN, PositionHeader
 from ringfence.agents._positions import Positions, read_receipts, service_of, without_writer
-from ringfence.agents._write_positions import WritePositions
+from ringfence.agents._write_positions import WritePositions, relevant_requests
 
 from ..support import URL, response, vectors
+from .histories import call_of, ledger_of
 
 
 def expand(text):
     text = re.sub(r"([A-D])(\d)", lambda match: f"{match[1].lower() * 20}.{match[2]:0>13}", text)
-    return text.replace("W1", "1" * 32).replace("FOREIGN", FOREIGN)
+    return re.sub(r"W(\d)", lambda match: match[1] * 32, text).replace("FOREIGN", FOREIGN)
 
 
 def positions(receipts=()):
@@ -42,6 +45,50 @@ def test_the_header_matches_the_vectors(case):
         case.get("service", "shop"), "step", header(case.get("own", "")), "is_whole_origin" in case
     )
     assert re.sub("writer=(?!1{32})[0-9a-f]{32}", "writer=NEW", str(sent)) == expand(case["header"])
+
+
+def writer_after(case):
+    ledger, call = ledger_of(case), call_of(**case["call"])
+    seen = positions(["p,shop,A1", *case.get("receipts", ())])
+    requests = {"a": header("A1,writer=W1"), "b": header("A1,writer=W2")}
+    requested = {each.step: requests[each.step] for each in relevant_requests(ledger, call, seen)}
+    _, receipts = WritePositions.of(ledger, call, seen, requested, "secret").choose("shop", "a", header())
+    return positions(receipts).header("shop").writer
+
+
+@pytest.mark.parametrize("case", vectors("writers"), ids=lambda case: case["name"])
+def test_the_writer_of_a_conversation(case):
+    names = {expand(each): each for each in ("W1", "W2", "W3")}
+    names[writer_after({"attempt": 1, "history": [], "call": {"arguments": "first"}})] = "FIRST"
+    assert names.get(writer_after(case), "NEW") == case["writer"]
+
+
+@pytest.mark.parametrize("case", vectors("approved-conflicts"), ids=lambda case: case["name"])
+def test_the_reads_that_let_an_approved_call_ask_again(case):
+    service, status = case.get("service", "shop"), case.get("status", 412)
+    before, conflict = (
+        [f"p,{service},A1", *case.get("seen", ())],
+        PositionConflict(case.get("resources", ["line/1"])),
+    )
+    to_read = reads_before_asking(conflict, status, "doc/1", service, header("A1"), positions(before))
+    tool = {"name": "save", "reply": str(Label("a#0", failure=Failure(STALE, status, (), to_read)))}
+    entry = {"name": "a", "arguments": "a", "outcome": "not_done", "tool": tool}
+    [record], conflicts = ledger_of({"attempt": 1, "history": [entry]}).records, Conflicts()
+    if "attempt" not in case:
+        conflicts.note_read((), positions(before))
+        conflicts.note_positions(record, conflict, positions(before))
+
+    for receipt in [*case["reads"], *case.get("other_reads", ())]:
+        conflicts.note_read((), positions([receipt]))
+    seen = positions([*([] if "is_new" in case else before), *case["reads"]])
+    assert conflicts.lacks_read(record, seen) == case["is_held"]
+
+
+def test_a_full_header_drops_its_oldest_versions_before_any_position():
+    names = [f"{number:020}" for number in range(64)]
+    receipts = read_receipts("shop", header(",".join(f"{name}=A1,{name};7=A1" for name in names)))
+    sent = header(str(positions(["p,shop,A1", *positions(receipts).direct_receipts()]).header("shop")))
+    assert (list(sent.direct), list(sent.versions)) == (names, names[-41:])
 
 
 @pytest.mark.parametrize(("width", "count"), [(3, 64), (200, 25)])

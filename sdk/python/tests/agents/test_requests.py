@@ -49,8 +49,13 @@ def test_only_a_known_route_gets_a_version_at_once():
         (response(428, resource="order/2"), ['"5"'], ['"5"', "order/2", "true"]),
         (response(428, resource="cart/2"), ['"4"'], ['"4"', "cart/2", "true"]),
         (response(400, {"error": "invalid_precondition"}), [], []),
+        (
+            response(428, {"error": "precondition_required", "resources": ["order/2"]}, resource="order/2"),
+            [],
+            [],
+        ),
     ],
-    ids=["an older guard", "another resource", "no version"],
+    ids=["an older guard", "another resource", "no version", "read positions"],
 )
 def test_a_wrong_expectation_is_corrected(rejection, resent, following):
     request, sent = write()

@@ -1,9 +1,9 @@
 /** Asks the cluster what has become of the requests for approval of a job's calls. */
 import { Gone, LeaseLost, NotFound, STOP_ATTEMPT } from "../common/errors.js";
+import type { Operation } from "../common/types.js";
 import { isRunOver } from "../lease/keeper.js";
 import type { TakenLease } from "../lease.js";
 import type { CallRecord } from "./ledger.js";
-import { PositionHeader } from "./position-header.js";
 import { type ApprovalRequest, awaitsApproval, operationsOf, requestOf, type Row, rowOf } from "./table.js";
 
 /** Returns the present state of each call. */
@@ -26,23 +26,22 @@ export async function rowsOf(lease: TakenLease, records: CallRecord[]): Promise<
   return records.map((each) => rowOf(each, requests));
 }
 
-/** Returns the positions to which the requests of a call are bound, by step. */
-export async function requestedPositions(
+/** Returns the operations of the unfinished steps of these calls. */
+export async function operationsByStep(
   lease: TakenLease,
-  record: CallRecord,
-): Promise<Map<string, PositionHeader>> {
-  const headers = new Map<string, PositionHeader>();
-  for (const entry of record.entries) {
+  records: CallRecord[],
+): Promise<Map<string, Operation>> {
+  const operations = new Map<string, Operation>();
+  for (const entry of records.flatMap(({ entries }) => entries)) {
     const id = entry.approval_operation ?? entry.operation;
     if (entry.is_finished || !id) continue;
     try {
-      const { read_positions } = await lease.run.getOperation(id);
-      if (typeof read_positions === "string") headers.set(entry.name!, PositionHeader.parse(read_positions));
+      operations.set(entry.name!, await lease.run.getOperation(id));
     } catch (error) {
       throwUnlessEvicted(lease, error);
     }
   }
-  return headers;
+  return operations;
 }
 
 function throwUnlessEvicted(lease: TakenLease, error: unknown): void {

@@ -26,6 +26,11 @@ export interface Failure {
   status?: number;
   /** Digests of the resource and the target of the write. */
   subjects: string[];
+  /**
+   * After the conflict of an approved write, its service's origin and digests of the resources to read. The origin is
+   * empty if the route requires a direct read.
+   */
+  toRead?: string[];
 }
 
 export function isFinal({ kind }: Failure): boolean {

@@ -20,6 +20,7 @@ export function formatLabel({ callId, pin, failure, partOf, positions }: Label):
     failure: failure?.kind,
     status: failure?.status,
     on: failure?.subjects.join("."),
+    read: failure?.toRead?.join("."),
     // The pins come last, because a truncated one only makes a write stale. Each needs its start.
     pin: positions ? pin[0] : pin.join("."),
     at: positions?.toString(),
@@ -35,7 +36,8 @@ export function parseLabel(text: string): Label {
   const list = (name: string) => fields.get(name)?.split(".") ?? [];
 
   const kind = fields.get("failure") as Failure["kind"] | undefined;
-  const failure = kind && { kind, status: Number(fields.get("status")) || undefined, subjects: list("on") };
+  const status = Number(fields.get("status")) || undefined;
+  const failure = kind && { kind, status, subjects: list("on"), toRead: fields.get("read")?.split(".") };
   const pin = [...list("pin"), ...list("more")];
   return { callId, pin, failure, partOf: fields.get("of"), positions: PositionPin.parse(fields.get("at")) };
 }

@@ -9,7 +9,7 @@ import {
   oldestByEpoch,
   PositionHeader,
 } from "./position-header.js";
-import { fieldsOf, OLDEST, POSITION, receiptOf, WRITER } from "./receipts.js";
+import { DIRECT_VERSION, fieldsOf, OLDEST, POSITION, receiptOf, WRITER } from "./receipts.js";
 import { tag } from "./versions.js";
 
 /** Stands for the service of a position that can make those of its epoch older, but permits no write. */
@@ -31,8 +31,15 @@ export function generalReceipts(service: string, positions: readonly string[]): 
 }
 
 export function readReceipts(service: string, header: PositionHeader): string[] {
-  const direct = [...header.direct].map(([name, position]) => receiptOf(POSITION, service, position, name));
+  const direct = [...header.direct].flatMap(([name, position]) =>
+    directReceipts(service, [position, name], header.versions.get(name)),
+  );
   return [...generalReceipts(service, header.general), ...direct];
+}
+
+function directReceipts(service: string, read: DirectRead, version?: string): string[] {
+  const versioned = version ? [receiptOf(DIRECT_VERSION, ...read, version)] : [];
+  return [receiptOf(POSITION, service, ...read), ...versioned];
 }
 
 export function withoutWriter(receipts: string[]): string[] {
@@ -66,6 +73,8 @@ export class PositionPin {
 
 /** An epoch names one database, so all services that have given its positions share them. */
 export class Positions {
+  /** Whether a hold has shown writes that came after the conversation's reads. */
+  hasLostWriter = false;
   readonly #job: string;
   /** The epochs of each service. */
   readonly #epochs = new Map<string, Set<string>>();
@@ -73,6 +82,8 @@ export class Positions {
   readonly #newest = new Map<string, string>();
   /** The latest direct reads, by epoch and resource. */
   readonly #direct = new Map<string, DirectRead>();
+  /** The versions of direct reads, by position and resource. */
+  readonly #versions = new Map<string, string>();
   readonly #writers = new Map<string, string>();
 
   constructor(job: string, receipts: Iterable<string> = []) {
@@ -84,12 +95,18 @@ export class Positions {
     for (const [kind, ...fields] of [...receipts].map(fieldsOf)) {
       const [job, service, value] = fields;
       if (kind === POSITION) this.#add(...fields);
+      else if (kind === DIRECT_VERSION) this.#versions.set(fields.slice(0, 2).join(), value);
       // A chat that copied these from job to job would never get past an old change.
       else if (kind === OLDEST && job === this.#job) this.#add(service, value);
-      else if (kind === WRITER && !job) this.#writers.clear();
+      else if (kind === WRITER && !job) this.#loseWriter();
       // Two jobs can continue the same messages, and neither sees the writes of the other.
       else if (kind === WRITER && job === this.#job) this.#writers.set(service, value);
     }
+  }
+
+  #loseWriter(): void {
+    this.#writers.clear();
+    this.hasLostWriter = true;
   }
 
   #add(service: string, position: string, resource = ""): void {
@@ -143,7 +160,17 @@ export class Positions {
       direct.set(resource, position);
     }
     const writer = this.#writers.get(service) ?? [...this.#writers.values()][0];
-    return new PositionHeader([...epochs].map((each) => this.#oldest.get(each)!).sort(), direct, writer);
+    const versions = new Map<string, string>();
+    for (const [resource, position] of direct) {
+      const version = this.#versions.get([position, resource].join());
+      if (version) versions.set(resource, version);
+    }
+    return new PositionHeader(
+      [...epochs].map((each) => this.#oldest.get(each)!).sort(),
+      direct,
+      writer,
+      versions,
+    );
   }
 
   /** Returns the latest positions of a header's epochs. The response to its write is no older. */
@@ -168,12 +195,18 @@ export class Positions {
   directReceipts(limit = MAX_DIRECT_READS): string[] {
     return this.#directReads()
       .slice(-limit)
-      .map((each) => receiptOf(POSITION, NO_SERVICE, ...each));
+      .flatMap((each) => directReceipts(NO_SERVICE, each, this.#versions.get(each.join())));
+  }
+
+  /** The oldest position of each epoch, latest epoch first. */
+  get oldest(): string[] {
+    return [...this.#oldest.values()].sort().reverse();
   }
 
   pin(): PositionPin | undefined {
     if (this.#oldest.size === 0) return undefined;
-    const oldest = [...this.#oldest.values()].sort().reverse();
-    return new PositionPin(shortHash(oldest, this.#directReads()).slice(0, 10), oldest);
+    const [oldest, reads] = [this.oldest, this.#directReads()];
+    const versions = reads.flatMap((each) => this.#versions.get(each.join()) ?? []);
+    return new PositionPin(shortHash(oldest, reads, ...versions).slice(0, 10), oldest);
   }
 }

@@ -4,7 +4,7 @@ import { READ_POSITION, targetOf } from "../job/events.js";
 import type { Observer, Resend } from "../job/observer.js";
 import { isSuccess, problemOf } from "../request/evidence.js";
 import type { Prepared } from "../request/prepare.js";
-import type { PositionConflict } from "./conflicts.js";
+import { type PositionConflict, readsBeforeAsking } from "./conflicts.js";
 import { type Failure, isFinal, isOutage, kindOf, resourcesToRead } from "./failures.js";
 import { PositionHeader } from "./position-header.js";
 import { generalReceipts, NO_SERVICE, readReceipts, serviceOf } from "./positions.js";
@@ -200,7 +200,7 @@ class Write {
     private readonly call: Writing,
     private readonly request: Prepared,
     readonly isGateway: boolean,
-    private readonly step: string,
+    readonly step: string,
   ) {
     this.#headers = request.init.headers;
     this.#header = this.#headers.has("Ringfence-If-Version") ? "Ringfence-If-Version" : "If-Match";
@@ -223,6 +223,14 @@ class Write {
     // Without this header, the tool's own ETag or the gateway's pin would get the write past the 428.
     else if (this.isGateway || this.#own) this.#headers.set(WANT_RESOURCE, "true");
     else this.#addExpectedVersion();
+  }
+
+  readsBeforeAsking(own: string): string[] | undefined {
+    const { conflict, failure, call } = this;
+    return (
+      conflict &&
+      readsBeforeAsking(conflict, failure.status!, own, this.#service, this.#positions, call.positions.seen)
+    );
   }
 
   #addExpectedVersion(): void {
@@ -270,11 +278,14 @@ class Write {
   /** Returns whether a rejection has shown what the write must send, and the request now has that. */
   async #correct(response: Response): Promise<boolean> {
     const [{ status }, named, target] = [response, response.headers.get(RESOURCE), targetOf(this.request)];
-    const needsVersion = status === 428 && named !== null;
+    // A route with positions gets no `If-Match`, with which every sale would outdate an approved price.
+    const needsPositions = status === 428 && (await resourcesToRead(response)).length > 0;
+    const needsVersion = status === 428 && !needsPositions && named !== null;
 
     if (this.#precondition.state === "expected") {
       const { resource } = this.#precondition;
-      const isUnversioned = status === 400 && (await problemOf(response)).error === "invalid_precondition";
+      const isUnversioned =
+        needsPositions || (status === 400 && (await problemOf(response)).error === "invalid_precondition");
       // After a 412 too, because the route may now check positions, and need no version.
       if (needsVersion || isUnversioned || status === 412) routes.remove(target, resource);
       if (needsVersion || isUnversioned) {
@@ -291,8 +302,7 @@ class Write {
     }
 
     // On an upstream's own listener, every path is the same service. A foreign position only conflicts.
-    const lacksPositions = status === 428 && this.isGateway && this.#positions.isEmpty;
-    return lacksPositions && (await resourcesToRead(response)).length > 0 && this.#addPositions(true);
+    return needsPositions && this.isGateway && this.#positions.isEmpty && this.#addPositions(true);
   }
 
   async receive(response: Response): Promise<boolean> {

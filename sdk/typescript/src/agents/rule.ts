@@ -256,8 +256,22 @@ export class Rule {
       frame.positions.apply(advances);
     }
 
+    const { conflicts } = this.#reads;
+    if (record && conflicts.lacksRead(record, frame.positions)) {
+      debugJob(this.#lease, "holding the call %s, whose conflict was not read again", record.step);
+      this.#state.noteHeld(call);
+      return { notice: texts.READ_BEFORE_ASKING, receipts: [] };
+    }
+
     const positions = await this.#steps.positions(ledger, call, frame.positions);
-    return this.#send(frame, this.#steps.writing(call, record, frame.versions, positions), record);
+    const outcome = await this.#send(
+      frame,
+      this.#steps.writing(call, record, frame.versions, positions),
+      record,
+    );
+    // A conversation can begin with a create. Only a repetition can get the old position of a replay.
+    if (!record && !positions.pin) conflicts.noteNew(frame.positions);
+    return outcome;
   }
 
   async #send({ call, work, signal }: Frame, writing: Writing, record?: CallRecord): Promise<Outcome> {

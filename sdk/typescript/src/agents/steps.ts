@@ -1,4 +1,5 @@
 /** Runs a writing call as a step, and stores and replays its result. */
+import { randomUUID } from "node:crypto";
 import {
   AlreadyWritten,
   ApprovalDenied,
@@ -17,7 +18,7 @@ import type { TakenLease } from "../lease.js";
 import { debugJob } from "../common/log.js";
 import { decodeResult, encodeResult } from "../common/values.js";
 import type { HistoryEntry } from "../common/types.js";
-import { requestedPositions } from "./approvals.js";
+import { operationsByStep } from "./approvals.js";
 import { type Call, causes, digestOf, type Outcome, Refused, shorten, shortHash } from "./calls.js";
 import type { Conflicts } from "./conflicts.js";
 import { type Failure, isOutage, REFUSING_STATUSES } from "./failures.js";
@@ -25,12 +26,13 @@ import { formatLabel } from "./label.js";
 import { type CallRecord, Ledger, readWindows, writeReceipt } from "./ledger.js";
 import { ToolRun } from "./lost-responses.js";
 import { Incomplete, Parts } from "./parts.js";
+import { PositionHeader } from "./position-header.js";
 import type { Positions } from "./positions.js";
 import { RESOURCE, Writing } from "./requests.js";
 import { MAX_EXCERPT_BYTES, parseStored, type Stored } from "./stored.js";
 import * as texts from "./texts.js";
 import { subjectsAt, type Versions } from "./versions.js";
-import { WritePositions } from "./write-positions.js";
+import { relevantRequests, WritePositions } from "./write-positions.js";
 
 const MAX_ERROR_BYTES = 4000;
 const MAX_WINDOWS = 1000;
@@ -82,6 +84,7 @@ function unobservedFailure(
 export class Steps {
   readonly isSuperseded: boolean = false;
   protected readonly ledgerType = Ledger;
+  readonly #secret = randomUUID();
 
   constructor(
     readonly worker: Worker,
@@ -104,15 +107,10 @@ export class Steps {
   }
 
   async positions(ledger: Ledger, call: Call, seen: Positions): Promise<WritePositions> {
-    const record = ledger.recordOf(call);
-    const isRepetition = record !== undefined && record.callId !== call.id;
-    if (!record?.label.positions || record.isConflict) return new WritePositions(seen, isRepetition);
-
-    // The writer of a request is needed only to pass that writer's own changes.
-    const requested = await requestedPositions(this.lease, record);
-    if (ledger.writes("").length === 0)
-      for (const [step, header] of requested) requested.set(step, header.withWriter(""));
-    return new WritePositions(seen, isRepetition, record.label.positions, requested);
+    const requested = new Map<string, PositionHeader>();
+    for (const [step, operation] of await operationsByStep(this.lease, relevantRequests(ledger, call, seen)))
+      if (operation.read_positions) requested.set(step, PositionHeader.parse(operation.read_positions));
+    return WritePositions.of(ledger, call, seen, requested, this.#secret);
   }
 
   async run(
@@ -207,7 +205,8 @@ export class Steps {
     const isStale = record.isStale && ["other", "rejected"].includes(failure.kind);
     const kind = isStale ? "stale" : this.storedKind(failure.kind);
     const subjects = [...new Set([...failure.subjects, ...record.subjects])].slice(0, MAX_SUBJECTS);
-    const reply = formatLabel({ ...record.label, failure: { ...failure, kind, subjects } });
+    const toRead = failure.toRead ?? (await this.#readsBeforeAsking(record, writing));
+    const reply = formatLabel({ ...record.label, failure: { ...failure, kind, subjects, toRead } });
     debugJob(this.lease, "the call %s has failed (%s, status %s)", record.step, kind, failure.status);
     await this.recordOpen({
       step: record.step,
@@ -215,6 +214,12 @@ export class Steps {
       tool: { ...record.entry.tool!, reply },
     });
     return (kind === "refused" || kind === "forbidden") && !record.hasWritten;
+  }
+
+  async #readsBeforeAsking(record: CallRecord, { failed }: Writing): Promise<string[] | undefined> {
+    if (!failed?.conflict) return undefined;
+    const operation = (await operationsByStep(this.lease, [record])).get(failed.step);
+    return operation?.approval ? failed.readsBeforeAsking(operation.resource) : undefined;
   }
 
   protected storedKind(kind: Failure["kind"]): Failure["kind"] {

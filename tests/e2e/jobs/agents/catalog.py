@@ -21,6 +21,7 @@ READS = """
     { method = "GET", path = "/products", resource = "products/all" },
     { method = "GET", path = "/products/{id}/price", resource = "product/{id}" },
     { method = "GET", path = "/products/{id}/stock", resource = "product/{id}" },
+    { method = "GET", path = "/products/{id}/offer", resource = "offer/{id}" },
 """
 WRITE = '{ method = "POST", path = "/products/{id}/ACTION", resource = "product/{id}", action = "ACTION"'
 # The gateway does not know that `reprice` needs a version, so the 428 comes from the guard.
@@ -111,6 +112,9 @@ class Product:
         sql = "UPDATE products SET price = %s, stock = %s WHERE id = %s"
         self._catalog.db.execute(sql, [price, stock, self.id])
 
+    def add_offer(self) -> None:
+        self._catalog.db.execute("INSERT INTO offers VALUES (%s, 50)", [self.id])
+
     def get(self, field: str = "price") -> Json:
         path = f"/{self.id}/{field}" if field else ""
         return {"method": "GET", "url": f"{self._base}/products{path}", "via": self._via}
@@ -124,8 +128,9 @@ class Product:
     def save(self, worker: Worker, value: object, *seen: Result, action: str = "edit", **op: Any) -> Result:
         return worker.run(worker.command("save", {action: value}, [self.post(value, action) | op], *seen))
 
-    def decide(self, verb: str) -> None:
-        approver = self._catalog.approver
-        [approval] = self.pending
-        body = {"fingerprint": approval["fingerprint"]} if verb == "approve" else {"reason": "too low"}
-        approver.call("POST", f"/v1/approvals/{approval['id']}/{verb}", body)
+    def decide(self, verb: str, count: int = 1) -> None:
+        pending = self.pending
+        assert len(pending) == count, pending
+        for approval in pending:
+            body = {"fingerprint": approval["fingerprint"]} if verb == "approve" else {"reason": "too low"}
+            self._catalog.approver.call("POST", f"/v1/approvals/{approval['id']}/{verb}", body)

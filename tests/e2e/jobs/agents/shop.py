@@ -118,7 +118,7 @@ class Order:
 
     def __init__(self, shop: Shop, scope: str = "order/{}/**", *others: str) -> None:
         self.shop, self.name = shop, uuid4().hex
-        self._job, self._scope = self.name, [scope.format(self.name), *others]
+        self._job, self._scope = self.name, [each.format(self.name) for each in (scope, *others)]
         self.url = f"{shop.front.url}/{self.name}"
         self.rows: list[str] = []
         self.note = "new"

@@ -18,6 +18,9 @@ with Connection.connect(DSN) as setup:
     migrate(setup)
     setup.execute("CREATE TABLE products (id text PRIMARY KEY, price int, stock int)")
     setup.execute("SELECT ringfence.protect('products', %s, independent => '{stock}')", [PRODUCT])
+    # A discount withdraws its product's offer, which is another resource.
+    setup.execute("CREATE TABLE offers (id text PRIMARY KEY, price int)")
+    setup.execute("SELECT ringfence.protect('offers', 'offer/{id}')")
     # Each row makes a customer buy its product while a handler runs.
     setup.execute("CREATE TABLE races (id text, number serial)")
 
@@ -60,6 +63,12 @@ def read(id: str, db: Db) -> list[int]:
     raise HTTPException(404)
 
 
+@app.get("/products/{id}/offer")
+@etag(guard, "offer/{id}", direct=True)
+def read_offer(id: str, db: Db) -> list[int]:
+    return [price for (price,) in db.execute("SELECT price FROM offers WHERE id = %s", [id])]
+
+
 @app.post("/products/{id}/edit")
 @guarded(guard, PRODUCT, "edit", protected=True, positions=True)
 def upsert(id: str, change: Change, db: Db) -> str:
@@ -75,4 +84,5 @@ def save_whole_row(id: str, change: Change, db: Db) -> int:
     [(stock,)] = db.execute("SELECT stock FROM products WHERE id = %s", [id])
     customers.submit(buy_if_racing, id).result()
     db.execute("UPDATE products SET price = %s, stock = %s WHERE id = %s", [change.value, stock, id])
+    db.execute("DELETE FROM offers WHERE id = %s", [id])
     return change.value

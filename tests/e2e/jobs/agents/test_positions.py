@@ -2,6 +2,7 @@
 
 from uuid import uuid4
 
+import psycopg
 import pytest
 
 from harness.selection import first_in_ci
@@ -27,7 +28,7 @@ def allows_unapplied():
 
 @pytest.fixture
 def order(shop):
-    return Order(shop, "product/{}")
+    return Order(shop, "product/{}", "offer/{}")
 
 
 @pytest.fixture
@@ -63,6 +64,33 @@ def test_a_list_permits_writes_until_an_edit_which_only_a_direct_read_shows(take
 
     product.save(worker, 170, *seen, product.read(worker))
     assert product.price == 170 and worker.finish().unapplied == [("conflict", 1)]
+
+
+@pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
+def test_a_direct_read_permits_a_write_while_other_transactions_stay_open(take, stock, product, cleanup):
+    for _ in range(30):
+        cleanup.enter_context(psycopg.connect(stock.db.info.dsn)).execute("SELECT txid_current()")
+    product.edit()
+    worker = take()
+    seen = [product.read(worker, "")]
+    assert "412" in product.save(worker, 190, *seen).text
+
+    # Every read has the same position, so only its version shows which change it has seen.
+    seen.append(product.read(worker))
+    product.edit(300)
+    assert "412" in product.save(worker, 190, *seen).text and product.price == 300
+    product.save(worker, 290, *seen, product.read(worker))
+    assert product.price == 290
+
+
+@pytest.mark.matrix
+def test_a_chat_edits_a_row_again_in_each_message(take, order, product):
+    seen = []
+    for price in (90, 80, 70):
+        seen.append(product.read(worker := take(), "price", *seen))
+        seen.append(product.save(worker, price, *seen))
+        assert product.price == price and worker.finish().unapplied == []
+        order.assign_next()
 
 
 def test_a_plain_client_passes_positions_through_the_gateway(shop, stock):
@@ -189,6 +217,89 @@ def test_an_edit_outdates_an_approval(take, product):
     product.decide("approve")
     product.save(worker, 90, *seen, action="discount")
     assert product.price == 90
+
+
+def reply(worker, product, seen, **prices):
+    """Make one call for each price in a single reply, and return the results."""
+    calls = [(action, price) for action, each in prices.items() for price in each]
+    id = uuid4().hex
+    return [
+        worker.run(
+            worker.command(
+                "save", {action: price}, [product.post(price, action)], *seen, reply=id, position=at
+            )
+        )
+        for at, (action, price) in enumerate(calls)
+    ]
+
+
+@pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
+@pytest.mark.parametrize("order_of_calls", first_in_ci("one reply", "two replies", "two attempts"))
+def test_a_jobs_own_write_does_not_outdate_its_approval(take, product, order_of_calls):
+    worker = take()
+    seen = [product.read(worker, "")]
+    reply(worker, product, seen, discount=[150], edit=[20] if order_of_calls == "one reply" else [])
+    if order_of_calls == "two attempts":
+        seen = from_the_top(worker := take(), product)
+    if order_of_calls != "one reply":
+        product.save(worker, 20, *seen)
+    assert product.price == 20
+    product.decide("approve")
+
+    seen = from_the_top(worker := take(), product)
+    saved = product.save(worker, 150, *seen, action="discount")
+    assert product.price == 150, saved.text
+    assert not product.pending and worker.finish().unapplied == []
+
+
+@pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
+def test_four_writes_of_one_row_take_four_approvals(take, product):
+    worker, prices = take(), [90, 80, 70, 60]
+    reply(worker, product, [product.read(worker, "")], discount=prices)
+    product.decide("approve", count=4)
+
+    seen = from_the_top(worker := take(), product)
+    seen += reply(worker, product, seen, discount=prices)
+    assert [each.text for each in seen[2:]] == list(map(str, prices))
+
+    # The conversation has adopted the writer of these changes.
+    product.save(worker, 50, *seen)
+    assert product.price == 50 and not product.pending and worker.finish().unapplied == []
+
+
+@pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
+@pytest.mark.parametrize("ending", first_in_ci("new conversation", "direct read", "stored conversation"))
+def test_an_approved_cascade_ends_after_a_conflict(take, product, ending):
+    def discount(*seen):
+        return product.save(worker, 90, *seen, action="discount")
+
+    worker = take()
+    seen = [product.read(worker, ""), product.read(worker, "offer")]
+    discount(*seen)
+    product.add_offer()
+    product.decide("approve")
+
+    # Neither a list nor the direct read from before the conflict shows the offer.
+    seen.append(product.read(worker := take(), "", *seen))
+    assert f"based: offer/{product.id}. Read" in discount(*seen).text
+    seen.append(product.read(worker, "", *seen))
+    assert discount(*seen).is_held and worker.finish().error == "Unfinished" and not product.pending
+
+    if ending == "new conversation":
+        seen = from_the_top(worker := take(), product)
+    else:
+        seen.append(product.read(worker := take(), "", *seen))
+        assert discount(*seen, product.read(worker, "", *seen)).is_held and not product.pending
+    if ending == "stored conversation":
+        assert worker.finish().unapplied == [("conflict", 0)]
+        return
+    if ending == "direct read":
+        seen.append(product.read(worker, "offer", *seen))
+
+    assert "awaits" in discount(*seen).text
+    product.decide("approve")
+    discount(*from_the_top(worker := take(), product))
+    assert product.price == 90 and worker.finish().unapplied == []
 
 
 @pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))

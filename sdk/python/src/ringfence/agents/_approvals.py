@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from contextlib import suppress
 
+from .._common.types import Json
 from .._job.job import StrictJob
 from .._transport.session import Session, route
 from ..errors import Error, Gone, NotFound
 from ._failures import PENDING
 from ._ledger import Record
-from ._position_header import PositionHeader
 from ._table import Request, Row, awaits_approval, operations_of, request_of, row_of
 
 
@@ -25,21 +25,19 @@ async def rows_of(job: StrictJob, session: Session, records: Sequence[Record]) -
     return [row_of(each, requests) for each in records]
 
 
-async def requested_positions(job: StrictJob, session: Session, record: Record) -> dict[str, PositionHeader]:
-    """Return the positions to which the requests of a call are bound, by step."""
-    headers = {}
+async def operations_by_step(job: StrictJob, session: Session, records: Sequence[Record]) -> dict[str, Json]:
+    """Return the operations of the unfinished steps of these calls."""
+    operations = {}
     try:
-        for entry in record.entries:
+        for entry in (each for record in records for each in record.entries):
             if entry.is_finished or not (operation_id := entry.approval_operation or entry.operation):
                 continue
             with suppress(NotFound, Gone):
-                operation = await session.get(route("/v1/operations/{}", operation_id))
-                if text := operation.get("read_positions"):
-                    headers[str(entry.name)] = PositionHeader.parse(text)
+                operations[str(entry.name)] = await session.get(route("/v1/operations/{}", operation_id))
     except Error as error:
         job.lease.raise_if_lost(error)
         raise
-    return headers
+    return operations
 
 
 async def _request_of(session: Session, operation_id: str, record: Record) -> Request:

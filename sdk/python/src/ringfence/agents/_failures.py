@@ -34,6 +34,11 @@ class Failure:
     status: int | None = None
     subjects: tuple[str, ...] = ()
     """Digests of the resource and the target of the write."""
+    to_read: tuple[str, ...] = ()
+    """After the conflict of an approved write, its service's origin and digests of the resources to read.
+
+    The origin is empty if the route requires a direct read.
+    """
 
     @property
     def is_final(self) -> bool:

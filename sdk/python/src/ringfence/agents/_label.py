@@ -25,6 +25,7 @@ class Label:
             "failure": self.failure and failure.kind,
             "status": failure.status,
             "on": ".".join(failure.subjects),
+            "read": ".".join(failure.to_read),
             # The pins come last, because a truncated one only makes a write stale. Each needs its start.
             "pin": ".".join(self.pin[:1] if self.positions else self.pin),
             "at": self.positions,
@@ -44,7 +45,8 @@ class Label:
 
         failure = None
         if kind := fields.get("failure"):
-            failure = Failure(kind, int(fields.get("status") or 0) or None, subjects)
+            to_read = tuple(fields["read"].split(".")) if "read" in fields else ()
+            failure = Failure(kind, int(fields.get("status") or 0) or None, subjects, to_read)
         return cls(
             call_id, pin + more, failure, fields.get("of", ""), PositionPin.parse(fields.get("at", ""))
         )

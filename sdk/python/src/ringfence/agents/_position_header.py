@@ -14,7 +14,9 @@ MAX_EPOCHS = 2
 FOREIGN = f"{'0' * 20}.{'0' * 13}"
 """A position that conflicts with every row. Unlike a local rejection, it lets the target replay a write."""
 
-_POSITION = re.compile(r"(?:([\w.:@+~/-]+)=)?([0-9a-f]{20}\.[0-9a-f]{13}(?:-[0-9a-f]{1,8}){0,8})", re.ASCII)
+_ITEM = re.compile(
+    r"(?:([\w.:@+~/-]+)(?:;(\d{1,19}))?=)?([0-9a-f]{20}\.[0-9a-f]{13}(?:-[0-9a-f]{1,8}){0,8})", re.ASCII
+)
 _WRITER = re.compile(r"writer=([0-9a-f]{32})")
 
 
@@ -36,18 +38,29 @@ class PositionHeader:
     direct: Mapping[str, str] = field(default_factory=dict)
     """The positions of direct reads by resource, oldest read first."""
     writer: str = ""
+    versions: Mapping[str, str] = field(default_factory=dict)
+    """The versions that those direct reads have seen. A resource that still has one does not conflict."""
 
     @classmethod
     def parse(cls, text: str) -> "PositionHeader":
         general, direct, writer = [], {}, ""
+        stated: dict[str, set[tuple[str, str]]] = {}
         for item in map(str.strip, text.split(",")):
             if match := _WRITER.fullmatch(item):
                 writer = match[1]
-            elif (match := _POSITION.fullmatch(item)) and match[1]:
-                direct[match[1]] = match[2]
+            elif (match := _ITEM.fullmatch(item)) and match[2]:
+                stated.setdefault(match[1], set()).add((match[2], match[3]))
+            elif match and match[1]:
+                direct[match[1]] = match[3]
             elif match:
-                general.append(match[2])
-        return cls(general, direct, writer)
+                general.append(match[3])
+
+        versions = {
+            name: version
+            for name, ((version, position), *others) in stated.items()
+            if position == direct.get(name) and not others
+        }
+        return cls(general, direct, writer, versions)
 
     @property
     def positions(self) -> list[str]:
@@ -59,14 +72,23 @@ class PositionHeader:
             return self
         oldest = min(other.positions)
         direct = {name: min(own, other.direct.get(name, oldest)) for name, own in self.direct.items()}
-        return PositionHeader([*self.general, *other.positions], direct, self.writer)
+
+        # Long transactions hold positions back, so a read at an equal one may have seen a later change.
+        versions = {
+            name: version
+            for name, version in self.versions.items()
+            if self.direct[name] < other.direct.get(name, oldest) or version == other.versions.get(name)
+        }
+        return PositionHeader([*self.general, *other.positions], direct, self.writer, versions)
 
     def __str__(self) -> str:
         general = list(oldest_by_epoch(self.general).values())[:MAX_EPOCHS]
-        direct = [f"{name}={position}" for name, position in self.direct.items()][-MAX_DIRECT_READS:]
+        direct = list(self.direct.items())[-MAX_DIRECT_READS:]
+        reads = [f"{name};{self.versions[name]}={each}" for name, each in direct if name in self.versions]
+        reads += [f"{name}={each}" for name, each in direct]
         writer = [f"writer={self.writer}"] if self.writer else []
 
-        # A resource whose read is dropped gets the general positions, which are older.
-        while len(text := ",".join([*general, *direct, *writer])) > MAX_BYTES:
-            del direct[0]
+        # The versions go first. A resource whose read is dropped gets the general positions, which are older.
+        while len(text := ",".join([*general, *reads, *writer])) > MAX_BYTES:
+            del reads[0]
         return text

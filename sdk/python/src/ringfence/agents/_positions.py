@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 from ._calls import short_hash
 from ._position_header import FOREIGN, MAX_DIRECT_READS, PositionHeader, epoch_of, oldest_by_epoch
-from ._receipts import OLDEST, POSITION, WRITER, fields_of, receipt_of
+from ._receipts import DIRECT_VERSION, OLDEST, POSITION, WRITER, fields_of, receipt_of
 from ._versions import tag
 
 NO_SERVICE = ""
@@ -27,8 +27,15 @@ def general_receipts(service: str, positions: Iterable[str]) -> list[str]:
 
 
 def read_receipts(service: str, header: PositionHeader) -> list[str]:
-    direct = [receipt_of(POSITION, service, position, name) for name, position in header.direct.items()]
-    return general_receipts(service, header.general) + direct
+    receipts = general_receipts(service, header.general)
+    for name, position in header.direct.items():
+        receipts += _direct_receipts(service, position, name, header.versions.get(name))
+    return receipts
+
+
+def _direct_receipts(service: str, position: str, resource: str, version: str | None) -> list[str]:
+    versioned = [receipt_of(DIRECT_VERSION, position, resource, version)] if version else []
+    return [receipt_of(POSITION, service, position, resource), *versioned]
 
 
 def without_writer(receipts: Iterable[str]) -> list[str]:
@@ -68,18 +75,25 @@ class Positions:
         self._newest: dict[str, str] = {}
         self._direct: dict[tuple[str, str], str] = {}
         """The latest direct reads, by epoch and resource."""
+        self._versions: dict[tuple[str, str], str] = {}
+        """The versions of direct reads, by position and resource."""
         self._writers: dict[str, str] = {}
+        self.has_lost_writer = False
+        """Whether a hold has shown writes that came after the conversation's reads."""
         self.apply(receipts)
 
     def apply(self, receipts: Iterable[str]) -> None:
         for kind, *fields in map(fields_of, receipts):
             if kind == POSITION:
                 self._add(*fields)
+            elif kind == DIRECT_VERSION:
+                self._versions[fields[0], fields[1]] = fields[2]
             # A chat that copied these from job to job would never get past an old change.
             elif kind == OLDEST and fields[0] == self._job:
                 self._add(*fields[1:])
             elif kind == WRITER and not fields:
                 self._writers.clear()
+                self.has_lost_writer = True
             # Two jobs can continue the same messages, and neither sees the writes of the other.
             elif kind == WRITER and fields[0] == self._job:
                 self._writers[fields[1]] = fields[2]
@@ -124,7 +138,8 @@ class Positions:
                 direct.pop(resource, None)
                 direct[resource] = position
         writer = self._writers.get(service) or next(iter(self._writers.values()), "")
-        return PositionHeader(sorted(self._oldest[each] for each in epochs), direct, writer)
+        versions = {name: each for name in direct if (each := self._versions.get((direct[name], name)))}
+        return PositionHeader(sorted(self._oldest[each] for each in epochs), direct, writer, versions)
 
     def newest(self, header: PositionHeader) -> list[str]:
         """Return the latest positions of a header's epochs. The response to its write is no older."""
@@ -142,8 +157,17 @@ class Positions:
         return [receipt_of(POSITION, *each) for each in self._general()]
 
     def direct_receipts(self, limit: int = MAX_DIRECT_READS) -> list[str]:
-        return [receipt_of(POSITION, NO_SERVICE, *each) for each in self._direct_reads()[-limit:]]
+        reads = self._direct_reads()[-limit:]
+        return [
+            each for read in reads for each in _direct_receipts(NO_SERVICE, *read, self._versions.get(read))
+        ]
+
+    @property
+    def oldest(self) -> list[str]:
+        """The oldest position of each epoch, latest epoch first."""
+        return sorted(self._oldest.values(), reverse=True)
 
     def pin(self) -> PositionPin | None:
-        oldest = sorted(self._oldest.values(), reverse=True)
-        return PositionPin(short_hash(oldest, self._direct_reads())[:10], oldest) if oldest else None
+        oldest, reads = self.oldest, self._direct_reads()
+        versions = [self._versions[each] for each in reads if each in self._versions]
+        return PositionPin(short_hash(oldest, reads, *versions)[:10], oldest) if oldest else None

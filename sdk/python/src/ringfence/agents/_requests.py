@@ -11,7 +11,7 @@ from .._lease.step_context import current_step
 from .._request.responses import READ_POSITION, field_of, is_success
 from ..errors import Stale
 from . import _receipts, _texts
-from ._conflicts import PositionConflict
+from ._conflicts import PositionConflict, reads_before_asking
 from ._failures import FORBIDDEN, STALE, UNREAD, Failure, is_outage, kind_of, resources_to_read
 from ._position_header import PositionHeader
 from ._positions import NO_SERVICE, general_receipts, read_receipts, service_of
@@ -216,6 +216,8 @@ class Write:
         if RESOURCE in request.headers and WANT_RESOURCE in request.headers:
             _remove_expectation(request)
 
+        step = current_step()
+        self.step = step.name if step else ""
         self._call, self._service = call, _service_of(request, is_gateway)
         self._own_positions, self._positions = _positions_in(request), PositionHeader()
         self._header = "Ringfence-If-Version" if "Ringfence-If-Version" in request.headers else "If-Match"
@@ -243,11 +245,18 @@ class Write:
             self._precondition = self._precondition._replace(state="expected")
             request.headers.update({RESOURCE: resource, WANT_RESOURCE: "true"})
 
+    def reads_before_asking(self, own: str) -> tuple[str, ...]:
+        if not (self.conflict and self.failure.status):
+            return ()
+        seen = self._call.positions.seen
+        return reads_before_asking(
+            self.conflict, self.failure.status, own, self._service, self._positions, seen
+        )
+
     def _add_positions(self, request: Any, is_whole_origin: bool = False) -> bool:
         """Return whether the write has any."""
-        step = current_step()
         self._positions, receipts = self._call.positions.choose(
-            self._service, step.name if step else "", self._own_positions, is_whole_origin
+            self._service, self.step, self._own_positions, is_whole_origin
         )
         self._call.advance(receipts)
 
@@ -283,8 +292,12 @@ class Write:
     def _correct(self, request: Any, response: Any) -> bool:
         """Return whether a rejection has shown what the write must send, and the request now has that."""
         status, named = response.status_code, response.headers.get(RESOURCE)
-        is_unversioned = status == 400 and field_of(response, "error") == "invalid_precondition"
-        needs_version = status == 428 and named
+        # A route with positions gets no `If-Match`, with which every sale would outdate an approved price.
+        needs_positions = status == 428 and bool(resources_to_read(response))
+        needs_version = status == 428 and not needs_positions and named
+        is_unversioned = needs_positions or (
+            status == 400 and field_of(response, "error") == "invalid_precondition"
+        )
 
         if self._precondition.state == "expected":
             # After a 412 too, because the route may now check positions, and need no version.
@@ -303,7 +316,7 @@ class Write:
             return self._choose_version(request, named)
 
         # On an upstream's own listener, every path is the same service. A foreign position only conflicts.
-        if status == 428 and self.is_gateway and not self._positions.general and resources_to_read(response):
+        if needs_positions and self.is_gateway and not self._positions.general:
             return self._add_positions(request, is_whole_origin=True)
         return False
 

@@ -211,9 +211,9 @@ class Rule:
         match decision:
             case Decision("hold"):
                 return await self._hold(session, ledger, call)
-            case Decision("replay", Record() as record):
-                self._job.debug("replaying the call %s", record.step)
-                return await self._steps.replay(session, record)
+            case Decision("replay", Record() as done):
+                self._job.debug("replaying the call %s", done.step)
+                return await self._steps.replay(session, done)
             case Decision("block", Record() as unknown):
                 self._job.debug("the unknown write of %s blocks a call of %s", unknown.step, call.tool)
                 self._state.note_held(call)
@@ -228,9 +228,19 @@ class Rule:
                 frame.versions.apply(advances)
                 frame.positions.apply(advances)
 
+        record, conflicts = decision.record, self._reads.conflicts
+        if record and conflicts.lacks_read(record, frame.positions):
+            self._job.debug("holding the call %s, whose conflict was not read again", record.step)
+            self._state.note_held(call)
+            return Outcome(_texts.READ_BEFORE_ASKING)
+
         positions = await self._steps.positions(session, ledger, call, frame.positions)
-        writing = self._steps.writing(call, decision.record, frame.versions, positions)
-        return await self._send(session, call, decision.record, writing, function)
+        writing = self._steps.writing(call, record, frame.versions, positions)
+        outcome = await self._send(session, call, record, writing, function)
+        # A conversation can begin with a create. Only a repetition can get the old position of a replay.
+        if not (record or positions.pin):
+            conflicts.note_new(frame.positions)
+        return outcome
 
     async def _send(
         self, session: Session, call: Call, record: Record | None, writing: Writing, function: Function

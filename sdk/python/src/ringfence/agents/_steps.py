@@ -1,6 +1,7 @@
 """Runs a writing call as a step, and stores and replays its result."""
 
 import json
+import secrets
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -25,7 +26,7 @@ from ..errors import (
     WriteRejected,
 )
 from . import _texts
-from ._approvals import requested_positions
+from ._approvals import operations_by_step
 from ._calls import Call, Framework, Outcome, Refused, causes, digest_of, short_hash, shorten
 from ._conflicts import Conflicts
 from ._failures import (
@@ -44,11 +45,12 @@ from ._label import Label
 from ._ledger import Ledger, Record, read_windows, write_receipt
 from ._lost_responses import ToolRun
 from ._parts import Incomplete, Parts
+from ._position_header import PositionHeader
 from ._positions import Positions
 from ._requests import RESOURCE, Writing
 from ._stored import MAX_EXCERPT_BYTES, MISSING, Stored
 from ._versions import Versions, subjects_at
-from ._write_positions import WritePositions
+from ._write_positions import WritePositions, relevant_requests
 
 MAX_ERROR_BYTES = 4000
 MAX_WINDOWS = 1000
@@ -79,6 +81,7 @@ class Steps:
         self._job, self._framework = job, framework
         self._results: dict[str, Stored] = {}
         """The results of finished calls, by receipt."""
+        self._secret = secrets.token_hex(16)
 
     def writing(
         self, call: Call, record: Record | None, versions: Versions, positions: WritePositions
@@ -90,16 +93,10 @@ class Steps:
     async def positions(
         self, session: Session, ledger: Ledger, call: Call, seen: Positions
     ) -> WritePositions:
-        record = ledger.record_of(call)
-        is_repetition = bool(record and record.call_id != call.id)
-        if not (record and record.label.positions) or record.is_conflict:
-            return WritePositions(seen, is_repetition=is_repetition)
-
-        # The writer of a request is needed only to pass that writer's own changes.
-        requested = await requested_positions(self._job, session, record)
-        if not ledger.writes(""):
-            requested = {step: replace(each, writer="") for step, each in requested.items()}
-        return WritePositions(seen, record.label.positions, requested, is_repetition)
+        operations = await operations_by_step(self._job, session, relevant_requests(ledger, call, seen))
+        texts = {step: each.get("read_positions") for step, each in operations.items()}
+        requested = {step: PositionHeader.parse(text) for step, text in texts.items() if text}
+        return WritePositions.of(ledger, call, seen, requested, self._secret)
 
     async def run(
         self,
@@ -220,11 +217,20 @@ class Steps:
             else self._stored_kind(failure.kind)
         )
         subjects = tuple(dict.fromkeys([*failure.subjects, *sorted(record.subjects)]))[:MAX_SUBJECTS]
-        label = replace(record.label, failure=Failure(kind, failure.status, subjects))
+        to_read = failure.to_read or await self._reads_before_asking(session, record, writing)
+        label = replace(record.label, failure=Failure(kind, failure.status, subjects, to_read))
         self._job.debug("the call %s has failed (%s, status %s)", record.step, kind, failure.status)
         tool = replace(record.entry.tool, reply=str(label))
         await self._record_open(session, records.Begin(record.step, call.digest, tool=tool))
         return kind in (REFUSED, FORBIDDEN) and not record.has_written
+
+    async def _reads_before_asking(
+        self, session: Session, record: Record, writing: Writing
+    ) -> tuple[str, ...]:
+        if not ((write := writing.failed) and write.conflict):
+            return ()
+        operation = (await operations_by_step(self._job, session, [record])).get(write.step, {})
+        return write.reads_before_asking(operation["resource"]) if operation.get("approval") else ()
 
     def _stored_kind(self, kind: str) -> str:
         return kind

@@ -28,6 +28,11 @@ PENDING = (
 )
 DENIED = "Not written. This call was denied, and that is final. Do not repeat it or work around it."
 SLOT_USED = "Not sent. This action can happen only once, and the call below has done it. Do not repeat it."
+READ_BEFORE_ASKING = (
+    "Not sent. This call was approved, but then rejected, and this conversation has not read the resources "
+    "that the rejection named since then. Read each one by itself, not in a list or a search, and then "
+    "decide again. If no tool can do that, report it."
+)
 LISTED_ELSEWHERE = (
     "Not sent. The result of another call in this reply lists this job's earlier calls. Make this call again "
     "if it is still needed after those."
