@@ -28,3 +28,13 @@ def test_a_write_to_another_route_is_not_acknowledged_with_the_response():
     with pytest.raises(Rejection) as raised:
         stored_response(verdict("ship"), "cancel")
     assert raised.value.code == "fingerprint_conflict"
+
+
+@pytest.mark.parametrize("path", ["", "/"])
+def test_a_placeholder_for_a_path_has_no_route(path):
+    assert route_digest(Request("POST", path, {}, {"id": "7"})) is None
+
+
+def test_a_parameter_does_not_remove_a_fixed_segment_that_resembles_it():
+    first, second = (Request("POST", f"/flags/07/{each}", {}, {"id": each}) for each in "78")
+    assert route_digest(first) == route_digest(second)

@@ -110,6 +110,12 @@ def test_a_stale_write_names_the_version_that_it_required(header):
     assert stale_condition(request, response(409)) is None
 
 
+def test_long_conditions_are_shortened_but_stay_distinct():
+    requests = (httpx.Request("PUT", URL, headers={"If-Match": "7" * 300 + last}) for last in "12")
+    first, second = (stale_condition(each, response(412)) for each in requests)
+    assert first != second and len(first) <= 256
+
+
 def test_a_deferred_step_is_recorded_before_it_is_settled(cluster, step):
     step.entry = UNRECORDED
     assert block(step.settle(cluster.session)).outcome == step.entry.outcome == "done"
@@ -121,6 +127,13 @@ def test_the_route_of_a_lost_write_is_recorded_for_the_next_worker(cluster, step
     send(step, "POST /a", is_rejected)
     block(step.note_failure(cluster.session))
     assert step.entry.route == route
+
+
+def test_the_route_of_a_confirmed_write_is_left_alone(cluster, step):
+    send(step, "POST /a", is_rejected=False)
+    step.has_written = True
+    block(step.note_failure(cluster.session))
+    assert step.entry.route is None
 
 
 @pytest.mark.parametrize(

@@ -280,3 +280,7 @@ def test_a_forked_child_does_not_requeue_its_parents_operation(cluster, slot, mo
     with monkeypatch.context() as patch, pytest.raises(NoEffect):
         slot.call(end_in_child)
     assert cluster.writes == [CLAIM, START]
+
+
+def test_the_function_can_watch_for_the_loss_of_its_lease(slot):
+    assert slot.call(lambda: current_attempt().lost is slot.lease.hold.lost)

@@ -215,3 +215,48 @@ def test_a_step_records_the_key_before_the_claim(cluster, slot, monkeypatch):
     monkeypatch.setattr("ringfence._once.claim.current_step", lambda: SimpleNamespace(announce=announce))
     slot.call()
     assert announced == [(RUN_TOKEN, KEY, [])]
+
+
+def test_a_preempted_call_does_not_preempt_in_return(cluster, slot):
+    slot.request["business_key"] = "invoice"
+    holder = operation("queued", id="op_2", fingerprint="other")
+    cluster.on(CLAIM, operation("canceled"))
+    cluster.on(FIND_SUCCESSOR, {"items": []})
+    cluster.on("GET /v1/operations?business_key=invoice&resource=orders%2F1", {"items": [holder]})
+    cluster.on("GET /v1/operations/op_2", holder)
+    with pytest.raises(Busy):
+        slot.call()
+    assert cluster.writes == [CLAIM]
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        problem(409, "invalid_transition"),
+        problem(409, "write_set_conflict"),
+        problem(409, "already_held"),
+        problem(403, "forbidden"),
+        problem(404, "not_found"),
+    ],
+)
+def test_a_call_that_cannot_preempt_waits_for_the_holder(cluster, slot, refusal):
+    holder = operation("queued", outcome="reused", fingerprint="other")
+    cluster.on(CLAIM, holder)
+    cluster.on(READ, lambda: operation(**CHARGED) if cluster.sent(PREEMPT) else holder)
+    cluster.on(PREEMPT, refusal)
+    assert (slot.call(), slot.runs) == ("charged", 0)
+    assert [each.body for each in cluster.sent(PREEMPT)] == [{"lease": "lease_1"}]
+
+
+def test_the_same_request_renews_the_approval_of_a_business_keys_holder(cluster, slot):
+    holder = operation("awaiting_approval", outcome="reused", key="holder", approval="apr_1")
+    cluster.on(CLAIM, holder, operation("queued"))
+    cluster.on("GET /v1/operations?key=holder", {"items": [holder]})
+    assert (slot.call(), claimed_keys(cluster)) == ("charged", [KEY, "holder"])
+
+
+def test_an_older_node_cancels_a_replaced_operation_without_a_reason(cluster, slot):
+    use_slot_with_other_arguments(cluster, "queued")
+    cluster.on(CANCEL, problem(400, "unknown_field"), operation("canceled"))
+    assert slot.call() == "charged"
+    assert [each.body for each in cluster.sent(CANCEL)] == [{"replaced": True}, {}]

@@ -15,6 +15,7 @@ from .slot import (
     READ,
     REQUEUE,
     START,
+    SUCCESSOR_KEY,
     operation,
     raising,
 )
@@ -160,3 +161,12 @@ def test_an_attempt_does_not_begin_on_another_tenants_records(slot):
     slot.call()
     with pytest.raises(Conflict, match="tenant"):
         slot.records().begin(operation("running", tenant="other"), "attempt")
+
+
+def test_a_stored_result_is_replayed_but_not_reported_for_a_canceled_operation(cluster, slot):
+    slot.call()
+    cluster.requests.clear()
+
+    cluster.on(CLAIM, operation("canceled"))
+    cluster.on(f"GET /v1/operations?key={SUCCESSOR_KEY}", {"items": []})
+    assert (slot.call(), slot.runs, cluster.writes) == ("charged", 1, [CLAIM])
