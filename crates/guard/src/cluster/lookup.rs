@@ -106,11 +106,11 @@ impl Guard {
         version.get().copied()
     }
 
-    /// Takes a read position from the store of the lookups.
+    /// Takes a read position from the store of the lookups. That of a `direct` read names its resource and version.
     #[doc(hidden)]
-    pub async fn read_position(&self) -> Option<String> {
+    pub async fn read_position(&self, direct: Option<ResourceId>) -> Option<String> {
         let position = Arc::new(OnceLock::new());
-        let task = StoreTask { guard: self.clone(), work: Work::ReadPosition(Arc::clone(&position)) };
+        let task = StoreTask { guard: self.clone(), work: Work::ReadPosition(direct, Arc::clone(&position)) };
         let result = tokio::time::timeout(TIMEOUT, (self.lookups.as_ref()?.run)(task)).await;
         if let Err(error) = result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             tracing::warn!(%error, "failed to take a read position");

@@ -37,7 +37,7 @@ pub(super) enum Work {
     Acknowledge(u64),
     LookUp(Arc<PendingLookup>),
     ReadId,
-    ReadPosition(Arc<OnceLock<Option<String>>>),
+    ReadPosition(Option<ResourceId>, Arc<OnceLock<Option<String>>>),
     ReadVersion(ResourceId, Arc<OnceLock<Option<Version>>>),
 }
 
@@ -69,8 +69,8 @@ impl StoreTask {
                 transaction.commit().await?;
                 self.guard.set_database_id(id);
             }
-            Work::ReadPosition(position) => {
-                position.set(transaction.read_position().await?).ok();
+            Work::ReadPosition(direct, position) => {
+                position.set(transaction.read_position(direct.as_ref()).await?).ok();
                 transaction.commit().await?;
             }
             Work::ReadVersion(resource, version) => {

@@ -22,6 +22,8 @@ mod positions;
 #[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
 mod protected;
 pub(crate) mod query;
+#[cfg(all(feature = "cluster-no-provider", any(feature = "postgres", feature = "sqlx")))]
+mod read_position;
 mod response;
 mod route;
 mod task;

@@ -30,6 +30,18 @@ impl PartialEq for PositionOptions {
 impl Eq for PositionOptions {}
 
 impl super::Route {
+    /// Declares a [direct](Self::direct) read whose URL does not name its resource, for example because it has a slug.
+    ///
+    /// The handler names the resource in the response header `Ringfence-Resource`. Such a read carries no version.
+    #[must_use]
+    pub fn named_by_response(path: &'static str) -> Self {
+        Self::read(path, "").direct()
+    }
+
+    pub(super) fn is_named_by_response(&self) -> bool {
+        self.is_read() && self.resource.is_empty()
+    }
+
     /// Checks every resource in which the write inserts, updates or deletes a row against the caller's read positions.
     ///
     /// A version is then optional, and the resource can be a fixed name. Only `ProtectLayer` supports this.

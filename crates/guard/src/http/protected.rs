@@ -3,6 +3,7 @@ use super::{
     GuardLayer, OUTCOME_HEADER, Rejection, Route, Routes,
     headers::read_positions,
     lookup::{Account, RefusedRoute},
+    read_position::{ReadPosition, Shown},
     response::name_resource,
     writer::{Agent, Caller},
 };
@@ -14,8 +15,7 @@ use axum_core::{
 };
 use http::{HeaderMap, HeaderValue, Method, header::ETAG, request::Parts};
 use ringfence_protocol::{
-    Action, ErrorCode, PREVIEW_HEADER, Problem, READ_POSITION_HEADER, ResourceId, WANT_READ_POSITION_HEADER,
-    api::Lookup,
+    Action, ErrorCode, PREVIEW_HEADER, Problem, ResourceId, WANT_READ_POSITION_HEADER, api::Lookup,
 };
 use std::{
     convert::Infallible,
@@ -175,17 +175,23 @@ impl ProtectLayer {
             return Ok(None);
         }
 
-        // Without a position, a later write would not be checked against this read.
-        let guard = self.connected_guard().await?;
-        let position = guard.read_position().await.ok_or_else(|| {
-            reject(ErrorCode::Busy, "the guard has failed to take a read position; retry the request")
-        })?;
-
         // A query can select a part of the resource.
         let direct =
             route.filter(|route| route.positions.is_direct && head.uri.query().is_none_or(str::is_empty));
-        let resource = direct.and_then(|route| route.resource_at(head.uri.path())?.parse().ok());
-        Ok(Some(ReadPosition { guard, position, resource, is_get: head.method == Method::GET }))
+        let shown = match direct {
+            Some(route) if route.is_named_by_response() => Shown::NamedByResponse,
+            Some(route) => route
+                .resource_at(head.uri.path())
+                .and_then(|it| it.parse().ok())
+                .map_or(Shown::Part, Shown::Resource),
+            None => Shown::Part,
+        };
+
+        // Without a position, a later write would not be checked against this read.
+        let position = ReadPosition::take(self.connected_guard().await?, shown, &head.method).await;
+        position.map(Some).ok_or_else(|| {
+            reject(ErrorCode::Busy, "the guard has failed to take a read position; retry the request")
+        })
     }
 
     async fn look_up(&self, request: Request, inner: impl Inner) -> Result<Response, Response> {
@@ -303,36 +309,6 @@ impl ProtectLayer {
                 Err(Rejection::from(problem).into_response())
             }
         }
-    }
-}
-
-/// The position of a read, and its resource if the read is direct.
-struct ReadPosition {
-    guard: Guard,
-    position: String,
-    resource: Option<ResourceId>,
-    is_get: bool,
-}
-
-impl ReadPosition {
-    async fn add_to(self, response: &mut Response) {
-        let status = response.status().as_u16();
-        let is_missing = self.is_get && matches!(status, 404 | 410);
-        if status >= 400 && !is_missing {
-            return;
-        }
-
-        let value = match self.resource {
-            // A 404 can also hide a row, for example one that belongs to another parent.
-            Some(resource)
-                if status == 200 || (is_missing && self.guard.is_absent(resource.clone()).await) =>
-            {
-                format!("{resource}={}", self.position)
-            }
-            _ => self.position,
-        };
-        let value = HeaderValue::try_from(value).expect("resource IDs and positions are ASCII");
-        response.headers_mut().insert(READ_POSITION_HEADER, value);
     }
 }
 

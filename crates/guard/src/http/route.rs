@@ -344,7 +344,7 @@ impl Routes {
         });
         let mut document = json!({"routes": routes.collect::<Vec<_>>()});
         if self.0.iter().any(|route| route.kind != Kind::Undeclared) {
-            let reads = self.0.iter().filter(|route| route.is_read());
+            let reads = self.0.iter().filter(|route| route.is_read() && !route.is_named_by_response());
             document["reads"] =
                 reads.map(|read| json!({"path": read.path, "resource": read.resource})).collect();
         }

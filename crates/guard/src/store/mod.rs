@@ -73,10 +73,11 @@ pub trait Transaction: Sized + Send {
         async { Ok(None) }
     }
 
-    /// Returns the position for a read of protected tables that starts now.
+    /// Returns the position for a read of protected tables that starts now, or the whole header for a `direct` one.
     #[doc(hidden)]
     fn read_position(
         &mut self,
+        _direct: Option<&ResourceId>,
     ) -> impl Future<Output = Result<Option<String>, GuardError<Self::Error>>> + Send {
         async { Ok(None) }
     }

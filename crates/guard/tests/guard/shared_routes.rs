@@ -58,6 +58,7 @@ struct Login(bool);
 struct Notes {
     app: Router,
     db: Db,
+    config: tokio_postgres::Config,
 }
 
 impl Notes {
@@ -81,20 +82,25 @@ impl Notes {
             let is_agent = head.headers.contains_key(AGENT.0) || head.extensions.get() == Some(&Login(true));
             Ok::<_, StatusCode>(is_agent.then(|| AGENT.1.to_owned()))
         };
-        let layer = ProtectLayer::new(guard(Arc::clone(&db)), options(routes), agent)
-            .unguarded(Method::POST, "/api/login");
+        // A direct read makes the layer use positions, which the tests with plain routes must not get.
+        let chosen = options(routes.clone());
+        let by_slug = (chosen != routes).then(|| Route::named_by_response("/api/slugs/{slug}"));
+        let routes = chosen.into_iter().chain(by_slug);
+        let layer =
+            ProtectLayer::new(guard(Arc::clone(&db)), routes, agent).unguarded(Method::POST, "/api/login");
         let show = async |head: Parts| {
             if head.headers.contains_key("x-hidden") { StatusCode::NOT_FOUND } else { StatusCode::OK }
         };
         let api =
             Router::new().route("/notes/{id}", get(show).put(edit).delete(())).route("/login", post(()));
+        let api = api.route("/slugs/{slug}", get(async || [("ringfence-resource", "note/1")]));
         let api = api.route_layer(map_request(async |mut request: Request<Body>| {
             if let Some(is_agent) = request.headers().get("x-login").map(|name| name == AGENT.1) {
                 request.extensions_mut().insert(Login(is_agent));
             }
             request
         }));
-        Self { app: Router::new().nest("/api", api).layer(layer).with_state(own), db }
+        Self { app: Router::new().nest("/api", api).layer(layer).with_state(own), db, config }
     }
 
     async fn send(&self, line: &str, headers: &[(&str, &str)], body: &str) -> Response {
@@ -265,6 +271,58 @@ async fn a_route_can_require_a_direct_read_and_disregard_independent_columns() {
     assert_eq!(notes.edit_from(&grant, &notes.position("POST /login").await, "price").await.status(), 428);
     assert_eq!(notes.edit_from(&grant, &direct, "other").await.status(), 412);
     assert_eq!(notes.edit_from(&grant, &direct, "price").await.status(), 204);
+}
+
+async fn with_positions(grants: &TestGrants) -> Notes {
+    let options = |[read, write]: [Route; 2]| [read.direct(), write.positions()];
+    Notes::with_options(|db| grants.guard().with_lookups(db).into(), options).await
+}
+
+#[tokio::test]
+async fn if_match_counts_as_a_read_of_the_own_resource_only_without_positions() {
+    let grants = TestGrants::default();
+    let (notes, grant) = (with_positions(&grants).await, grants.grant(&["note/1", "note/2"]));
+    let (listed, stale) = (notes.position("POST /login").await, notes.etag().await);
+    notes.send("PUT /notes/1", &[], "").await;
+
+    let current = notes.etag().await;
+    let headers = [AGENT, ("ringfence-grant", &grant), ("idempotency-key", "fetched-0123456789")];
+    let fetched = [&headers[..], &[("if-match", &current), (POSITION, &listed)]].concat();
+    assert_eq!(notes.send("PUT /notes/1", &fetched, "").await.status(), 412);
+    assert_eq!(notes.edit(&grant, &stale, "stale").await, 412);
+    assert_eq!(notes.edit(&grant, &current, "all").await, 428);
+    assert_eq!(notes.edit(&grant, &current, "own").await, 204);
+}
+
+#[tokio::test]
+async fn a_direct_read_counts_beside_more_open_transactions_than_a_position_lists() {
+    let grants = TestGrants::default();
+    let (notes, grant) = (with_positions(&grants).await, grants.grant(&["note/1"]));
+    let mut open = Vec::new();
+    for _ in 0..10 {
+        let other = connect(&notes.config).await.unwrap();
+        other.batch_execute("BEGIN; SELECT txid_current()").await.unwrap();
+        open.push(other);
+    }
+
+    notes.send("PUT /notes/1", &[], "").await;
+    let outdated = notes.position("GET /notes/1").await;
+    notes.send("PUT /notes/1", &[], "").await;
+    assert_eq!(notes.edit_from(&grant, &outdated, "outdated").await.status(), 412);
+    assert_eq!(notes.edit_from(&grant, &notes.position("GET /notes/1").await, "read").await.status(), 204);
+}
+
+#[tokio::test]
+async fn a_read_by_slug_is_direct_and_has_no_version() {
+    let grants = TestGrants::default();
+    let (notes, grant) = (with_positions(&grants).await, grants.grant(&["note/1"]));
+    let listed = notes.position("POST /login").await;
+    notes.send("PUT /notes/1", &[], "").await;
+
+    assert!(!notes.position("GET /slugs/first?fields=id").await.contains('='));
+    let direct = notes.position("GET /slugs/first").await;
+    assert!(direct.starts_with("note/1=") && !direct.contains(';'), "{direct}");
+    assert_eq!(notes.edit_from(&grant, &format!("{listed},{direct}"), "slug").await.status(), 204);
 }
 
 #[tokio::test]

@@ -134,8 +134,17 @@ impl<S: Session> Transaction for S {
         Ok(send_one(self, statement).await?.and_then(|version| Version::new(version.as_u64()?)))
     }
 
-    async fn read_position(&mut self) -> Result<Option<String>, GuardError<S::Error>> {
-        let statement = Statement::new("SELECT to_jsonb(ringfence.read_position())", []);
+    async fn read_position(
+        &mut self,
+        direct: Option<&ResourceId>,
+    ) -> Result<Option<String>, GuardError<S::Error>> {
+        // One statement takes both, so that a version from before a failover cannot get a later epoch.
+        let statement = match direct {
+            Some(resource) => {
+                Statement::new("SELECT to_jsonb(ringfence.direct_read($1))", [Value::text(resource)])
+            }
+            None => Statement::new("SELECT to_jsonb(ringfence.read_position())", []),
+        };
         Ok(send_one(self, statement).await?.and_then(|position| position.as_str().map(str::to_owned)))
     }
 
