@@ -52,7 +52,7 @@ async fn a_token_whose_secret_was_lost_is_replaced_unless_the_caller_has_a_key()
     let own = listed["items"].as_array().unwrap().iter().filter(|each| each["tenant"] == "other");
     assert_eq!(own.map(|each| &each["id"]).collect::<Vec<_>>(), [&token["id"]]);
 
-    let (replay, warning) = create(&["--key", "5f0c1d9e-planner"]).await;
+    let (replay, warning) = create(&["--idempotency-key", "5f0c1d9e-planner"]).await;
     assert!(replay["secret"].is_null());
     assert!(
         warning.contains(&format!("ringfence token delete {}", replay["id"].as_str().unwrap())),
