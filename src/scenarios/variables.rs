@@ -12,6 +12,7 @@ static GENERATED: LazyLock<Regex> = LazyLock::new(|| {
         r"(op|lse|apr|run|tok|req)_[0-9A-Z]{26}",
         r"(rf)-\d+-[0-9a-f]{16}",
         r"(sha256):[0-9a-f]{64}",
+        r"(writer)=[0-9a-f]{32}",
         r"(127)\.0\.0\.1:\d+",
         r"\d{4}-\d\d-\d\d(T)\d\d:\d\d:\d\d\.\d{3}Z",
     ];

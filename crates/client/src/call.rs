@@ -30,6 +30,7 @@ pub struct Call {
     within: Option<Duration>,
     waits: Duration,
     respond_async: bool,
+    preference: Option<&'static str>,
     most: Option<ResponseLimit>,
     if_match: Option<String>,
     traceparent: Option<HeaderValue>,
@@ -85,12 +86,21 @@ impl Call {
             within: None,
             waits: Duration::ZERO,
             respond_async: false,
+            preference: None,
             most: None,
             if_match: None,
             traceparent: None,
             tracestate: None,
             changes,
         }
+    }
+
+    /// Adds a token to `Prefer`. Unlike a field of the body, a node of an earlier release ignores it.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn prefer(mut self, preference: &'static str) -> Self {
+        self.preference = Some(preference);
+        self
     }
 
     /// Sets the idempotency key. Keep it to retry the call later.
@@ -180,6 +190,9 @@ impl Call {
         }
         if self.respond_async {
             headers.insert("prefer", HeaderValue::from_static("respond-async"));
+        }
+        if let Some(preference) = self.preference {
+            headers.append("prefer", HeaderValue::from_static(preference));
         }
         Ok(PreparedRequest {
             method: self.method,

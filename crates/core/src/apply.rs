@@ -151,6 +151,9 @@ impl State {
         if (self.level + 1..=level).contains(&crate::level::CONTINUATION) {
             self.index_unapproved();
         }
+        if (self.level + 1..=level).contains(&crate::level::POSITIONS) {
+            self.exclude_runs_from_positions();
+        }
         self.level = self.level.max(level);
         empty_reply()
     }

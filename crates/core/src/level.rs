@@ -6,7 +6,7 @@
 use ringfence_protocol::planted;
 
 /// The highest level that this build implements.
-const MAX_SUPPORTED: u32 = CONTINUATION;
+const MAX_SUPPORTED: u32 = POSITIONS;
 
 /// Returns the highest level that this build advertises. Tests can raise it with [`planted::levels_ahead`].
 #[must_use]
@@ -60,5 +60,8 @@ pub const JOBS: u32 = 12;
 pub const JOB_IDENTITY: u32 = 13;
 
 /// Jobs that are ready after an approval, keep their options, count their attempts without a write, and continue an
-/// operation whose approval expired. Operations with further actions and covered scopes.
+/// operation whose approval expired. Operations with further actions and covered scopes. The level of release 0.1.7.
 pub const CONTINUATION: u32 = 14;
+
+/// The read positions that a gateway keeps for a run, and the reason in a request that replaces an approved one.
+pub const POSITIONS: u32 = 15;

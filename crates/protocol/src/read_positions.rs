@@ -16,6 +16,7 @@ const INVALID: NameError =
 ///
 /// A value over 1,024 bytes keeps only its latest direct reads, and the newest of its other positions stands for them
 /// all. A change after the request for approval therefore always conflicts, and no change that the caller has seen does.
+/// From feature level 15, `apply` stores the shortened value, so a change of that rule needs a new level.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadPositions(ArcStr);
 
@@ -37,26 +38,43 @@ impl FromStr for ReadPositions {
             return Ok(Self(header.into()));
         }
 
-        let (mut kept, mut direct_bytes, mut newest, mut writer) = (Vec::new(), 0, None, None);
-        for item in header.rsplit(',').map(str::trim) {
-            match item.split_once('=') {
-                Some(("writer", id)) if !id.contains('.') => writer = Some(item),
-                Some((_, position)) => {
-                    direct_bytes += item.len() + 1;
-                    if direct_bytes <= MAX_DIRECT_BYTES {
-                        kept.push(item);
-                    } else {
-                        newest = newest.max(Some(position));
-                    }
-                }
-                None => newest = newest.max(Some(item)),
-            }
+        let items = header.split(',').map(str::trim);
+        let (versions, positions): (Vec<_>, Vec<_>) = items.partition(|item| item.contains(';'));
+        let mut shortened = positions.join(",");
+        if shortened.len() > MAX_BYTES {
+            shortened = latest_reads(&positions).join(",");
         }
 
-        kept.extend(newest.into_iter().chain(writer));
-        let shortened = kept.join(",");
+        // A version only excuses a conflict, so the versions get the room that the positions leave.
+        for version in versions.into_iter().rev() {
+            if shortened.len() + 1 + version.len() <= MAX_BYTES {
+                shortened.extend([",", version]);
+            }
+        }
         if (1..=MAX_BYTES).contains(&shortened.len()) { Ok(Self(shortened.into())) } else { Err(INVALID) }
     }
+}
+
+/// Returns the latest direct reads, the newest of the other positions, and the writer.
+fn latest_reads<'a>(items: &[&'a str]) -> Vec<&'a str> {
+    let (mut kept, mut direct_bytes, mut newest, mut writer) = (Vec::new(), 0, None, None);
+    for &item in items.iter().rev() {
+        match item.split_once('=') {
+            Some(("writer", id)) if !id.contains('.') => writer = Some(item),
+            Some((_, position)) => {
+                direct_bytes += item.len() + 1;
+                if direct_bytes <= MAX_DIRECT_BYTES {
+                    kept.push(item);
+                } else {
+                    newest = newest.max(Some(position));
+                }
+            }
+            None => newest = newest.max(Some(item)),
+        }
+    }
+
+    kept.extend(newest.into_iter().chain(writer));
+    kept
 }
 
 #[cfg(test)]
@@ -79,6 +97,15 @@ mod tests {
         assert!(long.as_str().starts_with(&direct[63]));
         assert!(long.as_str().ends_with(&format!("{},{},{writer}", direct[46], position(55))), "{long}");
         assert_eq!(long.as_str().parse(), Ok(long));
+    }
+
+    #[test]
+    fn a_long_value_loses_its_oldest_versions_before_any_position() {
+        let reads = (10..25).map(|row| format!("product/{row}={0},product/{row};7={0}", position(row)));
+        let value: ReadPositions = reads.collect::<Vec<_>>().join(",").parse().unwrap();
+
+        assert!((10..25).all(|row| value.as_str().contains(&format!("product/{row}={}", position(row)))));
+        assert!(value.as_str().contains("product/24;7=") && !value.as_str().contains("product/10;7="));
     }
 
     #[test]

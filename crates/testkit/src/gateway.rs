@@ -60,6 +60,7 @@ impl ClientWrite {
         let write = GatewayWrite {
             review: None,
             commits: None,
+            positions_of: None,
             claim: serde_json::from_value(claim).unwrap(),
             has_key: false,
             identity: format!("sha256:{content:064x}").parse().unwrap(),
@@ -183,6 +184,7 @@ impl ClientWrite {
             result: OperationResult::default(),
             effect,
             changes: Vec::new(),
+            read_positions: None,
         };
         call(world, GatewayRequest::Report(report)).ok()
     }

@@ -51,6 +51,8 @@ pub(crate) struct Call {
     key: Option<IdempotencyKey>,
     prefers_async: bool,
     prefers_compact: bool,
+    /// Whether the caller is a gateway that reports the positions of reads.
+    pub(crate) reports_positions: bool,
     /// Whether a lease in the response gets a signed grant.
     pub(crate) wants_grant: bool,
 }
@@ -85,6 +87,7 @@ impl FromRequestParts<Arc<App>> for Call {
             key,
             prefers_async: prefers(parts, "respond-async"),
             prefers_compact: prefers(parts, "compact-grant"),
+            reports_positions: prefers(parts, ringfence_protocol::gateway::REPORTS_POSITIONS),
             wants_grant: true,
         })
     }

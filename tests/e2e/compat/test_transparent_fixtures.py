@@ -5,9 +5,11 @@ import json
 import pytest
 
 from gateway.tools.hosts import RawHost, code
+from harness import Api
 
 from .clock import SOON_AFTER_S, backdated
-from .releases import matrix_since
+from .releases import matrix_since, only
+from .shop import Write
 from .stored import at_both_levels
 from .transparent.continued_jobs import ContinuedJobs
 from .transparent.history import History
@@ -73,6 +75,27 @@ def test_jobs_keep_their_ids_budgets_approvals_and_private_scopes(resume, releas
 @at_both_levels
 def test_ready_jobs_keep_their_options_and_approvals_keep_their_positions(resume, release):
     resume(ReadyJobs, release.read_json("ready-jobs.json.xz"))
+
+
+@only("0.1.7")
+def test_a_run_that_may_have_read_without_a_record_gets_no_positions(recent, written, tmp_path, cleanup):
+    tenant, record = next(iter(written["tenants"].items()))
+    upstreams = Upstreams(recent, cleanup, tmp_path)
+    gateway = upstreams.gateway(tenant, written["config"], tenant).start()
+    orchestrator = Api(recent.urls, record["tokens"]["orchestrator"])
+    new, mixed = (orchestrator.call("POST", "/v1/runs", {"name": "new"})["token"] for _ in range(2))
+
+    # A gateway of that release authorizes a read like this.
+    read = {"resource": "guarded/a", "route": "GET /a", "despite_unknown": True, "is_tracked": True}
+    recent.role("gateway", tenant=tenant).call(
+        "POST", "/v1/gateway/read", {"credential": mixed, "request": read}
+    )
+
+    for name, token in {"earlier": record["tokens"]["rival"], "mixed": mixed, "new": new}.items():
+        Write(f"/guarded/orders/{name}", method="PUT").send(
+            gateway, Api(recent.urls, token)
+        ).raise_for_status()
+        assert ("ringfence-read-position" in upstreams.shop.writes[-1].headers) == (name == "new"), name
 
 
 @matrix_since("0.1.4")

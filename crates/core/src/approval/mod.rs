@@ -1,6 +1,7 @@
 //! Approvals: a person's single-use authorization of one operation, exactly as it was shown.
 pub(crate) mod admission;
 pub(crate) mod allowances;
+mod replaced;
 pub(crate) mod statements;
 pub(crate) mod supersede;
 
@@ -52,11 +53,14 @@ impl State {
         requirements: &Requirements,
         apply: &mut ApplyContext,
     ) {
-        operation.approval = None;
-        operation.state = OperationState::Queued;
         if requirements.needs_no_approval() {
+            (operation.approval, operation.state) = (None, OperationState::Queued);
             return self.store_operation(operation, apply);
         }
+
+        let mut effect = requirements.effect.clone();
+        self.explain_replacement(&operation, &mut effect);
+        (operation.approval, operation.state) = (None, OperationState::Queued);
         let per_run = requirements.approval == ApprovalRule::PerRun;
         let allowed = if per_run { self.spend_allowance(&operation, apply) } else { None };
         let mut record = ApprovalRecord {
@@ -66,7 +70,7 @@ impl State {
             requested_at: apply.wall,
             expires_at: apply.wall.plus_ms(requirements.approve_within_ms),
             until_ms: self.log_ms.saturating_add(requirements.approve_within_ms),
-            effect: Some(requirements.effect.clone()),
+            effect: Some(effect),
             reversible: requirements.reversible,
             expected_version: operation.expected_version.clone(),
             decision: None,

@@ -1,11 +1,11 @@
 //! The feature level that each request requires.
 use super::{Request, RequestKind, gateway::GatewayRequest, operation::OperationRequest};
-use crate::level::{HISTORY, JOB_IDENTITY};
+use crate::level::{HISTORY, JOB_IDENTITY, POSITIONS};
 use crate::{
     level::{ARCHIVE, AUTHORITY, CAUSES, COMPARE, CONSOLE, FIDELITY, GATEWAY, JOURNAL, OPERATIONS, RECOVERY},
     limits,
 };
-use ringfence_protocol::gateway::{ReadAccess, WriteKind};
+use ringfence_protocol::gateway::{ReadAccess, ReadKind, WriteKind};
 use ringfence_protocol::{
     Mode,
     api::{PolicyRule, StatementRule, TokenRole, WriteSetEntry},
@@ -126,13 +126,18 @@ impl GatewayRequest {
                     .as_ref()
                     .is_some_and(|it| matches!(it.kind, WriteKind::Patch | WriteKind::Create)) =>
             {
-                HISTORY
+                HISTORY.max(write.level())
             }
             Self::Write(_, write, _) => {
                 FIDELITY.max(write.level()).max(write.claim.level()).max(write.rules.level())
             }
             Self::Begin(_, begin, ..) => FIDELITY.max(begin.claim.level()),
             Self::Deliver(_) => FIDELITY,
+            Self::Observe(all)
+                if all.items.iter().any(|it| matches!(it.kind, ReadKind::Positions { .. })) =>
+            {
+                POSITIONS
+            }
             Self::Observe(_) | Self::Accept(..) | Self::Join(..) | Self::Lock(..) | Self::Session(..) => {
                 CAUSES
             }

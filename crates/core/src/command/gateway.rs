@@ -8,8 +8,8 @@ use ringfence_protocol::{
     gateway::{
         AttemptEffect, GatewayBegin, GatewayClaim, GatewayDeliveries, GatewayFreeze, GatewayLock,
         GatewayObservations, GatewayRead, GatewayReport, GatewaySession, GatewayStart, GatewayWrite,
-        MAX_COMMITS, MAX_DELIVERIES, MAX_FIELDS, MAX_UPSTREAM_TEXT_BYTES, MAX_WRITE_RESOURCES, ObjectState,
-        OperationKind,
+        MAX_COMMITS, MAX_DELIVERIES, MAX_FIELDS, MAX_POSITIONS_BYTES, MAX_UPSTREAM_TEXT_BYTES,
+        MAX_WRITE_RESOURCES, ObjectState, OperationKind, ReadKind,
     },
     refusal::Violation,
 };
@@ -145,7 +145,15 @@ impl GatewayRequest {
             Self::Read(_, read) => check_count("sources", read.sources.len(), 0..=MAX_WRITE_RESOURCES),
             Self::Observe(observations) => {
                 check_count("items", observations.items.len(), 0..=MAX_DELIVERIES)?;
-                observations.items.iter().try_for_each(|observation| check_state(&observation.state))
+                observations.items.iter().try_for_each(|observation| match &observation.kind {
+                    ReadKind::Positions { header, .. } => check_positions(header),
+                    _ => check_state(&observation.state),
+                })
+            }
+            Self::Report(GatewayReport { read_positions: Some(header), .. })
+                if check_positions(header).is_err() =>
+            {
+                check_positions(header)
             }
             Self::Report(GatewayReport { effect: Some(AttemptEffect::Written(written)), .. }) => written
                 .states
@@ -157,6 +165,10 @@ impl GatewayRequest {
             Self::Session(_, session) => check_text("new", session.new.as_ref()),
         }
     }
+}
+
+fn check_positions(header: &str) -> Result<(), Refusal> {
+    check_count("read_positions", header.len(), 0..=MAX_POSITIONS_BYTES)
 }
 
 fn check_state(state: &ObjectState) -> Result<(), Refusal> {

@@ -27,7 +27,14 @@ record_layout!(binary LeaseRecord {
 
 record_layout!(binary CallRecord {
     released { needs_approval, needs_subtree, starts, attempts, resend_until_ms, checked, [deadline_ms] }
-    tagged { 1 => write since 9, 2 => check since 10, 3 => reach since 10, 4 => charges since 10, 5 => undo_plan since 11 }
+    tagged {
+        1 => write since 9,
+        2 => check since 10,
+        3 => reach since 10,
+        4 => charges since 10,
+        5 => undo_plan since 11,
+        6 => positions since 15,
+    }
 });
 
 record_layout!(binary ArchiveEntry {
@@ -65,6 +72,7 @@ record_layout!(binary History {
         10 => options since 14,
         11 => idle_attempts since 14,
         12 => applied_writes since 14,
+        13 => positions since 15,
     }
 });
 
@@ -120,4 +128,6 @@ tagged_tables! {
     32 => private_scopes,
     33 => unapproved,
     34 => job_waits,
+    35 => read_positions,
+    36 => runs_without_positions,
 }

@@ -37,7 +37,8 @@ impl State {
         let executor =
             status.operation.as_ref().and_then(|operation| operation.executor).filter(|_| may_send);
         let lease = executor.and_then(|executor| self.leases.get(&executor.lease));
-        GatewayStatus { fence: lease.map(|lease| lease.fence), ..status }
+        let read_positions = lease.and_then(|_| self.captured_positions(id));
+        GatewayStatus { fence: lease.map(|lease| lease.fence), read_positions, ..status }
     }
 
     pub(super) fn status_of(&self, id: OperationId, wall: Timestamp) -> GatewayStatus {
@@ -223,6 +224,9 @@ impl State {
         // With several copies sent, only a success proves anything: another copy may still land.
         let (is_only, is_latest) =
             (call.attempts.len() == 1, call.attempts.last() == report.attempt.as_ref());
+        if let Some(header) = &report.read_positions {
+            self.record_written_positions(&operation, header);
+        }
         let resource = operation.resource.clone();
         let was_sending = is_latest && self.finish_sending(id);
         let was_unknown = operation.state == Unknown;

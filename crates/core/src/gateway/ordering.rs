@@ -227,6 +227,8 @@ impl State {
             return Err(OperationRefusal::OutcomeUnknown(write.id).into());
         }
         let run = subject.run.filter(|_| read.is_tracked);
+        // The run's next recorded position would be newer than this read.
+        self.runs_without_positions.extend(run.filter(|_| read.drops_positions));
         let check = run.filter(|_| self.checks_objects()).map(|run| self.sample_basis(tenant, run, resource));
         let read_version = match check {
             Some(_) => Some(self.sample_version(tenant)),

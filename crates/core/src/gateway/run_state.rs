@@ -198,6 +198,8 @@ impl State {
 
     pub(crate) fn remove_upstream_state(&mut self, tenant: &Tenant, run: RunId) {
         self.upstream_sessions.remove(&run);
+        self.read_positions.remove(&run);
+        self.runs_without_positions.remove(&run);
         self.budgets.remove(&run);
         self.origins.remove(&run);
         self.approved_undos.remove(&run);

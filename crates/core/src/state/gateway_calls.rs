@@ -28,6 +28,16 @@ pub(crate) struct CallRecord {
     pub(crate) charges: Vec<(super::digest::Digest, u32)>,
     /// The plan, if the write is part of an undo.
     pub(crate) undo_plan: Option<u64>,
+    /// Set if the cluster supplies the write's read positions.
+    pub(crate) positions: Option<Box<SentPositions>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SentPositions {
+    pub(crate) upstream: super::digest::Digest,
+    pub(crate) header: alloc::string::String,
+    /// Whether the header has only the writer ID.
+    pub(crate) is_empty: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

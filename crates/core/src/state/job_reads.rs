@@ -42,6 +42,10 @@ impl JobReads {
         self.saved_bytes + self.parked.bytes() as u64
     }
 
+    pub(crate) const fn last_mark(&self) -> u64 {
+        self.last_mark
+    }
+
     pub(crate) fn mark(&mut self, bases: Option<&RunBases>) -> u64 {
         let Some(bases) = bases else { return self.last_mark };
         for (key, basis) in bases.reads_after(self.last_mark) {

@@ -132,6 +132,8 @@ pub(crate) struct History {
     pub(crate) idle_attempts: u64,
     /// The number of writes that were done when the last attempt ended.
     pub(crate) applied_writes: u64,
+    /// The positions of the job's reads through a gateway.
+    pub(crate) positions: super::read_positions::PositionLog,
 }
 
 /// The options with which a job continues, besides those in its assignment's record.
@@ -223,6 +225,7 @@ impl History {
             + self.options.as_ref().map_or(0, |options| options.bytes)
             + self.result_bytes
             + self.reads.bytes()
+            + self.positions.bytes()
             + (self.earlier_ids.len() + self.writers.len()) as u64 * RUN_ID_BYTES
     }
 }

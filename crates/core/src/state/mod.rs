@@ -16,6 +16,7 @@ pub(crate) mod jobs;
 pub(crate) mod object_state;
 pub(crate) mod operation_tables;
 pub(crate) mod private_scopes;
+pub(crate) mod read_positions;
 pub(crate) mod records;
 pub(crate) mod run_history;
 pub(crate) mod scope_index;
@@ -153,6 +154,12 @@ pub struct State {
     /// The sessions of each active run, by the name of the upstream.
     #[serde(skip)]
     pub(crate) upstream_sessions: OrdMap<RunId, OrdMap<Digest, alloc::string::String>>,
+    /// The read positions of each active run without a job.
+    #[serde(skip)]
+    pub(crate) read_positions: OrdMap<RunId, read_positions::PositionLog>,
+    /// The active runs that may have read without a record: below feature level 15, or through an older gateway.
+    #[serde(skip)]
+    pub(crate) runs_without_positions: OrdSet<RunId>,
 
     /// Assignments, for as long as their runs are retained.
     #[serde(skip)]

@@ -65,6 +65,24 @@ pub(crate) fn append_covered_scopes(effect: &mut String, scopes: &[Scope]) {
     }
 }
 
+/// The reason that an approved write was not applied.
+#[derive(Clone, Copy)]
+pub(crate) enum UnusedApproval {
+    Outdated,
+    Expired,
+    Withdrawn,
+}
+
+/// Appends to the effect of an approval why its approver is asked again.
+pub(crate) fn append_unused_approval(effect: &mut String, approver: &Principal, cause: UnusedApproval) {
+    let cause = match cause {
+        UnusedApproval::Outdated => "the data changed, or its database restarted, before the write",
+        UnusedApproval::Expired => "that approval expired before it was used",
+        UnusedApproval::Withdrawn => "that approval was withdrawn before it was used",
+    };
+    effect.extend(["; ", approver.as_str(), " approved an earlier request, but ", cause]);
+}
+
 /// Appends a part to the effect of an approval, such as `deploy release/prod-eu (environment: "prod-eu")`. A
 /// compensation has no resource.
 pub(crate) fn append_effect<'a>(

@@ -49,6 +49,7 @@ fn flood(world: &mut World, gateway: Actor, run: RunId) {
             result,
             effect: None,
             changes: Vec::new(),
+            read_positions: None,
         }));
     }
 }

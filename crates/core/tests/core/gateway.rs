@@ -146,6 +146,7 @@ impl Model {
             result: OperationResult::default(),
             effect: None,
             changes: Vec::new(),
+            read_positions: None,
         };
         self.call(GatewayRequest::Report(report));
         assert_eq!(self.call(GatewayRequest::Start(self.run, start)), None);

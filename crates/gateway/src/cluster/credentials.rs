@@ -26,6 +26,8 @@ pub(crate) struct KnownRun {
     pub(crate) checks_objects: bool,
     /// Whether it has feature level 11.
     pub(crate) has_finer_kinds: bool,
+    /// Whether it has feature level 15.
+    pub(crate) tracks_positions: bool,
 }
 
 #[derive(Default)]
@@ -48,6 +50,7 @@ impl KnownCredentials {
             allow: status.allow.map(Into::into),
             checks_objects: status.checks_objects,
             has_finer_kinds: status.has_finer_kinds,
+            tracks_positions: status.tracks_positions,
         };
         let retention = if run.checks_objects { RETENTION } else { UPGRADE_RETENTION };
         let mut known = known();

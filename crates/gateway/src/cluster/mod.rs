@@ -82,7 +82,8 @@ impl Cluster<'_> {
     pub(crate) async fn call<R: RunRequest>(&self, request: &R) -> Result<GatewayStatus, Error> {
         let body = ForRun { credential: self.credential.to_owned(), request };
         // The cluster ignores the key, but with one the client reports whether an earlier try went unanswered.
-        send(self.client, R::ENDPOINT, Call::post(format!("/v1/gateway/{}", R::ENDPOINT), &body)).await
+        let call = Call::post(format!("/v1/gateway/{}", R::ENDPOINT), &body);
+        send(self.client, R::ENDPOINT, call.prefer(ringfence_protocol::gateway::REPORTS_POSITIONS)).await
     }
 
     /// Waits at a node until a blocked write can make progress.
@@ -159,6 +160,7 @@ impl Cluster<'_> {
                     result,
                     effect: None,
                     changes: Vec::new(),
+                    read_positions: None,
                 })
                 .await
                 .ok();

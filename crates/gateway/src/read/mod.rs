@@ -37,6 +37,7 @@ pub(crate) async fn read(
         is_tracked: false,
         sources: Vec::new(),
         access: call.route.access,
+        drops_positions: false,
     };
     // The version is sampled first: a write during the read must invalidate it.
     let status = cluster.call(&request).await.map_err(|error| {

@@ -24,6 +24,7 @@ pub(crate) async fn allow_list(cluster: &Cluster<'_>) -> Result<Option<Vec<Scope
         is_tracked: false,
         sources: Vec::new(),
         access: ReadAccess::Whole,
+        drops_positions: false,
     };
     Ok(cluster.call(&request).await.map_err(|error| rejection(&error))?.allow)
 }

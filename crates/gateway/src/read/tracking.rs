@@ -3,6 +3,7 @@ use crate::{
     check::{Summary, model_of},
     cluster::{deliveries, rejection},
     request::Call,
+    response::Buffered,
     upstream::Context,
 };
 use http::Method;
@@ -26,6 +27,8 @@ pub(crate) struct Sample {
     version: u64,
     /// `None` below feature level 10.
     status: Option<CheckStatus>,
+    /// Whether the cluster has feature level 15.
+    tracks_positions: bool,
 }
 
 /// The message that must reach the cluster before the client has the end of a response, and can write.
@@ -48,10 +51,17 @@ pub(crate) async fn authorize(
         is_tracked: true,
         sources,
         access: call.route.access,
+        drops_positions: false,
     };
     let status = cluster.call(&request).await.map_err(|error| rejection(&error))?;
     let tracked = status.run.zip(status.read_version);
-    Ok(tracked.map(|(run, version)| Sample { resource, run, version, status: status.check }))
+    Ok(tracked.map(|(run, version)| Sample {
+        resource,
+        run,
+        version,
+        status: status.check,
+        tracks_positions: status.tracks_positions,
+    }))
 }
 
 fn log_observations(call: &Call<'_>, items: &[Observation]) {
@@ -70,6 +80,7 @@ fn log_observations(call: &Call<'_>, items: &[Observation]) {
             ReadKind::Probe => "probe",
             ReadKind::Listing { .. } => "listing",
             ReadKind::Unchecked | ReadKind::UncheckedProbe => "unchecked",
+            ReadKind::Positions { .. } => "positions",
         };
         let (object, state) = (item.resource.as_str(), Summary(&item.state));
         debug!(object, kind, %state, total = items.len(), "the response shows the run an object");
@@ -82,6 +93,15 @@ impl Sample {
         self.status.is_some() && call.route.stale_check != Some(false)
     }
 
+    /// Returns the positions in a guard's response, which count whether or not the gateway checks the route.
+    pub(crate) fn observe_positions(&self, call: &Call<'_>, response: &Buffered) -> Option<Observation> {
+        if !(self.tracks_positions && call.upstream.guarded) {
+            return None;
+        }
+        let kind = ReadKind::Positions { upstream: call.name.to_owned(), header: response.read_positions()? };
+        Some(Observation::new(self.resource.clone(), kind, ObjectState::Unknown))
+    }
+
     /// Leaves out what the cluster knows. `is_partial` is whether the response lacks the beginning of the object.
     pub(crate) fn into_record(
         self,
@@ -89,7 +109,7 @@ impl Sample {
         mut items: Vec<Observation>,
         is_partial: bool,
     ) -> Option<Record> {
-        let Self { resource, run, version, status } = self;
+        let Self { resource, run, version, status, .. } = self;
         let Some(CheckStatus::Sampled { known, ends_replay }) = status else {
             let counts = call.method != Method::HEAD && model_of(call).is_checked_at_level_9(call);
             return counts.then_some(Record::Level9(ReadDelivery { run, resource, version, is_partial }));
@@ -98,7 +118,7 @@ impl Sample {
         items.retain(|item| {
             let is_own = item.resource == resource
                 && item.tool.is_none()
-                && !matches!(item.kind, ReadKind::Listing { .. });
+                && !matches!(item.kind, ReadKind::Listing { .. } | ReadKind::Positions { .. });
             !is_own || known.as_ref() != Some(&item.state)
         });
         let is_read = call.route.stale_check == Some(false) && call.method != Method::HEAD;

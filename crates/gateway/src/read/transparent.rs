@@ -110,6 +110,7 @@ pub(super) async fn read(context: Context<'_>, http: &Http) -> Result<Response, 
     } else if is_observed {
         observations.extend(model.observe(reader, &response).await?);
     }
+    observations.extend(sample.as_ref().and_then(|sample| sample.observe_positions(call, &response)));
     let record =
         sample.zip(shown).and_then(|(sample, is_partial)| sample.into_record(call, observations, is_partial));
     let client = cluster.client.clone();

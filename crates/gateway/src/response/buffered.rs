@@ -61,6 +61,13 @@ impl Buffered {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
 
+    /// Returns the read positions in a guard's response.
+    pub(crate) fn read_positions(&self) -> Option<String> {
+        let lines = self.headers.get_all(ringfence_protocol::READ_POSITION_HEADER).iter();
+        let header = lines.filter_map(|line| line.to_str().ok()).collect::<Vec<_>>().join(",");
+        (1..=ringfence_protocol::gateway::MAX_POSITIONS_BYTES).contains(&header.len()).then_some(header)
+    }
+
     /// Whether this is the redirect with which a guarded form responds once its write is committed.
     pub(crate) fn is_guarded_redirect(&self) -> bool {
         self.status.is_redirection() && self.headers.contains_key(ringfence_protocol::RESOURCE_HEADER)

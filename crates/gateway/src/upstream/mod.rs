@@ -69,6 +69,8 @@ pub(crate) struct Attempt {
     pub(crate) is_resend: bool,
     /// The key to send, if it is not the operation's ID.
     pub(crate) upstream_key: Option<String>,
+    /// The positions of the run's reads, for a client that has sent none.
+    pub(crate) read_positions: Option<String>,
     pub(crate) deadline: Instant,
 }
 

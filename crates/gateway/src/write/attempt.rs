@@ -120,6 +120,7 @@ impl Write<'_> {
                 is_approved: running.approval.is_some(),
                 is_resend,
                 upstream_key: running.upstream_key,
+                read_positions: status.read_positions,
                 deadline,
             };
             sent = connection.send(context, &attempt).await;
@@ -136,6 +137,13 @@ impl Write<'_> {
 
         let status = self.report(&operation, Some(attempt), &sent).await;
         (sent, status)
+    }
+
+    fn written_positions(&self, sent: &Sent) -> Option<String> {
+        if sent.outcome != AttemptOutcome::Succeeded || !self.session?.sends_positions {
+            return None;
+        }
+        sent.response.as_ref()?.read_positions()
     }
 
     /// Returns a status without an operation if the report failed.
@@ -172,6 +180,7 @@ impl Write<'_> {
                 Some((recording, reader)) => Box::pin(recording.changes(reader, sent)).await,
                 None => Vec::new(),
             },
+            read_positions: self.written_positions(sent),
         };
 
         // An unknown outcome is stored with its cause.

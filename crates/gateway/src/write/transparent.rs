@@ -64,6 +64,8 @@ pub(crate) struct Session {
     pub(crate) required_lease: Option<LeaseId>,
     /// Set by an undo that has found its basis stale only because of an interrupted undo. Its own check and its pin remain.
     pub(crate) ignores_basis: bool,
+    /// Whether the write gets the read positions that the cluster has kept for its run.
+    pub(crate) sends_positions: bool,
     /// `None` below feature level 10.
     pub(super) check: Option<Check>,
     /// `None` below feature level 11.
@@ -105,6 +107,7 @@ impl Session {
             required_lease: None,
             recording: None,
             ignores_basis: false,
+            sends_positions: false,
             request: random_id(),
             arrived: Instant::now(),
             check: if checks_objects { Some(Check::new(call).await?) } else { None },
@@ -349,6 +352,7 @@ impl Write<'_> {
             deliveries: session.deliveries.take(),
             check: check.map(|check| check.rules.clone()),
             upstream_key: call.upstream_key.clone(),
+            positions_of: session.sends_positions.then(|| call.name.to_owned()),
             lock: check.and(call.facts.lock.as_ref()).map(|id| Reason::shortened(id)),
             inspection: inspection.or_else(|| check?.stated.clone()),
         };

@@ -76,6 +76,13 @@ pub enum ReadKind {
     Unchecked,
     /// The same for a probe, which ends only the replay of a repeatable write.
     UncheckedProbe,
+    /// Leaves the basis as it is, and adds to the read positions of the run.
+    Positions {
+        /// The name of the guarded upstream.
+        upstream: String,
+        /// The response's `Ringfence-Read-Position`.
+        header: String,
+    },
 }
 
 /// A response that shows a run an object, and whose end is about to be sent to the client.

@@ -258,7 +258,16 @@ pub struct GatewayReport {
     /// The records from which the write can be undone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<StoredChange>,
+    /// The `Ringfence-Read-Position` of a success, if the cluster supplied that of the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_positions: Option<String>,
 }
+
+/// The token in `Prefer` with which a gateway states that it reports the positions of reads.
+pub const REPORTS_POSITIONS: &str = "read-positions";
+
+/// The size of the longest `Ringfence-Read-Position` that a guard accepts.
+pub const MAX_POSITIONS_BYTES: usize = 8192;
 
 /// Authorizes and audits a read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -280,6 +289,9 @@ pub struct GatewayRead {
     /// The permission that the run needs on `resource`.
     #[serde(default, skip_serializing_if = "ReadAccess::is_whole")]
     pub access: ReadAccess,
+    /// Whether the gateway is too old to report the read's positions. The node sets it.
+    #[serde(skip)]
+    pub drops_positions: bool,
 }
 
 /// Requests the approval statement for a guarded upstream.
@@ -331,6 +343,12 @@ pub struct GatewayStatus {
     /// Whether it also takes the kinds `patch` and `create`, and the `changes` of a report.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub has_finer_kinds: bool,
+    /// Whether it also keeps the read positions of a run. A wait and a read state it.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub tracks_positions: bool,
+    /// The `Ringfence-Read-Position` to send with this attempt, if the write has asked for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_positions: Option<String>,
     /// The description of an unseen change that the write replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,

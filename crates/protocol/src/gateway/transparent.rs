@@ -58,6 +58,9 @@ pub struct GatewayWrite {
     /// The amount that the claim states, if the gateway can be asked for more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub review: Option<super::ReviewDepth>,
+    /// The name of a guarded upstream, if the write is to send the positions of its run's reads there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub positions_of: Option<String>,
 }
 
 /// The properties of a route that decide how its writes are ordered and checked.

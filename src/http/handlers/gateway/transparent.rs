@@ -79,6 +79,7 @@ pub(crate) async fn wait(
             allow: state.allow_list(&subject).filter(|_| request.operation.is_none()).map(<[_]>::to_vec),
             checks_objects: state.checks_objects(),
             has_finer_kinds: state.level() >= ringfence_core::level::HISTORY,
+            tracks_positions: state.tracks_positions(),
             ..GatewayStatus::default()
         })
     });

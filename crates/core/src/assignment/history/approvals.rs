@@ -92,7 +92,9 @@ impl State {
             operation.set_detail(None);
             self.return_to_queue(operation, apply);
             if is_outdated && let Some(queued) = self.open_approval_operation(id, number) {
-                self.require_reapproval(&queued.into(), None, apply);
+                let moved = (self.level >= level::POSITIONS)
+                    .then(|| (queued.resource.clone(), queued.expected_version.clone()));
+                self.require_reapproval(&queued.into(), moved, apply);
             }
         }
     }

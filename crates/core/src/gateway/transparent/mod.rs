@@ -7,6 +7,7 @@ mod commits;
 mod job_writes;
 mod leases;
 mod legacy_reads;
+mod positions;
 mod report;
 mod retirement;
 mod retries;
@@ -162,6 +163,7 @@ impl State {
         }
         let mut claim = write.claim.clone();
         claim.key = self.key_of_write(run, write).into();
+        claim.read_positions = claim.read_positions.or_else(|| self.positions_for_approval(step));
         self.attribute_job_write(run, &mut claim, apply)?;
         let check = match self.review_write(step, &mut claim, ids.fingerprint)? {
             Some(depth) => Some(CheckStatus::Review(depth)),
@@ -286,6 +288,7 @@ impl State {
                 result: OperationResult::default(),
                 effect: None,
                 changes: Vec::new(),
+                read_positions: None,
             };
             return self.report_attempt(step.context, report, apply);
         }
@@ -345,6 +348,7 @@ impl State {
         if self.checks_objects() {
             self.capture_bases(step, operation);
         }
+        self.capture_positions(step, operation);
     }
 
     fn start_or_queue(

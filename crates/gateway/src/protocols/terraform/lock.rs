@@ -194,6 +194,7 @@ async fn acquire_lock(context: Context<'_>, info: &Value, ttl_ms: Option<u64>) -
         is_tracked: false,
         sources: Vec::new(),
         access: ReadAccess::Write,
+        drops_positions: false,
     };
     context.cluster.call(&read).await.map_err(|error| rejection(&error))?;
 

@@ -227,6 +227,7 @@ impl<'a> Undo<'a> {
             is_tracked: false,
             sources: Vec::new(),
             access: ReadAccess::Whole,
+            drops_positions: false,
         };
         self.cluster.call(&read).await.map(drop).map_err(|error| rejection(&error))
     }

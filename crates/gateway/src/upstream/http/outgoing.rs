@@ -99,7 +99,7 @@ pub(super) fn write_headers(call: &Call<'_>, attempt: &Attempt) -> Result<Header
     if call.upstream.guarded {
         set(&mut headers, GRANT_HEADER, attempt.grant.as_ref().ok_or(UpstreamError::NoGrant)?);
     }
-    if let Some(positions) = &call.read_positions {
+    if let Some(positions) = call.read_positions.as_ref().or(attempt.read_positions.as_ref()) {
         set(&mut headers, READ_POSITION_HEADER, positions);
     }
     Ok(headers)

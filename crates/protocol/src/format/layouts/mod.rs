@@ -131,7 +131,7 @@ record_layout!(with_json GatewayStart {
 #[cfg(feature = "json")]
 record_layout!(with_json GatewayReport {
     released { operation, resource, [attempt], outcome, result }
-    tagged { 1 => effect since 10, 2 => changes since 11 }
+    tagged { 1 => effect since 10, 2 => changes since 11, 3 => read_positions since 15 }
 });
 
 #[cfg(feature = "json")]
@@ -141,6 +141,7 @@ record_layout!(with_json GatewayRead {
         1 => is_tracked since 9,
         2 => sources since 9,
         3 => access since 9,
+        4 => drops_positions since 15,
     }
 });
 
@@ -151,8 +152,9 @@ record_layout!(with_json GatewayStatus {
         1 => wait since 9,
         2 => read_version since 9,
         3 => check since 10,
+        4 => read_positions since 15,
     }
-    omitted { run, checks_objects, has_finer_kinds, warning, session, own_commits }
+    omitted { run, checks_objects, has_finer_kinds, tracks_positions, warning, session, own_commits }
 });
 
 #[cfg(feature = "json")]
@@ -168,6 +170,7 @@ record_layout!(with_json GatewayWrite {
         4 => lock since 10,
         5 => review since 10,
         6 => commits since 11,
+        7 => positions_of since 15,
     }
 });
 

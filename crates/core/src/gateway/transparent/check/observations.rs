@@ -6,7 +6,9 @@ use crate::{
     state::{
         State,
         bases::{Basis, BasisKey, RunBases},
+        digest::Digest,
         object_state::{FieldKey, StoredState},
+        read_positions::Positions,
     },
 };
 use alloc::{format, vec::Vec};
@@ -108,6 +110,10 @@ impl State {
         }
 
         for observation in items {
+            if let ReadKind::Positions { upstream, header } = &observation.kind {
+                self.record_positions(*run, Digest::of(upstream), &Positions::parse(header));
+                continue;
+            }
             self.observe((tenant, *run), *version, observation);
             self.end_observed_replays(tenant, *run, *version, observation);
         }

@@ -1,0 +1,132 @@
+//! The read positions that a gateway sends to a guarded service for a client that keeps none, from feature level 15.
+//!
+//! The cluster only carries them from a run's reads to its writes. The guard decides whether a write conflicts.
+use super::Step;
+use crate::{
+    level,
+    state::{
+        State,
+        digest::Digest,
+        gateway_calls::SentPositions,
+        jobs::History,
+        read_positions::{Positions, ReadTime},
+    },
+};
+use alloc::{boxed::Box, string::String};
+use ringfence_protocol::{
+    OperationId, ReadPositions, RunId,
+    api::{Operation, RunState},
+};
+
+/// Returns the reads from which a job's next write may have been built.
+fn positions_of_job(history: &History, upstream: Digest) -> Positions {
+    let log = &history.positions;
+    let mut positions = match &history.reads.tool {
+        Some(tool) => {
+            // A conversation that repeats another's call can have copied its arguments.
+            let [mut own, first] = tool.windows.each_ref().map(|windows| log.in_windows(upstream, windows));
+            if own.is_empty() {
+                return own;
+            }
+            own.limit_to(&first, true);
+            own
+        }
+        None => log.at_mark(upstream, u64::MAX),
+    };
+
+    // A replayed draft does not read again, although a later step may.
+    for mark in history.reads.pins.values() {
+        positions.limit_to(&log.at_mark(upstream, *mark), false);
+    }
+    positions
+}
+
+impl State {
+    /// Whether the cluster takes the positions of reads, and returns them for writes.
+    #[must_use]
+    pub const fn tracks_positions(&self) -> bool {
+        self.level >= level::POSITIONS
+    }
+
+    /// Notes the runs that may have read before this level. Their first recorded position would be too new.
+    pub(crate) fn exclude_runs_from_positions(&mut self) {
+        let active = self.runs.iter().filter(|(_, run)| run.state == RunState::Active);
+        self.runs_without_positions.extend(active.map(|(id, _)| *id));
+    }
+
+    pub(super) fn record_positions(&mut self, run: RunId, upstream: Digest, read: &Positions) {
+        if read.is_empty() || self.runs_without_positions.contains(&run) {
+            return;
+        }
+        let Some((worker, history)) = self.job_of(run) else {
+            return self.read_positions.get_or_default(&run).record(upstream, read, ReadTime::default());
+        };
+
+        let last_mark = history.reads.last_mark();
+        let time = ReadTime { attempt: worker.attempt, serial: self.bases.next_serial(run), last_mark };
+        self.change_history(&worker, |history| history.positions.record(upstream, read, time));
+    }
+
+    /// Returns the positions that a write would send now, and the ID that keeps its own changes from conflicting.
+    fn present_positions(&self, step: &Step<'_>) -> Option<(Digest, Positions, Digest)> {
+        let (run, upstream) = (step.run, Digest::of(&step.write.positions_of.as_deref()?));
+        if self.runs_without_positions.contains(&run) {
+            return None;
+        }
+
+        let Some((worker, history)) = self.job_of(run) else {
+            let positions = self.read_positions.get(&run).map(|log| log.at_mark(upstream, u64::MAX));
+            return Some((upstream, positions.unwrap_or_default(), Digest::of(&run)));
+        };
+        let writer = match &history.reads.tool {
+            // A conversation has not seen the writes of another, nor a late one of an earlier attempt.
+            Some(tool) => Digest::of(&(run, &tool.conversation)),
+            // A program of steps knows its earlier writes, because it replays them.
+            None => Digest::of(&history.earlier_ids.first().map_or(worker.assignment, |first| first.id)),
+        };
+        Some((upstream, positions_of_job(history, upstream), writer))
+    }
+
+    /// Returns the positions to which the approval of a new write is bound.
+    pub(super) fn positions_for_approval(&self, step: &Step<'_>) -> Option<ReadPositions> {
+        let (_, positions, writer) = self.present_positions(step).filter(|(_, it, _)| !it.is_empty())?;
+        positions.header(writer).parse().ok()
+    }
+
+    /// Keeps the positions from the arrival of a request, because a later read cannot have influenced its body.
+    pub(super) fn capture_positions(&mut self, step: &Step<'_>, operation: &Operation) {
+        // Every copy of a write is checked against the same reads.
+        if !operation.has_not_begun() {
+            return;
+        }
+        let sent = self.present_positions(step).map(|(upstream, positions, writer)| {
+            Box::new(SentPositions {
+                upstream,
+                header: positions.header(writer),
+                is_empty: positions.is_empty(),
+            })
+        });
+        if sent.is_some() || self.calls.get(operation.id).is_some_and(|call| call.positions.is_some()) {
+            self.calls.update(operation.id, |call| call.positions = sent);
+        }
+    }
+
+    pub(in crate::gateway) fn captured_positions(&self, id: OperationId) -> Option<String> {
+        Some(self.calls.get(id)?.positions.as_ref()?.header.clone())
+    }
+
+    /// The response to a create shows the new row, so a run that starts with one gets its oldest position there.
+    pub(in crate::gateway) fn record_written_positions(&mut self, operation: &Operation, header: &str) {
+        let Some(sent) = self.calls.get(operation.id).and_then(|call| call.positions.as_deref()) else {
+            return;
+        };
+        let (upstream, is_first) = (sent.upstream, sent.is_empty);
+
+        if let Some(run) = self.write_record(operation.id).map(|record| record.run)
+            && is_first
+            && self.is_active_in(&operation.tenant, run)
+        {
+            self.record_positions(run, upstream, &Positions::parse(header).without_direct_reads());
+        }
+    }
+}

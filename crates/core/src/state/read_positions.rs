@@ -1,0 +1,299 @@
+//! The read positions that guarded services have given a run or a job, from feature level 15.
+//!
+//! A position is opaque, except that it starts with its database's epoch, and that positions sort by age.
+//! `crates/guard/schema/13_read_positions.sql` explains the header in which they travel.
+use super::digest::Digest;
+use crate::collections::OrdMap;
+use alloc::{format, string::String, vec::Vec};
+use serde::{Deserialize, Serialize};
+
+/// The number of direct reads that a guard accepts.
+const MAX_DIRECT_READS: usize = 64;
+/// Leaves room for the writer ID within the limits of common servers.
+const MAX_HEADER_BYTES: usize = 5950;
+/// Of two epochs, one is foreign to the database, so a third would change nothing.
+const MAX_EPOCHS: usize = 2;
+const EPOCH_DIGITS: usize = 20;
+/// The size of a period without its positions. It is a constant, because every build must count the same.
+const PERIOD_BYTES: u64 = 128;
+
+fn is_position(text: &str) -> bool {
+    let is_hex = |digits: &str, min, max| {
+        (min..=max).contains(&digits.len())
+            && digits.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
+    };
+    let Some((epoch, snapshot)) = text.split_once('.') else { return false };
+    let mut numbers = snapshot.split('-');
+
+    is_hex(epoch, EPOCH_DIGITS, EPOCH_DIGITS)
+        && numbers.next().is_some_and(|ended| is_hex(ended, 13, 13))
+        && numbers.clone().count() <= 8
+        && numbers.all(|age| is_hex(age, 1, 8))
+}
+
+fn is_resource(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"._:@+~/-".contains(&it))
+}
+
+/// A read that has shown all of one resource.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct DirectRead {
+    resource: String,
+    position: String,
+    version: Option<u64>,
+}
+
+impl DirectRead {
+    fn bytes(&self) -> usize {
+        self.resource.len() + self.position.len() + 2
+    }
+}
+
+/// The positions of several reads of one service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Positions {
+    /// The oldest position of each epoch, for every resource without a direct read.
+    oldest: Vec<String>,
+    /// The latest direct read of each resource, oldest first.
+    direct: Vec<DirectRead>,
+}
+
+impl Positions {
+    /// Parses the header of a response. An item that this level does not know is left out.
+    pub(crate) fn parse(header: &str) -> Self {
+        let items = || header.split(',').map(str::trim);
+        let mut positions = Self::default();
+
+        for item in items() {
+            let (resource, position) = item.split_once('=').unwrap_or(("", item));
+            if !is_position(position) {
+                continue;
+            }
+            positions.add_position(position);
+
+            if is_resource(resource) {
+                let (prefix, suffix) = (format!("{resource};"), format!("={position}"));
+                let version =
+                    items().find_map(|it| it.strip_prefix(&prefix)?.strip_suffix(&suffix)?.parse().ok());
+                positions.add_direct(DirectRead {
+                    resource: resource.into(),
+                    position: position.into(),
+                    version,
+                });
+            }
+        }
+        positions
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.oldest.is_empty()
+    }
+
+    /// The response to a write repeats the positions that were sent, and is no direct read.
+    pub(crate) fn without_direct_reads(self) -> Self {
+        Self { direct: Vec::new(), ..self }
+    }
+
+    fn add_position(&mut self, position: &str) {
+        self.oldest.push(position.into());
+        self.oldest.sort();
+        self.oldest.dedup_by(|newer, older| newer[..EPOCH_DIGITS] == older[..EPOCH_DIGITS]);
+        self.oldest.truncate(MAX_EPOCHS);
+    }
+
+    /// A resource whose read is dropped gets the oldest position.
+    fn add_direct(&mut self, read: DirectRead) {
+        // Overlapping reads can end in any order.
+        if self.direct_read(&read.resource).is_some_and(|known| known.position > read.position) {
+            return;
+        }
+        self.direct.retain(|known| known.resource != read.resource);
+        self.direct.push(read);
+
+        while self.direct.len() > MAX_DIRECT_READS || self.bytes() > MAX_HEADER_BYTES {
+            self.direct.remove(0);
+        }
+    }
+
+    fn direct_read(&self, resource: &str) -> Option<&DirectRead> {
+        self.direct.iter().find(|read| read.resource == resource)
+    }
+
+    /// Adds later reads of the same reader.
+    fn extend(&mut self, later: &Self) {
+        later.oldest.iter().for_each(|position| self.add_position(position));
+        later.direct.iter().for_each(|read| self.add_direct(read.clone()));
+    }
+
+    /// Makes these no newer than `earlier`, from whose reads the write may have been built. That reader's listing
+    /// counts for a directly read resource only with `counts_listings`.
+    pub(crate) fn limit_to(&mut self, earlier: &Self, counts_listings: bool) {
+        let Some(listed) = earlier.oldest.first() else { return };
+        earlier.oldest.iter().for_each(|position| self.add_position(position));
+
+        for read in &mut self.direct {
+            match earlier.direct_read(&read.resource) {
+                // Beside many open transactions, a later read has the same position and a newer version.
+                Some(first) if first.position <= read.position => *read = first.clone(),
+                None if counts_listings && *listed <= read.position => {
+                    (read.position, read.version) = (listed.clone(), None);
+                }
+                Some(_) | None => {}
+            }
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        let oldest: usize = self.oldest.iter().map(|position| position.len() + 1).sum();
+        oldest + self.direct.iter().map(DirectRead::bytes).sum::<usize>()
+    }
+
+    /// Returns the header of a write. Versions only excuse conflicts, so they get the room that the positions leave.
+    pub(crate) fn header(&self, writer: Digest) -> String {
+        let mut items = self.oldest.clone();
+        items.extend(self.direct.iter().map(|read| format!("{}={}", read.resource, read.position)));
+
+        let (mut versions, mut bytes) = (Vec::new(), self.bytes());
+        for DirectRead { resource, position, version } in self.direct.iter().rev() {
+            let Some(item) = version.map(|version| format!("{resource};{version}={position}")) else {
+                continue;
+            };
+            bytes += item.len() + 1;
+            if bytes > MAX_HEADER_BYTES {
+                break;
+            }
+            versions.push(item);
+        }
+
+        items.extend(versions.into_iter().rev());
+        items.push(format!("writer={:032x}", u128::from_be_bytes(writer.to_bytes())));
+        items.join(",")
+    }
+}
+
+/// The reads of one service between two marks of a job.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Period {
+    attempt: u64,
+    positions: Positions,
+}
+
+/// The moment of a read in its job. A run without a job has the default, and so one period for each service.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ReadTime {
+    pub(crate) attempt: u64,
+    /// A serial of the job's bases, above `last_mark`.
+    pub(crate) serial: u64,
+    pub(crate) last_mark: u64,
+}
+
+/// The positions of a run or job, by upstream and by the serial of each period's first read.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PositionLog {
+    periods: OrdMap<(Digest, u64), Period>,
+    bytes: u64,
+}
+
+impl PositionLog {
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn record(&mut self, upstream: Digest, read: &Positions, time: ReadTime) {
+        let open = self.periods.range((upstream, time.last_mark + 1)..=(upstream, u64::MAX)).next();
+        let key = open.map_or((upstream, time.serial.max(1)), |(key, _)| *key);
+        let is_new = open.is_none();
+
+        let period = self.periods.get_or_default(&key);
+        let before = period.positions.bytes() as u64;
+        // No step or tool call refers to the open period of an earlier attempt.
+        if period.attempt != time.attempt {
+            period.attempt = time.attempt;
+            period.positions.oldest.clear();
+        }
+        period.positions.extend(read);
+
+        self.bytes += period.positions.bytes() as u64 + if is_new { PERIOD_BYTES } else { 0 };
+        self.bytes -= before;
+    }
+
+    fn between(&self, upstream: Digest, from: u64, to: u64) -> impl Iterator<Item = &Period> {
+        let later = self.periods.range((upstream, from.saturating_add(1))..=(upstream, u64::MAX));
+        later.take_while(move |((_, serial), _)| *serial <= to).map(|(_, period)| period)
+    }
+
+    /// Returns what a program knew at a mark. An attempt starts from the top, so its first read replaces the oldest
+    /// position of earlier attempts. It inherits their direct reads, as it does their bases.
+    pub(crate) fn at_mark(&self, upstream: Digest, mark: u64) -> Positions {
+        let (mut positions, mut attempt) = (Positions::default(), 0);
+        for period in self.between(upstream, 0, mark) {
+            if period.attempt != attempt {
+                attempt = period.attempt;
+                positions.oldest.clear();
+            }
+            positions.extend(&period.positions);
+        }
+        positions
+    }
+
+    /// Returns what a conversation has read between these marks.
+    pub(crate) fn in_windows(&self, upstream: Digest, windows: &[(u64, u64)]) -> Positions {
+        let mut positions = Positions::default();
+        for period in windows.iter().flat_map(|(from, to)| self.between(upstream, *from, *to)) {
+            positions.extend(&period.positions);
+        }
+        positions
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn position(epoch: u32, age: u32) -> String {
+        format!("{epoch:020}.{age:013}")
+    }
+
+    fn read(row: u32, age: u32) -> Positions {
+        Positions::parse(&format!("product/{row}={0},product/{row};7={0}", position(1, age)))
+    }
+
+    #[test]
+    fn a_full_header_drops_versions_before_positions_and_keeps_the_oldest() {
+        let mut positions = Positions::default();
+        (100..200).for_each(|row| positions.extend(&read(row, row)));
+        let header = positions.header(Digest::NONE);
+
+        assert!(header.len() <= 6000 && header.starts_with(&position(1, 100)));
+        assert_eq!(header.split(',').filter(|it| it.starts_with("product") && !it.contains(';')).count(), 64);
+        assert!(header.contains("product/199;7=") && header.contains("product/136="));
+        assert!(!header.contains("product/136;7="));
+    }
+
+    #[test]
+    fn a_read_that_ends_late_does_not_replace_a_newer_one() {
+        let mut positions = read(1, 5);
+        positions.extend(&read(1, 4));
+        assert_eq!(positions, Positions { oldest: [position(1, 4)].into(), ..read(1, 5) });
+    }
+
+    #[test]
+    fn an_earlier_read_at_the_same_position_takes_the_version_away() {
+        let mut positions = read(1, 5);
+        positions.limit_to(&Positions::parse(&position(1, 5)), true);
+        assert!(!positions.header(Digest::NONE).contains(';'));
+    }
+
+    #[test]
+    fn a_new_epoch_does_not_replace_the_oldest_position() {
+        let all = [position(3, 1), position(1, 9), position(2, 1), position(1, 8)].join(", ");
+        assert_eq!(Positions::parse(&all).oldest, [position(1, 8), position(2, 1)]);
+    }
+
+    #[test]
+    fn invalid_items_and_versions_of_another_read_are_left_out() {
+        let (old, new) = (position(1, 1), position(1, 2));
+        let parsed = Positions::parse(&format!("é,=,writer={:032},a b={old},a={new},a;3={old},{new}-x", 1));
+        assert_eq!(parsed.header(Digest::NONE), format!("{old},a={new},writer={:032}", 0));
+    }
+}
