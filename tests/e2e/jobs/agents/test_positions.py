@@ -302,6 +302,23 @@ def test_an_approved_cascade_ends_after_a_conflict(take, product, ending):
     assert product.price == 90 and worker.finish().unapplied == []
 
 
+@pytest.mark.matrix
+@BOTH_WAYS
+@pytest.mark.parametrize("is_offer_read", [False, True])
+def test_a_request_that_the_cluster_shortens_hides_no_change(take, shop, stock, product, via, is_offer_read):
+    worker = take()
+    seen = [product.read(worker, "")]
+    product.add_offer()
+    seen += [product.read(worker, "offer")] if is_offer_read else []
+    seen += [Product(stock, Order(shop), via).read(worker) for _ in range(15)]
+    product.save(worker, 90, *seen, action="discount")
+    product.decide("approve")
+
+    seen.append(product.read(worker := take(), "", *seen))
+    saved = product.save(worker, 90, *seen, action="discount")
+    assert product.price == (90 if is_offer_read else 100), saved.text
+
+
 @pytest.mark.parametrize("via", first_in_ci("guard", "gateway"))
 def test_a_plain_step_passes_a_position_on_and_binds_its_approval(take, product):
     worker = take()
