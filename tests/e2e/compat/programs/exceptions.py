@@ -391,6 +391,16 @@ JUSTIFIED = [
         ]
         for sdk in ("python", "typescript")
     ),
+    *(
+        ExpectedFailure(
+            f"0.1.{patch}",
+            "python-guard",
+            "sdk_guard.library.test_asgi.test_async_handler_with_a_blocking_session_is_reported",
+            "version was not checked",
+            "The test expects an error for an async handler with a synchronous session, which now runs.",
+        )
+        for patch in range(1, 8)
+    ),
 ]
 
 # A correct program of the release no longer works. Fix the SDK, and then remove the entry.
