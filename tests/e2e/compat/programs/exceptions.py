@@ -401,6 +401,17 @@ JUSTIFIED = [
         )
         for patch in range(1, 8)
     ),
+    *(
+        ExpectedFailure(
+            "0.1.7",
+            "typescript-guard",
+            f"guard > positions > {framework}: "
+            "only an agent's read gets a position, and a person pays nothing",
+            ";1000000",
+            "The test compares a direct read's whole header. It has gained an item, which SDKs ignore.",
+        )
+        for framework in ("Express", "Fastify", "Hono", "node:http")
+    ),
 ]
 
 # A correct program of the release no longer works. Fix the SDK, and then remove the entry.

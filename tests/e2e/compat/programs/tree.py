@@ -1,5 +1,6 @@
 """A release's tests, guides and examples from Git history, with the current SDKs in place of its own."""
 
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -33,6 +34,12 @@ CORRECTED = {
     "tests/e2e/sdk_python/strict/shop.py": ("self.front = front", _PASS_PROBES),
     "tests/e2e/jobs/shop.py": ("self.front = front", _PASS_PROBES),
 }
+# A Django project runs as one test, so an entry in exceptions.py would hide its other cases. These lines of
+# 0.1.7 expect the error and the warning that a read by a slug cannot be direct, which it now can.
+_ROUTER_TESTS = "tests/e2e/sdk_guard/protected/django_shop/test_router.py"
+_SLUG_IS_NOT_DIRECT = re.compile(
+    r'^ +(\(\{"direct": \[Tags\]\}|\[warning\] =|assert .*\bwarning\b).*\n', re.M
+)
 
 
 def extract(release: Release, tree: Path) -> Path:
@@ -52,6 +59,8 @@ def extract(release: Release, tree: Path) -> Path:
     for pattern, (old, new) in CORRECTED.items():
         for file in tree.glob(pattern):
             file.write_text(file.read_text().replace(old, new))
+    if release.version == "0.1.7":
+        (tree / _ROUTER_TESTS).write_text(_SLUG_IS_NOT_DIRECT.sub("", (tree / _ROUTER_TESTS).read_text()))
     follow_moves(tree)
     shutil.copytree(Path(__file__).with_name("additions"), tree / "tests/e2e/additions")
     return tree
