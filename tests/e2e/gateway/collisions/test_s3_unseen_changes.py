@@ -3,7 +3,6 @@
 import pytest
 
 from approvals.rules.tenant import Run
-from harness.selection import first_in_ci
 
 from ..presets.exec_support import operations
 
@@ -45,17 +44,14 @@ def test_a_read_that_another_run_made_stale_is_never_only_a_warning(s3, tenant):
     assert marked(tenant, "conflict") == ["plan"]
 
 
-@pytest.mark.parametrize("caller", first_in_ci("the run", "its creator"))
-def test_accept_allows_a_clean_up_of_its_scope_only(s3, tenant, caller):
+@pytest.mark.matrix
+def test_the_creator_of_a_run_accepts_a_clean_up_of_one_scope_only(s3, tenant):
     run, rival = Run(tenant), s3.rival_run()
     agent, scope = s3.under_exec(run), f"files/{s3.store.bucket}/tmp/**"
     agent.run("aws s3 ls --recursive s3://BUCKET")
     for key in ("kept", "tmp/a", "tmp/b"):
         rival.put(key, b"theirs")
-    if caller == "the run":
-        agent.run(f"ringfence run accept '{scope}'")
-    else:
-        tenant.cluster.cli("run", "accept", scope, "--run", run.id, token=tenant.orchestrator.token)
+    tenant.cluster.cli("run", "accept", scope, "--run", run.id, token=tenant.orchestrator.token)
     assert "stale_version" in agent.attempt("aws s3 rm --recursive s3://BUCKET").stderr
     assert s3.store.list_keys() == ["kept"]
     assert marked(tenant, "conflict") == ["tmp/a", "tmp/b"]

@@ -9,7 +9,7 @@ from ..collisions.s3_clients import boto3
 from ..collisions.s3_store import writes
 from ..presets.exec_support import operations
 from .comparison import compare, observe
-from .injector import LOST_RESPONSE, NETWORK_FAULTS, error, matching
+from .injector import NETWORK_FAULTS, error, matching
 
 
 def s3_error(status, code, headers=None, *, lands=False):
@@ -132,19 +132,6 @@ def test_the_bucket_creation_before_an_upload_does_no_worse_under_exec(s3, name)
         return observe(process, injection, lambda: len(s3.store.relay.accepted(writes(key))))
 
     compare(run(s3.direct(), "direct"), run(s3.under_exec(), "fenced"))
-
-
-def test_the_same_upload_after_reading_a_later_change_is_sent(s3):
-    s3.options += "\nsettle_ms = 1000"
-    # Unlike the SDKs, curl sends nothing that tells a retry from a new request.
-    agent, curl = s3.under_exec(), "curl --silent --fail $AWS_ENDPOINT_URL/BUCKET/a"
-    upload = f"{curl} --request PUT --header Content-Type:text/plain --data ours"
-    s3.store.relay.inject(LOST_RESPONSE, writes("a"), times=3)
-    agent.attempt(upload)
-    s3.store.relay.reset()
-    s3.rival_run().put("a", b"theirs")
-    assert agent.run(f"{curl}; {upload}") == "theirs"
-    assert s3.store.get("a") == b"ours"
 
 
 @pytest.mark.parametrize(

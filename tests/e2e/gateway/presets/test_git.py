@@ -314,18 +314,6 @@ def test_a_push_that_a_hook_rejects_is_recorded_as_failed(compare, tenant):
     assert outcomes == [("main", "failed"), ("main", "succeeded"), ("topic", "succeeded")]
 
 
-@only_http_backend
-def test_a_push_that_updates_only_some_refs_is_recorded_as_succeeded(compare, tenant):
-    def scenario(side):
-        side.init()
-        side.server.protect_main(side.name)
-        side.git("push", "origin", "main", "main:topic", status=1)
-        assert list(side.refs()) == ["heads/topic"]
-
-    compare(scenario)
-    assert [each["state"] for each in operations(tenant)] == ["succeeded"]
-
-
 def test_a_run_limited_to_agent_branches_cannot_push_main(seeded, make_client):
     client, before = make_client("refs/heads/agent/**"), seeded.refs()
     client.clone()

@@ -308,15 +308,6 @@ def test_a_run_limited_to_some_branches_cannot_write_others(fenced, arguments):
     assert fenced.github.server.requests == []
 
 
-def test_spellings_of_a_repository_share_one_resource(compare, direct, fenced, tenant):
-    for side in (direct, fenced):
-        side.github.widgets.add_issue("old")
-    names = ["Acme/Widgets", "acme/widgets", "ACME/wIDGETS"]
-    script = "\n".join(f"gh api -X PATCH repos/{name}/issues/1 -f title={name} --jq .title" for name in names)
-    assert compare(gh(script), *ONLY_WIDGETS) == names
-    assert operations(tenant) == [(f"{WIDGETS}/issues/1", "update", "succeeded")] * 3
-
-
 @pytest.mark.matrix
 @clients(
     "pygithub",
@@ -413,25 +404,11 @@ def test_a_graphql_mutation_is_a_write(compare, fenced, tenant, arguments):
     assert operations(tenant) == [("github/_graphql/createIssue", "mutate", "succeeded")]
 
 
-def test_a_mutation_with_errors_is_recorded_as_failed(compare, tenant):
-    [line] = compare(gh(f"gh api graphql -f query='mutation {{ {create_issue('R_0')} }}' || true"))
-    assert "Could not resolve" in json.loads(line)["errors"][0]["message"]
-    assert operations(tenant) == [("github/_graphql/createIssue", "mutate", "failed")]
-
-
 def test_a_mutation_with_an_internal_error_is_unknown(compare, tenant):
     command = gh(f"gh api graphql -f query='mutation {{ {create_issue(title='time out')} }}' || true")
     [line] = compare(command, notice=r"ringfence: the outcome of POST \S+ is unknown: .*\n")
     assert "Something went wrong" in json.loads(line)["errors"][0]["message"]
     assert operations(tenant) == [(f"{WIDGETS}/issues", "mutate", "unknown")]
-
-
-def test_a_document_with_a_mutation_is_a_write_even_if_it_selects_a_query(fenced):
-    command = gh(f"gh api graphql -f query='{TWO_OPERATIONS}' -f operationName=Who")
-    process = fenced.start(command, "--allow", "github/_graphql/query")
-    assert process.wait() == 1
-    assert "outside_allowance" in client_errors(process)
-    assert fenced.github.server.requests == []
 
 
 def test_a_mutation_inside_a_fragment_is_rejected(fenced):

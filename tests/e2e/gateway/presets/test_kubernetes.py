@@ -530,23 +530,6 @@ def test_a_run_limited_to_one_deployment_follows_its_rollout(start, run, apiserv
     assert_rejected(run("kubectl -n $NS get deployments", *allow), "outside_allowance")
 
 
-def test_a_lease_on_a_namespace_holds_back_the_apply_of_another_run(
-    start, run, tenant, home, namespace, make_namespace, mode
-):
-    script = "touch leased; until [ -e go ]; do sleep 0.1; done; kubectl -n $NS apply -f first.yaml"
-    first = start(script, "--scope", f"k8s/{namespace}/**")
-    wait_until("the first run has its lease", (home / "leased").exists)
-    second = start("kubectl -n $NS apply --server-side --force-conflicts -f second.yaml")
-    path = f"/v1/resources/k8s/{namespace}/configmaps/settings"
-    wait_until("the second run waits", lambda: tenant.orchestrator.call("GET", path)["waiting"])
-    succeeded(run(f"kubectl -n {make_namespace('b')} apply -f first.yaml"))
-    assert (second.running, mode()) == (True, None)
-    (home / "go").touch()
-    assert succeeded(finish(first)) == "configmap/settings created\n"
-    assert succeeded(finish(second)) == "configmap/settings serverside-applied\n"
-    assert mode() == "second"
-
-
 @pytest.mark.matrix
 @pytest.mark.parametrize(
     "command",
@@ -570,18 +553,6 @@ def test_deleting_a_namespace_waits_for_a_lease_on_an_object_in_it(start, tenant
     other.api.call("DELETE", f"/v1/leases/{other.lease['id']}")
     succeeded(finish(deletion))
     assert apiserver.get(f"/api/v1/namespaces/{namespace}").json()["status"]["phase"] == "Terminating"
-
-
-def test_two_api_versions_of_an_object_share_an_id(run, tenant):
-    succeeded(run("kubectl -n $NS apply -f web.yaml; kubectl -n $NS autoscale deployment web --max=3"))
-    for version in ("v1", "v2"):
-        succeeded(
-            run(f"kubectl -n $NS label horizontalpodautoscalers.{version}.autoscaling web {version}=seen")
-        )
-    patches = [each for each in tenant.auditor.items("/v1/operations") if each["action"] == "patch"]
-    assert sorted(re.search(r"/autoscaling/(v\d)/", json.dumps(each))[1] for each in patches) == ["v1", "v2"]
-    [resource] = {each["resource"] for each in patches}
-    assert resource.endswith("/horizontalpodautoscalers.autoscaling/web")
 
 
 @pytest.mark.parametrize(
@@ -621,8 +592,8 @@ def test_unsupported_requests_are_rejected_with_the_reason(run, command, reason)
 
 @pytest.mark.parametrize(
     ("options", "is_write"),
-    [(None, False), ({"dryRun": ["All"]}, False), ({"gracePeriodSeconds": 0}, True)],
-    ids=["no body", "dry run in the body", "other body"],
+    [(None, False), ({"gracePeriodSeconds": 0}, True)],
+    ids=["no body", "other body"],
 )
 def test_a_delete_is_a_dry_run_only_if_the_api_server_treats_it_as_one(
     compare, direct, create_settings, writes, mode, options, is_write

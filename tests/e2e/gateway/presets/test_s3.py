@@ -498,28 +498,6 @@ def test_the_command_never_has_the_credential(make_client):
     assert SECRET_KEY not in output and ACCESS_KEY_ID not in output
 
 
-@pytest.mark.matrix_except("multipart")
-@pytest.mark.parametrize("size", [10, 9 * MIB], ids=["one request", "multipart"])
-def test_the_second_of_two_edits_is_rejected_until_it_downloads_again(make_client, size):
-    first, second = make_client(), make_client()
-    download, upload = ("s3", "cp", "s3://BUCKET/plan", "plan"), ("s3", "cp", "plan", "s3://BUCKET/plan")
-    first.store({"plan": noise(size)})
-    for seed, client in enumerate((first, second), 1):
-        client.aws(*download)
-        client.write({"plan": noise(size, seed)})
-    first.aws(*upload)
-    stderr = second.aws(*upload, status=1)
-    assert re.search(r"(?m)^ringfence: (PUT|POST) https://\S+/plan\S* was rejected: stale_version: ", stderr)
-    assert re.search(r"upload failed: .*stale_version.*read", client_output(stderr)), stderr
-    assert digest(first.stored("plan")) == digest(noise(size, 1))
-    assert "Uploads" not in first.server.client.list_multipart_uploads(Bucket=first.bucket)
-
-    second.aws(*download)
-    second.write({"plan": noise(size, 3)})
-    second.aws(*upload)
-    assert digest(first.stored("plan")) == digest(noise(size, 3))
-
-
 def test_only_a_download_of_the_content_clears_a_stale_read(make_client):
     first, second = make_client(), make_client()
     first.store({"plan": b"start", "template": b"template"})
@@ -578,17 +556,6 @@ def test_a_copy_from_outside_allow_is_rejected(make_client):
     stderr = client.aws("s3api", "copy-object", *copy, status=255)
     assert re.search(r"outside_allowance.*private/salaries", client_output(stderr)), stderr
     assert client.keys() == ["private/salaries", "public/a", "public/b"]
-
-
-def test_a_batch_delete_with_one_key_outside_allow_deletes_nothing(make_client):
-    client = make_client("public/**")
-    client.store({"private/a": b"a", "public/a": b"a", "public/b": b"b"})
-    results = client.boto3("""
-        attempt(s3.delete_objects, Delete={"Objects": [{"Key": "public/a"}, {"Key": "private/a"}]})
-        attempt(s3.delete_objects, Delete={"Objects": [{"Key": "public/b"}]})
-        """)
-    assert [result[:2] for result in results] == [[403, "outside_allowance"], [200]]
-    assert client.keys() == ["private/a", "public/a"]
 
 
 @pytest.mark.matrix

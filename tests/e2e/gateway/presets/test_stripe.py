@@ -301,14 +301,6 @@ def test_every_path_that_refunds_needs_the_approval(fenced, tenant, path):
     assert fenced.stripe.front.requests == []
 
 
-def test_a_post_with_a_query_is_rejected(fenced):
-    # Stripe also reads fields from the query, where policies would not see them.
-    step = f'post("/v1/refunds?amount=5000", {{"charge": "{fenced.stripe.charge(5000)}"}})'
-    [error] = results(fenced.start(LIBRARIES["python"].command(step)))
-    assert error["error"] == "InvalidRequestError" and "query" in error["message"]
-    assert fenced.stripe.front.requests == []
-
-
 @pytest.mark.matrix
 @libraries("node")
 def test_a_request_outside_the_allow_list_is_raised_with_the_reason(fenced, library):

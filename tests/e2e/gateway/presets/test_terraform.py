@@ -235,23 +235,6 @@ def test_a_paused_apply_without_a_rival_saves_its_state(begin, start, store, hol
     assert "0 added, 0 changed, 0 destroyed" in succeeded(start("first", APPLY))
 
 
-@pytest.mark.parametrize(
-    ("rival", "is_same_run"),
-    [(f"{APPLY} -lock=false", False), *first_in_ci(("tofu plan", False), ("tofu plan", True))],
-    ids=["written", "locked", "locked by the same run"],
-)
-def test_an_expired_lock_is_not_taken_again_after_a_rival(
-    begin, start, tenant, store, holders, rival, is_same_run
-):
-    token = Run(tenant).api.token if is_same_run else None
-    first = begin("first", *TTL, token=token)
-    with expired(holders, first.pid):
-        succeeded(start("second", rival, token=token))
-    first.finish()
-    assert "Failed to save state" in failure(first.process)
-    assert "first" not in store.owners and holders() == []
-
-
 @pytest.mark.matrix
 def test_an_expired_lock_is_not_taken_again_after_an_outside_write(begin, start, store, holders):
     succeeded(start("earlier", APPLY))

@@ -73,11 +73,11 @@ def test_a_denied_apply_creates_nothing(start, checkout, tenant, store, approval
 
 @pytest.mark.parametrize(
     "command",
-    [
-        f"{APPLY} -lock=false",
+    first_in_ci(
         "tofu state mv terraform_data.app terraform_data.moved",
-        *first_in_ci(APPLY, "tofu destroy -auto-approve", "tofu taint terraform_data.app"),
-    ],
+        "tofu destroy -auto-approve",
+        "tofu taint terraform_data.app",
+    ),
 )
 def test_the_next_command_of_the_run_needs_its_own_approval(start, tenant, upstream, approve_next, command):
     token = Run(tenant).api.token

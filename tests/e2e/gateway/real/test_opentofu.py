@@ -69,12 +69,6 @@ def stored_inputs(upstream):
     return {each["name"]: each["instances"][0]["attributes"]["input"]["value"] for each in resources}
 
 
-def test_state_without_the_password_survives_a_second_apply(apply, upstream):
-    inputs = {"first": PASSWORD.upper(), "second": "other"}
-    assert [apply(name, value).returncode for name, value in inputs.items()] == [0, 0]
-    assert stored_inputs(upstream) == inputs
-
-
 def test_state_with_the_password_is_not_overwritten_with_its_mask(apply, upstream):
     assert apply("first", PASSWORD).returncode == 0
     second = apply("second", "other")

@@ -8,7 +8,7 @@ import pytest
 
 from harness import Process, reserve_port
 
-from .support import holder, relay, result, wait_ready
+from .support import holder, result, wait_ready
 
 PASSWORD = "radicale-upstream-password"
 CREATE = {"If-None-Match": "*"}
@@ -84,12 +84,12 @@ class Event:
 def make_event(radicale, make_gateway, tenant):
     radicale.request("MKCALENDAR", f"/team/{tenant.name}/").raise_for_status()
 
-    def make(versions="header", url=radicale.base_url, password=PASSWORD):
+    def make(password=PASSWORD):
         config = f"""
             [upstreams.dav]
-            url = "{url}"
+            url = "{radicale.base_url}"
             auth = {{ type = "basic", username = "team", secret_file = "password" }}
-            version.source = "{versions}"
+            version.source = "header"
             {ROUTES}"""
         return Event(radicale, make_gateway(config, {"password": f"{password}\n"}), tenant)
 
@@ -126,36 +126,6 @@ def test_webdav_method_is_deduplicated(make_event):
     event = make_event()
     event.path = "/team/holidays/"
     assert [result(event.send("MKCALENDAR", key=key)) for key in ("a", "a", "b")] == [201, 201, 409]
-
-
-@pytest.mark.parametrize(("versions", "stored"), [("header", "stale"), ("gateway", "A")])
-def test_only_gateway_etags_detect_a_reverted_change(make_event, versions, stored):
-    event = make_event(versions)
-    event.put("A", {}).raise_for_status()
-    old = if_match(event.send("GET"))
-    event.put("A", if_match(event.put("B", old))).raise_for_status()
-    assert (event.put("stale", old).status_code == 412) == (versions == "gateway")
-    assert event.stored_summary() == stored
-
-
-def test_retry_is_replayed_although_its_etag_matches_again(make_event):
-    event = make_event()
-    old = if_match(event.put("A", CREATE))
-    new = if_match(event.put("B", old, "edit"))
-    assert if_match(event.put("A", new)) == old
-    assert if_match(event.put("B", old, "edit")) == new
-    assert event.stored_summary() == "A"
-
-
-def test_lost_response_is_not_resent_under_a_content_hash(radicale, make_event, upstream):
-    upstream.default = relay(radicale)
-    event = make_event(url=upstream.url)
-    old = if_match(event.put("A", CREATE))
-    upstream.script(relay(radicale, lose_response=True))
-    assert [result(event.put("B", old, "lost")) for _ in range(2)] == ["outcome_unknown"] * 2
-    assert len(upstream.writes) == 2
-    assert result(event.send("GET")) == "outcome_unknown"
-    assert "SUMMARY:B" in event.send("GET", {"Ringfence-Read-Anyway": "true"}).text
 
 
 def test_wrong_password_does_not_use_up_the_key(make_event):

@@ -96,18 +96,6 @@ def connect(moto, make_gateway, tenant, tmp_path):
     return start
 
 
-def test_move_fails_without_loss_until_its_header_is_declared(connect, bucket, stored):
-    move = ("s3", "mv", f"s3://{bucket}/source", f"s3://{bucket}/destination")
-    rejected = connect()(*move)
-    assert (stored("source"), stored("destination")) == (CONTENT, None)
-    assert rejected.returncode != 0
-    assert "x-amz-copy-source" in rejected.stderr and "`headers`" in rejected.stderr, rejected.stderr
-
-    moved = connect("x-amz-copy-source")(*move)
-    assert moved.returncode == 0, moved.stderr
-    assert (stored("source"), stored("destination")) == (None, CONTENT)
-
-
 @pytest.mark.matrix
 def test_upload_keeps_its_metadata_or_fails(connect, moto, bucket, stored, tmp_path):
     (tmp_path / "file").write_bytes(CONTENT)

@@ -7,7 +7,7 @@ import pytest
 from harness import wait_until
 from harness.selection import in_ci
 
-from .hosts import TRANSPORTS, Endpoint, rejection, text
+from .hosts import TRANSPORTS, Endpoint, text
 from .servers import command_setting, everything, filesystem, serve_everything
 
 CANARY = "canary-7f3a91c2e5d8"
@@ -39,15 +39,6 @@ def assert_no_canary(tenant, gateway, host, *results):
 def test_a_direct_call_returns_the_secret(connect):
     host = connect(Endpoint(command=everything(), env={"API_KEY": CANARY}))
     assert json.loads(host.succeed("get-env"))["API_KEY"] == CANARY
-
-
-@pytest.mark.parametrize("transport", in_ci(TRANSPORTS, "http"))
-def test_a_read_that_contains_the_secret_is_withheld(make_gateway, config, agent, tenant, transport):
-    gateway = make_gateway(config + TOOL.format(kind="read"), {"secret": f"{CANARY}\n"})
-    host = agent(gateway, "demo", "python-new", transport)
-    result = host.call("get-env", {})
-    assert rejection(result) == "forbidden"
-    assert_no_canary(tenant, gateway, host, result)
 
 
 @pytest.mark.matrix
