@@ -101,7 +101,8 @@ def install(app: fastapi.FastAPI) -> None:
     When the application starts, it then checks the database of each guarded route. The validation errors of
     guarded routes get ringfence's error codes, unless the application has its own handler for them.
     """
-    if any(each.cls is ScreeningMiddleware for each in app.user_middleware):
+    middleware: list[object] = [each.cls for each in app.user_middleware]
+    if ScreeningMiddleware in middleware:
         return
 
     _extend_lifespan(app, _checking_routers)

@@ -7,14 +7,13 @@ from typing import Annotated, Any, get_args, get_origin
 
 import fastapi
 from fastapi.concurrency import contextmanager_in_threadpool, run_in_threadpool
-from fastapi.dependencies.utils import get_typed_signature
 from starlette.types import Scope
 
 from ...errors import ConfigurationError
 from .._common.rejection import Json
 from .._database.drivers import SUPPORTED, is_supported, is_unsupported, unsupported, wrong_style
 from .._web.startup import Endpoint
-from .inputs import dependants
+from .inputs import dependants, signature_of
 
 # The parameter that the guard adds for the dependency that the owner has named.
 DATABASE = "ringfence_database"
@@ -55,7 +54,7 @@ async def check(endpoint: Endpoint, route: Any, scope: Scope) -> None:
 
 
 async def _check_parameters(endpoint: Endpoint, route: Any, scope: Scope, overrides: dict[Any, Any]) -> None:
-    parameters = get_typed_signature(endpoint.handler).parameters
+    parameters = signature_of(endpoint.handler).parameters
     tree = list(dependants(route.dependant))
     own = [
         each for each in route.dependant.dependencies if each.name and any(each is other for other in tree)

@@ -1,11 +1,17 @@
 """Collects what a FastAPI path operation and its dependencies take from a request."""
 
+import inspect
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any
 
 import fastapi
-from fastapi.dependencies.utils import request_params_to_args
+from fastapi.dependencies.utils import (
+    get_typed_return_annotation,
+    get_typed_signature,
+    request_params_to_args,
+)
 from fastapi.security.base import SecurityBase
 from pydantic import BaseModel, RootModel
 
@@ -21,6 +27,17 @@ _TRANSPORT_HEADERS = re.compile(
     r"|trace(parent|state)|content-length|connection|accept-encoding"
 )
 _CREDENTIAL_HEADERS = re.compile(r"auth|cookie|key|password|secret|signature|token")
+
+
+def signature_of(handler: Callable[..., Any]) -> inspect.Signature:
+    """Evaluate a handler's annotations, which FastAPI would otherwise look up in the wrapper's module."""
+    with suppress(NameError):
+        signature = inspect.signature(handler, eval_str=True)
+        if not any(isinstance(each.annotation, str) for each in signature.parameters.values()):
+            return signature
+
+    # FastAPI also accepts a name that only a type checker imports, and a controller's own `__signature__`.
+    return get_typed_signature(handler).replace(return_annotation=get_typed_return_annotation(handler))
 
 
 def dependants(root: Any) -> Iterator[Any]:

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import fastapi
 from anyio import from_thread
 from fastapi.concurrency import run_in_threadpool
-from fastapi.dependencies.utils import get_dependant, get_typed_return_annotation, get_typed_signature
+from fastapi.dependencies.utils import get_dependant
 
 from ...errors import ConfigurationError
 from .._asgi import app as asgi
@@ -29,7 +29,7 @@ from .._write.write import Write
 from .accounts import account_dependency
 from .database import DATABASE, find_database, is_async_database
 from .exchange import Exchange, open_exchange
-from .inputs import Inputs, body_among, read_request
+from .inputs import Inputs, body_among, read_request, signature_of
 from .pydantic import to_command
 
 EXCHANGE = "ringfence_exchange"
@@ -52,7 +52,7 @@ class Operation:
         self._form_route = dataclasses.replace(route, form=True)
         self._database = database
         self._is_async = inspect.iscoroutinefunction(handler)
-        self._own_signature = get_typed_signature(handler)
+        self._own_signature = signature_of(handler)
         self._write_name = _write_parameter(self.declared, self._own_signature)
         self._inputs: Inputs | None = None
         self._function = handler
@@ -70,9 +70,7 @@ class Operation:
         if (agent := self.declared.guard._agent) and not self.declared.asks_screening:
             # This comes last, after the dependencies that authenticate the request.
             parameters.append(_parameter(_ACCOUNT, account_dependency(self.declared, agent)))
-
-        returned = get_typed_return_annotation(self.declared.handler)
-        return inspect.Signature([*instance, *parameters], return_annotation=returned)
+        return self._own_signature.replace(parameters=[*instance, *parameters])
 
     def as_function(self) -> Handler:
         """Return a function that FastAPI calls with its dependencies, and that other code can call too."""

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import fastapi
-from fastapi.dependencies.utils import get_typed_signature
 
 from ..._common.log import guard_log as log
 from ...errors import ConfigurationError
@@ -19,6 +18,7 @@ from .._protection.etags import TaggedRead, read_of
 from .._route.route import WRITE_METHODS, Route, RouteOptions, require_parameters
 from .._web.startup import endpoint_of
 from .database import DATABASE
+from .inputs import signature_of
 from .operation import EXCHANGE, Handler, Operation, is_stream
 from .paths import Paths, parameters_of, rename, shape_of
 from .routing import include_again, operations_of, original_of, replace_endpoint
@@ -237,7 +237,7 @@ def _copy_of(handler: Handler) -> Handler:
 
     copy: Callable[..., Any] = async_view if inspect.iscoroutinefunction(handler) else view
     functools.update_wrapper(copy, handler)
-    vars(copy)["__signature__"] = get_typed_signature(handler)
+    vars(copy)["__signature__"] = signature_of(handler)
     return copy
 
 
