@@ -21,7 +21,7 @@ class Site:
         self.source = Path(__file__).parent / f"{name}_site"
         self._environment = REPOSITORY / environments / name
         self._start_s = start_s
-        self._python = self._environment / "bin/python"
+        self.python = self._environment / "bin/python"
 
     def install(self) -> None:
         requirements, installed = self.source / "requirements.txt", self._environment / "requirements.txt"
@@ -30,7 +30,7 @@ class Site:
         subprocess.run(
             [sys.executable, "-m", "venv", "--clear", "--without-pip", self._environment], check=True
         )
-        pip = [sys.executable, "-m", "pip", "--python", str(self._python), "--disable-pip-version-check"]
+        pip = [sys.executable, "-m", "pip", "--python", str(self.python), "--disable-pip-version-check"]
         packages = ["-r", str(requirements), "-e", str(REPOSITORY / "sdk/python")]
         subprocess.run([*pip, "install", "--quiet", "--no-compile", *packages], check=True)
         shutil.copy(requirements, installed)
@@ -38,11 +38,8 @@ class Site:
     def added_lines(self) -> int:
         return sum(file.read_text().count(MARK) for file in self.source.rglob("*.py"))
 
-    @contextmanager
-    def serve(
-        self, directory: Path, dsn: str, cluster: dict[str, str], guarded: bool = True
-    ) -> Iterator[str]:
-        """Yield the site's URL. `cluster` has the variables that connect the guard."""
+    def prepare(self, directory: Path, dsn: str, more: dict[str, str], guarded: bool) -> list[str]:
+        """Copy the site, and return the variables with which to run it."""
         shutil.copytree(self.source, directory)
         for file in () if guarded else directory.rglob("*.py"):
             plain = "".join(line for line in file.read_text().splitlines(True) if not line.endswith(MARK))
@@ -50,12 +47,20 @@ class Site:
             file.write_text(plain)
 
         (home := directory / "home").mkdir()
-        port, database = reserve_port(), conninfo_to_dict(dsn)
+        database = conninfo_to_dict(dsn)
         env = {"PGHOST": database["host"], "PGUSER": database["user"], "PGDATABASE": database["dbname"]}
-        env |= {"HOME": str(home), "PATH": os.defpath, "PORT": port, "AWS_EC2_METADATA_DISABLED": "true"}
-        variables = [f"{name}={value}" for name, value in (env | cluster).items()]
+        env |= {"HOME": str(home), "PATH": os.defpath, "AWS_EC2_METADATA_DISABLED": "true"}
+        return [f"{name}={value}" for name, value in (env | more).items()]
+
+    @contextmanager
+    def serve(
+        self, directory: Path, dsn: str, cluster: dict[str, str], guarded: bool = True
+    ) -> Iterator[str]:
+        """Yield the site's URL. `cluster` has the variables that connect the guard."""
+        port = reserve_port()
+        variables = self.prepare(directory, dsn, cluster | {"PORT": str(port)}, guarded)
         server = Process(
-            ["env", "-i", *variables, self._python, "serve.py"], directory / "server", cwd=directory
+            ["env", "-i", *variables, self.python, "serve.py"], directory / "server", cwd=directory
         )
 
         def listens() -> bool:

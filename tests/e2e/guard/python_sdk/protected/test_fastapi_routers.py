@@ -4,7 +4,7 @@ import uuid
 from typing import Annotated
 
 import pytest
-from fastapi import APIRouter, Depends, FastAPI, Header, HTTPException
+from fastapi import APIRouter, Depends, FastAPI, Header, HTTPException, Response
 from fastapi.testclient import TestClient
 from ringfence import ConfigurationError
 from ringfence.guard import DISCOVERY_PATH, Guard
@@ -220,6 +220,30 @@ def test_a_router_needs_install_and_closes_the_applications_other_routes(shop, s
         created = Agent(http, grants).write("POST", "/api/products/")
         assert created.headers["Ringfence-Resource"] == f"shop/products/{created.json()}"
         assert http.post("/api/login", headers=BOT).status_code == 403
+
+
+def test_a_slug_a_stream_and_a_dependency_with_options(shop, bot):
+    app, session, id = FastAPI(), Depends(shop.open_session, scope="function"), bot.product()
+
+    @app.get("/slugs/{slug}")
+    def read_by_slug(slug: str, response: Response):
+        response.headers["Ringfence-Resource"] = f"shop/products/{id}"
+
+    @app.put("/slugs/{slug}")
+    def edit(slug: str, db: Annotated[Session, session]):
+        db.execute(text(f"UPDATE products SET cents = 1 WHERE id = {id}"))
+
+    @app.post("/export")
+    def export():
+        yield "line"
+
+    shop.guard_routers(app, database=session, direct={"/slugs/{slug}": None})
+    with local_grants(shop.guard) as grants, TestClient(app) as http:
+        own, read = Agent(http, grants), http.get("/slugs/tea", headers=BOT | {"Ringfence-Read": "true"})
+        assert read.headers[POSITION].startswith(f"shop/products/{id}=")
+        assert own.write("PUT", "/slugs/tea", read).status_code == 200
+        assert error_of(own.write("POST", "/export")) == (403, "forbidden")
+    assert bot.read(id).json() == [1]
 
 
 def start(app):

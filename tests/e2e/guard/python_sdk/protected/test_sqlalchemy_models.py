@@ -6,7 +6,19 @@ import pytest
 import sqlmodel
 from ringfence import ConfigurationError
 from ringfence.guard.sqlalchemy import protect_models
-from sqlalchemy import Column, DateTime, ForeignKey, Integer, MetaData, NullPool, Table, create_engine, func
+from sqlalchemy import (
+    Column,
+    DateTime,
+    ForeignKey,
+    ForeignKeyConstraint,
+    Integer,
+    MetaData,
+    NullPool,
+    Table,
+    UniqueConstraint,
+    create_engine,
+    func,
+)
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import registry
 
@@ -103,6 +115,32 @@ def test_migrate_follows_the_schema_but_renames_no_resource(metadata, dsn, postg
     postgres.sql(dsn, "DROP TABLE tags; CREATE TABLE recipes (id int PRIMARY KEY)")
     migrate()
     assert postgres.sql(dsn, PROTECTED) == "food/recipes/{id}"
+
+
+def test_a_grandchild_with_the_resources_key_is_a_part(metadata, dsn, postgres):
+    UniqueConstraint(*metadata.tables["steps"].columns)
+    own = (Column(name, Integer, nullable=False) for name in ("step", "recipe"))
+    step = ForeignKeyConstraint(["step", "recipe"], ["steps.id", "steps.recipe_id"])
+    Table("timers", metadata, key(), *own, step)
+
+    protect_models(metadata, prefix="food", parts=[*PARTS, "timers.step"])
+    metadata.create_all(engine_for(dsn))
+    assert postgres.sql(dsn, PROTECTED).split()[-1] == "food/recipes/{recipe}"
+
+
+@pytest.mark.matrix
+def test_the_owner_chooses_the_resources_of_a_renamed_table(dsn, postgres):
+    def create(name, **options):
+        protect_models(Table(name, MetaData(), key()).metadata, prefix="food", **options).migrate(connection)
+
+    with engine_for(dsn).connect() as connection:
+        postgres.sql(dsn, "CREATE TABLE tags (id int PRIMARY KEY)")
+        create("tags")
+        postgres.sql(dsn, "ALTER TABLE tags RENAME TO labels")
+        with pytest.raises(ConfigurationError, match=r"SELECT ringfence\.unprotect"):
+            create("labels")
+        create("labels", resources={"labels": "food/tags/{id}"})
+    assert postgres.sql(dsn, PROTECTED) == "food/tags/{id}"
 
 
 @pytest.mark.anyio
