@@ -47,7 +47,7 @@ async function reply(lease: TakenLease, chat: ai.UIMessage[], writer: ai.UIMessa
 /** Returns the ID of a job, or nothing if it has ended. */
 async function assign(name: string) {
   try {
-    return await client.assignJob(name, [{ scope: "product/**", mode: "optimistic" }]);
+    return await client.assignJob(name, [{ scope: "shop/**", mode: "optimistic" }]);
   } catch (error) {
     if (!(error instanceof AssignmentFinished || error instanceof AssignmentCanceled)) throw error;
   }

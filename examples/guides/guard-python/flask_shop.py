@@ -27,13 +27,15 @@ def require_login() -> None:
 
 
 @app.get("/products/<int:id>")
-@etag(guard, "product/{id}", direct=True)
+@etag(guard, "shop/products/{id}", direct=True)
 def read(id: int) -> dict[str, int]:
     return {"cents": db.get_or_404(Product, id).cents}
 
 
 @app.put("/products/<int:id>")
-@guarded(guard, "product/{id}", "edit", database=db.session, protected=True, positions=True, commits=True)
+@guarded(
+    guard, "shop/products/{id}", "edit", database=db.session, protected=True, positions=True, commits=True
+)
 def edit(id: int) -> dict[str, int]:
     price = Price.model_validate(request.get_json())
     db.get_or_404(Product, id).cents = price.cents

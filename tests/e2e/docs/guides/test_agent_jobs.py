@@ -63,7 +63,7 @@ def test_an_agent_keeps_the_edit(guide, prices):
     ],
 )
 def test_another_framework_keeps_the_edit(guide, prices, name):
-    job = guide.shell(f"ringfence job assign {name} --scope 'product/**:optimistic'").strip()
+    job = guide.shell(f"ringfence job assign {name} --scope 'shop/**:optimistic'").strip()
     guide.run(name, job, output=blocks(PAGE, "text")[0])
     assert prices() == ["180"]
 
@@ -71,7 +71,7 @@ def test_another_framework_keeps_the_edit(guide, prices, name):
 @pytest.mark.matrix
 @runs("on-vercel.ts", "scripted-model.ts")
 def test_the_ai_sdk_keeps_the_edit(guide, prices):
-    job = guide.shell("ringfence job assign vercel --scope 'product/**:optimistic'").strip()
+    job = guide.shell("ringfence job assign vercel --scope 'shop/**:optimistic'").strip()
     guide.run("on-vercel.ts", job)
     assert prices() == ["180"]
 
@@ -112,7 +112,7 @@ def unapplied(reply):
 @pytest.fixture
 def chat(guide, prices):
     """Return a chat whose job has paused for the approval of a price of 180."""
-    guide.cluster.set_rules({"scope": "product/**", "lease": "forbidden", "approval": "per_operation"})
+    guide.cluster.set_rules({"scope": "shop/products/**", "lease": "forbidden", "approval": "per_operation"})
     guide.serve("chat.ts", port=3000)
     guide.unchecked.clear()
     chat = []
@@ -175,7 +175,7 @@ def test_a_chat_reports_an_approval_that_its_model_leaves_unused(guide, prices, 
 @pytest.mark.matrix
 @runs("add_products.py", "tools.py", "scripted.py")
 def test_a_tool_makes_two_writes(guide, prices):
-    job = guide.shell("ringfence job assign sizes --scope products/new").strip()
+    job = guide.shell("ringfence job assign sizes --scope 'shop/**:optimistic'").strip()
     guide.run("add_products.py", job, output="")
     assert prices() == ["100", "300", "500"]
 

@@ -8,24 +8,17 @@ from harness.api import HTTP
 
 from . import runs
 
-ALEMBIC_ENV = """
-from alembic import context
-from shop import engine
-with engine.begin() as connection:
-    context.configure(connection)
-    context.run_migrations()"""
 BOT = {"Authorization": "Bearer bot-token"}
 POSITION = "Ringfence-Read-Position"
 
 
 def protect_products(guide):
     guide.sql("CREATE TABLE products (id serial PRIMARY KEY, cents int)")
-    guide.shell(f"""
-        mkdir -p migrations/versions && cp protect_products.py migrations/versions
-        printf '%s\\n' '{ALEMBIC_ENV}' > migrations/env.py
+    guide.shell("""
+        mkdir -p migrations/versions && cp env.py migrations
         printf '[alembic]\\nscript_location = migrations' > alembic.ini
         python -m alembic upgrade head""")
-    guide.unchecked.remove("protect_products.py")
+    guide.unchecked -= {"env.py", "shop_app.py"}
 
 
 def wait_for_guard(guide, path, port=8080):
@@ -42,15 +35,15 @@ def test_existing_application(guide):
     wait_for_guard(guide, "/products/1")
     guide.run("discount.py")
 
-    created = guide.write("POST", "/products", "products/new", BOT, json={"cents": 1})
+    created = guide.write("POST", "/products", "shop/@post/products", BOT, json={"cents": 1})
     headers = BOT | {POSITION: created.headers[POSITION]}
-    guide.write("PUT", "/products/2", "product/2", headers, json={"cents": 2})
+    guide.write("PUT", "/products/2", "shop/products/2", headers, json={"cents": 2})
     assert guide.sql("TABLE products ORDER BY id") == "1|180\n2|2"
     guide.pytest("test_shop.py")
 
 
 @pytest.mark.matrix
-@runs("protect_products.py", "shop.py", "flask_shop.py", "discount.py")
+@runs("env.py", "shop.py", "shop_app.py", "flask_shop.py", "discount.py")
 def test_flask_on_a_table_that_alembic_protects(guide):
     protect_products(guide)
     guide.sql("INSERT INTO products (cents) VALUES (100)")
@@ -60,12 +53,9 @@ def test_flask_on_a_table_that_alembic_protects(guide):
 
 
 @pytest.mark.matrix
-@runs("create_tables.py", "shop.py", "etag_app.py")
-def test_a_shop_without_positions_compares_the_etag(guide):
+@runs("create_tables.py", "shop.py", "shop_app.py", "single_app.py", "discount.py")
+def test_a_single_route(guide):
     guide.run("create_tables.py", output="")
-    guide.serve("etag_app.py", "uvicorn etag_app:app --port 8080")
+    guide.serve("single_app.py", "uvicorn single_app:app --port 8080")
     wait_for_guard(guide, "/products/1")
-
-    headers = BOT | {"If-Match": guide.get("/products/1").headers["etag"]}
-    guide.write("PUT", "/products/1", "product/1", headers, json={"cents": 2})
-    assert guide.sql("TABLE products") == "1|2"
+    guide.run("discount.py")
