@@ -36,12 +36,10 @@ def report(response: httpx.Response) -> httpx.Response:
 
 def step(task: Task) -> None:
     def discount() -> None:
-        positions = []
         for url in task.read_urls:
             read = shop.get(url).raise_for_status()
-            positions.append(read.headers[POSITION])
             headers = (
-                {"If-Match": read.headers["ETag"]} if task.sends_etag else {POSITION: ",".join(positions)}
+                {"If-Match": read.headers["ETag"]} if task.sends_etag else {POSITION: read.headers[POSITION]}
             )
             response = report(
                 shop.put(task.url, json={"cents": lowered(price_in(read.text))}, headers=headers)
@@ -92,7 +90,8 @@ def agent(task: Task) -> None:
     """Each round is a message of one chat, with a job of its own."""
     client, history = ringfence.Client(), list[ModelMessage]()
     for number in range(task.rounds):
-        job = client.assign_job(f"{task.job}-{number}", f"product/{task.product}") if number else task.job
+        resource = f"catalog/product/{task.product}"
+        job = client.assign_job(f"{task.job}-{number}", resource) if number else task.job
         with client.take(job, ttl=TIMEOUT_S) as lease:
             history = answer(task, lease, history)
 

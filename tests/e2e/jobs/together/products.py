@@ -22,10 +22,11 @@ SCHEMA = """
 class Product:
     db: psycopg.Connection[Any]
     id: int
+    collection: str
 
     @property
     def resource(self) -> str:
-        return f"product/{self.id}"
+        return f"{self.collection}/{self.id}"
 
     @property
     def prices(self) -> list[int]:
@@ -35,13 +36,13 @@ class Product:
 
 
 class Products:
-    def __init__(self, db: psycopg.Connection[Any], first_id: int) -> None:
-        self.db, self._ids = db, itertools.count(first_id)
+    def __init__(self, db: psycopg.Connection[Any], collection: str, first_id: int = 1000) -> None:
+        self.db, self._collection, self._ids = db, collection, itertools.count(first_id)
         db.execute(SCHEMA)
 
     def add(self) -> Product:
         """Add a product for 100 cents to every target."""
-        product = Product(self.db, next(self._ids))
+        product = Product(self.db, next(self._ids), self._collection)
         self.db.execute("INSERT INTO products (id, cents) VALUES (%s, 100)", [product.id])
         self.db.execute("INSERT INTO plain_products VALUES (%s, 100)", [product.id])
         return product

@@ -27,7 +27,8 @@ class Relay(MockUpstream):
     def _relay(self, request: Received) -> Reply:
         key = request.method, re.split(r"\D", request.path)[-1]
         fault, needs_version = self._faults.get(key, (None, False))
-        if not fault or (needs_version and "if-match" not in request.headers):
+        is_lookup = "ringfence-lookup" in request.headers
+        if not fault or is_lookup or (needs_version and "if-match" not in request.headers):
             return self._deliver(request)
 
         del self._faults[key]

@@ -7,7 +7,7 @@ from typing import Any
 import httpx
 import pytest
 
-from harness import Process, wait_until
+from harness import Postgres, Process, wait_until
 from harness.api import HTTP
 
 from .products import Product
@@ -74,6 +74,23 @@ def check_keeps_an_edit(client: Client, product: Product, method: str, suffix: s
     client.send("GET", path)
     assert [client.send(method, path + suffix, cents).status_code for cents in (180, 170)] == [200, 200]
     assert product.prices == [200, 180, 170]
+
+
+@pytest.mark.matrix
+def test_the_guides_shop_needs_only_a_read(testbed: Testbed, postgres: Postgres) -> None:
+    url = testbed.start_guides_shop(postgres.create_database())
+    draft = testbed.draft("guide", url)
+    assert draft.stderr == ""
+    client = Client(testbed, f"{testbed.start_gateway('for-guide', draft.stdout).url}/guide")
+    assert client.send("PUT", "/products/1", 1).status_code == 428
+
+    client.send("GET", "/products/1")
+    HTTP.put(f"{url}/products/1", json={"cents": 200}, headers={"Authorization": "Bearer ann-token"})
+    assert client.send("PUT", "/products/1", 90).status_code == 412
+
+    assert client.send("GET", "/products/1").json() == {"cents": 200}
+    assert [client.send("PUT", "/products/1", cents).status_code for cents in (180, 170)] == [200, 200]
+    assert client.send("POST", "/products", 300).json() == 2
 
 
 def test_a_write_takes_its_version_from_the_read_of_another_path(testbed: Testbed) -> None:

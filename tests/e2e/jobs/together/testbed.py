@@ -14,6 +14,7 @@ from urllib.parse import urlencode
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
+from docs.guides.programs import programs
 from docs.pages import blocks
 from harness import REPOSITORY, Cluster, Postgres, Process, reserve_port, wait_until
 from harness.api import HTTP
@@ -69,9 +70,11 @@ class Testbed(ExitStack):
             "axum": self._start_axum(dsn),
             "django": self._start_python("django", "catalog", catalog_dsn),
         }
-        # The shops name their resources alike, so their products need different IDs.
-        self.products = Products(self.enter_context(psycopg.connect(dsn, autocommit=True)), 1000)
-        self.catalog = Products(self.enter_context(psycopg.connect(catalog_dsn, autocommit=True)), 5000)
+        db, catalog_db = (
+            self.enter_context(psycopg.connect(it, autocommit=True)) for it in (dsn, catalog_dsn)
+        )
+        # A relay finds a test's requests by the product's ID, so no two products share one.
+        self.products, self.catalog = Products(db, "product"), Products(catalog_db, "catalog/product", 5000)
         self._start_targets()
 
         wait_until("the writers are loaded", lambda: "\n" in writers.stdout or not writers.running, TIMEOUT_S)
@@ -91,6 +94,17 @@ class Testbed(ExitStack):
     def _start_python(self, name: str, module: str, dsn: str) -> str:
         port = reserve_port()
         return self._start_shop(name, [sys.executable, "-m", f"jobs.together.{module}", dsn, port], port)
+
+    def start_guides_shop(self, dsn: str) -> str:
+        """Serve the programs of the Python guard's guide, which have a product 1."""
+        for name, program in programs(REPOSITORY / "docs/guides/guard-python.md").items():
+            code = program.code.replace(":///shop", f":///?{urlencode(conninfo_to_dict(dsn))}")
+            (self.directory / name).write_text(code)
+
+        port = reserve_port()
+        path = f"import sys; sys.path.insert(0, {str(self.directory)!r})"
+        program = f"{path}; import create_tables, uvicorn; uvicorn.run('shop_app:app', port={port})"
+        return self._start_shop("guide", [sys.executable, "-c", program], port)
 
     def _start_axum(self, dsn: str) -> str:
         """Serve the same table with examples/shop."""

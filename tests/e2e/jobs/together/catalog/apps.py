@@ -6,4 +6,4 @@ class CatalogConfig(AppConfig):
     name = "jobs.together.catalog"
 
     def ready(self) -> None:
-        protect_models(resources={"catalog.Product": "product/{id}", "catalog.Offer": "offer/{id}"})
+        protect_models()
