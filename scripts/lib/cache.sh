@@ -9,7 +9,7 @@ build_cache=$cache/builds
 has_key() { [[ -f $1/key && $(<"$1/key") == "$2" ]]; }
 
 # Cargo does not notice a change of the wrapper.
-compiler() { rustc -vV && sha256sum scripts/lib/rustc-for-tests; }
+compiler() { rustc -vV && sha256sum scripts/lib/{rustc-for-tests,metadata.sh}; }
 
 size_kib() { du -skc "$@" | tail -n 1 | cut -f1; }
 

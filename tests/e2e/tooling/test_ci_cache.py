@@ -10,7 +10,7 @@ from harness import REPOSITORY
 FILES = """
     Cargo.lock scripts/setup scripts/lib/debian.sh tests/requirements.txt tests/constraints.txt
     examples/agents/requirements.txt sdk/python/pyproject.toml web/package-lock.json
-    scripts/lib/quick_start.py scripts/lib/rustc-for-tests
+    scripts/lib/quick_start.py scripts/lib/rustc-for-tests scripts/lib/metadata.sh
 """
 INSTALL = """
     mkdir -p target/{debug,lints,python,tools/bin} web/node_modules
