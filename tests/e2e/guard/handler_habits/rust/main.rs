@@ -176,7 +176,11 @@ async fn guarded(
     writer.write(transaction, json!({}), async |db| service.handle(db, (id, &habit), &headers).await).await
 }
 
-async fn checked(State(service): State<Service>, Path(id): Path<i32>, writer: Writer) -> Result<Response, Failure> {
+async fn checked(
+    State(service): State<Service>,
+    Path(id): Path<i32>,
+    writer: Writer,
+) -> Result<Response, Failure> {
     let transaction = service.pool.begin().await?;
     writer.write(transaction, json!({}), async |db| take_fee(db, id).await).await
 }
