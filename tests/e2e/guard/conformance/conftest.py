@@ -21,7 +21,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory, binaries: Binaries) -> Ite
         yield cluster.start()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="package")
 def service(
     request: pytest.FixtureRequest,
     tmp_path_factory: pytest.TempPathFactory,
@@ -37,6 +37,15 @@ def service(
             service.process.kill()
 
 
+@pytest.fixture(scope="package")
+def empty_server(postgres: Postgres) -> Iterator[Path]:
+    """A data directory, which is much cheaper to copy than to create."""
+    with closing(Database(postgres.bin_dir)) as database:
+        database.start()
+        database.primary.shut_down()
+        yield database.primary.directory
+
+
 @pytest.fixture
 def node_count() -> int:
     return 1
@@ -48,10 +57,11 @@ def deployment(
     tmp_path: Path,
     make_cluster: Callable[..., Cluster],
     postgres: Postgres,
+    empty_server: Path,
     cleanup: ExitStack,
     node_count: int,
 ) -> Deployment:
     provider = cleanup.enter_context(temporary_database(postgres))
     database = cleanup.enter_context(closing(Database(postgres.bin_dir)))
-    database.start()
+    database.start_copy(empty_server)
     return Deployment(request.param, tmp_path, make_cluster(node_count), database, provider, cleanup)

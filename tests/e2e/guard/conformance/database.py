@@ -88,6 +88,13 @@ class Database:
         self.switch_to(self._add_server("initdb", *flags))
         query(f"{self.dsn} dbname=postgres", f"CREATE DATABASE {NAME}")
 
+    def start_copy(self, stopped: Path) -> None:
+        """Start with the files of a server that has shut down."""
+        directory = self._directory / str(len(self._servers))
+        subprocess.run(["cp", "-a", stopped, directory], check=True)
+        self._servers.append(Server(self._bin_dir, directory))
+        self.switch_to(self._servers[-1])
+
     def close(self) -> None:
         for server in self._servers:
             server.crash()

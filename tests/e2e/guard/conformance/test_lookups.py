@@ -53,13 +53,14 @@ class Job:
         return {name: value for name, value in record.items() if value is not None}
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="package")
 def run(cluster):
     return cluster.run()
 
 
-@pytest.fixture(scope="module", autouse=True)
+@pytest.fixture(scope="package", autouse=True)
 def expiring_grant(run):
+    """One grant for all services, so that only the first waits for its expiry."""
     return run.acquire(f"note/{uuid.uuid4()}", ttl_ms=1000)["grant"]
 
 

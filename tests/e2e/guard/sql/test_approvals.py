@@ -3,22 +3,9 @@
 from contextlib import closing
 from urllib.parse import urlsplit
 
-import pytest
-
 from harness import Api, Proxy
 
 from .support import COMMAND, CREATE, PREVIEW, error_of, set_rules
-
-
-@pytest.fixture
-def cluster(make_cluster):
-    """A node for each test, because their policies and leases overlap."""
-    return make_cluster(1)
-
-
-@pytest.fixture
-def releases(start_releases, language, dsn):
-    return start_releases(language, dsn)
 
 
 def create_operation(run, name, **fields):
@@ -67,9 +54,10 @@ def test_statement_of_a_sibling_run_is_rejected(cluster, releases, name):
         assert error_of(releases.put(name, grant, headers)) == expected
 
 
-def test_wide_lease_needs_approval_only_for_the_gated_resource(cluster, releases, run):
-    gated = ("release/eu", "release/us/canary/**")
+def test_wide_lease_needs_approval_only_for_the_gated_resource(cluster, releases, run, name):
+    eu, us = f"{name}-eu", f"{name}-us"
+    gated = (f"release/{eu}", f"release/{us}/canary/**")
     set_rules(cluster, *({"scope": scope, "approval": "per_operation"} for scope in gated))
-    for name, expected in (("eu", (409, "approval_required")), ("us", (200, None))):
-        grant = run.acquire(f"release/{name}/**")["grant"]
-        assert error_of(releases.put(name, grant, CREATE)) == expected
+    for release, expected in ((eu, (409, "approval_required")), (us, (200, None))):
+        grant = run.acquire(f"release/{release}/**")["grant"]
+        assert error_of(releases.put(release, grant, CREATE)) == expected

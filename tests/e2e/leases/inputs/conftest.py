@@ -1,5 +1,17 @@
-"""Each module shares a cluster, and each test has its own tenant."""
+"""The tests share a cluster, and each has its own tenant."""
 
-from leases.holders.fixtures import cluster, mcp, tenant
+from collections.abc import Iterator
+from contextlib import closing
 
-__all__ = ["cluster", "mcp", "tenant"]
+import pytest
+
+from harness import Binaries, Cluster
+from leases.holders.fixtures import mcp, tenant
+
+__all__ = ["mcp", "tenant"]
+
+
+@pytest.fixture(scope="package")
+def cluster(tmp_path_factory: pytest.TempPathFactory, binaries: Binaries) -> Iterator[Cluster]:
+    with closing(Cluster(tmp_path_factory.mktemp("cluster"), binaries, size=1)) as shared:
+        yield shared.start()
