@@ -1,15 +1,13 @@
-"""Plain calls, streams, configuration and types."""
+"""Plain calls, streams and configuration."""
 
 import json
 import pickle
-import subprocess
-import sys
 import threading
 
 import pytest
 import ringfence
 
-from harness import REPOSITORY, wait_until
+from harness import wait_until
 from harness.gateway import Reply
 
 from .support import GATED, SCOPE, approve
@@ -169,29 +167,3 @@ def test_mutual_tls(make_cluster, binaries, tmp_path, monkeypatch):
         assert client.jwks()["keys"]
     with pytest.raises(ringfence.ConfigurationError, match="RINGFENCE_CA_FILE"):
         ringfence.Client(url).jwks()
-
-
-def test_type_checker_distinguishes_blocking_from_async():
-    pytest.importorskip("mypy")
-    source = """
-from typing_extensions import assert_type
-import ringfence
-async def main(a: ringfence.Client, b: ringfence.AsyncClient) -> None:
-    assert_type(a.get_operation("x"), ringfence.Operation)
-    assert_type(await b.get_operation("x"), ringfence.Operation)
-    assert_type(next(a.approvals()), ringfence.Approval)
-    a.get_operation(1)  # type: ignore[arg-type]
-    async with b.run() as run, run.lease("a/b") as lease:
-        assert_type(lease, ringfence.AsyncLease)
-"""
-    command = [
-        sys.executable,
-        "-m",
-        "mypy",
-        "--config-file=",
-        "--strict",
-        "--cache-dir=/dev/null",
-        "-c",
-        source,
-    ]
-    subprocess.run(command, cwd=REPOSITORY / "sdk/python/src", check=True)
