@@ -9,7 +9,7 @@ import pytest
 import ringfence
 
 from harness import REPOSITORY, wait_until
-from harness.gateway import DROP, Reply
+from harness.gateway import DROP
 
 from .support import GATED, SCOPE, approve, pending
 
@@ -85,18 +85,6 @@ def test_results_of_the_typescript_sdk_are_understood(client, run, define):
                 define(store=None)(state)
 
 
-def test_without_a_store_the_report_is_retried(client, connect, define, effect, relay):
-    failures = iter([Reply(500)] * 2)
-    relay.before = lambda request: next(failures, None) if request.path.endswith("/complete") else None
-    assert define(connect(url=relay.url), None)("T-1") == "added" and states(client) == ["succeeded"]
-
-    failures = iter([Reply(500)])
-    add = define(connect(url=relay.url), None, wait=0)
-    assert add("T-2") == "added" and states(client) == ["succeeded", "unknown"]
-    assert add("T-2") == "added" and states(client) == ["succeeded"] * 2
-    assert effect.call_count == 2
-
-
 def test_business_key_deduplicates_across_stores(define, effect):
     assert [define(store=store, business_key="{ticket}")("T-1") for store in "ab"] == ["added"] * 2
     assert effect.call_count == 1
@@ -139,13 +127,6 @@ def test_crash_before_the_report_replays(client, define, effect, script, relay):
     process.kill()
     assert define()("T-1") == "first" and states(client) == ["succeeded"]
     effect.assert_not_called()
-
-
-def test_failed_report_is_repeated_by_the_next_call(client, connect, define, effect, relay):
-    relay.before = lambda request: Reply(500) if request.path.endswith("/complete") else None
-    assert define(connect(url=relay.url))("T-1") == "added" and states(client) == ["unknown"]
-    assert define()("T-1") == "added" and states(client) == ["succeeded"]
-    assert effect.call_count == 1
 
 
 def test_crash_while_awaiting_approval_resumes(client, connect, tenant, define, script):

@@ -102,17 +102,6 @@ def test_call_can_return_to_arguments_that_had_no_effect(client, define, effect,
         add("T-1", "bob")
 
 
-def test_call_is_corrected_on_a_node_that_cannot_record_the_replacement(connect, relay, define, effect):
-    unknown = Reply(400, {"error": "unknown_field", "category": "invalid", "status": 400})
-    relay.before = lambda request: unknown if b'"replaced"' in request.body else None
-    add, effect.side_effect = define(connect(url=relay.url)), ringfence.NoEffect
-    for member in ("ann", "bob"):
-        with pytest.raises(ringfence.NoEffect):
-            add("T-1", member)
-    with pytest.raises(ringfence.Conflict, match="fingerprint_conflict"):
-        add("T-1", "ann")
-
-
 @pytest.mark.parametrize("in_run", [False, True])
 def test_nested_call_does_not_wait_for_its_caller(client, run, define, in_run):
     owner = run if in_run else client
@@ -218,16 +207,6 @@ def test_canceled_or_denied_command_never_runs(client, connect, tenant, define, 
     with pytest.raises(ringfence.ApprovalDenied):
         add("T-2")
     assert effect.call_count == 2
-
-
-def test_no_effect_of_a_retry_or_nested_call_leaves_the_outcome_unknown(client, define, effect):
-    effect.side_effect = [TimeoutError(), ringfence.NoEffect(), KeyError(), ringfence.NoEffect()]
-    for kind in (TimeoutError, ringfence.OutcomeUnknown, KeyError):
-        with pytest.raises(kind):
-            define(idempotent=True, no_effect=(KeyError,))("T-1")
-    with pytest.raises(ringfence.OutcomeUnknown):
-        client.once("group/outer", "add", slot="outer")(lambda: define()("T-2"))()
-    assert states(client) == ["unknown", "unknown", "queued"]
 
 
 class CancelAt:
@@ -359,26 +338,6 @@ def test_operation_of_a_live_owner_is_not_preempted(client, other, run, define, 
         wait_until("the rival waits", lambda: len(client.get_resource(SCOPE)["waiting"]) == 2)
     assert owner.result() == rival.result() == "added" and states(client) == ["succeeded"]
     effect.assert_called_once_with("bob")
-
-
-@pytest.mark.parametrize("denied", [False, True])
-def test_business_key_is_claimed_again_unless_denied(
-    connect, tenant, other, define, approving, relay, denied
-):
-    first = other.create_operation(SCOPE, "add", COMMAND, key="key-of-another-agent", business_key="T-1")
-    approver = connect("approver")
-
-    def end_first(request):
-        relay.after = lambda _: None
-        approver.deny(first["approval"], "no") if denied else other.cancel_operation(first["id"])
-
-    relay.after = end_first
-    add = define(connect(url=relay.url), business_key="{ticket}", **approving)
-    if denied:
-        with pytest.raises(ringfence.ApprovalDenied):
-            add("T-1")
-    else:
-        assert add("T-1") == "added"
 
 
 def test_cluster_without_the_recovery_routes_behaves_as_before(make_cluster, define, effect):

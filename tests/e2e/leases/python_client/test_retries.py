@@ -14,7 +14,9 @@ from harness.gateway import DROP, Reply
 from .senders import LOST, SENDERS
 from .support import SCOPE, Relay
 
-each_library = pytest.mark.parametrize("send", SENDERS.values(), ids=SENDERS)
+# httpx and httpx2 share one blocking flow and one async flow, and test_adapters.py runs all four pairs.
+LIBRARIES = ("httpx", "httpx2-async", "requests")
+each_library = pytest.mark.parametrize("send", [SENDERS[name] for name in LIBRARIES], ids=LIBRARIES)
 
 
 @pytest.fixture
