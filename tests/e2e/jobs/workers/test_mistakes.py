@@ -2,6 +2,7 @@
 
 import re
 from contextlib import suppress
+from itertools import product
 
 import pytest
 from ringfence import AlreadyWritten, LeaseLost, OutcomeUnknown, WriteRejected
@@ -15,8 +16,10 @@ from .sdks import needs
 from .shop import INVALID
 
 
-@pytest.mark.parametrize("retried_card", ["", INVALID])
-@pytest.mark.parametrize("fault", ["later crash", "crash", "lost response"])
+# After a later crash the step is replayed, so it sends no card.
+@pytest.mark.parametrize(
+    ("fault", "retried_card"), [("later crash", ""), *product(["crash", "lost response"], ["", INVALID])]
+)
 @guard_in_ci
 def test_fallback_inside_a_step_pays_once(shop, order, fault, retried_card):
     def pay():

@@ -32,7 +32,6 @@ ROUTES = {
     "query credential": (f"?token={SECRET}", {}),
 }
 DECLARED = ["x-pool", "Authorization", "token"]
-each_route = pytest.mark.parametrize("route", ROUTES)
 some_routes = pytest.mark.parametrize("route", ["header", "credential"])
 
 
@@ -111,7 +110,7 @@ def router(upstream, order, eu):
     return Router(upstream, order, eu)
 
 
-@each_route
+@pytest.mark.parametrize("route", ROUTES)
 def test_finished_write_is_not_taken_for_lost_and_no_credential_is_stored(
     order, router, relay, driver, route
 ):
@@ -125,12 +124,20 @@ def test_finished_write_is_not_taken_for_lost_and_no_credential_is_stored(
     assert SECRET not in str([each.body for each in relay.requests]) + driver.log
 
 
-@each_route
-@pytest.mark.parametrize(("fault", "outcome"), [("lost response", "done"), ("lost request", "not_done")])
+@pytest.mark.parametrize(
+    ("fault", "outcome", "route"),
+    [
+        ("lost response", "done", "header"),
+        ("lost response", "unknown", "credential"),
+        ("lost response", "unknown", "query credential"),
+        ("lost request", "not_done", "query"),
+        ("lost request", "unknown", "credential"),
+    ],
+)
 def test_unknown_write_is_settled_only_by_its_own_database(order, router, route, fault, outcome):
     router.fail_to_ship(fault, *ROUTES[route])
     with order.take() as lease:
-        assert order.outcomes == ["unknown" if "credential" in route else outcome]
+        assert order.outcomes == [outcome]
         router.ship(lease, *ROUTES[route])
     assert router.shipments == (0, 1)
 

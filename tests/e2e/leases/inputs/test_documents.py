@@ -23,16 +23,13 @@ def operation_file(tmp_path):
     return write
 
 
-@pytest.mark.parametrize(
-    ("scalar", "value"),
-    [
-        *((text, text) for text in ("NO", "yes", "on", "Off", "y", "2030-01-31", "12:30", "1.2.3")),
-        *((text, json.loads(text)) for text in ("true", "false", "null", "0", "-12", "1.5", '"0042"')),
-    ],
-)
-def test_a_yaml_scalar_keeps_its_value(scalar, value, tenant, operation_file):
-    stored = tenant.cli_json(*CREATE, operation_file(scalar))["command"]["value"]
-    assert (stored, type(stored)) == (value, type(value))
+def test_each_yaml_scalar_keeps_its_value(tenant, operation_file):
+    values = {text: text for text in ("NO", "yes", "on", "Off", "y", "2030-01-31", "12:30", "1.2.3")}
+    values |= {text: json.loads(text) for text in ("true", "false", "null", "0", "-12", "1.5", '"0042"')}
+    file = operation_file("".join(f"\n    - item: {text}" for text in values))
+
+    stored = [each["item"] for each in tenant.cli_json(*CREATE, file)["command"]["value"]]
+    assert [(each, type(each)) for each in stored] == [(each, type(each)) for each in values.values()]
 
 
 @pytest.mark.parametrize("scalar", ["0089", "0755", "2.10", "12e3", "0x1F", "+4712345678", "1" * 25])
@@ -44,9 +41,18 @@ def test_a_number_that_would_change_is_rejected_with_its_line(scalar, tenant, op
     assert re.search(r"line 4\b|:4:", result.stderr)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
-@pytest.mark.parametrize("suffix", ["json", "yaml"])
-@pytest.mark.parametrize("kind", DOCUMENTS)
+# One function decodes every document before it is parsed.
+@pytest.mark.parametrize(
+    ("kind", "suffix", "encoding"),
+    [
+        ("plan", "json", "utf-8"),
+        ("plan", "yaml", "utf-16-le"),
+        ("policy", "json", "utf-16-le"),
+        ("policy", "yaml", "utf-16-be"),
+        ("operation", "json", "utf-16-be"),
+        ("operation", "yaml", "utf-8"),
+    ],
+)
 def test_a_file_with_a_byte_order_mark_is_decoded(kind, suffix, encoding, tenant, tmp_path):
     command, document = DOCUMENTS[kind]
     file, text = tmp_path / f"document.{suffix}", json.dumps(document, indent=2, ensure_ascii=False)

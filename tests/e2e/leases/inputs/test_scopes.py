@@ -55,11 +55,12 @@ def test_a_partition_name_is_rejected_with_both_readings(tenant):
     assert "table/day:exclusive=2030-01-31" in result.stderr
 
 
-@pytest.mark.parametrize(("name", "resource"), IDS.items())
-def test_the_cli_and_mcp_convert_a_name_to_the_same_id(name, resource, binaries, tenant, mcp):
-    assert binaries.cli("resource", "id", name).stdout.strip() == resource
-    assert resource in mcp.call("resource_id", name=name).values()
-    assert tenant.run.acquire(resource)["state"] == "held"
+def test_the_cli_and_mcp_convert_a_name_to_the_same_id(binaries, tenant, mcp):
+    for name, resource in IDS.items():
+        assert binaries.cli("resource", "id", name).stdout.strip() == resource
+        assert resource in mcp.call("resource_id", name=name).values()
+    for resource in set(IDS.values()):
+        assert tenant.run.acquire(resource)["state"] == "held"
 
 
 @pytest.mark.parametrize(("name", "suggestion"), [*IDS.items(), ("site/lib/**/*.js", "`site/lib/**`")])
