@@ -103,8 +103,8 @@ class Testbed(ExitStack):
 
         port = reserve_port()
         path = f"import sys; sys.path.insert(0, {str(self.directory)!r})"
-        program = f"{path}; import create_tables, uvicorn; uvicorn.run('shop_app:app', port={port})"
-        return self._start_shop("guide", [sys.executable, "-c", program], port)
+        script = f"{path}; import create_tables, uvicorn; uvicorn.run('shop_app:app', port={port})"
+        return self._start_shop("guide", [sys.executable, "-c", script], port)
 
     def _start_axum(self, dsn: str) -> str:
         """Serve the same table with examples/shop."""

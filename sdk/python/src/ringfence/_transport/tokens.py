@@ -20,10 +20,10 @@ async def create_token(session: Session, call: Call) -> Json:
         return token
 
     for _ in range(MAX_LOST_SECRETS):
-        token = (await session.send(replace(call, key=new_key()))).body
-        if token.get("secret"):
-            return token
-        await session.clean_up(Call("DELETE", route("/v1/tokens/{}", token["id"]), headers=call.headers))
+        new: Json = (await session.send(replace(call, key=new_key()))).body
+        if new.get("secret"):
+            return new
+        await session.clean_up(Call("DELETE", route("/v1/tokens/{}", new["id"]), headers=call.headers))
 
     problem = f"the responses with the secrets of {MAX_LOST_SECRETS} new tokens were lost"
     raise Unavailable(f"{problem}; check the connection to the cluster, and create the token again")

@@ -125,8 +125,8 @@ class Operation:
             raise ConfigurationError(
                 "the guard does not see the application that includes this router; call `install(app)`"
             )
-        account = screening.account
-        return account
+        screened: str | None = screening.account
+        return screened
 
     async def _read(self, exchange: Exchange, arguments: Json) -> tuple[Route, Request]:
         # A function can serve several routes, each with its own dependencies.

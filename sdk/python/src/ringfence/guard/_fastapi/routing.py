@@ -23,7 +23,7 @@ def original_of(route: Any) -> Any:
 
 def replace_endpoint(route: APIRoute, endpoint: Callable[..., Any]) -> None:
     """Construct a route again in place, because FastAPI does not expose the included router that has it."""
-    values = {name: getattr(route, name, None) for name in _OPTIONS}
+    values: dict[str, Any] = {name: getattr(route, name, None) for name in _OPTIONS}
     # A subclass may not know the newer options.
     options = {name: value for name, value in values.items() if value is not None or name == "response_model"}
     type(route).__init__(route, route.path, endpoint=endpoint, **options)

@@ -12,7 +12,7 @@ DATABASES = {
         "OPTIONS": _options,
     }
 }
-DATABASES["other"] = DATABASES["default"] | {"TEST": {"NAME": DATABASES["default"]["NAME"] + "_other"}}
+DATABASES["other"] = DATABASES["default"] | {"TEST": {"NAME": f"{DATABASES['default']['NAME']}_other"}}
 DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
 INSTALLED_APPS = ["django.contrib.sessions", "shop"]
 MIDDLEWARE = ["test_router.interleave", "ringfence.guard.django.LookupMiddleware"]
