@@ -135,6 +135,13 @@ impl Write<'_> {
             sent = Sent::NOTHING;
         }
 
+        if let Some((session, response)) = self.session.zip(sent.response.as_ref())
+            && context.call.upstream.guarded
+            && sent.outcome == AttemptOutcome::Failed
+        {
+            session.note_guard_response(context.call, response);
+        }
+
         let status = self.report(&operation, Some(attempt), &sent).await;
         (sent, status)
     }

@@ -121,7 +121,7 @@ impl Write<'_> {
 
         let is_held = result.as_ref().is_err_and(|problem| problem.error == ErrorCode::ApprovalPending);
         let mut response = result.unwrap_or_else(|problem| response::problem(&advise(problem)));
-        if let Some(advice) = session.advice().filter(|_| is_held) {
+        if let Some(advice) = session.advice().filter(|_| is_held).or_else(|| session.rejection()) {
             response::set_text(response.headers_mut(), crate::syntax::exec::ADVICE, &advice);
         }
         if let Some(warning) = session.warning() {

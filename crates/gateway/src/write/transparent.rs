@@ -12,12 +12,12 @@ use crate::{
     check::model_of,
     cluster::{Deliveries, PendingDelivery, rejection},
     request::Call,
-    response::unavailable,
+    response::{Buffered, unavailable},
 };
 use ringfence_client::Error;
 use ringfence_protocol::gateway::ReviewDepth;
 use ringfence_protocol::{
-    Fingerprint, LeaseId, OperationId, OperationState, Problem, Reason, RunId,
+    ErrorCode, Fingerprint, LeaseId, OperationId, OperationState, Problem, Reason, RunId,
     api::{CancelReason, Operation},
     gateway::{
         CheckStatus, GatewayClaim, GatewayStatus, GatewayWait, GatewayWrite, Inspection, PushedCommits,
@@ -54,6 +54,8 @@ struct Progress {
     reviewed: Option<(ReviewDepth, GatewayClaim)>,
     commits: Option<PushedCommits>,
     advice: Option<String>,
+    /// The guard's reason for rejecting the write.
+    rejection: Option<String>,
 }
 
 /// The steps of one client request.
@@ -170,6 +172,26 @@ impl Session {
 
     pub(super) fn advice(&self) -> Option<String> {
         self.progress().advice.clone()
+    }
+
+    /// Keeps a guard's rejection for `exec` to print, because many tools show only the status of an error.
+    pub(super) fn note_guard_response(&self, call: &Call<'_>, response: &Buffered) {
+        let problem = response.decompressed().and_then(|body| serde_json::from_slice::<Problem>(&body).ok());
+        self.progress().rejection = problem.map(|Problem { error, detail, .. }| {
+            let remedy =
+                if error == ErrorCode::OutOfScope { "; under `exec`, pass it with --scope" } else { "" };
+            let detail = detail.replace(char::is_control, " ");
+            format!(
+                "the guard of {} rejected {} {}: {error}: {detail}{remedy}",
+                call.name,
+                call.method,
+                call.path()
+            )
+        });
+    }
+
+    pub(super) fn rejection(&self) -> Option<String> {
+        self.progress().rejection.clone()
     }
 
     pub(super) fn is_abandoned(&self) -> bool {
