@@ -68,7 +68,7 @@ impl World {
     /// The secret of a new token.
     pub(crate) async fn token(&self, by: &str, tenant: &str, role: &str, name: &str) -> String {
         let body = json!({"name": name, "role": role, "tenant": tenant});
-        let made = self.post("/v1/tokens", &body).by(by).send().await.done(201);
+        let made = self.post("/v1/tokens", &body).by(by).send_until_available().await.done(201);
         made["secret"].as_str().unwrap().to_owned()
     }
 
@@ -78,14 +78,19 @@ impl World {
     }
 
     pub(crate) async fn run_with(&self, body: Value) -> TestRun {
-        let run = self.post("/v1/runs", &body).by(&self.orchestrator).send().await.done(201);
+        let run = self.post("/v1/runs", &body).by(&self.orchestrator).send_until_available().await.done(201);
         let text = |field: &str| run[field].as_str().unwrap().to_owned();
         TestRun { id: text("id"), token: text("token") }
     }
 
     /// A lease of the run on one exclusive scope.
     pub(crate) async fn lease(&self, run: &TestRun, scope: &str) -> Value {
-        self.acquire(scope).by(&run.token).send().await.done(201)
+        let request = self.acquire(scope).by(&run.token);
+        if self.nodes.nodes.len() == 1 {
+            return request.send().await.done(201);
+        }
+        // Unlike a second token or run, a second lease would conflict with the first.
+        request.key(ringfence_client::fresh_key().as_str()).send_until_available().await.done(201)
     }
 
     /// The request for a lease on one exclusive scope.
@@ -163,6 +168,12 @@ impl Ask<'_> {
     pub(crate) async fn send(self) -> Reply {
         let mut connection = Connection::open(self.world.address(self.node)).await;
         self.send_over(&mut connection).await
+    }
+
+    /// Sends a request of a test's set-up again while the nodes elect a leader.
+    async fn send_until_available(self) -> Reply {
+        let send = async || Some(self.clone().send().await).filter(|reply| reply.status != 503);
+        eventually("the cluster has a leader", send).await
     }
 
     pub(crate) async fn send_over(self, connection: &mut Connection) -> Reply {
