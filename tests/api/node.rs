@@ -100,12 +100,10 @@ fn config(directory: &Path, id: u64, listeners: &Listeners, members: &[String]) 
          peer.listen = \"{}\"\n\
          cluster.initial = [{}]\n\
          auth.operator_token_file = \"operator.token\"\n\
-         signing.key_files = [\"signing.pem\"]\n{}",
+         signing.key_files = [\"signing.pem\"]\n",
         listeners.api.local_addr().unwrap(),
         peers(listeners),
-        members.join(", "),
-        // These tests expect one leader throughout, also if a busy machine stalls their process for seconds.
-        if members.len() > 2 { "raft.election_ms = 5000\n" } else { "" }
+        members.join(", ")
     );
     fs::write(&file, text).unwrap();
     Config::load(&file).unwrap()

@@ -25,23 +25,23 @@ async fn write_through_one_node_is_immediately_visible_on_another() {
         let name = format!("planner-{round}");
         let body = json!({"name": name, "role": "orchestrator"});
         let make = world.post("/v1/tokens", &body).by(&world.admin);
-        let token = make.send_over(&mut connections[first]).await.done(201);
+        let token = make.send_until_available_over(&mut connections[first]).await.done(201);
         let token = token["secret"].as_str().unwrap();
         let create = world.post("/v1/runs", &json!({"name": name})).by(token);
-        let run = create.send_over(&mut connections[next]).await.done(201);
+        let run = create.send_until_available_over(&mut connections[next]).await.done(201);
         let credential = run["token"].as_str().unwrap();
         // Query the followers first, because a linearizable read on the leader would advance their commit
         // index.
         for node in [next + 1, next + 2, next] {
             let read = world.get("/v1/leases").by(credential);
-            read.send_over(&mut connections[node % 3]).await.done(200);
+            read.send_until_available_over(&mut connections[node % 3]).await.done(200);
         }
-        let acquire = world.acquire(&format!("release/{name}")).by(credential);
-        let acquired = acquire.send_over(&mut connections[first]).await;
+        let acquire = world.acquire(&format!("release/{name}")).by(credential).key(&name);
+        let acquired = acquire.send_until_available_over(&mut connections[first]).await;
         let at = index(acquired.header("ringfence-revision").unwrap());
         let lease = acquired.done(201);
         let show = world.get(&path_of(&lease)).by(credential);
-        let shown = show.send_over(&mut connections[next]).await;
+        let shown = show.send_until_available_over(&mut connections[next]).await;
         assert!(index(shown.header("ringfence-revision").unwrap()) >= at);
         assert_eq!(shown.done(200)["fence"], lease["fence"]);
     }

@@ -170,9 +170,15 @@ impl Ask<'_> {
         self.send_over(&mut connection).await
     }
 
-    /// Sends a request of a test's set-up again while the nodes elect a leader.
     async fn send_until_available(self) -> Reply {
-        let send = async || Some(self.clone().send().await).filter(|reply| reply.status != 503);
+        let mut connection = Connection::open(self.world.address(self.node)).await;
+        self.send_until_available_over(&mut connection).await
+    }
+
+    /// Sends the request again during an election, which a busy machine causes by stalling the test's process.
+    pub(crate) async fn send_until_available_over(self, connection: &mut Connection) -> Reply {
+        let send =
+            async || Some(self.clone().send_over(connection).await).filter(|reply| reply.status != 503);
         eventually("the cluster has a leader", send).await
     }
 
