@@ -21,6 +21,7 @@ from ._common import messages
 from ._common.messages import Response
 from ._common.rejection import Rejection
 from ._database.connection import Connection, open_with_timeout
+from ._django.closed import warn_of_closed_parts
 from ._django.database import Django, connection_of
 from ._django.direct_reads import warn_of_unreadable
 from ._django.etags import arrival_headers, read_value
@@ -340,6 +341,7 @@ def _start() -> None:
 
     warn_of_other_routers()
     warn_of_unreadable(get_resolver())
+    warn_of_closed_parts(get_resolver(), [guard for guard, _ in by_database])
     warn_unless_listed(endpoint for endpoint, _ in found)
     if databases_with_positions(get_resolver()):
         _require_middleware("uses read positions")

@@ -9,6 +9,7 @@ from django.urls import URLResolver, get_resolver
 
 from .._web.screening import SCREENING, Screening, one_per_guard, refuser_among, screeners_among
 from .._web.startup import Endpoint
+from .closed import closed_by
 from .patches import after_authentication, wrap_rest_framework
 from .views import declared_by, is_rest_framework, writes_of
 
@@ -34,8 +35,9 @@ def screen(request: HttpRequest, callback: object) -> None:
         return
 
     method = request.method or ""
+    declared, closed = declared_by(callback, method), closed_by(callback, method)
     screening = Screening(
-        screeners, declared_by(callback, method), method, request.path_info, request.headers
+        screeners, declared, method, request.path_info, request.headers, closed.reason if closed else None
     )
     setattr(request, SCREENING, screening)
     if not is_rest_framework(callback):

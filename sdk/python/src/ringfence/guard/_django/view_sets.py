@@ -18,6 +18,7 @@ from .._protection.etags import TaggedRead, read_of
 from .._protection.naming import Naming
 from .._route.route import WRITE_METHODS, RouteOptions, require_parameters
 from .._web.startup import endpoint_of
+from .closed import CLOSED, Closed
 from .direct_reads import ROWS, Rows, naming_members
 from .etags import read_value
 from .models import resources_in
@@ -47,6 +48,8 @@ class _Url:
         resources = resources_in(using)
         naming = resources.namings.get(self._model._meta.concrete_model) if self._model else None
         self._naming: Naming | None = None if naming and naming.is_part else naming
+        self._parent = naming.collection if naming and naming.is_part else None
+        self.closed: dict[str, Closed] = {}
 
         self._placement = naming and Placement(
             self.view_set.__name__, self._setting("queryset"), resources.sharing(naming), using
@@ -126,6 +129,14 @@ class _Url:
             covers = [f"{collection}/**", *covers]
         return derived | own | {"resource": collection, "covers": covers}
 
+    def close(self, method: str) -> Closed:
+        """Record why a write has no declaration."""
+        cause = "it has no `queryset` of a model with its own resources"
+        if self._parent:
+            cause = f"{self._model._meta.label} is a part of {self._parent}, by `parts` of `protect_models`"
+        self.closed[method] = Closed(self.view_set.__name__, cause, is_part=bool(self._parent))
+        return self.closed[method]
+
     def can_be_direct(self) -> bool:
         """Another format can show less of the resource, and `etag` makes its own declaration."""
         has_suffix = self.view_set.settings.FORMAT_SUFFIX_KWARG in self.params
@@ -204,6 +215,7 @@ class ViewSets:
                 read = TaggedRead(url.row_resource(), query, self._using, is_direct=True, is_for_people=False)
                 read.attach(views["get"])
             url.pattern.callback = url.callback_with(views)
+            vars(url.pattern.callback)[CLOSED] = url.closed
 
     def _writes(
         self, url: _Url, guarded: Callable[..., Callable[[View], View]]
@@ -215,9 +227,10 @@ class ViewSets:
 
             own = {**self._options.get(view_set, {}), **self._options.get((view_set, action), {})}
             if not (declaration := url.declaration(action, own)):
+                closed = url.close(method)
                 problem = (
-                    f"`{action}` of {view_set.__name__} is closed to agents, because it has no `queryset` of "
-                    "a model with its own resources; give it a `resource` in `options`"
+                    f"`{action}` of {view_set.__name__} is closed to agents, because {closed.cause}; "
+                    "give it a `resource` in `options`"
                 )
                 if own:
                     raise ConfigurationError(problem)

@@ -61,7 +61,10 @@ def is_authentication_failure(status: int) -> bool:
 
 
 class Screening:
-    """The decision about one write. `declared` is the route's endpoint if it is guarded."""
+    """The decision about one write.
+
+    `declared` is the route's endpoint if it is guarded. Otherwise, `reason` can explain why it is not.
+    """
 
     def __init__(
         self,
@@ -70,6 +73,7 @@ class Screening:
         method: str,
         path: str,
         headers: Mapping[str, str],
+        reason: str | None = None,
     ) -> None:
         self.guards = [each.guard for each in screeners]
         self.to_ask: list[Endpoint] = []
@@ -78,6 +82,7 @@ class Screening:
         self.rejection: Rejection | None = None
         self._is_declared = declared is not None
         self._route = f"{method} {path}"
+        self._reason = reason or "the service's owner must guard the route or list it in `unguarded`"
 
         if declared:
             # The route refuses by itself. Only `require_screened` needs the account of a grant's sender.
@@ -120,8 +125,7 @@ class Screening:
         log.debug("refusing an agent's write to the undeclared route %r", self._route)
         self.rejection = Rejection(
             "forbidden",
-            f"{self._route} is not guarded, so agents cannot write to it; "
-            "the service's owner must guard the route or list it in `unguarded`",
+            f"{self._route} is not guarded, so agents cannot write to it; {self._reason}",
             field="route",
         )
 

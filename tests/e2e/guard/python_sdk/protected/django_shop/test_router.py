@@ -329,6 +329,46 @@ class Router(SimpleTestCase):
         assert "`create` of Prices is closed" in closed
         assert logged(direct=True) == [closed]
 
+    def test_a_closed_view_set_names_its_cause(self):
+        def detail(url):
+            response = self.write("post", url, {})
+            assert response.status_code == 403
+            return response.json()["detail"]
+
+        assert "shop.Stock is a part of shop/product, by `parts`" in detail("/stock/")
+        assert "a `resource` in `options`" in detail("/stock/")
+        assert "has no `queryset`" in detail("/log/")
+        assert "is not guarded" in detail("/archive/")
+        assert self.client.delete(f"/stock/{self.stock.pk}/").status_code == 204
+
+    def test_start_warns_of_the_view_set_of_a_part_until_its_owner_decides(self):
+        stocks = type("Stocks", (Products,), {"queryset": Stock.objects.all()})
+        router = routers.DefaultRouter()
+        router.register("products", Products)
+        router.register("stock", stocks)
+
+        def urls(**arguments):
+            guard_router(guard, router, **arguments)
+            return override_settings(ROOT_URLCONF=type("Urls", (), {"urlpatterns": router.urls}))
+
+        def warnings(**arguments):
+            with urls(**arguments), mock.patch.object(guard_log, "warning") as warn:
+                start()
+            messages = [call.args[0] % call.args[1:] for call in warn.call_args_list]
+            return [each for each in messages if "`parts`" in each]
+
+        [warning] = warnings()
+        assert "Stocks" in warning and "shop.Stock is a part of shop/product" in warning
+        options = {stocks: {"resource": "shop/product"}}
+        assert warnings(exclude=[stocks]) == warnings(options=options) == []
+
+        url = f"/stock/{self.stock.pk}/"
+        with urls(options=options):
+            position = self.read()
+            self.edit()
+            assert self.conflicts("delete", url, {}, position) == [self.resource]
+            assert self.conflicts("delete", url, {}, self.read()) == []
+
     def test_start_warns_of_a_view_set_that_agents_can_write_but_never_read_directly(self):
         def warning(*others, **arguments):
             router = routers.SimpleRouter()
