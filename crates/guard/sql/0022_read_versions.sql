@@ -122,6 +122,17 @@ BEGIN
     RETURN ringfence.lack_of_read(state->'attempt', written);
 END $$;
 
+CREATE FUNCTION ringfence.describe_change(header text, resources text[]) RETURNS text LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    sent record := ringfence.parse_positions(header);
+    epoch text := ringfence.epoch();
+BEGIN
+    IF EXISTS (SELECT FROM unnest(resources) AS resource WHERE NOT starts_with(coalesce(sent.direct->>resource, sent.general[1]), epoch)) THEN
+        RETURN '%s may have changed, because the database restarted or was replaced';
+    END IF;
+    RETURN '%s changed';
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.lack_of_read(attempt jsonb, written ringfence.written_resource[]) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     disregards boolean := coalesce(attempt->'disregards_independent' = 'true', false);
@@ -140,7 +151,8 @@ BEGIN
         RETURN ringfence.conflict_rejection('precondition_required', result.resources,
             'the write changes %s, but has no `Ringfence-Read-Position` from a read');
     ELSIF result.resources <> '{}' THEN
-        RETURN ringfence.conflict_rejection('stale_version', result.resources, '%s changed after the read on which this write is based');
+        RETURN ringfence.conflict_rejection('stale_version', result.resources,
+            ringfence.describe_change(attempt->>'positions', result.resources) || ' after the read on which this write is based');
     ELSIF attempt->>'approval' IS NULL THEN
         RETURN NULL;
     END IF;
@@ -159,7 +171,8 @@ BEGIN
         RETURN NULL;
     ELSIF result.has_position THEN
         RETURN ringfence.conflict_rejection('stale_version', result.resources,
-            '%s changed after the read on which the approval is based, so the write needs a new approval');
+            ringfence.describe_change(attempt #>> '{approval,read_positions}', result.resources)
+                || ' after the read on which the approval is based, so the write needs a new approval');
     END IF;
     RETURN ringfence.refusal('approval_mismatch', jsonb_build_object('what', 'the version', 'detail',
         'the approval has no read positions; request a new one with the write''s `Ringfence-Read-Position` in `read_positions`, '

@@ -120,6 +120,23 @@ def test_restored_copies_have_their_own_epochs(postgres, cleanup, tmp_path):
     assert len({*epochs, FOREIGN[:20]}) == 6
 
 
+def test_conflict_with_an_earlier_epoch_does_not_claim_a_change(agent, person):
+    agent.execute(SHOP)
+    earlier = position(person)
+    agent.execute(FORGET)
+    present = position(person)
+
+    for positions in ([earlier], [present, earlier], [present, f"product/1={earlier}"]):
+        detail = write(agent, checked(*positions), EDIT)["detail"]
+        assert detail.startswith("product/1 may have changed, because the database restarted")
+
+    person.execute(EDIT)
+    for positions in ([present], [earlier, f"product/1={present}"]):
+        assert write(agent, checked(*positions), EDIT)["detail"].startswith(
+            "product/1 changed after the read"
+        )
+
+
 def test_read_only_transaction_gets_a_foreign_position_until_a_refill(agent, person):
     agent.execute(SHOP)
     person.execute("SET default_transaction_read_only = on")
