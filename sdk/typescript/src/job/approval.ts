@@ -51,7 +51,11 @@ export async function claimFor({ init }: Prepared, response: Response): Promise<
     response,
   )) as Partial<Claim & { error: string }>;
   if (error !== "approval_required" || !resource || !action) return undefined;
-  const version = ONE_VERSION.exec(init.headers.get("If-Match") ?? "")?.[1];
+
+  // Beside `Ringfence-If-Version`, `If-Match` is the application's own ETag. Alone, that header has never
+  // bound an approval, so released steps that read again in each attempt would be asked twice.
+  const etag = ONE_VERSION.exec(init.headers.get("If-Match") ?? "")?.[1];
+  const version = etag && ONE_VERSION.exec(init.headers.get("Ringfence-If-Version") ?? etag)?.[1];
   return { resource, action, command, expected_version: version, further_actions, covers, read_positions };
 }
 

@@ -51,8 +51,8 @@ def ship(order, lease, text="", **options):
     return lease.step("ship", lambda: order.write(lease, "ship", text, **options))
 
 
-def save_note(order, lease, version):
-    url, headers = f"{order.shop.front.url}/notes/{order.name}", {"If-Match": f'"{version}"'}
+def save_note(order, lease, version=None, headers=None):
+    url, headers = f"{order.shop.front.url}/notes/{order.name}", headers or {"If-Match": f'"{version}"'}
     lease.step("save", lambda: lease.send("guard", "PUT", url, {"text": "job"}, headers).status_code)
 
 
@@ -145,6 +145,33 @@ def test_changed_version_needs_a_new_approval(shop, order, inbox, is_rejected_fi
         inbox.approve()
         save_note(order, lease, 2)
     assert order.effects == ["note first", "note edited", "note job"]
+
+
+def test_approval_names_the_guards_version_instead_of_the_applications_etag(shop, order, inbox):
+    shop.insert_note(order.name, "first")
+    headers = {"If-Match": '"own-etag"', "Ringfence-If-Version": "1"}
+    with order.take() as lease:
+        with pytest.raises(ApprovalPending):
+            save_note(order, lease, headers=headers)
+        inbox.approve()
+        save_note(order, lease, headers=headers)
+    assert order.effects == ["note first", "note job"] and len(inbox.requests()) == 1
+
+
+@pytest.mark.matrix
+def test_approval_of_a_write_without_if_match_outlasts_a_version(sdk, shop, order, inbox):
+    """Released programs rely on this: a step that reads again after the approval is not asked twice."""
+    if sdk == "rust":
+        pytest.skip("Rust has always bound the approval to `Ringfence-If-Version`")
+
+    shop.insert_note(order.name, "first")
+    with order.take() as lease:
+        with pytest.raises(ApprovalPending):
+            save_note(order, lease, headers={"Ringfence-If-Version": "1"})
+        inbox.approve()
+        shop.insert_note(order.name, "edited")
+        save_note(order, lease, headers={"Ringfence-If-Version": "2"})
+    assert order.effects == ["note first", "note edited", "note job"] and len(inbox.requests()) == 1
 
 
 @pytest.mark.parametrize("denier", ["person", "rule"])

@@ -33,7 +33,13 @@ def claim_for(request: Any, response: Any) -> Json | None:
     """Return the operation that a guard wants approved, if its response describes one."""
     if field_of(response, "error") != "approval_required" or not field_of(response, "action"):
         return None
+
+    # Beside `Ringfence-If-Version`, `If-Match` is the application's own ETag. Alone, that header has never
+    # bound an approval, so released steps that read again in each attempt would be asked twice.
     version = _ONE_VERSION.fullmatch(str(request.headers.get("If-Match", "")))
+    if version and (guards_own := request.headers.get("Ringfence-If-Version")):
+        version = _ONE_VERSION.fullmatch(str(guards_own))
+
     claim = {name: field_of(response, name) for name in ("resource", "action", "command")}
     further = {name: field_of(response, name) for name in ("further_actions", "covers", "read_positions")}
     return claim | present(expected_version=version[1] if version else None, **further)
