@@ -4,14 +4,16 @@ use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt, copy},
     net::{TcpListener, TcpStream},
+    task::JoinSet,
 };
 
 /// Relays connections to a node, and closes the first one when the node starts to respond.
 async fn lose_first_response(listener: TcpListener, node: String) {
+    let mut connections = JoinSet::new();
     for is_first in (0..).map(|number| number == 0) {
         let (mut from_client, mut to_client) = listener.accept().await.unwrap().0.into_split();
         let (mut from_node, mut to_node) = TcpStream::connect(&node).await.unwrap().into_split();
-        tokio::spawn(async move {
+        connections.spawn(async move {
             let responses = async {
                 if is_first {
                     from_node.read_u8().await.map(u64::from)
@@ -34,7 +36,8 @@ async fn a_token_whose_secret_was_lost_is_replaced_unless_the_caller_has_a_key()
     let create = async |options: &[&str]| {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        tokio::spawn(lose_first_response(listener, cluster.api(leader).replace("http://", "")));
+        let mut relay = JoinSet::new();
+        relay.spawn(lose_first_response(listener, cluster.api(leader).replace("http://", "")));
 
         let mut command = tokio::process::Command::from(ringfence());
         command.args(["--url", &url, "--token", &cluster.operator, "--output", "json"]);

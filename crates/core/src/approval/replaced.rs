@@ -26,7 +26,10 @@ fn cause_of(earlier: &Operation, record: &ApprovalRecord) -> Option<UnusedApprov
         ApprovalState::Superseded if record.moved.is_some() => Some(UnusedApproval::Outdated),
         ApprovalState::Superseded => Some(UnusedApproval::Withdrawn),
         ApprovalState::Expired => Some(UnusedApproval::Expired),
-        _ => None,
+        ApprovalState::Pending
+        | ApprovalState::Approved
+        | ApprovalState::Consumed
+        | ApprovalState::Denied => None,
     }
 }
 

@@ -9,7 +9,7 @@ use ringfence_protocol::{
         AttemptEffect, GatewayBegin, GatewayClaim, GatewayDeliveries, GatewayFreeze, GatewayLock,
         GatewayObservations, GatewayRead, GatewayReport, GatewaySession, GatewayStart, GatewayWrite,
         MAX_COMMITS, MAX_DELIVERIES, MAX_FIELDS, MAX_POSITIONS_BYTES, MAX_UPSTREAM_TEXT_BYTES,
-        MAX_WRITE_RESOURCES, ObjectState, OperationKind, ReadKind,
+        MAX_WRITE_RESOURCES, ObjectState, Observation, OperationKind, ReadKind,
     },
     refusal::Violation,
 };
@@ -145,26 +145,27 @@ impl GatewayRequest {
             Self::Read(_, read) => check_count("sources", read.sources.len(), 0..=MAX_WRITE_RESOURCES),
             Self::Observe(observations) => {
                 check_count("items", observations.items.len(), 0..=MAX_DELIVERIES)?;
-                observations.items.iter().try_for_each(|observation| match &observation.kind {
-                    ReadKind::Positions { header, .. } => check_positions(header),
-                    _ => check_state(&observation.state),
-                })
+                observations.items.iter().try_for_each(check_observation)
             }
-            Self::Report(GatewayReport { read_positions: Some(header), .. })
-                if check_positions(header).is_err() =>
-            {
-                check_positions(header)
-            }
-            Self::Report(GatewayReport { effect: Some(AttemptEffect::Written(written)), .. }) => written
-                .states
-                .iter()
-                .chain(written.probes.iter().map(|it| &it.state))
-                .try_for_each(check_state),
+            Self::Report(report) => check_report(report),
             Self::Join(_, request) => request.allow.as_deref().map_or(Ok(()), check_allow),
-            Self::Report(_) | Self::Freeze(_) | Self::Lock(..) | Self::Accept(..) => Ok(()),
+            Self::Freeze(_) | Self::Lock(..) | Self::Accept(..) => Ok(()),
             Self::Session(_, session) => check_text("new", session.new.as_ref()),
         }
     }
+}
+
+fn check_observation(observation: &Observation) -> Result<(), Refusal> {
+    if let ReadKind::Positions { header, .. } = &observation.kind {
+        check_positions(header)?;
+    }
+    check_state(&observation.state)
+}
+
+fn check_report(report: &GatewayReport) -> Result<(), Refusal> {
+    report.read_positions.as_deref().map_or(Ok(()), check_positions)?;
+    let Some(AttemptEffect::Written(written)) = &report.effect else { return Ok(()) };
+    written.states.iter().chain(written.probes.iter().map(|it| &it.state)).try_for_each(check_state)
 }
 
 fn check_positions(header: &str) -> Result<(), Refusal> {
