@@ -69,7 +69,11 @@ ACCEPTED_0_1_6 = {
     f"*.{name}: Parameter default was changed": "`routing` is `None`, so that `()` can turn probes off."
     for name in ("take", "assigned_task", "assigned")
 }
-ACCEPTED_0_1_7 = {"*Call.__hash__: *removed": "It is inherited from `ToolCall`, and gives the same value."}
+ACCEPTED_0_1_7 = {
+    "*Call.__hash__: *removed": "It is inherited from `ToolCall`, and gives the same value.",
+    "*Routes: removed or changed: etag(*": "Its `resource` can also be null.",
+    "RouteTable: removed or changed: *direct?: string): *": "`direct` can also be true.",
+}
 ACCEPTED = {
     "0.1.1": ACCEPTED_0_1_1 | ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
     "0.1.2": ACCEPTED_0_1_2 | ACCEPTED_0_1_3 | ACCEPTED_0_1_4 | ACCEPTED_0_1_5,
