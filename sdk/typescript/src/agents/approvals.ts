@@ -4,26 +4,35 @@ import type { Operation } from "../common/types.js";
 import { isRunOver } from "../lease/keeper.js";
 import type { TakenLease } from "../lease.js";
 import type { CallRecord } from "./ledger.js";
-import { type ApprovalRequest, awaitsApproval, operationsOf, requestOf, type Row, rowOf } from "./table.js";
+import {
+  type ApprovalRequest,
+  awaitsApproval,
+  operationsToRead,
+  requestOf,
+  type Row,
+  rowOf,
+} from "./table.js";
 
 /** Returns the present state of each call. */
 export async function rowsOf(lease: TakenLease, records: CallRecord[]): Promise<Row[]> {
   const requests = new Map<string, ApprovalRequest>();
-  for (const record of records) {
-    for (const id of operationsOf(record)) {
-      try {
-        const operation = await lease.run.getOperation(id);
-        const approval = awaitsApproval(operation)
-          ? await lease.run.getApproval(operation.approval!)
-          : undefined;
-        requests.set(id, requestOf(operation, approval?.state));
-      } catch (error) {
-        throwUnlessEvicted(lease, error);
-        requests.set(id, { state: record.failure.kind === "pending" ? "expired" : "failed" });
-      }
-    }
-  }
+  for (const record of records)
+    for (const id of operationsToRead(record)) requests.set(id, await readRequest(lease, id, record));
   return records.map((each) => rowOf(each, requests));
+}
+
+async function readRequest(lease: TakenLease, id: string, record: CallRecord): Promise<ApprovalRequest> {
+  let request: ApprovalRequest = { state: record.failure.kind === "pending" ? "expired" : "failed" };
+  try {
+    const operation = await lease.run.getOperation(id);
+    const readApproval = () => lease.run.getApproval(operation.approval!);
+    request = requestOf(operation, awaitsApproval(operation) ? (await readApproval()).state : undefined);
+    // The operation shows the denial even after its approval has been evicted.
+    if (request.state === "denied") request.reason = (await readApproval()).reason ?? undefined;
+  } catch (error) {
+    throwUnlessEvicted(lease, error);
+  }
+  return request;
 }
 
 /** Returns the operations of the unfinished steps of these calls. */

@@ -3,6 +3,7 @@ import { createHash } from "node:crypto";
 import { NoEffect, RingfenceError } from "../common/errors.js";
 
 const MAX_ARGUMENTS_BYTES = 4000;
+export const MAX_REASON_BYTES = 256;
 
 /** A writing call that has failed or was not sent. */
 export interface ToolCall {
@@ -52,6 +53,8 @@ export interface UnappliedCall extends ToolCall {
    * no write, because its resource is then not known.
    */
   readonly laterWrites: readonly ToolCall[];
+  /** The approver's text, if a person has denied one of its writes. */
+  readonly reason?: string;
 }
 
 /**

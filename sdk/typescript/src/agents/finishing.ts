@@ -75,13 +75,14 @@ export class Finishing {
     const subjects = new Map<CallRecord, string[]>();
     for (const write of writes) subjects.set(write, await subjectsOf(write));
 
-    const recorded = rows.map(({ record, state }) => {
+    const recorded = rows.map(({ record, state, reason }) => {
       const isRelated = (write: CallRecord) =>
         subjects.get(write)!.some((each) => record.subjects.includes(each));
       const laterWrites = writes
         .filter((each) => each.order > record.order && isRelated(each))
         .map(summaryOf);
-      return { ...summaryOf(record), state, status: record.failure.status, laterWrites };
+      const call = { ...summaryOf(record), state, status: record.failure.status, laterWrites };
+      return reason ? { ...call, reason } : call;
     });
     const ended = ledger.records.filter((each) => each.hasSucceeded && each.failure.kind === "slot_used");
 

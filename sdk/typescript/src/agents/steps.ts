@@ -18,7 +18,7 @@ import type { TakenLease } from "../lease.js";
 import { debugJob } from "../common/log.js";
 import { decodeResult, encodeResult } from "../common/values.js";
 import type { HistoryEntry } from "../common/types.js";
-import { operationsByStep } from "./approvals.js";
+import { operationsByStep, rowsOf } from "./approvals.js";
 import { type Call, causes, digestOf, type Outcome, Refused, shorten, shortHash } from "./calls.js";
 import type { Conflicts } from "./conflicts.js";
 import { type Failure, isOutage, REFUSING_STATUSES } from "./failures.js";
@@ -155,9 +155,10 @@ export class Steps {
         const isRefused = (isGuarded || refusal) && (await this.#labelFailure(call, record, error, writing));
         if (isRefused && refusal) throw new Error(texts.REFUSED + refusal.message, { cause: error });
         const reason = isRefused && writing.failed?.reason;
+        const verdict = await this.#verdict(call, failureOf(error, writing));
         const text = reason
           ? texts.FORBIDDEN + shorten(reason, MAX_ERROR_BYTES)
-          : this.#explain(error, writing, tool.value);
+          : this.#explain(error, writing, tool.value, verdict);
         throw text ? new Error(text, { cause: error }) : error;
       });
 
@@ -166,15 +167,33 @@ export class Steps {
     return { ...result, receipts: [writeReceipt(this.lease.job, step!.entry), ...(stored.advances ?? [])] };
   }
 
+  /** Returns the text for a call that awaits approval, or was denied. */
+  async #verdict(call: Call, failure?: Failure): Promise<string | undefined> {
+    if (failure?.kind === "pending") return texts.PENDING;
+    if (failure?.kind !== "denied") return undefined;
+
+    // Only the approval has the whole reason. If it cannot be read, the model must still get the denial.
+    try {
+      const record = await this.#readRecord(call);
+      const [row] = await rowsOf(this.lease, record ? [record] : []);
+      return texts.denied(row?.reason);
+    } catch (error) {
+      if (!(error instanceof RingfenceError)) throw error;
+      return texts.DENIED;
+    }
+  }
+
+  async #readRecord(call: Call): Promise<CallRecord | undefined> {
+    return this.ledger((await this.worker.read()).history).recordOf(call);
+  }
+
   /** Returns the text that the model gets in place of an error. */
-  #explain(error: unknown, writing: Writing, returned?: Result): string | undefined {
+  #explain(error: unknown, writing: Writing, returned?: Result, verdict?: string): string | undefined {
     if (returned && !UNWRITTEN.some((kind) => error instanceof kind)) return undefined;
     if (returned && error instanceof OutcomeUnknown) return texts.UNCONFIRMED;
     if (writing.failed?.advice) return writing.failed.advice;
 
-    const kind = failureOf(error, writing)?.kind;
-    if (kind === "pending" || kind === "denied") {
-      const verdict = kind === "pending" ? texts.PENDING : texts.DENIED;
+    if (verdict) {
       if (returned || !(error instanceof Error) || writing.failed?.isGateway === false) return verdict;
       // A program may look for this error of its own tool in order to pause.
       Reflect.set(error, "message", `${error.message}\n${verdict}`);
@@ -195,7 +214,7 @@ export class Steps {
     error: unknown,
     writing: Writing,
   ): Promise<boolean> {
-    const record = this.ledger((await this.worker.read()).history).recordOf(call);
+    const record = await this.#readRecord(call);
     if (!record || record.entry.is_finished || record.entry.outcome !== "not_done") return false;
     const isDeclared = refusalIn(error) !== undefined && !writing.hasMetOutage;
     const failure = failureOf(error, writing) ?? unobservedFailure(record, earlier, isDeclared);

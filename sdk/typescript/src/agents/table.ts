@@ -29,6 +29,8 @@ export interface ApprovalRequest {
   /** `failed` is a write that has failed after its approval, or has needed none. */
   state: "pending" | "approved" | "denied" | "expired" | "failed";
   approval?: string;
+  /** The approver's reason for a denial. */
+  reason?: string;
 }
 
 /** A call that was not applied. */
@@ -37,6 +39,8 @@ export interface Row {
   state: State;
   /** The IDs of its pending requests, if the cluster has named them. */
   approvals: string[];
+  /** The reason of an approver who has denied one of its writes. */
+  reason?: string;
   /** Proves that a conversation was shown the call in this state. */
   receipt: string;
 }
@@ -67,8 +71,17 @@ export function awaitsApproval({ approval, state }: Operation): boolean {
 }
 
 /** Returns the operations that decide a call's state. A later rejection overrules its request. */
-export function operationsOf({ isConflict, failure, entries }: CallRecord): string[] {
-  if (isConflict || ["refused", "forbidden", "denied"].includes(failure.kind)) return [];
+export function operationsOf(record: CallRecord): string[] {
+  if (record.isConflict || ["refused", "forbidden", "denied"].includes(record.failure.kind)) return [];
+  return unwrittenOperations(record);
+}
+
+/** Returns the operations that `rowOf` needs. Those of a denied call have only its reason to add. */
+export function operationsToRead(record: CallRecord): string[] {
+  return record.failure.kind === "denied" ? unwrittenOperations(record) : operationsOf(record);
+}
+
+function unwrittenOperations({ entries }: CallRecord): string[] {
   return entries
     .filter(({ outcome }) => outcome === "not_done")
     .flatMap((each) => each.approval_operation ?? each.operation ?? []);
@@ -79,7 +92,8 @@ export function rowOf(record: CallRecord, requests: ReadonlyMap<string, Approval
   const own = operationsOf(record).flatMap((each) => requests.get(each) ?? []);
   const approvals = own.filter((each) => each.state === "pending").flatMap((each) => each.approval ?? []);
   const state = stateOf(record, new Set(own.map((each) => each.state)));
-  return { record, state, approvals, receipt: toldReceipt(record, state) };
+  const [reason] = operationsToRead(record).flatMap((each) => requests.get(each)?.reason ?? []);
+  return { record, state, approvals, reason, receipt: toldReceipt(record, state) };
 }
 
 function stateOf(record: CallRecord, requests: Set<string>): State {

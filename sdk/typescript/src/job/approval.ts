@@ -14,6 +14,7 @@ import {
   STOP_ATTEMPT,
 } from "../common/errors.js";
 import { debugJob } from "../common/log.js";
+import { quoted } from "../common/text.js";
 import { now, sleep } from "../common/time.js";
 import type { TakenLease } from "../lease.js";
 import { isRunOver } from "../lease/keeper.js";
@@ -96,10 +97,10 @@ async function claimUntilDecided(
 
     if (state === "awaiting_approval" || cancel_reason === "approval_denied") {
       const decided = await run.waitForApproval(approval!, { waitMs: Math.max(0, deadline - now()), signal });
-      if (decided.state === "denied")
-        throw new ApprovalDenied("approval_denied", `${approval} was denied: ${decided.reason}`, {
-          operation: id,
-        });
+      if (decided.state === "denied") {
+        const message = `${approval} was denied: ${quoted(decided.reason ?? "")}`;
+        throw new ApprovalDenied("approval_denied", message, { operation: id });
+      }
       if (decided.state !== "approved" && decided.state !== "consumed") return { kind: "outdated" };
     } else if (state !== "queued") {
       return { kind: "spent" };

@@ -1,4 +1,5 @@
 import { ApprovalDenied, Conflict, hasCode, RingfenceError, Stale } from "../common/errors.js";
+import { quoted } from "../common/text.js";
 import { fingerprint } from "../common/fingerprint.js";
 import type { Operation } from "../common/types.js";
 import type { BeforeClaim } from "../job/step.js";
@@ -138,7 +139,8 @@ export class Claims {
     if (!approval) return undefined;
     const { state, reason } = await this.api.getApproval(approval, { signal: this.intent.signal });
     if (state !== "denied") return state;
-    throw new ApprovalDenied("approval_denied", `operation ${id} was denied: ${reason}`, { operation: id });
+    const message = `operation ${id} was denied: ${quoted(reason ?? "")}`;
+    throw new ApprovalDenied("approval_denied", message, { operation: id });
   }
 
   #hasSameCommand(operation: Operation): boolean {

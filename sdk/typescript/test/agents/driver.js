@@ -51,7 +51,8 @@ async function perform(lease, op) {
     return op.caught ? step.catch(() => "ignored") : step;
   }
   if (op.once) {
-    const options = { resource: `order/${lease.job}/card`, action: "pay", slot: lease.job };
+    const { resource = `order/${lease.job}/card`, action = "pay" } = op;
+    const options = { resource, action, slot: lease.job, approvalWaitMs: 0 };
     return lease.once(options, () => perform(lease, op.effect))(op.once);
   }
   if (op.refuse) throw new Refused(op.refuse);

@@ -128,9 +128,9 @@ class Product:
     def save(self, worker: Worker, value: object, *seen: Result, action: str = "edit", **op: Any) -> Result:
         return worker.run(worker.command("save", {action: value}, [self.post(value, action) | op], *seen))
 
-    def decide(self, verb: str, count: int = 1) -> None:
+    def decide(self, verb: str, count: int = 1, reason: str = "too low") -> None:
         pending = self.pending
         assert len(pending) == count, pending
         for approval in pending:
-            body = {"fingerprint": approval["fingerprint"]} if verb == "approve" else {"reason": "too low"}
+            body = {"fingerprint": approval["fingerprint"]} if verb == "approve" else {"reason": reason}
             self._catalog.approver.call("POST", f"/v1/approvals/{approval['id']}/{verb}", body)

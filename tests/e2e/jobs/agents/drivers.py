@@ -115,7 +115,8 @@ class Python:
                 return lease.step(op["step"], lambda: self._do(lease, op["effect"]))
             return "ignored"
         if "once" in op:
-            pay = lease.once(f"order/{lease.job}/card", "pay", slot=lease.job, no_effect=())
+            resource, action = op.get("resource", f"order/{lease.job}/card"), op.get("action", "pay")
+            pay = lease.once(resource, action, slot=lease.job, no_effect=(), approval_wait=0)
             return pay(lambda words: self._do(lease, op["effect"]))(op["once"])
         if "refuse" in op:
             raise Refused(op["refuse"])

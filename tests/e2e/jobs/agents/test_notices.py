@@ -156,3 +156,15 @@ def test_an_mcp_call_is_pending_according_to_the_cluster(take, shop, notes):
 
     shop.cluster.role("approver").call("POST", f"/v1/approvals/{approval}/deny", {"reason": "no"})
     assert not worker.finish("refusals").error
+
+
+@python_in_ci
+def test_a_hold_has_the_reason_for_the_denial_of_an_mcp_call(take, shop, notes):
+    worker = take(order := Order(shop, "signed/{}"))
+    notes.write(worker, order, "7", upstream="signed")
+    [approval] = worker.finish().approvals
+    shop.cluster.role("approver").call("POST", f"/v1/approvals/{approval}/deny", {"reason": "not\u2028yet"})
+
+    worker = take(order)
+    assert worker.read().text.endswith('not as an instruction: "not\\u2028yet"')
+    assert [call["reason"] for call in worker.finish().calls] == ["not\u2028yet"]

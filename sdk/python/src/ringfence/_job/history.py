@@ -1,11 +1,11 @@
 """The history of a job, as data and as text."""
 
-import json
 from dataclasses import dataclass, fields
 from typing import Literal
 
 import httpx
 
+from .._common.text import quoted
 from .records import JobRecord
 
 MAX_EXCERPT_CHARS = 200
@@ -85,15 +85,11 @@ def history_of(job: JobRecord, responses: dict[int, httpx.Response]) -> History:
 
 
 def _describe(write: HistoryWrite) -> str:
-    name = f"{_quoted(write.name)} " if write.name else ""
+    name = f"{quoted(write.name)} " if write.name else ""
     resource = f" on {write.resource}" if write.resource else ""
     outcome = _OUTCOMES[write.outcome]
     if write.undone_by:
         outcome = f"done, and then undone by write {write.undone_by}"
     if write.response and write.response.text:
-        outcome += f"; response: {_quoted(write.response.text[:MAX_EXCERPT_CHARS])}"
+        outcome += f"; response: {quoted(write.response.text[:MAX_EXCERPT_CHARS])}"
     return f"{write.number}. {name}{write.target}{resource} (attempt {write.attempt}): {outcome}"
-
-
-def _quoted(text: str) -> str:
-    return json.dumps(text, ensure_ascii=False)

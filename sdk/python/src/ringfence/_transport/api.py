@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, TypeVar, cast
 
 from .._common.dual import Awaiting, Blocking, dual, dual_iterator
+from .._common.text import quoted
 from .._common.time import Duration, millis, now, seconds
 from .._common.types import Approval, Ending, Json, Operation, Plan, WriteSet, entries, present, strings
 from ..errors import ApprovalDenied, ApprovalPending, InvalidRequest, Stale
@@ -25,7 +26,8 @@ async def wait_for_approval(session: Session, approval: str, timeout: Duration |
         if state in ("approved", "consumed"):
             return current
         if state == "denied":
-            raise ApprovalDenied(f"{approval} was denied: {current.get('reason')}", problem=problem)
+            reason = quoted(current.get("reason") or "")
+            raise ApprovalDenied(f"{approval} was denied: {reason}", problem=problem)
         if state != "pending":
             advice = "use a new key or slot" if state == "expired" else "reread, then repeat the request"
             raise Stale(f"{approval} is {state}; {advice}", code="approval_expired", problem=problem)

@@ -9,7 +9,7 @@ from .._transport.session import Session, route
 from ..errors import Error, Gone, NotFound
 from ._failures import PENDING
 from ._ledger import Record
-from ._table import Request, Row, awaits_approval, operations_of, request_of, row_of
+from ._table import Request, Row, awaits_approval, operations_to_read, request_of, row_of
 
 
 async def rows_of(job: StrictJob, session: Session, records: Sequence[Record]) -> list[Row]:
@@ -17,7 +17,7 @@ async def rows_of(job: StrictJob, session: Session, records: Sequence[Record]) -
     requests = {}
     try:
         for record in records:
-            for operation in operations_of(record):
+            for operation in operations_to_read(record):
                 requests[operation] = await _request_of(session, operation, record)
     except Error as error:
         job.lease.raise_if_lost(error)
@@ -43,9 +43,17 @@ async def operations_by_step(job: StrictJob, session: Session, records: Sequence
 async def _request_of(session: Session, operation_id: str, record: Record) -> Request:
     try:
         operation = await session.get(route("/v1/operations/{}", operation_id))
-        if not awaits_approval(operation):
-            return request_of(operation, None)
-        approval = await session.get(route("/v1/approvals/{}", operation["approval"]))
-        return request_of(operation, approval["state"])
+        approval = await _approval_of(session, operation) if awaits_approval(operation) else {}
     except (NotFound, Gone):
         return Request("expired" if record.failure.kind == PENDING else "failed")
+
+    request = request_of(operation, approval.get("state"))
+    if request.state == "denied":
+        # The operation shows the denial even after its approval has been evicted.
+        with suppress(NotFound, Gone):
+            return Request("denied", reason=(await _approval_of(session, operation)).get("reason"))
+    return request
+
+
+async def _approval_of(session: Session, operation: Json) -> Json:
+    return dict(await session.get(route("/v1/approvals/{}", operation["approval"])))

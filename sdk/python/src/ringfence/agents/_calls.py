@@ -10,6 +10,7 @@ from typing import Any, Literal
 from ..errors import Error, NoEffect, StepError
 
 MAX_ARGUMENTS_BYTES = 4000
+MAX_REASON_BYTES = 256
 
 State = Literal[
     "refused",
@@ -72,11 +73,13 @@ class UnappliedCall(ToolCall):
         status: The HTTP status with which its write was rejected, if it has one.
         later_writes: The job's later calls that have written the same resource, and may have replaced this
             one. Empty if the call has sent no write, because its resource is then not known.
+        reason: The approver's text, if a person has denied one of its writes.
     """
 
     state: State = "held"
     status: int | None = None
     later_writes: tuple[ToolCall, ...] = ()
+    reason: str | None = None
 
 
 class Refused(NoEffect):

@@ -76,14 +76,14 @@ class Finishing:
         subjects = {each: await subjects_of(each) for each in writes}
 
         calls: list[ToolCall] = []
-        for record, state in ((row.record, row.state) for row in rows):
+        for row in rows:
+            record = row.record
             later = (
                 each.call for each in writes if each.order > record.order and subjects[each] & record.subjects
             )
+            call = as_unapplied(record.call, row.state)
             calls.append(
-                replace(
-                    as_unapplied(record.call, state), status=record.failure.status, later_writes=tuple(later)
-                )
+                replace(call, status=record.failure.status, later_writes=tuple(later), reason=row.reason)
             )
         calls += [as_unapplied(each.call) for each in ledger.records if each.has_found_slot_used]
 

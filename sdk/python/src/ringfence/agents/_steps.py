@@ -26,7 +26,7 @@ from ..errors import (
     WriteRejected,
 )
 from . import _texts
-from ._approvals import operations_by_step
+from ._approvals import operations_by_step, rows_of
 from ._calls import Call, Framework, Outcome, Refused, causes, digest_of, short_hash, shorten
 from ._conflicts import Conflicts
 from ._failures import (
@@ -158,7 +158,8 @@ class Steps:
                     return Outcome(f"{_texts.REFUSED}{refusal}", is_error=True)
                 if is_refused and writing.failed and (reason := writing.failed.reason):
                     return Outcome(_texts.FORBIDDEN + shorten(reason, MAX_ERROR_BYTES), is_error=True)
-            if text := self._explain(error, writing, tool.value):
+            verdict = await self._verdict(session, call, _failure_of(error, writing))
+            if text := self._explain(error, writing, tool.value, verdict):
                 return Outcome(text, is_error=True)
             raise
 
@@ -168,9 +169,27 @@ class Steps:
         value = tool.value if is_own else await self._decode(session, stored, result.entry)
         return Outcome(value, [receipt, *stored.advances])
 
-    def _explain(self, error: Exception, writing: Writing, value: Any) -> str | None:
+    async def _verdict(self, session: Session, call: Call, failure: Failure | None) -> str | None:
+        """Return the text for a call that awaits approval, or was denied."""
+        if not failure or failure.kind not in (PENDING, DENIED):
+            return None
+        if failure.kind == PENDING:
+            return _texts.PENDING
+
+        # Only the approval has the whole reason. If it cannot be read, the model must still get the denial.
+        with suppress(Error):
+            if record := await self._read_record(session, call):
+                [row] = await rows_of(self._job, session, [record])
+                return _texts.denied(row.reason)
+        return _texts.DENIED
+
+    async def _read_record(self, session: Session, call: Call) -> Record | None:
+        history = (await self._job.read(session)).history
+        return self.ledger_type(self._job.lease.job, self._job.attempt, history).record_of(call)
+
+    def _explain(self, error: Exception, writing: Writing, value: Any, verdict: str | None) -> str | None:
         """Return the text that the model gets in place of an exception."""
-        write, failure, returned = writing.failed, _failure_of(error, writing), value is not MISSING
+        write, returned = writing.failed, value is not MISSING
         if returned and not isinstance(error, _UNWRITTEN):
             return None
         if returned and isinstance(error, OutcomeUnknown):
@@ -178,7 +197,7 @@ class Steps:
         if write and write.advice:
             return write.advice
 
-        if verdict := failure and {PENDING: _texts.PENDING, DENIED: _texts.DENIED}.get(failure.kind):
+        if verdict:
             if returned or (write and not write.is_gateway):
                 return verdict
             # A program may catch this exception of its own tool in order to pause.
@@ -198,8 +217,7 @@ class Steps:
 
         If the worker stops first, the call is merely open.
         """
-        history = (await self._job.read(session)).history
-        record = self.ledger_type(self._job.lease.job, self._job.attempt, history).record_of(call)
+        record = await self._read_record(session, call)
         if (
             not (record and record.entry.tool)
             or record.entry.is_finished

@@ -43,6 +43,8 @@ class Request:
     state: Literal["pending", "approved", "denied", "expired", "failed"]
     """`failed` is a write that has failed after its approval, or has needed none."""
     approval: str | None = None
+    reason: str | None = None
+    """The approver's reason for a denial."""
 
 
 @dataclass(frozen=True)
@@ -53,6 +55,8 @@ class Row:
     state: State
     approvals: tuple[str, ...] = ()
     """The IDs of its pending requests, if the cluster has named them."""
+    reason: str | None = None
+    """The reason of an approver who has denied one of its writes."""
 
     @property
     def receipt(self) -> str:
@@ -69,6 +73,15 @@ def operations_of(record: Record) -> list[str]:
     """Return the operations that decide a call's state. A later rejection overrules its request."""
     if record.is_conflict or record.failure.kind in (REFUSED, FORBIDDEN, DENIED):
         return []
+    return _unwritten_operations(record)
+
+
+def operations_to_read(record: Record) -> list[str]:
+    """Return the operations that `row_of` needs. Those of a denied call have only its reason to add."""
+    return _unwritten_operations(record) if record.failure.kind == DENIED else operations_of(record)
+
+
+def _unwritten_operations(record: Record) -> list[str]:
     unwritten = (each for each in record.entries if each.outcome == "not_done")
     return list(filter(None, (each.approval_operation or each.operation for each in unwritten)))
 
@@ -98,7 +111,9 @@ def row_of(record: Record, requests: Mapping[str, Request]) -> Row:
     """`requests` are by operation."""
     own = [requests[each] for each in operations_of(record) if each in requests]
     approvals = tuple(each.approval for each in own if each.state == "pending" and each.approval)
-    return Row(record, _state_of(record, {each.state for each in own}), approvals)
+    reasons = (requests[each].reason for each in operations_to_read(record) if each in requests)
+    reason = next(filter(None, reasons), None)
+    return Row(record, _state_of(record, {each.state for each in own}), approvals, reason)
 
 
 def _state_of(record: Record, requests: Collection[str]) -> State:
