@@ -12,6 +12,7 @@ import { hasRole } from "../lib/session.js";
 import { html, useLayoutEffect, useRef, useState } from "../lib/ui.js";
 import { DecisionButtons, DecisionDialog, NextRequest, Outcome } from "./decision.js";
 import { ApprovalDetails, approvalTitle } from "./details.js";
+import { useExtent } from "./operation.js";
 import { pendingSignal } from "./pending.js";
 
 /**
@@ -22,6 +23,7 @@ import { pendingSignal } from "./pending.js";
 export function ApprovalCard({ id, entry, list, next, takesFocus, onOpen, onClosed }) {
   const own = useApi(`/v1/approvals/${id}`, {}, { signal: pendingSignal });
   const approval = own.data ?? entry?.item;
+  const extent = useExtent(approval);
   const isPending = approval?.state === "pending" && !entry?.gone;
   const state = isPending || approval?.state !== "pending" ? approval?.state : "closed";
   // A deferred effect would not run if the approver moved on before the next frame.
@@ -54,7 +56,7 @@ export function ApprovalCard({ id, entry, list, next, takesFocus, onOpen, onClos
   return html`<article class=${isPending ? "card approval" : "card approval gone"} aria-labelledby=${id}>
       <div class="card-header">
         <div class="row">
-          <h2 id=${id} tabindex="-1" ref=${heading}><a href=${urls.approval(id)}><${Text} value=${approvalTitle(approval)} /></a></h2>
+          <h2 id=${id} class="prose" tabindex="-1" ref=${heading}><a href=${urls.approval(id)}><${Text} ordered value=${approvalTitle(approval, extent)} /></a></h2>
           ${gatewayCall(approval.command) && html`<${Badge}>Gateway call<//>`}
           <${ForcedBadge} call=${gatewayCall(approval.command)} />
         </div>
@@ -66,17 +68,17 @@ export function ApprovalCard({ id, entry, list, next, takesFocus, onOpen, onClos
           }
         </div>
       </div>
-      <div class="card-body"><${ApprovalDetails} approval=${approval} /></div>
+      <div class="card-body"><${ApprovalDetails} approval=${approval} extent=${extent} /></div>
       <div class="card-footer">
         ${
           !isPending
             ? html`<p role="status"><${Outcome} approval=${approval} /></p>
               ${next && html`<${NextRequest} href=${next} takesFocus=${hasChosen && !decision} />`}`
             : hasRole("approver")
-              ? html`<${DecisionButtons} approval=${approval} disabled=${list.stale || own.stale} onChoose=${choose} />`
+              ? html`<${DecisionButtons} approval=${approval} extent=${extent} disabled=${list.stale || own.stale} onChoose=${choose} />`
               : html`<p class="muted">Waiting for an approver.</p>`
         }
       </div>
     </article>
-    ${decision && html`<${DecisionDialog} decision=${decision} isPending=${isPending} onDecided=${onClosed} onClose=${() => setDecision(null)} />`}`;
+    ${decision && html`<${DecisionDialog} decision=${decision} extent=${extent} isPending=${isPending} onDecided=${onClosed} onClose=${() => setDecision(null)} />`}`;
 }

@@ -67,8 +67,11 @@ const showRequest = (operation) => html`<li key=${operation.id}>
   </div>
 </li>`;
 
-/** @param {{approval: any}} props */
-export function Conflicts({ approval }) {
+/**
+ * Returns the conflicts for a definition list, or `null` if there are none.
+ * @param {any} approval
+ */
+export function useConflicts(approval) {
   const holders = useRivalHolders(approval);
   const { data, error } = useApi(
     approval.resource ? "/v1/operations" : null,
@@ -82,5 +85,5 @@ export function Conflicts({ approval }) {
   if (items.length > 0) return html`<${ShortList} items=${items} noun="conflicts" class="stack tight" />`;
   if (error) return html`<strong>Could not be loaded</strong>`;
   const isLoading = !holders || (approval.resource && !data);
-  return html`<span class="muted">${isLoading ? "Loading…" : "Nothing else competes for this resource"}</span>`;
+  return isLoading ? html`<span class="muted">Loading…</span>` : null;
 }

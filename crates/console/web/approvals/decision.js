@@ -6,27 +6,33 @@ import { ResourceLink } from "../components/links.js";
 import { NextLink } from "../components/split-list.js";
 import { Text } from "../components/text.js";
 import { gatewayCall } from "../gateway/call.js";
-import { GatewayEffect, GatewayRequest, RawCommand } from "../gateway/request.js";
+import { GatewayEffect, GatewayRequest, GatewayWarnings, RawCommand } from "../gateway/request.js";
 import { write } from "../lib/api.js";
 import { hasRole } from "../lib/session.js";
 import { html } from "../lib/ui.js";
-import { Command } from "../operations/command.js";
+import { Command, hasCommand } from "../operations/command.js";
+import { furtherActions, furtherResources } from "../operations/resources.js";
+import { Changes } from "../summary/changes.js";
 import { AllowanceDialog, offerOf } from "./allowance.js";
-import { isAdmission, requestingRun } from "./details.js";
-import { useFurtherResources } from "./resources.js";
+import { requestingRun } from "./facts.js";
+import { isAdmission } from "./operation.js";
+
+/** @import { Extent } from "./operation.js" */
 
 /**
  * `approval` is the copy that was displayed at the click. No refresh replaces it.
  * @typedef {{verb: "approve" | "deny" | "allow", approval: any}} Decision
  */
 
-/** @param {{approval: any, disabled: boolean, onChoose: (decision: Decision) => void}} props */
-export function DecisionButtons({ approval, disabled, onChoose }) {
+/** @param {{approval: any, extent: Extent, disabled: boolean, onChoose: (decision: Decision) => void}} props */
+export function DecisionButtons({ approval, extent, disabled, onChoose }) {
   if (!hasRole("approver")) return null;
+
+  const cannotApprove = disabled || extent.status !== "complete";
   return html`<div class="actions decision">
     <${ActionButton} tone="danger" disabled=${disabled} onClick=${() => onChoose({ verb: "deny", approval })}>Deny<//>
-    ${offerOf(approval) && html`<${ActionButton} disabled=${disabled} onClick=${() => onChoose({ verb: "allow", approval })}>Allow several<//>`}
-    <${ActionButton} tone="primary" disabled=${disabled} onClick=${() => onChoose({ verb: "approve", approval })}>
+    ${offerOf(approval) && html`<${ActionButton} disabled=${cannotApprove} onClick=${() => onChoose({ verb: "allow", approval })}>Allow several<//>`}
+    <${ActionButton} tone="primary" disabled=${cannotApprove} onClick=${() => onChoose({ verb: "approve", approval })}>
       ${isAdmission(approval) ? "Admit" : "Approve"}
     <//>
   </div>`;
@@ -56,28 +62,39 @@ export function Outcome({ approval }) {
   }
 }
 
-/** @param {{approval: any, further: unknown[], inFull: boolean}} props */
-function Subject({ approval, further, inFull }) {
-  const { command, steps, fingerprint } = approval;
-  const effect = approval.effect ?? `${approval.action} ${approval.resource}`;
-  const run = ["Run", requestingRun(approval)];
+/** @param {{approval: any, extent: Extent, inFull: boolean}} props */
+function Subject({ approval, extent: { operation, summary }, inFull }) {
+  const { command, steps, fingerprint, resource } = approval;
   const call = gatewayCall(command);
+  const effect = approval.effect ?? `${approval.action} ${resource}`;
+  const run = ["Run", requestingRun(approval)];
+  const changes =
+    summary &&
+    html`<p class="effect prose"><${Text} ordered value=${summary.title} /></p>
+      ${inFull && html`<${Changes} summary=${summary} resource=${resource} />`}`;
+
   if (call) {
-    return html`<${GatewayEffect} call=${call} effect=${effect} />
-      <${DefinitionList} items=${[run, ["Resource", html`<${ResourceLink} resource=${approval.resource} />`], ...further]} />
+    const resources = [
+      ["Resource", html`<${ResourceLink} resource=${resource} />`],
+      ...furtherResources(operation),
+    ];
+    return html`${changes}
+      <${summary ? GatewayWarnings : GatewayEffect} call=${call} effect=${effect} />
+      <${DefinitionList} items=${[run, ...resources, furtherActions(operation)]} />
       ${inFull && html`<${GatewayRequest} call=${call} />`}
       <${RawCommand} call=${call} fingerprint=${fingerprint} />`;
   }
-  return html`<p class="effect"><${Text} value=${effect} /></p>
-    <${DefinitionList} items=${[run, ["Fingerprint", html`<span class="mono">${fingerprint}</span>`]]} />
-    ${inFull && html`<${Command} command=${command} steps=${steps} />`}`;
+  return html`${changes || html`<p class="effect"><${Text} value=${effect} /></p>`}
+    <${DefinitionList} items=${[run, furtherActions(operation), ["Fingerprint", html`<span class="mono">${fingerprint}</span>`]]} />
+    ${inFull && hasCommand(approval) && html`<${Command} command=${command} steps=${steps} />`}`;
 }
 
 /**
  * `onDecided` receives the new state from the response, even if the request is no longer open.
- * @param {{decision: Decision, isPending: boolean, onDecided?: (state: string) => void, onClose: () => void}} props
+ * @param {{decision: Decision, extent: Extent, isPending: boolean, onDecided?: (state: string) => void,
+ *   onClose: () => void}} props
  */
-export function DecisionDialog({ decision: { verb, approval }, isPending, onDecided, onClose }) {
+export function DecisionDialog({ decision: { verb, approval }, extent, isPending, onDecided, onClose }) {
   const subject = isAdmission(approval) ? "run" : "operation";
   const accept = isAdmission(approval) ? "Admit" : "Approve";
   /** @param {object} body */
@@ -85,10 +102,9 @@ export function DecisionDialog({ decision: { verb, approval }, isPending, onDeci
     const decided = await write("POST", `/v1/approvals/${approval.id}/${verb}`, body);
     onDecided?.(decided.state);
   }
-  const further = useFurtherResources(approval);
-  const isIncomplete = verb !== "deny" && !further.isComplete;
+  const isIncomplete = verb !== "deny" && extent.status !== "complete";
   const blocked = isPending
-    ? isIncomplete && "You can approve this request once all of its resources are shown."
+    ? isIncomplete && "You can approve this request once all of its changes and resources are shown."
     : "This approval is no longer pending.";
   if (verb === "allow")
     return html`<${AllowanceDialog} approval=${approval} blocked=${blocked} onClose=${onClose} />`;
@@ -111,6 +127,6 @@ export function DecisionDialog({ decision: { verb, approval }, isPending, onDeci
         };
   return html`<${ConfirmDialog} ...${options} onClose=${onClose} blocked=${blocked}>
     ${verb === "approve" && approval.reversible === false && html`<p class="irreversible">This action cannot be undone.</p>`}
-    <${Subject} approval=${approval} further=${further.items} inFull=${verb === "approve"} />
+    <${Subject} approval=${approval} extent=${extent} inFull=${verb === "approve"} />
   <//>`;
 }

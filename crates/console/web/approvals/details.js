@@ -1,125 +1,94 @@
 // Everything that an approver reviews.
 
-import { Badge } from "../components/badge.js";
 import { DefinitionList } from "../components/layout.js";
-import { ResourceLink, RunLink } from "../components/links.js";
+import { Notice } from "../components/states.js";
 import { Text } from "../components/text.js";
-import { Time } from "../components/time.js";
 import { gatewayCall } from "../gateway/call.js";
-import { GatewayEffect, GatewayRequest, RawCommand } from "../gateway/request.js";
+import { GatewayEffect, GatewayRequest, GatewayWarnings, RawCommand } from "../gateway/request.js";
+import { urls } from "../lib/router.js";
 import { html } from "../lib/ui.js";
-import { Command } from "../operations/command.js";
-import { furtherActions } from "../operations/resources.js";
+import { Command, hasCommand } from "../operations/command.js";
+import { Changes, MalformedSummary } from "../summary/changes.js";
 import { AllowanceTerms } from "./allowance.js";
-import { Conflicts } from "./conflicts.js";
-import { useFurtherResources } from "./resources.js";
+import { Facts, requestingRun } from "./facts.js";
+import { isAdmission } from "./operation.js";
+
+/** @import { Extent } from "./operation.js" */
+/** @typedef {{approval: any, extent: Extent}} Props */
 
 /**
- * An agent can name any action `admit`, but only the cluster can give an operation the ID of its run.
  * @param {any} approval
+ * @param {Extent} [extent]
  */
-export const isAdmission = (approval) =>
-  approval.action === "admit" &&
-  approval.operation_id?.split("_")[1] === approval.requested_by_run?.split("_")[1];
-
-/** @param {any} approval */
-export function approvalTitle(approval) {
+export function approvalTitle(approval, extent) {
   if (approval.allowance) return "Allowance for a run";
-  return isAdmission(approval) ? "Admit a run" : `${approval.action} ${approval.resource}`;
+  if (isAdmission(approval)) return "Admit a run";
+  return extent?.summary?.title ?? `${approval.action} ${approval.resource}`;
 }
 
-/** @param {{value: boolean | null}} props */
-function Reversibility({ value }) {
-  if (value == null) return html`<span class="muted">Not stated by the policy</span>`;
-  return html`<${Badge} tone=${value ? "success" : "danger"}>${value ? "Reversible" : "Irreversible"}<//>`;
-}
-
-/** @param {{writes: any[]}} props */
-const LastWrites = ({ writes }) => html`<ul class="plain-list stack tight">
-  ${writes.map(
-    (write) => html`<li key=${write.resource}>
-    <${Text} mono value=${write.resource} /> is at version <${Text} mono value=${write.version} />
-    <div class="small muted">
-      Written <${Time} value=${write.at} />${write.run && html` by <${RunLink} id=${write.run} />`}
-      ${write.changed_fields.length > 0 && html`; changed <${Text} value=${write.changed_fields.join(", ")} />`}
-    </div>
-  </li>`,
-  )}
-</ul>`;
-
-/**
- * @param {any} approval
- * @param {ReturnType<typeof useFurtherResources>} further
- * @returns {[string, import("../lib/ui.js").Children][]}
- */
-function facts(approval, further) {
-  const { command, expected_version: version, last_writes: writes } = approval;
-  if (isAdmission(approval)) {
-    return [
-      [
-        "May lease",
-        command?.allow
-          ? html`<${Text} mono value=${command.allow.join(", ") || "nothing"} />`
-          : html`<${Badge} tone="warning">Any resource<//>`,
-      ],
-      ["If denied", "The run is revoked"],
-    ];
+/** @param {Props} props */
+function ExtentNotice({ approval, extent: { status, operation } }) {
+  if (status === "failed" && approval.state === "pending") {
+    return html`<${Notice} tone="warning">
+      <strong>The changes and further resources of this request could not be loaded.</strong> You can approve it
+      once they are shown.
+    <//>`;
   }
-  return [
-    ["Resource", html`<${ResourceLink} resource=${approval.resource} />`],
-    ...further.items,
-    ["Action", html`<${Text} mono value=${approval.action} />`],
-    furtherActions(further.operation),
-    ["Reversibility", html`<${Reversibility} value=${approval.reversible} />`],
-    [
-      "Expected version",
-      version == null ? html`<span class="muted">None</span>` : html`<${Text} mono value=${version} />`,
-    ],
-    ["Last write", writes.length > 0 && html`<${LastWrites} writes=${writes} />`],
-    ["Conflicts", html`<${Conflicts} approval=${approval} />`],
-  ];
+  if (status !== "replaced" || !operation.approval) return null;
+  return html`<${Notice}>
+    A <a href=${urls.approval(operation.approval)}>newer approval</a> has replaced this one.
+  <//>`;
 }
-
-/**
- * The request keeps the run's name after the run is evicted.
- * @param {any} approval
- */
-export const requestingRun = ({ requested_by_run: run, command }) =>
-  run && html`<${RunLink} id=${run} name=${gatewayCall(command)?.view?.run_name} />`;
 
 /** @param {{approval: any}} props */
-function Facts({ approval }) {
-  const further = useFurtherResources(approval);
-  return html`<${DefinitionList} items=${[
-    ["Run", !gatewayCall(approval.command) && requestingRun(approval)],
-    ["Requested by", html`<${Text} value=${approval.requested_by} />`],
-    ["Requested at", html`<${Time} value=${approval.requested_at} />`],
-    ...facts(approval, further),
-  ]} />`;
-}
-
-/** @param {{approval: any, call: import("../gateway/call.js").Call}} props */
-const GatewayApproval = ({ approval, call }) => html`<div class="stack">
-  <${DefinitionList} items=${[["Run", requestingRun(approval)]]} />
-  <${GatewayEffect} call=${call} effect=${approval.effect} />
-  <div class="review"><${GatewayRequest} call=${call} /><${Facts} approval=${approval} /></div>
-  <${RawCommand} call=${call} fingerprint=${approval.fingerprint} />
+const ExactCommand = ({ approval: { command, steps, fingerprint } }) => html`<div>
+  ${
+    hasCommand({ command, steps }) &&
+    html`<p class="label">Exact command</p><${Command} command=${command} steps=${steps} />`
+  }
+  <p class="hint fingerprint">Fingerprint <span class="mono">${fingerprint}</span></p>
 </div>`;
 
-/** @param {{approval: any}} props */
-export function ApprovalDetails({ approval }) {
-  if (approval.allowance) return html`<${AllowanceTerms} ...${approval.allowance} />`;
+/** @param {Props} props */
+function SummarizedApproval({ approval, extent }) {
   const call = gatewayCall(approval.command);
-  if (call) return html`<${GatewayApproval} approval=${approval} call=${call} />`;
-  return html`<div class="stack">
-    ${approval.effect && html`<p class="effect"><span class="label">Effect</span><${Text} value=${approval.effect} /></p>`}
-    <div class="review">
-      <${Facts} approval=${approval} />
-      <div>
-        <p class="label">Exact command</p>
-        <${Command} command=${approval.command} steps=${approval.steps} />
-        <p class="hint fingerprint">Fingerprint <span class="mono">${approval.fingerprint}</span></p>
+  const request = call
+    ? html`<div class="stack">
+        <${GatewayRequest} call=${call} /><${RawCommand} call=${call} fingerprint=${approval.fingerprint} />
+      </div>`
+    : html`<${ExactCommand} approval=${approval} />`;
+
+  return html`${call && html`<${GatewayWarnings} call=${call} />`}
+    <div class="review summarized">
+      <${Changes} summary=${extent.summary} resource=${approval.resource} />
+      <${Facts} approval=${approval} extent=${extent} />
+      ${request}
+    </div>`;
+}
+
+/** @param {Props} props */
+function PlainApproval({ approval, extent }) {
+  const call = gatewayCall(approval.command);
+  if (call) {
+    return html`<${DefinitionList} items=${[["Run", requestingRun(approval)]]} />
+      <${GatewayEffect} call=${call} effect=${approval.effect} />
+      <div class="review">
+        <${GatewayRequest} call=${call} /><${Facts} approval=${approval} extent=${extent} withoutRun />
       </div>
-    </div>
+      <${RawCommand} call=${call} fingerprint=${approval.fingerprint} />`;
+  }
+  return html`${approval.effect && html`<p class="effect"><span class="label">Effect</span><${Text} value=${approval.effect} /></p>`}
+    <div class="review"><${Facts} approval=${approval} extent=${extent} /><${ExactCommand} approval=${approval} /></div>`;
+}
+
+/** @param {Props} props */
+export function ApprovalDetails({ approval, extent }) {
+  if (approval.allowance) return html`<${AllowanceTerms} ...${approval.allowance} />`;
+
+  const { summary, operation } = extent;
+  return html`<div class="stack">
+    <${ExtentNotice} approval=${approval} extent=${extent} />
+    ${!summary && operation.summary != null && html`<${MalformedSummary} value=${operation.summary} />`}
+    <${summary ? SummarizedApproval : PlainApproval} approval=${approval} extent=${extent} />
   </div>`;
 }

@@ -10,7 +10,7 @@ import { ForcedBadge } from "../gateway/diff.js";
 import { shortId } from "../lib/format.js";
 import { abridge } from "../lib/text.js";
 import { html } from "../lib/ui.js";
-import { isAdmission } from "./details.js";
+import { isAdmission } from "./operation.js";
 import { effectOf, hasWarning } from "./pending.js";
 
 /** @typedef {{q: string, action: string, warnings: string}} Filters */

@@ -1,7 +1,8 @@
 // What the inbox and the search know about a pending request without opening it.
 
 import { gatewayCall } from "../gateway/call.js";
-import { approvalTitle, isAdmission } from "./details.js";
+import { approvalTitle } from "./details.js";
+import { isAdmission } from "./operation.js";
 
 /** The number of pending requests that are loaded at once. The API has no filters for them. */
 export const PAGE_SIZE = 500;

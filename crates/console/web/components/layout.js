@@ -8,15 +8,16 @@ import { Text } from "./text.js";
 
 /**
  * The page's heading, which also names the tab. The children are its actions.
+ * With `isSentence`, the title quotes values, which must not reorder the words around them.
  * @param {{title: string, description?: Children, badge?: Children, parent?: {href: string, label: string},
- *   children?: Children}} props
+ *   isSentence?: boolean, children?: Children}} props
  */
-export function PageHeader({ title, description, badge, parent, children }) {
+export function PageHeader({ title, description, badge, parent, isSentence = false, children }) {
   useTitle(title);
   return html`<header class="page-header">
     <div>
       ${parent && html`<a class="parent-link" href=${parent.href}>${parent.label}</a>`}
-      <div class="page-title"><h1><${Text} value=${title} /></h1>${badge}</div>
+      <div class="page-title"><h1 class=${isSentence ? "prose" : undefined}><${Text} ordered=${isSentence} value=${title} /></h1>${badge}</div>
       ${description && html`<p class="muted">${description}</p>`}
     </div>
     ${children && html`<div class="actions">${children}</div>`}

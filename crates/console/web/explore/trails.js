@@ -1,5 +1,6 @@
 // Assigns audit records to the operation or key that they belong to.
 
+import { groupBy } from "../lib/group.js";
 import { RECEIPT, writeOutcome } from "./records.js";
 
 /** @import { AuditRecord } from "./types.js" */
@@ -39,23 +40,6 @@ const keyOf = ({ resource, key_hash }) => key_hash && `${resource} ${key_hash}`;
 export function commandsOf(trail) {
   const named = [subjectOf(trail), ...trail.records.filter(isApplied)];
   return [...new Set(named.flatMap((record) => (record && commandOf(record)) || []))];
-}
-
-/**
- * Groups items by key, in order of first appearance.
- * @template T
- * @param {T[]} items
- * @param {(item: T) => string} groupOf
- * @returns {T[][]}
- */
-export function groupBy(items, groupOf) {
-  const groups = new Map();
-  for (const item of items) {
-    const key = groupOf(item);
-    if (!groups.has(key)) groups.set(key, []);
-    groups.get(key).push(item);
-  }
-  return [...groups.values()];
 }
 
 /**

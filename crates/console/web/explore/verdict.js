@@ -1,6 +1,7 @@
 // Counts how often a command was executed, from audit records.
 
 import { plural } from "../lib/format.js";
+import { groupBy } from "../lib/group.js";
 import { describeRestore } from "../lib/restore.js";
 import {
   RECEIPT,
@@ -10,7 +11,7 @@ import {
   writeIdentity,
   writeOutcome,
 } from "./records.js";
-import { commandsOf, groupBy, identicalTo, isApplied, isClaim, subjectOf } from "./trails.js";
+import { commandsOf, identicalTo, isApplied, isClaim, subjectOf } from "./trails.js";
 
 /** @import { Trail } from "./trails.js" */
 /** @import { AuditRecord } from "./types.js" */

@@ -34,7 +34,6 @@ const MARKER = "$gateway";
  * @property {unknown} command The stored command.
  * @property {boolean} isRedacted Whether the viewer's role may not read the request.
  * @property {boolean} isLegacy Whether a gateway that records no view claimed the operation.
- * @property {boolean} hasFurtherResources Whether the request names more resources than the operation's own.
  * @property {string} [request] The method and path at the gateway.
  * @property {Pair[]} headers
  * @property {View} [view] Absent if the operation needed no approval.
@@ -56,7 +55,6 @@ export function gatewayCall(command) {
     command,
     isRedacted: marker === null,
     isLegacy: recorded === undefined,
-    hasFurtherResources: marker?.objects_sha256 !== undefined,
     request: marker?.request,
     headers: recorded?.view?.headers ?? Object.entries(marker?.headers ?? {}),
     view: recorded?.view,

@@ -41,6 +41,12 @@ const Warnings = ({ view: { warnings = [], missing = [] } }) => html`
   <//>`
   }`;
 
+/** @param {{call: Call, needsApproval?: boolean}} props */
+export const GatewayWarnings = ({ call, needsApproval = true }) =>
+  html`<div class="stack tight prose warnings">
+  ${call.view ? html`<${Warnings} view=${call.view} />` : html`<${Unrecorded} call=${call} needsApproval=${needsApproval} />`}
+</div>`;
+
 /**
  * The effect and the warnings. `effect` stands in if the gateway recorded no summary.
  * @param {{call: Call, effect?: string | null, needsApproval?: boolean}} props
@@ -49,7 +55,7 @@ export function GatewayEffect({ call, effect, needsApproval = true }) {
   const summary = call.view?.summary ?? effect;
   return html`<div class="stack tight prose">
     ${summary && html`<p class="effect"><span class="label">Effect</span><${Text} ordered value=${summary} /></p>`}
-    ${call.view ? html`<${Warnings} view=${call.view} />` : html`<${Unrecorded} call=${call} needsApproval=${needsApproval} />`}
+    <${GatewayWarnings} call=${call} needsApproval=${needsApproval} />
   </div>`;
 }
 

@@ -41,12 +41,29 @@ export function unappliedCalls({ state, attempts, history }) {
   );
 }
 
+/**
+ * Returns whether the worker has reported the unapplied calls. For other jobs, only the history has them.
+ * @param {Job} job
+ */
+export const hasReportedCalls = (job) => Boolean(job.unapplied_count || job.unapplied_calls?.length);
+
+/** @param {Job} job */
+function countUnapplied(job) {
+  if (job.state !== "finished") return 0;
+  return hasReportedCalls(job) ? (job.unapplied_count ?? 0) : unappliedCalls(job).length;
+}
+
 /** @param {{job: Job}} props */
 export function JobBadges({ job }) {
   const cause = job.attention?.cause ?? (job.idle_attempts ? "no_progress" : undefined);
-  const unapplied = job.state === "finished" ? unappliedCalls(job).length : 0;
+  const unapplied = countUnapplied(job);
   const problem = cause === "expired" ? "half done" : cause && humanize(cause).toLowerCase();
-  return html`<${StateBadge} state=${job.is_paused ? "paused" : job.state} />${" "}
+  const state =
+    unapplied > 0
+      ? html`<${Badge} tone="warning">Finished<//>`
+      : html`<${StateBadge} state=${job.is_paused ? "paused" : job.state} />`;
+
+  return html`${state}${" "}
     ${job.is_ready && html`<${Badge} tone="info">Ready<//>${" "}`}
     ${unapplied > 0 && html`<${Badge} tone="warning">${formatCount(unapplied)} not applied<//>`}
     ${problem && html`<${Badge} tone="danger">Stuck: ${problem}<//>`}`;

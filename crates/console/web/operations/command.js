@@ -17,6 +17,12 @@ const Step = ({ step, number }) => html`<li class="stack tight">
   <${JsonView} value=${step.compensation.command} />
 </li>`;
 
+/**
+ * A write such as a deletion has no command.
+ * @param {{command: unknown, steps: any[]}} write
+ */
+export const hasCommand = ({ command, steps }) => command != null || steps.length > 0;
+
 /** @param {{command: unknown, steps: any[]}} props */
 export function Command({ command, steps }) {
   if (steps.length > 0) {

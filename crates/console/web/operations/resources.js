@@ -7,7 +7,7 @@ import { html } from "../lib/ui.js";
 /** @param {string[] | undefined} resources */
 const links = (resources) =>
   resources &&
-  html`<ul class="plain-list">
+  html`<ul class="plain-list resource-list">
     ${resources.map((resource) => html`<li key=${resource}><${ResourceLink} resource=${resource} /></li>`)}
   </ul>`;
 

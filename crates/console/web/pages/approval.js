@@ -2,6 +2,7 @@
 
 import { DecisionButtons, DecisionDialog, NextRequest, Outcome } from "../approvals/decision.js";
 import { ApprovalDetails, approvalTitle } from "../approvals/details.js";
+import { useExtent } from "../approvals/operation.js";
 import { pendingSignal } from "../approvals/pending.js";
 import { StateBadge } from "../components/badge.js";
 import { PageHeader } from "../components/layout.js";
@@ -29,6 +30,7 @@ export function ApprovalPage({ id }) {
   const [decision, setDecision] = useState(
     /** @type {import("../approvals/decision.js").Decision | null} */ (null),
   );
+  const extent = useExtent(query.data);
   const isPending = query.data?.state === "pending";
   const [hasChosen, setChosen] = useState(false);
   const oldest = useApi(
@@ -41,14 +43,14 @@ export function ApprovalPage({ id }) {
     setChosen(true);
     setDecision(chosen);
   }
-  return html`<${PageHeader} title=${query.data ? approvalTitle(query.data) : "Approval"} parent=${{ href: urls.inbox(), label: "Inbox" }}
+  return html`<${PageHeader} isSentence title=${query.data ? approvalTitle(query.data, extent) : "Approval"} parent=${{ href: urls.inbox(), label: "Inbox" }}
       badge=${query.data && !query.stale && html`<${StateBadge} state=${query.data.state} />`}
       description=${html`<span class="mono">${id}</span>`} />
     <${Loaded} query=${query}>${(/** @type {any} */ approval) => html`
       ${!isPending && html`<${Notice} tone=${TONES[approval.state]} role="status"><${Outcome} approval=${approval} /><//>`}
       ${approval.state === "expired" && html`<${RestoreNotice} createdAt=${approval.requested_at} />`}
       <div class="card">
-        <div class="card-body"><${ApprovalDetails} approval=${approval} /></div>
+        <div class="card-body"><${ApprovalDetails} approval=${approval} extent=${extent} /></div>
         <div class="card-footer">
           <p class="muted">
             ${
@@ -60,12 +62,12 @@ export function ApprovalPage({ id }) {
           ${
             isPending &&
             (hasRole("approver")
-              ? html`<${DecisionButtons} approval=${approval} disabled=${query.stale} onChoose=${choose} />`
+              ? html`<${DecisionButtons} approval=${approval} extent=${extent} disabled=${query.stale} onChoose=${choose} />`
               : html`<p class="muted">To decide, ask for the <strong>approver</strong> role.</p>`)
           }
           ${oldest && html`<${NextRequest} href=${urls.inbox({ open: oldest.id })} takesFocus=${!decision} />`}
         </div>
       </div>
     `}<//>
-    ${decision && html`<${DecisionDialog} decision=${decision} isPending=${isPending} onClose=${() => setDecision(null)} />`}`;
+    ${decision && html`<${DecisionDialog} decision=${decision} extent=${extent} isPending=${isPending} onClose=${() => setDecision(null)} />`}`;
 }

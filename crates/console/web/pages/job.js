@@ -10,7 +10,8 @@ import { Time } from "../components/time.js";
 import { AwaitedApprovals } from "../jobs/approvals.js";
 import { History, UnappliedCalls } from "../jobs/history.js";
 import { ResolveStepDialog } from "../jobs/resolve.js";
-import { IdleNotice, JobBadges, StoppedNotice, StuckStepNotice } from "../jobs/status.js";
+import { hasReportedCalls, IdleNotice, JobBadges, StoppedNotice, StuckStepNotice } from "../jobs/status.js";
+import { ReportedCalls } from "../jobs/unapplied.js";
 import { useApi } from "../lib/poll.js";
 import { urls } from "../lib/router.js";
 import { html, useRef, useState } from "../lib/ui.js";
@@ -96,7 +97,7 @@ export function JobPage({ id }) {
       <${StoppedNotice} job=${job} />
       <${HistoryNotice} job=${job} />
       <${AwaitedApprovals} job=${job} />
-      <${UnappliedCalls} job=${job} />
+      <${hasReportedCalls(job) ? ReportedCalls : UnappliedCalls} job=${job} />
       <${Details} job=${job} />
       ${!job.continued_by && html`<${Attempts} attempts=${job.attempts} />`}
       ${!job.continued_by && job.strict && html`<${History} entries=${job.history} onResolve=${onResolve} />`}

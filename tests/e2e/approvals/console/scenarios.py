@@ -51,6 +51,11 @@ def definition(scope: Page | Locator, label: str) -> Locator:
     return scope.locator(f"dt:text-is('{label}') + dd")
 
 
+def changed_rows(scope: Page | Locator, caption: str) -> Locator:
+    """Return the groups of equally changed rows in a summary's table."""
+    return scope.get_by_role("table", name=caption, exact=True).locator("tbody")
+
+
 def request_rows(page: Page) -> Locator:
     return page.get_by_role("region", name="Requests").get_by_role("listitem").get_by_role("link")
 

@@ -129,8 +129,13 @@ def test_a_job_shows_what_it_waits_for_and_what_it_has_not_applied(tenant, open_
     page = open_console(f"/ui/jobs/{job}", "approver")
     requests = page.get_by_role("region", name="Waits for").get_by_role("listitem")
     expect(requests).to_have_text([f"deploy {RELEASE} Pending"])
+    # A request can outlast the retention of its attempt's run.
+    page.route(
+        f"**/v1/runs/{worker.id}", lambda route: route.fulfill(status=404, json={"error": "not_found"})
+    )
     expect(page.locator("#content .notice")).to_contain_text(["last 3 attempts", "waits for an approver"])
     requests.get_by_role("link").click()
+    expect(definition(page, "Job")).to_have_text("roll-out")
     expect(definition(page, "Further actions")).to_have_text("restart")
     expect(definition(page, "Also covers")).to_have_text(f"{RELEASE}/**")
 
@@ -146,6 +151,37 @@ def test_a_job_shows_what_it_waits_for_and_what_it_has_not_applied(tenant, open_
     navigate(page, f"/ui/jobs/{job}")
     expect(page.locator(".page-title .badge")).to_have_text(["Finished", "1 not applied"])
     expect(rows(page, "Tool calls that were not applied")).to_contain_text(["Call of refund"])
+
+
+def test_a_finished_job_lists_the_calls_that_it_has_left_undone(tenant, open_console):
+    denied = {"tool": "refund", "arguments": HOSTILE, "state": "denied", "reason": HOSTILE}
+    unknown = {"tool": "notify", "arguments": "{}", "state": "newer_state"}
+    replaced = {
+        "tool": "set_price",
+        "arguments": '{"cents": 9}',
+        "state": "conflict",
+        "is_written_later": True,
+    }
+    for name, report in (
+        ("replaced", {"unapplied_calls": [replaced]}),
+        ("undone", {"unapplied_calls": [denied, unknown, replaced], "unapplied_count": 120}),
+    ):
+        Worker(tenant, assign(tenant, name)).release("finish", **report)
+
+    page = open_console("/ui/jobs", "approver")
+    states = rows(page, "Jobs").locator('[data-label="State"]')
+    expect(states).to_have_text(["Finished 120 not applied", "Finished"])
+    expect(states.first.locator(".success")).to_have_count(0)
+    expect(states.last.locator(".success")).to_have_count(1)
+
+    page.get_by_role("link", name="undone").click()
+    undone = rows(page, "Tool calls that were not applied")
+    expect(undone).to_contain_text([f"A person denied it. Reason: {HOSTILE_SHOWN}", "newer_state"])
+    expect(undone).to_have_count(2)
+    expect(page.get_by_text("The first 2 of 120")).to_be_visible()
+    expect(rows(page, "Calls whose resource the job wrote later")).to_contain_text(["set_price"])
+    expect(page.locator("#content img")).to_have_count(0)
+    check_appearance(page, "job-undone")
 
 
 @pytest.mark.matrix
