@@ -88,8 +88,8 @@ def test_guide_on_the_sample_store(tmp_path, up, run, pages):
 
 
 def test_git_preset_guide(tmp_path, up, run):
-    page, host = "guides/gateway.md", "https://git.example.com"
-    add, start, commands, *_ = blocks(page, "sh")
+    page, host = "guides/gateway-presets.md", "https://git.example.com"
+    add, start, commands = blocks(page, "sh")
 
     with closing(HttpBackend(tmp_path / "server")) as server:
         server.root.mkdir()

@@ -47,8 +47,7 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
         assert shell.wait(120) == 0, shell.stderr
         return shell.stdout
 
-    # The part about presets is in test_exec.py, and tests/e2e/jobs/together drafts the guarded service.
-    api, check, up, *commands, init, _, with_a_lease = guide("sh")[3:]
+    api, check, up, *commands, init, with_a_lease = guide("sh")
     transparent, explicit = guide("toml")
     cleanup.callback(start(api).kill)
     wait_until("the API listens", lambda: HTTP.get(f"http://127.0.0.1:{ports['3000']}").status_code == 401)
@@ -59,7 +58,7 @@ def test_guide(tmp_path, binaries, spawn, cleanup):
     wait_until("the gateway listens", lambda: "listening" in cluster.stdout or not cluster.running)
     assert cluster.running, cluster.stderr
     output += run("".join(commands) + with_a_lease + CONTROLS)
-    expected = "".join(guide("text")[1:]) + CONTROLS_OUTPUT
+    expected = "".join(guide("text")) + CONTROLS_OUTPUT
     assert re.fullmatch(r"\S+".join(map(re.escape, expected.split("…"))), output), output
     assert cluster.stop() == 0
 

@@ -55,8 +55,9 @@ def test_guide(tmp_path, binaries, spawn):
         assert shell.wait(120) == 0, shell.stderr
         return shell.stdout
 
-    draft, up, survey = blocks(PAGE, "sh")
-    table, approval, secrets = blocks(PAGE, "toml")
+    draft, up = blocks(PAGE, "sh")
+    [survey] = blocks("reference/mcp.md", "sh")
+    table, secrets = blocks(PAGE, "toml")
     [rejection] = blocks(PAGE, "text")
     install, draft = draft.split("\n", 1)
     modules, package = REPOSITORY / "target/tools/mcp/node_modules", install.split()[-1].rsplit("@", 1)
@@ -79,7 +80,7 @@ def test_guide(tmp_path, binaries, spawn):
     assert cluster.stop() == 0
 
     digest = tomllib.loads(config)["upstreams"]["notes"]["tools"]["write_file"]["digest"]
-    config = config.replace("[upstreams.notes]\n", f"[upstreams.notes]\n{approval}{secrets}")
+    config = config.replace("[upstreams.notes]\n", f"[upstreams.notes]\n{secrets}")
     file.write_text(config.replace(digest, f"sha256:{'0' * 64}"))
     (tmp_path / "api.token").write_text("Xq7-notes-9fK2mW4z")
     assert f'digest = "{digest}"' in run(f"{survey.strip()} || true")

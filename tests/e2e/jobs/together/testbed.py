@@ -139,8 +139,8 @@ class Testbed(ExitStack):
             self.targets[f"{name}_upstream"] = Target(url, front, backs[name], name)
 
     def draft(self, name: str, url: str) -> subprocess.CompletedProcess[str]:
-        """Run the command from the gateway guide."""
-        [line] = [block for block in blocks("guides/gateway.md", "sh") if "--guarded" in block]
+        """Run the command from the guide to a guarded upstream."""
+        [line] = blocks("guides/gateway-guarded.md", "sh")
         line = line.replace("--name shop", f"--name {name}").replace("http://127.0.0.1:8080", url)
         command = [str(self.cluster.binaries.ringfence), *line.partition(">")[0].split()[1:]]
         return subprocess.run(
