@@ -651,3 +651,27 @@ tests:
             exp_annotations:
               summary: Jobs have expired half done, or cannot continue without a person.
               runbook_url: docs/operating/runbook.md#ringfencejobsstuck
+
+  - name: RingfenceJobsReady fires once for a job that stays ready, and not for a stream of jobs that are soon taken
+    interval: 1m
+    input_series:
+      - series: ringfence_job_ready_oldest_seconds{job="ringfence",instance="a",cluster="lost"}
+        values: 30+60x7 0 0
+      - series: ringfence_job_ready_oldest_seconds{job="ringfence",instance="b",cluster="lost"}
+        values: 30+60x7 0 0
+      - series: ringfence_job_ready_oldest_seconds{job="ringfence",instance="c",cluster="busy"}
+        values: 15 75 135 195 255 15 75 135 15 15
+    alert_rule_test:
+      - alertname: RingfenceJobsReady
+        eval_time: 4m
+        exp_alerts: []
+      - alertname: RingfenceJobsReady
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: lost}
+            exp_annotations:
+              summary: A job has been ready to continue for 5 minutes, and no worker has taken it.
+              runbook_url: docs/operating/runbook.md#ringfencejobsready
+      - alertname: RingfenceJobsReady
+        eval_time: 9m
+        exp_alerts: []

@@ -334,6 +334,16 @@ groups:
           summary: Jobs have expired half done, or cannot continue without a person.
           runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencejobsstuck'
 
+      # By default, an unused approval expires after ten minutes. This leaves half of that time to react.
+      - alert: RingfenceJobsReady
+        expr: max by (cluster, namespace) (ringfence_job_ready_oldest_seconds{job="ringfence"}) > 240
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A job has been ready to continue for 5 minutes, and no worker has taken it.
+          runbook_url: '{{ or $externalLabels.ringfence_docs "docs" }}/operating/runbook.md#ringfencejobsready'
+
       - alert: RingfenceApprovalExpiring
         expr: |
           min by (cluster, namespace) (
