@@ -59,6 +59,7 @@ impl Plan {
             (Workload::Cycle, 256),
             (Workload::CycleOfNewLease, 64),
             (Workload::RenewTogether { live }, 64),
+            (Workload::RenewTogetherUnsigned { live }, 64),
         ];
         let place = |(work, clients), placement| Load { work, clients, placement };
         let both = |load| [place(load, Placement::Leader), place(load, Placement::Spread)];
@@ -86,7 +87,7 @@ impl Plan {
             .chain(summary::network_loads(Placement::Far))
             .chain([summary::REMOTE_WRITES])
             .collect();
-        Self { loads, rounds: 3, passes: 5, window: Duration::from_secs(1), kills: 3, ..Self::empty() }
+        Self { loads, rounds: 3, passes: 4, window: Duration::from_secs(1), kills: 3, ..Self::empty() }
     }
 
     /// Selects the given loads, each measured for `window` in every round.

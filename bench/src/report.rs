@@ -145,8 +145,12 @@ fn title(work: Workload) -> (String, &'static str) {
         ),
         Workload::RenewTogether { live } => (
             format!("Batch renewals of {live} live leases"),
-            "One request renews all leases of a client. Throughput counts leases; latency is per \
-             request.",
+            "Each client renews all of its leases at once. Throughput counts renewed leases, and latency is per \
+             batch.",
+        ),
+        Workload::RenewTogetherUnsigned { live } => (
+            format!("Unsigned batch renewals of {live} live leases"),
+            "As for batch renewals, without new grants.",
         ),
     }
 }
@@ -372,7 +376,8 @@ fn ratios(results: &Results) -> String {
     let loads = [
         ("Handoffs", Workload::HandOff, 32),
         ("Lease cycles", Workload::Cycle, 64),
-        ("Signed renewals", Workload::Renew { live }, 64),
+        ("Single renewals", Workload::Renew { live }, 64),
+        ("Batch renewals", Workload::RenewTogether { live }, 64),
         ("Unsigned renewals", Workload::RenewUnsigned { live }, 64),
         ("Owner reads", Workload::Owner, 64),
     ];

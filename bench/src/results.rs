@@ -87,11 +87,12 @@ impl FromStr for Load {
             "renew" => Workload::Renew { live: 1_000 },
             "renew-unsigned" => Workload::RenewUnsigned { live: 1_000 },
             "renew-together" => Workload::RenewTogether { live: 1_000 },
+            "renew-together-unsigned" => Workload::RenewTogetherUnsigned { live: 1_000 },
             "verify" => Workload::Verify,
             "operation" => Workload::Operation,
             _ => bail!(
                 "unknown workload; use `cycle`, `hand-off`, `owner`, `renew`, `renew-unsigned`, `renew-together`, \
-                 `write`, `verify` or `operation`"
+                 `renew-together-unsigned`, `write`, `verify` or `operation`"
             ),
         };
         let Ok(placement) = clap::ValueEnum::from_str(placement, false) else {

@@ -7,12 +7,13 @@ use crate::{
 use std::fmt::{self, Write};
 
 /// The main loads, with their numbers of spread clients.
-pub(crate) const LOADS: [(&str, Workload, usize); 5] = [
+pub(crate) const LOADS: [(&str, Workload, usize); 6] = [
     ("Lease cycles", Workload::Cycle, 64),
     ("Lease cycles", Workload::Cycle, 256),
     ("Handoffs", Workload::HandOff, 32),
     ("Linearizable reads", Workload::Owner, 64),
     ("Single renewals", Workload::Renew { live: 1_000 }, 64),
+    ("Leases renewed in batches", Workload::RenewTogether { live: 1_000 }, 64),
 ];
 
 /// Writes to a cluster that spans continents.

@@ -18,7 +18,8 @@ use std::{fs, path::Path, process::Command, time::Duration};
 
 /// Report name.
 pub(crate) const ETCD: &str = "etcd";
-const PROGRAM: &str = "/usr/bin/etcd";
+/// The program that `bench/peers` provides, because the system's own may be older than 3.5.
+const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/peers/etcd");
 /// Request timeout during failover. A leaderless node holds a request for 7 s even if an election completes
 /// after 1 s, so the client retries earlier.
 const FAILOVER_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
@@ -31,6 +32,7 @@ pub(super) struct Etcd {
 
 impl Etcd {
     pub(super) async fn start(directory: &Path, delay: Duration) -> Result<Self> {
+        let version = version(Path::new(PROGRAM), "--version")?;
         let directory = directory.join("etcd");
         fs::create_dir(&directory)?;
         let ports = (1..=3).map(|_| Ok((free_port()?, free_port()?))).collect::<Result<Vec<_>>>()?;
@@ -50,7 +52,7 @@ impl Etcd {
             servers.push(Server::start(command, directory.join(format!("{name}.log")))?);
         }
         let cluster = Cluster::settle(servers, urls, |urls| Box::pin(leader(urls))).await?;
-        Ok(Self { version: version(Path::new(PROGRAM), "--version")?, cluster })
+        Ok(Self { version, cluster })
     }
 
     async fn client(&self, work: Workload, resources: Vec<String>, node: usize) -> Result<Box<dyn Client>> {
@@ -67,7 +69,10 @@ impl Etcd {
         let job = match work {
             Workload::Cycle | Workload::Failover => Job::Cycle { keys: keys(), next: 0, session },
             Workload::CycleOfNewLease => Job::CycleOfNewLease { key },
-            Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
+            Workload::RenewUnsigned { .. }
+            | Workload::RenewTogetherUnsigned { .. }
+            | Workload::Verify
+            | Workload::Operation => {
                 bail!("unsupported workload")
             }
             Workload::Write => Job::Write { key, session, exists: false },
@@ -76,13 +81,11 @@ impl Etcd {
                 api.put(key.clone(), "owner", Some(PutOptions::new().with_lease(session))).await?;
                 Job::Owner { key }
             }
-            Workload::Renew { .. } | Workload::RenewTogether { .. } => {
-                let mut leases = Vec::new();
-                for _ in &resources {
-                    let lease = grant(&mut api, LONG_TTL).await?;
-                    leases.push(api.lease_keep_alive(lease).await?);
-                }
-                Job::Renew { leases, next: 0 }
+            Workload::Renew { .. } => {
+                Job::Renew { leases: grant_all(&mut api, resources.len()).await?, next: 0 }
+            }
+            Workload::RenewTogether { .. } => {
+                Job::RenewTogether { leases: grant_all(&mut api, resources.len()).await? }
             }
         };
         Ok(Box::new(Session { api, job }))
@@ -104,6 +107,31 @@ async fn leader(urls: &[String]) -> Result<usize> {
 
 async fn grant(api: &mut Api, ttl: Duration) -> Result<i64> {
     Ok(api.lease_grant(i64::try_from(ttl.as_secs())?, None).await?.id())
+}
+
+/// A lease's stream of keep-alive requests and responses.
+type KeepAlive = (LeaseKeeper, LeaseKeepAliveStream);
+
+async fn grant_all(api: &mut Api, count: usize) -> Result<Vec<KeepAlive>> {
+    let mut leases = Vec::new();
+    for _ in 0..count {
+        let lease = grant(api, LONG_TTL).await?;
+        leases.push(api.lease_keep_alive(lease).await?);
+    }
+    Ok(leases)
+}
+
+/// Sends a keep-alive for each lease before it waits for any response, because etcd has no batch request.
+async fn renew(leases: &mut [KeepAlive]) -> Result<()> {
+    for (keeper, _) in &mut *leases {
+        keeper.keep_alive().await?;
+    }
+
+    for (_, responses) in leases {
+        let response = responses.message().await?.context("the keep-alive stream closed")?;
+        ensure!(response.ttl() > 0, "a lease ended unexpectedly");
+    }
+    Ok(())
 }
 
 impl System for Etcd {
@@ -128,10 +156,13 @@ impl System for Etcd {
             Workload::Renew { .. } => {
                 Some("`LeaseKeepAlive`, one lease per request, handled in the leader's memory")
             }
+            Workload::RenewTogether { .. } => Some(
+                "no batch request exists, so the client sends a `LeaseKeepAlive` for each lease, then waits for all responses",
+            ),
             Workload::Failover => {
                 Some("the client connects to all nodes and retries with a timeout of 0.5 s")
             }
-            Workload::RenewTogether { .. }
+            Workload::RenewTogetherUnsigned { .. }
             | Workload::RenewUnsigned { .. }
             | Workload::Verify
             | Workload::Operation => None,
@@ -204,7 +235,8 @@ enum Job {
     HandOff { key: Vec<u8>, session: i64 },
     Write { key: Vec<u8>, session: i64, exists: bool },
     Owner { key: Vec<u8> },
-    Renew { leases: Vec<(LeaseKeeper, LeaseKeepAliveStream)>, next: usize },
+    Renew { leases: Vec<KeepAlive>, next: usize },
+    RenewTogether { leases: Vec<KeepAlive> },
 }
 
 impl Session {
@@ -237,11 +269,12 @@ impl Session {
                 ensure!(api.get(key.clone(), None).await?.count() == 1, "a key is unexpectedly missing");
             }
             Job::Renew { leases, next } => {
-                let (keeper, responses) = &mut leases[*next];
-                keeper.keep_alive().await?;
-                let response = responses.message().await?.context("the keep-alive stream closed")?;
-                ensure!(response.ttl() > 0, "a lease ended unexpectedly");
+                renew(std::slice::from_mut(&mut leases[*next])).await?;
                 *next = (*next + 1) % leases.len();
+            }
+            Job::RenewTogether { leases } => {
+                renew(leases).await?;
+                return Ok(u32::try_from(leases.len())?);
             }
         }
         Ok(1)
@@ -260,7 +293,7 @@ async fn create(api: &mut Api, key: &[u8], lease: i64) -> Result<()> {
 impl Client for Session {
     fn clean_up(&mut self) -> Pending<'_, ()> {
         Box::pin(async {
-            if let Job::Renew { leases, .. } = &self.job {
+            if let Job::Renew { leases, .. } | Job::RenewTogether { leases } = &self.job {
                 for lease in leases.iter().map(|(keeper, _)| keeper.id()).collect::<Vec<_>>() {
                     self.api.lease_revoke(lease).await?;
                 }

@@ -56,8 +56,10 @@ pub(crate) enum Workload {
     Renew { live: usize },
     /// Like [`Renew`](Self::Renew), without a new grant.
     RenewUnsigned { live: usize },
-    /// Renews all of the client's leases in one request.
+    /// Renews all of the client's leases at once, as the SDKs do. A step counts once for each lease.
     RenewTogether { live: usize },
+    /// Like [`RenewTogether`](Self::RenewTogether), without new grants.
+    RenewTogetherUnsigned { live: usize },
     /// Has the cluster verify a grant, as a target without the guard does for each write.
     Verify,
     /// Claims, starts and completes an operation under a lease.
@@ -83,7 +85,10 @@ impl Workload {
             | Self::Operation => {
                 vec![own(nth)]
             }
-            Self::Renew { live } | Self::RenewUnsigned { live } | Self::RenewTogether { live } => {
+            Self::Renew { live }
+            | Self::RenewUnsigned { live }
+            | Self::RenewTogether { live }
+            | Self::RenewTogetherUnsigned { live } => {
                 (live * nth / clients..live * (nth + 1) / clients).map(own).collect()
             }
             Self::Failover => (nth * FAILOVER_RESOURCES..(nth + 1) * FAILOVER_RESOURCES).map(own).collect(),

@@ -90,7 +90,10 @@ impl Postgres {
             | Workload::Write
             | Workload::HandOff
             | Workload::Failover => {}
-            Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
+            Workload::RenewUnsigned { .. }
+            | Workload::RenewTogetherUnsigned { .. }
+            | Workload::Verify
+            | Workload::Operation => {
                 bail!("unsupported workload")
             }
             Workload::Owner => drop(session.acquire(LONG_TTL).await?),
@@ -172,6 +175,7 @@ impl System for Postgres {
             | Workload::Write
             | Workload::Failover
             | Workload::RenewUnsigned { .. }
+            | Workload::RenewTogetherUnsigned { .. }
             | Workload::Verify
             | Workload::Operation => None,
         }
@@ -222,7 +226,10 @@ impl Session {
     async fn work(&mut self) -> Result<u32> {
         let client = &self.connection.client;
         match self.work {
-            Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
+            Workload::RenewUnsigned { .. }
+            | Workload::RenewTogetherUnsigned { .. }
+            | Workload::Verify
+            | Workload::Operation => {
                 bail!("unsupported workload")
             }
             Workload::Cycle

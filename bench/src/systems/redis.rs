@@ -69,7 +69,10 @@ impl Redis {
             | Workload::Write
             | Workload::HandOff
             | Workload::Failover => {}
-            Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
+            Workload::RenewUnsigned { .. }
+            | Workload::RenewTogetherUnsigned { .. }
+            | Workload::Verify
+            | Workload::Operation => {
                 bail!("unsupported workload")
             }
             Workload::Owner => drop(session.acquire(LONG_TTL).await?),
@@ -114,6 +117,7 @@ impl System for Redis {
             | Workload::RenewTogether { .. }
             | Workload::Failover
             | Workload::RenewUnsigned { .. }
+            | Workload::RenewTogetherUnsigned { .. }
             | Workload::Verify
             | Workload::Operation => None,
         }
@@ -162,7 +166,10 @@ impl Session {
 
     async fn work(&mut self) -> Result<u32> {
         match self.work {
-            Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
+            Workload::RenewUnsigned { .. }
+            | Workload::RenewTogetherUnsigned { .. }
+            | Workload::Verify
+            | Workload::Operation => {
                 bail!("unsupported workload")
             }
             Workload::Cycle

@@ -143,10 +143,11 @@ impl Ringfence {
                 let result = json!({"state": "succeeded", "result": {"status": 201, "reference": "item-1"}});
                 Job::Operation { lease, claim: Box::new(from_value(claim)?), result: from_value(result)? }
             }
-            Workload::RenewTogether { .. } => {
+            Workload::RenewTogether { .. } | Workload::RenewTogetherUnsigned { .. } => {
+                let grants = matches!(work, Workload::RenewTogether { .. });
                 let leases = acquire_all(&api, &resources).await?;
                 let leases = leases.into_iter().map(|lease| Renewal { lease, progress: None }).collect();
-                Job::RenewTogether(RenewLeases { leases, grants: false })
+                Job::RenewTogether(RenewLeases { leases, grants })
             }
             Workload::CycleOfNewLease => {
                 bail!("this workload does not apply to ringfence, which creates a new lease in every cycle")
@@ -240,7 +241,12 @@ impl System for Ringfence {
             }
             Workload::Verify => Some("`POST /v1/verify`, linearizable"),
             Workload::Operation => Some("`POST /v1/operations`, `…/start` and `…/complete`, each replicated"),
-            Workload::RenewTogether { .. } => Some("`POST /v1/leases/renew` without grants: replicated"),
+            Workload::RenewTogether { .. } => Some(
+                "one `POST /v1/leases/renew`, as the SDKs send it: replicated, with a new grant for each lease",
+            ),
+            Workload::RenewTogetherUnsigned { .. } => {
+                Some("`POST /v1/leases/renew` without grants: replicated")
+            }
             Workload::Failover => {
                 Some("the client retries on the other nodes with the same `Idempotency-Key`")
             }
@@ -385,12 +391,16 @@ impl Agent {
                 self.api.complete_operation(operation, result).await?;
             }
             Job::RenewTogether(leases) => {
-                let renewed = self.api.renew_many(leases).await?.body;
+                let results = self.api.renew_many(leases).await?.body.results;
                 ensure!(
-                    renewed.results.len() == leases.leases.len(),
+                    results.len() == leases.leases.len(),
                     "the batch renewal did not return one result per lease"
                 );
-                return Ok(u32::try_from(renewed.results.len())?);
+                for result in &results {
+                    ensure!(result.expires_in_ms.is_some(), "a lease ended unexpectedly");
+                    ensure!(result.grant.is_some() || !leases.grants, "a renewed lease has no grant");
+                }
+                return Ok(u32::try_from(results.len())?);
             }
         }
         Ok(1)

@@ -8,6 +8,7 @@ use crate::{
     server::{Server, free_port, parse_version},
 };
 use anyhow::{Context, Result, bail, ensure};
+use futures_util::future::try_join_all;
 use std::{fs, mem::ManuallyDrop, path::Path, process::Command, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -72,8 +73,8 @@ impl ZooKeeper {
         let api =
             Api::connector().with_session_timeout(TTL).with_connection_timeout(TTL).connect(&nodes).await?;
         let paths: Vec<_> = resources.iter().map(|resource| format!("/{resource}")).collect();
-        if work == Workload::Owner {
-            api.create(&paths[0], b"owner", &EPHEMERAL).await?;
+        if matches!(work, Workload::Owner | Workload::RenewTogether { .. }) {
+            try_join_all(paths.iter().map(|path| api.create(path, b"owner", &EPHEMERAL))).await?;
         }
         Ok(Box::new(Session { api, paths, next: 0, work }))
     }
@@ -119,10 +120,13 @@ impl System for ZooKeeper {
             Workload::Renew { .. } => {
                 Some("a small read that, like a ping, renews the session and its ephemeral znodes in memory")
             }
+            Workload::RenewTogether { .. } => Some(
+                "znodes have no lease of their own, so one small read renews the session, and counts for each of its ephemeral znodes",
+            ),
             Workload::Failover => Some("the client uses all nodes and retries until it succeeds"),
             Workload::CycleOfNewLease
             | Workload::Write
-            | Workload::RenewTogether { .. }
+            | Workload::RenewTogetherUnsigned { .. }
             | Workload::RenewUnsigned { .. }
             | Workload::Verify
             | Workload::Operation => None,
@@ -162,7 +166,10 @@ impl Session {
     async fn work(&mut self) -> Result<u32> {
         let path = &self.paths[self.next];
         match self.work {
-            Workload::RenewUnsigned { .. } | Workload::Verify | Workload::Operation => {
+            Workload::RenewUnsigned { .. }
+            | Workload::RenewTogetherUnsigned { .. }
+            | Workload::Verify
+            | Workload::Operation => {
                 bail!("unsupported workload")
             }
             Workload::Cycle | Workload::CycleOfNewLease | Workload::Write | Workload::Failover => {
@@ -183,8 +190,12 @@ impl Session {
                 synced.await?;
                 read.await?;
             }
-            Workload::Renew { .. } | Workload::RenewTogether { .. } => {
+            Workload::Renew { .. } => {
                 self.api.check_stat("/bench").await?;
+            }
+            Workload::RenewTogether { .. } => {
+                self.api.check_stat(path).await?.context("an ephemeral znode is unexpectedly missing")?;
+                return Ok(u32::try_from(self.paths.len())?);
             }
         }
         Ok(1)
