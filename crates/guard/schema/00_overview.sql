@@ -19,6 +19,8 @@
 --  12. Migration support
 --  13. Read positions
 --  14. Checks at a handler's own commit
+--  15. Summaries
+--  16. The content of a summary
 --
 -- A guarded write is one transaction: `admit` (or `judge`) checks the request and inserts a record under its idempotency key,
 -- the service changes its own rows, and `finish` stores the response in the record.

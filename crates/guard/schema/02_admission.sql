@@ -37,6 +37,7 @@ DECLARE
     of_key text := attempt->>'key';
     of_resource text := attempt->>'resource';
     is_external boolean := coalesce(attempt->>'deadline_ms', '') <> '';
+    has_summary boolean := attempt->'summary' = 'true';
     retention_ms bigint := coalesce((attempt->>'retention_ms')::bigint, 86400000);
     superseded_by jsonb;
     now_unix_ms bigint;
@@ -144,7 +145,18 @@ BEGIN
         END IF;
 
         -- Is the write approved, if it needs to be? If it is a compensation, can its step be undone?
-        IF (verdict->>'needs_approval')::boolean THEN
+        IF has_summary THEN
+            IF is_external OR attempt->'compare' IS DISTINCT FROM 'true' OR NOT past.has_protected_tables THEN
+                RAISE 'a summary needs compare and a protected table, and cannot undo an external effect; call ringfence.protect, or remove summary'
+                    USING ERRCODE = 'RF500';
+            END IF;
+            -- A changed row may need the approval, so a statement counts even if the route's own resource needs none.
+            rejection := ringfence.lack_of_sealed_approval(attempt, now_unix_ms);
+            IF rejection IS NOT NULL THEN
+                RETURN rejection;
+            END IF;
+            verdict := verdict || jsonb_strip_nulls(jsonb_build_object('summary', true, 'approval', attempt #> '{approval,operation}'));
+        ELSIF (verdict->>'needs_approval')::boolean THEN
             rejection := ringfence.lack_of_approval(attempt, now_unix_ms);
             -- A write that is already stale must not reach an approver.
             IF rejection->>'error' = 'approval_required' AND past.has_protected_tables AND attempt->'compare' = 'true' THEN
@@ -165,7 +177,9 @@ BEGIN
 
         -- Is a resource of a protected table at the expected version?
         IF past.has_protected_tables THEN
-            protection := ringfence.compare_reads(attempt);
+            -- A write with positions has a writer ID and compacts nothing. A sum could look like a change after the summary's position.
+            protection := CASE WHEN has_summary AND attempt->>'positions' IS NULL AND NOT ringfence.checks_positions(attempt)
+                THEN ringfence.compare_reads(attempt || '{"positions": ""}') - 'position' ELSE ringfence.compare_reads(attempt) END;
             IF protection->>'verdict' = 'refused' THEN
                 RETURN protection;
             END IF;
@@ -187,6 +201,9 @@ BEGIN
                 concat_ws(E'\n', nullif(current_setting('ringfence.admitted', true), ''), of_resource), true) IS NULL;
             IF past.has_protected_tables THEN
                 ignored := ringfence.resume(attempt, protection);
+            END IF;
+            IF has_summary THEN
+                PERFORM ringfence.begin_summary(verdict->'needs_approval' = 'true');
             END IF;
             RETURN verdict;
         END IF;
@@ -497,7 +514,8 @@ DECLARE
     versions jsonb := coalesce(nullif(attempt->'expected_versions', 'null'), '[]');
     further jsonb := jsonb_strip_nulls(jsonb_build_object(
         'further_actions', nullif(attempt->'further_actions', '[]'), 'covers', nullif(attempt->'covers', '[]')));
-    advice CONSTANT text := 'include that in the request for approval, as a job does if it calls this service directly; the gateway does not';
+    advice CONSTANT text := 'include that in the request for approval, as a job does if it calls this service directly; the gateway does not, '
+        'unless its route has the `further_actions` and `covers` that `gateway init --guarded` drafts';
     other text;
 BEGIN
     -- A denied write gets this too. Its client then asks the cluster for an approval, and the cluster reports the denial.

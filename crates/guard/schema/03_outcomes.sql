@@ -92,8 +92,10 @@ BEGIN
             RAISE 'the transaction that admitted the write has ended' USING ERRCODE = 'RF500';
         END IF;
     END;
-    IF current_setting('ringfence.open_key', true) <> ''
-        AND current_setting('ringfence.subject', true) = split_part(current_setting('ringfence.deferred', true), ' ', 3)
+    -- A write with a summary cannot commit until it has ended, also if its subject has another spelling than its resource.
+    IF current_setting('ringfence.open_key', true) <> '' AND split_part(current_setting('ringfence.deferred', true), ' ', 3) = (CASE
+        WHEN current_setting('ringfence.summary', true) = 'on' THEN ringfence.current_write() #>> '{attempt,resource}'
+        ELSE current_setting('ringfence.subject', true) END)
     THEN
         PERFORM ringfence.end_write();
     END IF;

@@ -124,9 +124,14 @@ DECLARE
     ignored boolean;
 BEGIN
     IF current_setting('ringfence.open_key', true) NOT IN ('', attempt->>'key') THEN
+        IF current_setting('ringfence.summary', true) = 'on' AND attempt->'summary' IS DISTINCT FROM 'true' THEN
+            PERFORM ringfence.reject(ringfence.refusal('action_not_permitted', jsonb_build_object('detail', format(
+                'a route with `summary` makes a write to %s, whose route has not promised that a rollback undoes it; '
+                'ask the service''s owner to declare both alike', attempt->>'resource'))));
+        END IF;
         depth := current_setting('ringfence.depth')::integer + 1;
         state := state || jsonb_build_object('outer', (SELECT jsonb_object_agg(name, current_setting('ringfence.' || name, true))
-            FROM unnest('{write, depth, subject, subject_state, subject_rows, subject_kind, open_key, writer, checks_positions}'::text[]) AS name));
+            FROM unnest('{write, depth, subject, subject_state, subject_rows, subject_kind, open_key, writer, checks_positions, summary}'::text[]) AS name));
         writer := coalesce(nullif(current_setting('ringfence.writer', true), ''), writer);
     ELSIF current_setting('ringfence.has_unchecked', true) = 'on' THEN
         PERFORM ringfence.check_changes();
@@ -136,7 +141,7 @@ BEGIN
         set_config('ringfence.subject', coalesce(verdict->>'subject', attempt->>'resource'), true),
         set_config('ringfence.subject_state', '', true), set_config('ringfence.subject_rows', '{}', true),
         set_config('ringfence.open_key', attempt->>'key', true), set_config('ringfence.writer', coalesce(writer, ''), true),
-        set_config('ringfence.checks_positions', CASE WHEN ringfence.checks_positions(attempt) THEN 'on' ELSE '' END, true)) IS NULL;
+        set_config('ringfence.summary', '', true), set_config('ringfence.checks_positions', CASE WHEN ringfence.checks_positions(attempt) THEN 'on' ELSE '' END, true)) IS NULL;
 
     -- A handler may lock its rows before it changes one. Other routes keep their timeout until they change a protected table.
     IF verdict->'protected' = 'true' OR ringfence.checks_positions(attempt) THEN
@@ -348,7 +353,7 @@ $$;
 
 -- Returns a rejection unless an admitted attempt may also change this resource. Admission has checked the fence of the whole grant.
 -- An approval extends to the resources below its own and to those in `covers`, unless a rule denies them. Admission has checked the
--- statement only if the attempt itself needs approval.
+-- statement only if the attempt itself needs approval. A write with a summary learns of a missing scope or approval at its end.
 CREATE FUNCTION ringfence.lack_of_cover(attempt jsonb, of_resource text) RETURNS jsonb LANGUAGE plpgsql AS $$
 DECLARE
     claims jsonb := ringfence.expand_grant(attempt->'grant');
@@ -362,13 +367,17 @@ BEGIN
     IF denial IS NOT NULL THEN
         RETURN denial;
     ELSIF verdict->>'error' = 'out_of_scope' THEN
+        IF ringfence.postpone(attempt, of_resource, 'out_of_scope') THEN
+            RETURN NULL;
+        END IF;
         problem := 'which no scope of the grant covers; acquire a lease that includes it';
     ELSIF verdict->>'verdict' = 'refused' THEN
         problem := format('on which the grant does not allow %s; check its mode and actions',
             coalesce('the action `' || (verdict->>'action') || '`', 'this action'));
-    ELSIF verdict->'needs_approval' = 'true' AND NOT (
-        (starts_with(of_resource, (attempt->>'resource') || '/') OR (claims @> '{"denials": true}' AND ringfence.is_covered(attempt, of_resource)))
-        AND ringfence.cover(jsonb_set(attempt, '{grant}', claims)) @> '{"needs_approval": true}')
+    ELSIF verdict->'needs_approval' = 'true' AND NOT (CASE
+        WHEN attempt->'summary' = 'true' AND ringfence.postpone(attempt, of_resource, 'approval_required') THEN true
+        ELSE (starts_with(of_resource, (attempt->>'resource') || '/') OR (claims @> '{"denials": true}' AND ringfence.is_covered(attempt, of_resource)))
+            AND ringfence.cover(jsonb_set(attempt, '{grant}', claims)) @> '{"needs_approval": true}' END)
     THEN
         verdict := ringfence.refusal('approval_required');
         problem := 'which needs its own approval; change it in a separate write, or ' || CASE WHEN ringfence.is_covered(attempt, of_resource)
@@ -523,8 +532,12 @@ DECLARE
     state jsonb;
     result jsonb := '{"protected": false, "version": null}';
     created text;
+    has_summary boolean := current_setting('ringfence.summary', true) = 'on';
     ignored boolean;
 BEGIN
+    IF has_summary THEN
+        PERFORM ringfence.run_deferred();
+    END IF;
     IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
         PERFORM ringfence.check_changes();
     END IF;
@@ -551,6 +564,11 @@ BEGIN
                 result := jsonb_build_object('protected', true, 'version', ringfence.version(created), 'created', created);
             END IF;
         END IF;
+    END IF;
+
+    IF has_summary THEN
+        PERFORM ringfence.reject(ringfence.check_summary(state));
+        PERFORM ringfence.end_summary(is_settled => true);
     END IF;
     ignored := ringfence.end_write() IS NULL;
     RETURN result;
@@ -630,6 +648,9 @@ BEGIN
     IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
         PERFORM ringfence.check_changes();
     END IF;
+    IF current_setting('ringfence.summary', true) = 'on' THEN
+        PERFORM ringfence.end_summary(is_settled => false);
+    END IF;
     ignored := set_config('ringfence.open_key', '', true) IS NULL;
     IF current_setting('ringfence.depth') <> '0' THEN
         PERFORM set_config('ringfence.' || key, value, true) FROM jsonb_each_text(ringfence.current_write()->'outer');
@@ -682,5 +703,6 @@ BEGIN
     IF current_setting('ringfence.has_unchecked', true) = 'on' THEN
         PERFORM ringfence.check_changes();
     END IF;
-    PERFORM set_config('ringfence.' || name, '', true) FROM unnest('{write, depth, subject, subject_state, open_key, writer, checks_positions}'::text[]) AS name;
+    PERFORM set_config('ringfence.' || name, '', true)
+    FROM unnest('{write, depth, subject, subject_state, open_key, writer, checks_positions, summary}'::text[]) AS name;
 END $$;

@@ -5,9 +5,11 @@
 
 -- Makes every change to a table advance the version of the resource that `template` names, such as `note/{id}`. An update of only the
 -- columns in `ignore` does not count. One of only the columns in `independent` does, but a write that checks read positions can disregard it.
+-- A summary has the values of only the columns in `show`, and names a row by the first.
 -- A second call replaces the first, and advances all versions of the family.
-CREATE FUNCTION ringfence.protect(relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}') RETURNS void
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
+CREATE FUNCTION ringfence.protect(
+    relation regclass, template text, ignore text[] DEFAULT '{}', independent text[] DEFAULT '{}', show text[] DEFAULT '{}'
+) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET client_min_messages = warning AS $$
 DECLARE
     of_family text := regexp_replace(template, '[{][^{}]+[}]', '{}', 'g');
     columns text[] := ringfence.template_columns(template);
@@ -15,7 +17,7 @@ DECLARE
     earlier ringfence.protected_tables;
     table_number integer;
 BEGIN
-    PERFORM ringfence.check_protectable(relation, template, ignore, independent);
+    PERFORM ringfence.check_protectable(relation, template, ignore, independent, show);
     key := ringfence.key_of(relation, of_family, columns);
     PERFORM pg_advisory_xact_lock(hashtext('ringfence.schema_version'));
     -- The writes in progress already track a known family. They may be waiting for a table that this transaction has altered.
@@ -54,7 +56,7 @@ BEGIN
             table_number := table_number + 1;
         END LOOP;
     END IF;
-    PERFORM ringfence.create_recorder(relation, table_number, of_family, key.old_name, key.new_name, ignore, independent);
+    PERFORM ringfence.create_recorder(relation, table_number, of_family, key.old_name, key.new_name, ignore, independent, show);
     PERFORM ringfence.create_finder(relation, table_number, of_family, columns);
     PERFORM ringfence.create_triggers(relation, table_number);
     PERFORM ringfence.transfer_functions(relation, table_number);
@@ -67,6 +69,7 @@ BEGIN
         txid_current()
     FROM ringfence.history;
     UPDATE ringfence.history SET has_protected_tables = true WHERE NOT has_protected_tables;
+    PERFORM ringfence.ensure_seal_key();
     PERFORM ringfence.warn_of_gaps(protected) FROM ringfence.protected_tables AS protected WHERE number = table_number;
 END $$;
 
@@ -159,12 +162,13 @@ CREATE FUNCTION ringfence.is_parent(relation regclass, columns text[]) RETURNS b
 $$;
 
 -- Fails unless the arguments of `protect` are valid.
-CREATE FUNCTION ringfence.check_protectable(relation regclass, template text, ignore text[], independent text[] DEFAULT '{}') RETURNS void
-LANGUAGE plpgsql AS $$
+CREATE FUNCTION ringfence.check_protectable(
+    relation regclass, template text, ignore text[], independent text[] DEFAULT '{}', show text[] DEFAULT '{}'
+) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     segment constant text := '(?![.][.]?(/|$))([A-Za-z0-9._:@+-]+|[A-Za-z0-9._:@+-]*[{][^{}]+[}][A-Za-z0-9._:@+-]*)';
     columns text[] := ringfence.template_columns(template);
-    unknown text[] := ARRAY(SELECT unnest(columns || ignore || independent) EXCEPT SELECT unnest(ringfence.columns_of(relation)));
+    unknown text[] := ARRAY(SELECT unnest(columns || ignore || independent || show) EXCEPT SELECT unnest(ringfence.columns_of(relation)));
     class pg_class;
     problem text;
 BEGIN
@@ -182,6 +186,9 @@ BEGIN
             THEN format('there is no column %L; use one of %s', unknown[1], array_to_string(ringfence.columns_of(relation), ', '))
         WHEN columns && ignore THEN 'a column of the template cannot be ignored; remove it from ignore'
         WHEN (columns || ignore) && independent THEN 'an ignored column, or one of the template, cannot be independent; remove it from independent'
+        WHEN ignore && show THEN 'an ignored column cannot be shown, because its changes do not count; remove it from show or from ignore'
+        WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = relation AND attname = ANY (show) AND attgenerated = 'v')
+            THEN 'triggers cannot read a virtual column; remove it from show'
         -- Otherwise the trigger would reject every writer.
         WHEN NOT (SELECT bool_and(has_table_privilege('ringfence.changes', needed)) FROM unnest('{SELECT, INSERT, UPDATE, DELETE}'::text[]) AS needed)
             OR NOT has_schema_privilege('ringfence', 'CREATE') OR NOT pg_has_role(class.relowner, 'USAGE')
@@ -263,9 +270,10 @@ END $$;
 -- Creates the trigger function `record_N`. Its blocks write nothing, so they use no transaction ID. They keep a later migration from
 -- rejecting people: an ignored column that is gone is skipped, and a row whose key cannot be read advances the whole family.
 -- `*=` compares the stored bytes, which also works for types without equality, such as `json`. `installed_recorders` reads the
--- arguments back from this source, and tells the two lists of columns apart by their assignment operators.
+-- arguments back from this source, and tells the ignored columns from the independent ones by their assignment operators.
 CREATE FUNCTION ringfence.create_recorder(
-    relation regclass, table_number integer, family text, old_name text, new_name text, ignore text[], independent text[] DEFAULT '{}'
+    relation regclass, table_number integer, family text, old_name text, new_name text, ignore text[], independent text[] DEFAULT '{}',
+    show text[] DEFAULT '{}'
 ) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     hide_ignored text := (SELECT string_agg(format('BEGIN NEW.%1$I := OLD.%1$I; EXCEPTION WHEN OTHERS THEN NULL; END;', name), ' ')
@@ -280,6 +288,7 @@ DECLARE
                     BEGIN
                         $classify$ || hide_independent || $classify$
                         independent := CASE WHEN NEW *= OLD THEN 'only' WHEN NEW *<> written THEN 'also' END;
+                        NEW := written;
                     END;
                 ELSIF operation = 'DELETE' THEN
                     independent := 'also';
@@ -295,7 +304,7 @@ DECLARE
             IF operation = 'UPDATE' THEN
                 %5$s
                 IF NEW *= OLD THEN
-                    IF current_setting('ringfence.checks_positions', true) IS DISTINCT FROM 'on' THEN
+                    IF concat(current_setting('ringfence.checks_positions', true), current_setting('ringfence.summary', true)) = '' THEN
                         RETURN NULL;
                     END IF;
                     operation := 'UNCHANGED';
@@ -312,13 +321,23 @@ DECLARE
                 ignored := ringfence.append_change(new_resource%7$s) IS NULL;
             ELSIF operation IN ('TRUNCATE', 'ALTERED') THEN
                 PERFORM ringfence.append_change(%2$L), ringfence.record_change(%1$s, operation, NULL, 0);
+            ELSIF current_setting('ringfence.summary', true) <> '' THEN
+                DECLARE
+                    new_place tid := NEW.ctid;
+                BEGIN
+                    %8$s
+                    ignored := ringfence.note_row(%1$s, operation, TG_RELID, OLD.ctid, new_place, old_resource, new_resource,
+                        OLD, NEW, independent IS NOT NULL, shown => %9$L) IS NULL;
+                    ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent) IS NULL;
+                END;
             ELSE
                 %8$s
                 ignored := ringfence.record_row(%1$s, operation, old_resource, new_resource, independent) IS NULL;
             END IF;
             RETURN NULL;
         END $body$, table_number, family, old_name, new_name, hide_ignored, hide_independent,
-        CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify);
+        CASE WHEN hide_independent IS NOT NULL THEN ', CASE WHEN NEW *= OLD THEN true END' END, classify,
+        ARRAY(SELECT name FROM unnest(show) WITH ORDINALITY AS listed (name, ordinal) GROUP BY name ORDER BY min(ordinal)));
 BEGIN
     EXECUTE format('CREATE OR REPLACE FUNCTION ringfence.record_%s() RETURNS trigger '
         'LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS %L', table_number, body);

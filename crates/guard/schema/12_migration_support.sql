@@ -8,10 +8,10 @@ INSERT INTO ringfence.schema_version VALUES (5);
 
 -- The migrations that were applied after that version. Older guards can still use the schema after these.
 CREATE TABLE ringfence.migrations (step integer PRIMARY KEY);
-INSERT INTO ringfence.migrations VALUES (6), (7), (8), (9), (10), (11), (12), (13), (14), (15), (16), (17), (18), (19), (20), (21), (22);
+INSERT INTO ringfence.migrations VALUES (6), (7), (8), (9), (10), (11), (12), (13), (14), (15), (16), (17), (18), (19), (20), (21), (22), (23);
 
 -- Returns the number of the last migration, from which `sql/0000_after_schema_dump.sql` refills that table. Each migration replaces it.
-CREATE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 22 $$;
+CREATE FUNCTION ringfence.last_step() RETURNS integer LANGUAGE sql STABLE AS $$ SELECT 23 $$;
 
 -- Runs scripts that lock tables which people use. `task` completes the words "cannot …" in the error.
 --
@@ -53,12 +53,14 @@ END $$;
 
 -- Returns the arguments with which the recorder of each table was generated. Unlike `protected_tables`, its source is in a dump without data.
 CREATE FUNCTION ringfence.installed_recorders()
-RETURNS TABLE (number integer, relation regclass, owner oid, family text, columns text[], ignore text[], independent text[])
+RETURNS TABLE (number integer, relation regclass, owner oid, family text, columns text[], ignore text[], independent text[], show text[])
 LANGUAGE sql STABLE AS $$
     SELECT substring(proname FROM '[0-9]+$')::integer, tgrelid::regclass, proowner, substring(prosrc FROM 'append_change[(]''([^'']+)'),
         ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, '[ (]OLD[.]((?:"[^"]*")+|[a-z0-9_]+)[:)]', 'g') AS name),
         ARRAY(SELECT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ':= OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
-        ARRAY(SELECT DISTINCT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name)
+        ARRAY(SELECT DISTINCT (parse_ident(name[1]))[1] FROM regexp_matches(prosrc, ' = OLD[.]((?:"[^"]*")+|[a-z0-9_]+);', 'g') AS name),
+        -- This undoes `quote_literal`, which doubles every quote and backslash.
+        coalesce(regexp_replace(substring(prosrc FROM 'shown => E?''((?:[^'']|'''')*)'''), E'([''\\\\])\\1', E'\\1', 'g'), '{}')::text[]
     FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid JOIN pg_class ON pg_class.oid = tgrelid
     WHERE tgname = 'ringfence_record' AND pronamespace = 'ringfence'::regnamespace AND NOT relispartition
 $$;
@@ -80,6 +82,9 @@ BEGIN
     IF FOUND THEN
         UPDATE ringfence.history SET has_protected_tables = true;
     END IF;
+    IF EXISTS (SELECT FROM ringfence.protected_tables) THEN
+        PERFORM ringfence.ensure_seal_key();
+    END IF;
 
     FOR recorder IN SELECT * FROM ringfence.installed_recorders() ORDER BY number LOOP
         SELECT * INTO protected FROM ringfence.protected_tables WHERE number = recorder.number;
@@ -93,7 +98,7 @@ BEGIN
                 key := ringfence.key_of(recorder.relation, recorder.family, recorder.columns);
                 UPDATE ringfence.protected_tables SET pattern = key.pattern WHERE number = recorder.number;
                 PERFORM ringfence.create_recorder(recorder.relation, recorder.number, recorder.family, key.old_name, key.new_name,
-                    recorder.ignore, recorder.independent);
+                    recorder.ignore, recorder.independent, recorder.show);
                 EXECUTE format('DROP FUNCTION ringfence.find_%s', recorder.number);
                 PERFORM ringfence.create_finder(recorder.relation, recorder.number, recorder.family, recorder.columns);
                 PERFORM ringfence.transfer_functions(recorder.relation, recorder.number);
@@ -102,7 +107,8 @@ BEGIN
                 -- The owner of a schema can drop another role's function, but cannot take it over.
                 PERFORM ringfence.protect(recorder.relation, protected.template,
                     ARRAY(SELECT unnest(recorder.ignore) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
-                    ARRAY(SELECT unnest(recorder.independent) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))));
+                    ARRAY(SELECT unnest(recorder.independent) INTERSECT SELECT unnest(ringfence.columns_of(recorder.relation))),
+                    ARRAY(SELECT name FROM unnest(recorder.show) AS name WHERE name = ANY (ringfence.columns_of(recorder.relation))));
             END IF;
         EXCEPTION WHEN insufficient_privilege OR SQLSTATE 'RF400' OR SQLSTATE 'RF500' THEN
             RAISE WARNING 'the protection of % was not updated; call ringfence.protect for it again', recorder.relation USING DETAIL = SQLERRM;

@@ -1,0 +1,288 @@
+"""A write with `summary` asks for what it needs, and an approved one does no more than its approver saw."""
+
+import psycopg
+import pytest
+from psycopg.types.json import Jsonb
+
+from guard.sql.support import value
+
+from .inventory import DELETE, HELD, MISMATCH, PRICE, STALE, Inventory, approved, counts
+from .shop import position
+from .support import CONCLUDE, OK, admit, guarded, transaction
+
+FORBIDDEN = "action_not_permitted"
+NEW_PORT = "INSERT INTO ports (device) VALUES (1)"
+
+
+@pytest.fixture
+def inventory(agent):
+    return Inventory(agent)
+
+
+def test_a_write_that_needs_no_approval_commits_at_once(inventory):
+    assert inventory.run(inventory.attempt("port/**", "device/2"), PRICE)["outcome"] == OK
+    assert value(inventory.database, "SELECT cents FROM devices WHERE id = 1") == 9
+    assert value(inventory.database, "SELECT count(*) FROM ringfence.row_notes") == 0
+
+
+def test_without_summary_no_handler_runs_before_the_approval(inventory):
+    result = inventory.run(inventory.attempt("device/**", summary=False), "SELECT 1 / 0")
+    assert result["outcome"] == HELD and "summary" not in result
+
+
+@pytest.mark.parametrize(
+    ("held", "handler", "covers"),
+    [
+        (["device/**"], DELETE, None),
+        (["port/2", "port/10"], DELETE, ["port/10", "port/2"]),
+        (["device/**", "port/**"], f"{NEW_PORT}; UPDATE devices SET cents = 9", ["device/2", "device/3"]),
+        (["port/**"], f"{NEW_PORT}; DELETE FROM ports WHERE id = 1", []),
+        (["port/**"], f"{NEW_PORT}; DELETE FROM ports WHERE id > 48", []),
+    ],
+)
+def test_an_approval_covers_what_the_dry_run_has_changed(inventory, held, handler, covers):
+    attempt = inventory.attempt(*held)
+    result = inventory.run(attempt, handler)
+    assert result.get("covers") == ([*covers, "port/**"] if NEW_PORT in handler else covers)
+    assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
+
+
+def test_more_than_64_scopes_become_collections(inventory):
+    inventory.database.execute("INSERT INTO ports (device) SELECT 1 FROM generate_series(1, 15)")
+    handler = f"{DELETE} OR id = 2"
+    assert len(inventory.run(inventory.attempt("port/**", "device/2"), handler)["covers"]) == 64
+
+    attempt = inventory.attempt("port/**", "device/2", covers=["note/1"])
+    result = inventory.run(attempt, handler)
+    assert result["covers"] == ["device/2", "note/1", "port/**"]
+    assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
+
+
+def test_a_new_row_below_a_new_one_is_covered_by_the_upper_collection(inventory):
+    inventory.database.execute("""SELECT ringfence.unprotect('ports');
+        SELECT ringfence.protect('ports', 'device/{device}/port/{id}')""")
+    attempt = inventory.attempt()
+    attempt["grant"]["rules"] = [{"s": "device/**", "p": "device/*/port/**", "apr": True}]
+    assert inventory.run(attempt, NEW_PORT)["covers"] == ["device/1/port/**"]
+
+    nested = (
+        "WITH new AS (INSERT INTO devices DEFAULT VALUES RETURNING id) INSERT INTO ports (device) TABLE new"
+    )
+    result = inventory.run(attempt, nested)
+    assert result["covers"] == ["device/**"]
+    assert inventory.run(approved(attempt, result), nested)["outcome"] == OK
+
+
+def test_all_missing_scopes_are_named_at_the_end(inventory):
+    attempt = inventory.attempt("device/**")
+    attempt["grant"]["scopes"] = [{"s": "device/1", "m": "x", "apr": ["*"]}]
+    result = inventory.run(attempt, f"UPDATE devices SET cents = 9; {NEW_PORT}")
+    assert (result["outcome"], result["scopes"]) == ("out_of_scope", ["device/2", "device/3", "port/**"])
+    assert "summary" not in result
+
+
+def test_a_stale_or_denied_write_gets_no_summary(inventory, person):
+    attempt = inventory.attempt("device/**")
+    with guarded(inventory.database, attempt) as result:
+        person.execute("UPDATE devices SET name = 'person' WHERE id = 1")
+        inventory.database.execute(PRICE)
+    assert result["outcome"] == STALE
+    assert inventory.run(attempt, "SELECT 1 / 0")["outcome"] == STALE
+
+    for denied, handler in [("device/1", "SELECT 1 / 0"), ("port/7", DELETE)]:
+        attempt = inventory.attempt("device/**")
+        attempt["grant"]["rules"].insert(0, {"s": denied, "apr": True, "deny": True})
+        result = inventory.run(attempt, handler)
+        assert (result["outcome"], result["resource"]) == (FORBIDDEN, denied)
+
+
+def test_a_change_during_the_dry_run_asks_nobody(inventory, person):
+    with guarded(inventory.database, inventory.attempt("port/**")) as result:
+        person.execute("UPDATE ports SET name = 'person' WHERE id = 7")
+        inventory.database.execute(DELETE)
+    assert (result["outcome"], result["resource"]) == ("busy", "port/7")
+
+
+def test_a_grant_that_does_not_mark_denials_gets_no_covers(inventory):
+    attempt = inventory.attempt("port/**")
+    del attempt["grant"]["denials"]
+    result = inventory.run(attempt, DELETE)
+    assert (result["outcome"], result["resource"]) == (HELD, "port/1") and "summary" not in result
+
+
+@pytest.mark.parametrize("held", ["device/**", "port/**"])
+@pytest.mark.parametrize(
+    "ending",
+    [
+        "SELECT ringfence.abandon()",
+        "SELECT ringfence.abandon(); CLOSE ALL",
+        "SELECT ringfence.complete(current_setting('ringfence.write')::jsonb->'attempt', 400, '[]', '', "
+        "'failed', NULL, NULL)",
+    ],
+    ids=["abandon", "close", "fail"],
+)
+def test_a_dry_run_cannot_commit(inventory, held, ending):
+    before, database = inventory.rows(), inventory.database
+    with pytest.raises(psycopg.DatabaseError, match="only after ringfence.settle"), database.transaction():
+        admit(database, inventory.attempt(held))
+        database.execute(f"{DELETE}; {ending}")
+    assert inventory.rows() == before
+
+
+@pytest.mark.parametrize("resource", ["device/1", "device/01"])
+@pytest.mark.parametrize(
+    ("admission", "ending", "states"),
+    [
+        ("enter(%(attempt)s, 'a')", "abandon()", []),
+        ("judge(%(attempt)s)", "free(%(attempt)s)", []),
+        ("judge(%(attempt)s)", "finish(%(attempt)s, 422, of_state => 'failed')", [("failed",)]),
+    ],
+    ids=["abandon", "free", "finish"],
+)
+def test_a_failed_dry_run_commits_its_fence_only_after_a_rollback(
+    inventory, resource, admission, ending, states
+):
+    def run(handler):
+        with database.transaction():
+            database.execute(f"SELECT ringfence.{admission}", attempt)
+            database.execute(f"SAVEPOINT handler; INSERT INTO audit VALUES ('a'); {handler}")
+            database.execute(f"SELECT ringfence.{ending}", attempt)
+
+    database = inventory.database
+    attempt = {"attempt": Jsonb(inventory.attempt(resource, resource=resource))}
+    with pytest.raises(psycopg.DatabaseError, match="only after ringfence.settle"):
+        run("")
+
+    run(f"{DELETE}; ROLLBACK TO handler")
+    assert database.execute("SELECT state FROM ringfence.operations").fetchall() == states
+    assert value(database, "SELECT count(*) > 0 FROM ringfence.marks")
+
+
+def test_a_handler_can_commit_and_check_its_constraints(inventory):
+    attempt = inventory.attempt("port/**")
+    handler = f"{DELETE}; SELECT ringfence.check_so_far(); DELETE FROM devices WHERE id = 2"
+    result = inventory.run(attempt, f"{handler}; SET CONSTRAINTS ALL IMMEDIATE")
+    assert len(result["covers"]) == 48 and counts(result["summary"])["devices"] == (0, 0, 2)
+    assert inventory.run(approved(attempt, result), handler)["outcome"] == OK
+
+
+def test_constraints_are_deferred_again_for_the_rest_of_the_transaction(inventory):
+    database = inventory.database
+    with database.transaction(force_rollback=True):
+        inventory.run(inventory.attempt(), "UPDATE comments SET note_id = 2 WHERE id = 11")
+        assert database.execute("INSERT INTO comments VALUES (91, 9)").rowcount == 1
+
+
+def test_a_nested_write_is_part_of_the_summary_and_needs_the_same_promise(inventory):
+    def run(outer, **fields):
+        with guarded(database, outer) as result:
+            database.execute(PRICE)
+            inner = inventory.attempt(resource="device/2", **fields)
+            verdict = admit(database, inner)
+            database.execute("UPDATE devices SET cents = 1 WHERE id = 2")
+            value(database, CONCLUDE, inner, verdict)
+        return result
+
+    database, outer = inventory.database, inventory.attempt("device/1")
+    assert run(outer, summary=False)["outcome"] == FORBIDDEN
+    result = run(outer)
+    assert result["summary"]["title"] == "Update 2 devices"
+    assert run(approved(outer, result))["outcome"] == OK
+
+
+def test_a_changed_summary_is_rejected_before_the_handler(inventory):
+    attempt = inventory.attempt("device/**", account="a", route="r")
+    result = inventory.run(attempt, DELETE)
+    summary = result["summary"]
+
+    changes = [{"title": "Nothing"}, {"rows": []}, {"seal": summary["seal"].replace(":48", ":49")}]
+    statements = [approved(attempt, {"summary": summary | each}) for each in [*changes, {"seal": "a"}]]
+    others = [{"fingerprint": "g"}, {"account": "b"}, {"route": "s"}]
+    others += [{"grant": attempt["grant"] | {name: "other"}} for name in ("iss", "tenant")]
+    statements += [approved(attempt | each, result) for each in others]
+    for statement in statements:
+        rejection = inventory.run(statement, "SELECT 1 / 0")
+        assert (rejection["outcome"], rejection["what"]) == (MISMATCH, "the summary")
+
+    assert inventory.run(approved(attempt, result) | {"summary": False}, DELETE)["outcome"] == MISMATCH
+    assert inventory.run(approved(attempt | {"key": "other"}, result), DELETE)["outcome"] == OK
+
+
+def test_a_statement_is_verified_and_used_even_if_only_a_changed_row_needs_it(inventory):
+    attempt = inventory.approve(inventory.attempt("port/**"), DELETE)
+    expired = attempt | {"approval": attempt["approval"] | {"exp": 1}}
+    assert inventory.run(expired, DELETE)["outcome"] == "approval_expired"
+
+    assert inventory.run(attempt, DELETE)["outcome"] == OK
+    used = value(inventory.database, "SELECT approval FROM ringfence.operations")
+    assert used == attempt["approval"]["operation"]
+
+
+@pytest.mark.parametrize(
+    ("handler", "problem"),
+    [
+        ("DELETE FROM ports WHERE id <= 3", "has deleted 3 rows of public.ports, but its summary counted 2"),
+        ("UPDATE ports SET name = '' WHERE id = 1", "has updated 1 row of public.ports"),
+        ("INSERT INTO audit VALUES ('a')", "may change the unprotected table public.audit"),
+        ("DELETE FROM ports WHERE id = 3", "changes port/3, which its approval does not cover"),
+        ("DELETE FROM ports WHERE id = 2", None),
+    ],
+)
+def test_an_approved_write_may_do_less_but_not_more(inventory, handler, problem):
+    attempt = inventory.approve(inventory.attempt("port/**"), "DELETE FROM ports WHERE id <= 2")
+    result = inventory.run(attempt, handler)
+    assert result["outcome"] == (STALE if problem else OK)
+    if problem:
+        assert problem in result["detail"] and "needs a new approval" in result["detail"]
+        assert "device/1" in result["resources"]
+
+
+def test_a_statement_without_a_summary_limits_only_the_scopes(inventory):
+    attempt = inventory.attempt("port/**")
+    assert inventory.run(approved(attempt, {"covers": ["port/1"]}), DELETE)["outcome"] == STALE
+    assert inventory.run(approved(attempt, {"covers": ["port/**"]}), DELETE)["outcome"] == OK
+
+
+def test_no_row_can_change_after_an_approved_write_has_settled(inventory):
+    attempt, database = inventory.approve(inventory.attempt("device/**"), PRICE), inventory.database
+    with transaction(database) as result:
+        assert inventory.run(attempt, PRICE)["outcome"] == OK
+        database.execute("DELETE FROM ports")
+    assert result["outcome"] == FORBIDDEN
+
+
+@pytest.mark.parametrize(
+    ("edit", "fields", "conflicts"),
+    [
+        ("UPDATE devices SET name = 'person' WHERE id = 2", {}, ["device/2"]),
+        ("UPDATE devices SET sold = 1 WHERE id = 2", {}, ["device/2"]),
+        ("UPDATE devices SET sold = 1 WHERE id = 2", {"disregards_independent": True}, None),
+        ("UPDATE devices SET name = 'person' WHERE id = 3", {}, None),
+    ],
+)
+def test_an_old_summary_does_not_fit_new_data(inventory, person, edit, fields, conflicts):
+    handler = "UPDATE devices SET cents = cents * 2 WHERE id <= 2"
+    attempt = inventory.approve(inventory.attempt("device/**", resource="device", **fields), handler)
+    person.execute(edit)
+    result = inventory.run(attempt, handler)
+    assert (result["outcome"], result.get("resources")) == (STALE if conflicts else OK, conflicts)
+
+
+def test_only_the_writer_of_the_dry_run_may_change_its_resources_meanwhile(inventory):
+    def attempt(writer, *held):
+        positions = f"{position(inventory.database)},writer={writer * 32}"
+        return inventory.attempt(*held, resource="device", positions=positions)
+
+    sealed = inventory.approve(attempt("a", "device/1"), PRICE)
+    inventory.run(attempt("a"), "UPDATE devices SET name = 'own' WHERE id = 1")
+    with inventory.database.transaction(force_rollback=True):
+        assert inventory.run(sealed, PRICE)["outcome"] == OK
+
+    inventory.run(attempt("b"), "UPDATE devices SET name = 'other' WHERE id = 1")
+    assert inventory.run(sealed | {"positions": attempt("b")["positions"]}, PRICE)["outcome"] == STALE
+
+
+@pytest.mark.parametrize("fields", [{"deadline_ms": 1000}, {"compare": False}])
+def test_a_summary_needs_a_write_that_the_database_checks(inventory, fields):
+    with pytest.raises(psycopg.DatabaseError, match="a summary needs compare"):
+        inventory.run(inventory.attempt(**fields), PRICE)
