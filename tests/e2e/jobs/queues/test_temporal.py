@@ -372,6 +372,59 @@ async def test_canceled_wait_leaves_no_assignment(serve, orchestrator, name, fre
     orchestrator.assign(f"{name}-next", name, wait=30)
 
 
+@pytest.fixture
+def granted(monkeypatch):
+    """Keep the response to the assigner's first request from arriving. Return an event for its grant."""
+    event, assign = asyncio.Event(), ringfence.AsyncClient.assign
+
+    async def delay_response(*args, **options):
+        assignment = await assign(*args, **options)
+        if not event.is_set():
+            event.set()
+            await asyncio.Event().wait()
+        return assignment
+
+    monkeypatch.setattr(ringfence.AsyncClient, "assign", delay_response)
+    return event
+
+
+@pytest.mark.parametrize("strict", [True, pytest.param(False, marks=pytest.mark.matrix)])
+async def test_cancellation_frees_a_write_set_whose_grant_is_on_its_way(
+    serve, orchestrator, name, granted, strict
+):
+    handle = await (await serve(succeed))(strict=strict)
+    await granted.wait()
+    await handle.cancel()
+    assert isinstance(await failure(handle), CancelledError)
+    assert orchestrator.get_resource(name)["holders"] == []
+
+
+@pytest.mark.matrix
+async def test_job_can_be_assigned_again_after_a_canceled_wait(serve, orchestrator, name):
+    blocker, start = orchestrator.assign_job(f"{name}-blocker", name), await serve(succeed)
+    handle = await start(strict=True)
+    await until("the job waits", lambda: orchestrator.get_resource(name)["waiting"])
+    await handle.cancel()
+    assert isinstance(await failure(handle), CancelledError)
+
+    orchestrator.cancel_assignment(blocker)
+    assert await (await start(strict=True)).result() == name
+
+
+@pytest.mark.matrix
+async def test_shutdown_of_an_assigner_keeps_the_reservation(client, temporal_address, name, granted):
+    temporal, request = await Client.connect(temporal_address), Request(name, [name], strict=True)
+    work = activity.defn(name="work")(assigned(client)(succeed))
+    async with Worker(temporal, task_queue=name, workflows=[RunJob], activities=[work]):
+        async with assigner(temporal, client, task_queue=name):
+            handle = await temporal.start_workflow(RunJob.run, request, id=name, task_queue=name)
+            await granted.wait()
+        assert [job["state"] async for job in client.jobs(job=name)] == ["reserved"]
+
+        async with assigner(temporal, client, task_queue=name):
+            assert await handle.result() == name
+
+
 @pytest.mark.matrix
 @pytest.mark.parametrize("is_async", [True, False])
 async def test_activity_outlasts_its_heartbeat_timeout(serve, orchestrator, is_async):

@@ -1,6 +1,7 @@
 """The orchestrator's side: activities that create, continue and cancel assignments."""
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -11,10 +12,18 @@ from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 from temporalio.worker import Worker
 
 from .._client import AsyncClient
-from .._common.time import Duration
+from .._common.time import Duration, now
 from .._common.types import Scope
 from .._job.assignment import raise_if_canceled
-from ..errors import ApprovalPending, AssignmentFinished, AssignmentPaused, ConfigurationError, Conflict
+from .._lease.lease import RETRY_S
+from ..errors import (
+    ApprovalPending,
+    AssignmentFinished,
+    AssignmentPaused,
+    ConfigurationError,
+    Conflict,
+    Error,
+)
 from ._failures import classified_errors
 from ._heartbeats import heartbeats_in_task
 
@@ -27,6 +36,8 @@ QUEUE_SUFFIX = "-ringfence"
 WAITS_SUFFIX = "-waits-for-approval"
 
 ATTEMPT_WAIT_S = 3600
+# A job stays in the queue for longer if another request waits for it too, or if it awaits admission.
+LEAVE_QUEUE_WAIT_S = 10
 # The cluster's limit on waiters. With fewer slots, waiting jobs would hold up independent ones, and the
 # cancellations that they wait for.
 MAX_ACTIVITIES = 100_000
@@ -74,11 +85,17 @@ def assigner(
             strict=strict,
         )
         with heartbeats_in_task(), classified_errors():
-            # A person may have canceled the job since an earlier attempt reopened it. This then raises.
-            if strict and redo and activity.info().attempt > 1:
-                with suppress(AssignmentFinished):
-                    await reserve()
-            return await reserve(redo=redo)
+            try:
+                # A person may have canceled the job since an earlier attempt reopened it. This then raises.
+                if strict and redo and activity.info().attempt > 1:
+                    with suppress(AssignmentFinished):
+                        await reserve()
+                return await reserve(redo=redo)
+            except asyncio.CancelledError:
+                # The response to a grant may have been on its way. The workflow cancels the ID that it gets.
+                if _is_canceled_by_workflow() and (assignment := await _find_granted(client, job, reserve)):
+                    return assignment
+                raise
         return None
 
     @activity.defn(name=CANCEL)
@@ -114,6 +131,30 @@ async def _continue_if_ready(client: AsyncClient, assignment: str) -> str:
         if error.code != "invalid_transition":
             raise
         raise AssignmentPaused(f"the job is ready, but was not continued: {error}") from error
+
+
+def _is_canceled_by_workflow() -> bool:
+    """After any other cancellation, such as a shutdown, the activity's retry needs the reservation."""
+    details = activity.cancellation_details()
+    return bool(details and details.cancel_requested)
+
+
+async def _find_granted(client: AsyncClient, job: str, reserve: Callable[..., Awaitable[str]]) -> str | None:
+    """Return the job's ID if an abandoned request has got its write set.
+
+    A resend would put a job that still waits back into the queue, so this first lets the wait end. Such a job
+    is not canceled, and can be assigned again.
+    """
+    deadline = now() + LEAVE_QUEUE_WAIT_S
+    # If this fails, the assignment expires.
+    with suppress(Error):
+        while now() < deadline:
+            await asyncio.sleep(RETRY_S)
+            states = {each["state"] async for each in client.jobs(job=job)}
+            if "waiting" not in states:
+                # The list includes other principals' jobs of that name, so only a resend gives the right ID.
+                return await reserve(wait=0) if "reserved" in states else None
+    return None
 
 
 async def _assign(client: AsyncClient, job: str, scopes: list[Scope], **options: Any) -> str:
