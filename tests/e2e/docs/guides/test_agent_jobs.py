@@ -137,7 +137,6 @@ def test_the_next_message_of_a_chat_continues_its_paused_job(guide, prices, chat
     assert "text" not in send(guide, chat, "Thanks.")
 
 
-@pytest.mark.matrix
 @runs("chat.ts", "scripted-model.ts")
 def test_a_chat_learns_of_the_write_in_a_lost_reply(guide, prices, chat):
     guide.cluster.approve()
