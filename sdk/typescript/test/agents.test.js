@@ -12,6 +12,7 @@ import { Positions } from "../dist/agents/positions.js";
 import { SupersededFinishing, SupersededLedger } from "../dist/agents/superseded.js";
 import { requestOf, rereadReceipt, rowOf, toldReceipt } from "../dist/agents/table.js";
 import { hold } from "../dist/agents/texts.js";
+import { undoneWork } from "../dist/agents/undone.js";
 import { tag, Versions } from "../dist/agents/versions.js";
 
 const DISMISS = { refusals: isRefusal, all: () => true };
@@ -126,7 +127,7 @@ describeVectors("the calls that block a job", "finishing", async (vector) => {
     state ? [state, ...laterWrites.map((each) => each.arguments)] : [];
   const unapplied = await finishing.unapplied(ledger, rows, ({ subjects }) => subjects);
   assert.deepEqual(
-    unapplied.map((each) => [each.arguments, ...details(each)]),
+    finishing.result(unapplied).map((each) => [each.arguments, ...details(each)]),
     vector.unapplied,
   );
 });
@@ -209,4 +210,22 @@ it("a hold has a limited size", () => {
   const history = Array.from({ length: 12 }, (_, at) => ({ ...entry, name: at + "é".repeat(2000) }));
   const text = hold(ledgerOf({ attempt: 1, history }).records, new Map(), [], new Versions());
   assert.ok(text.split("\n- add").length === 13 && Buffer.byteLength(text) < 30_000);
+});
+
+/** A text can be a character, its count and an ending. `times` repeats a call. */
+function expand(calls) {
+  const textOf = (value) => (Array.isArray(value) ? value[0].repeat(value[1]) + value[2] : value);
+  return calls.flatMap(({ times = 1, ...call }) => {
+    const fields = Object.entries({ tool: "save", arguments: "{}", state: "held", ...call });
+    return Array(times).fill(Object.fromEntries(fields.map(([name, value]) => [name, textOf(value)])));
+  });
+}
+
+describeVectors("the calls that a job stores", "undone-work", ({ calls, stored, count }) => {
+  const unapplied = expand(calls).map(({ later, ...call }) => ({
+    ...call,
+    laterWrites: later ? [call] : [],
+  }));
+  const sent = JSON.parse(JSON.stringify(undoneWork(unapplied, ({ tool }) => tool === "private")));
+  assert.deepEqual(sent, calls.length > 0 ? { unapplied_calls: expand(stored), unapplied_count: count } : {});
 });

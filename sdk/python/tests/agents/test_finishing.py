@@ -76,7 +76,8 @@ def test_the_calls_that_block_a_job(case):
     if "details" in case:
         assert [[each.status, each.approval] for each in error.calls] == case["details"]
     if "unapplied" in case:
-        assert list(map(describe, block(finishing.unapplied(ledger, rows, subjects_of)))) == case["unapplied"]
+        unapplied = block(finishing.unapplied(ledger, rows, subjects_of))
+        assert list(map(describe, finishing.result(unapplied))) == case["unapplied"]
 
 
 @cases("approval-states")

@@ -70,7 +70,7 @@ export class Finishing {
     ledger: Ledger,
     rows: Row[],
     subjectsOf: (write: CallRecord) => Promise<string[]>,
-  ): Promise<(ToolCall | UnappliedCall)[]> {
+  ): Promise<UnappliedCall[]> {
     const writes = ledger.writes("").filter(({ order }) => rows[0] && order > rows[0].record.order);
     const subjects = new Map<CallRecord, string[]>();
     for (const write of writes) subjects.set(write, await subjectsOf(write));
@@ -91,6 +91,11 @@ export class Finishing {
     for (const call of this.state.waiting) others.set(call.digest, asUnapplied(call, "failed"));
     for (const { entry } of ledger.records) others.delete(entry.arguments!);
     return [...recorded, ...ended.map((each) => asUnapplied(each)), ...others.values()];
+  }
+
+  /** Returns the calls that `finish` gives to the program. */
+  result(unapplied: UnappliedCall[]): (ToolCall | UnappliedCall)[] {
+    return unapplied;
   }
 }
 

@@ -40,6 +40,7 @@ import { hadNoEffect, Notice, Steps } from "./steps.js";
 import { SupersededFinishing, SupersededHolds, SupersededSteps } from "./superseded.js";
 import * as texts from "./texts.js";
 import { Turns } from "./turns.js";
+import { undoneWork } from "./undone.js";
 import { Versions } from "./versions.js";
 import { WritePositions } from "./write-positions.js";
 
@@ -401,8 +402,13 @@ export class Rule {
     const unapplied = await this.#finishing.unapplied(ledger, rows, (each) => this.#steps.subjectsOf(each));
 
     this.#worker.shouldWithdraw = !this.#steps.isSuperseded;
-    await this.#worker.finish();
+    await this.#worker.finish(undoneWork(unapplied, (call) => this.#isPrivate(call)));
     this.dismissed = dismissed;
-    return unapplied;
+    return this.#finishing.result(unapplied);
+  }
+
+  #isPrivate(call: ToolCall): boolean {
+    // A delegation is no step, and its arguments are a part of the conversation, which is never stored.
+    return this.#delegates.has(call.tool) || this.#worker.resultProblem(call.arguments) !== undefined;
   }
 }

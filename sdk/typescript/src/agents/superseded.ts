@@ -67,8 +67,9 @@ export class SupersededFinishing extends Finishing {
     );
   }
 
-  override unapplied(): Promise<ToolCall[]> {
-    return Promise.resolve([...this.state.held.values()].map(summaryOf));
+  /** The program has seen the other calls in `dismiss`. */
+  override result(): ToolCall[] {
+    return [...this.state.held.values()].map(summaryOf);
   }
 }
 

@@ -92,6 +92,23 @@ export interface AssignedJob extends Extensible {
   is_ready?: boolean;
   /** The number of attempts in a row without an applied write. Present from 3 on, when the job counts as stuck. */
   idle_attempts?: number;
+  /** The number of calls that the job has finished without, unless it has written their resource later. Absent if 0. */
+  unapplied_count?: number;
+  /** Up to 100 calls that the job has finished without. Absent in lists, and if there are none. */
+  unapplied_calls?: StoredCall[];
+}
+
+/** A call that an agent has not applied, as its finished job stores it. */
+export interface StoredCall extends Extensible {
+  tool: string;
+  /** Up to 1,000 bytes of JSON text. Empty for a delegation, if it had a credential, or if the caller may not read it. */
+  arguments: string;
+  /** The `state` of the `UnappliedCall`. */
+  state: string;
+  /** The approver's reason for a denial. */
+  reason?: string;
+  /** Whether the job has written the same resource later, which may have replaced this call. */
+  is_written_later?: boolean;
 }
 
 /** One worker's attempt at a job. */
@@ -206,6 +223,8 @@ export interface OperationRequest {
   expected_version?: string | null;
   /** The member of that name in a preview or in `409 approval_required`. The approval is bound to it. */
   read_positions?: string | null;
+  /** The member of that name in a preview or in `409 approval_required`, unchanged. It shows the approver what will change. */
+  summary?: Record<string, unknown> | null;
   business_key?: string | null;
   lease?: string | null;
   undoes?: string | null;

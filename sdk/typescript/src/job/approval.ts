@@ -33,6 +33,7 @@ export interface Claim {
   further_actions?: string[];
   covers?: string[];
   read_positions?: string;
+  summary?: Record<string, unknown>;
 }
 
 interface Decision {
@@ -47,17 +48,29 @@ interface Wait {
 }
 
 /** Returns the operation that a guard wants approved, if its response describes one. */
-export async function claimFor({ init }: Prepared, response: Response): Promise<Claim | undefined> {
-  const { error, resource, action, command, further_actions, covers, read_positions } = (await problemOf(
-    response,
-  )) as Partial<Claim & { error: string }>;
+export async function claimFor(
+  { init }: Prepared,
+  response: Response,
+  withSummary: boolean,
+): Promise<Claim | undefined> {
+  const problem = (await problemOf(response)) as Partial<Claim & { error: string }>;
+  const { error, resource, action, command, further_actions, covers, read_positions } = problem;
   if (error !== "approval_required" || !resource || !action) return undefined;
 
   // Beside `Ringfence-If-Version`, `If-Match` is the application's own ETag. Alone, that header has never
   // bound an approval, so released steps that read again in each attempt would be asked twice.
   const etag = ONE_VERSION.exec(init.headers.get("If-Match") ?? "")?.[1];
   const version = etag && ONE_VERSION.exec(init.headers.get("Ringfence-If-Version") ?? etag)?.[1];
-  return { resource, action, command, expected_version: version, further_actions, covers, read_positions };
+  const claim = {
+    resource,
+    action,
+    command,
+    expected_version: version,
+    further_actions,
+    covers,
+    read_positions,
+  };
+  return withSummary ? { ...claim, summary: problem.summary } : claim;
 }
 
 /** Requests an approval, or continues the key's request. Throws `ApprovalPending` or `ApprovalDenied`. */

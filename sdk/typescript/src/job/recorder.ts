@@ -1,5 +1,6 @@
 import {
   AlreadyWritten,
+  hasCode,
   LeaseLost,
   OutcomeUnknown,
   RingfenceError,
@@ -28,6 +29,9 @@ const DECLARE_ROUTING =
   "If they reach the same one, pass `routing: []` to `take`. If the job's writes can reach several, as with two " +
   'tenants\' tokens, list the names that select one instead, as in `routing: ["Authorization"]`';
 
+/** The fields of the request to finish a job that list its unapplied calls. */
+export type UndoneWork = Pick<AssignedJob, "unapplied_calls" | "unapplied_count">;
+
 /** Keeps the cluster's history of a job up to date during one attempt. */
 export class Recorder {
   readonly begins = new DeferredBegins();
@@ -35,6 +39,8 @@ export class Recorder {
   readonly hasLevel12: boolean;
   readonly hasGuardApprovals: boolean;
   readonly hasReadiness: boolean;
+  /** Whether the cluster accepts the summary of a request, and stores a job's unapplied calls. */
+  readonly hasSummaries: boolean;
   readonly known: KnownEntries;
   readonly routing: Routing;
   #sequence = 0;
@@ -49,6 +55,7 @@ export class Recorder {
     this.hasLevel12 = Number(labels.history_version) >= 2;
     this.hasGuardApprovals = "guard_approvals" in labels;
     this.hasReadiness = "job_readiness" in labels;
+    this.hasSummaries = "summaries" in labels;
     this.known = new KnownEntries(this.attempt === 1 && this.hasLevel12 && !labels.history_incomplete);
     this.routing = new Routing(lease, this.hasLevel12, declared, fetch);
   }
@@ -124,8 +131,15 @@ export class Recorder {
     return (await this.#reportDifferences([entry])) ? (await this.job()).history[number - 1]! : entry;
   }
 
-  async end(verb: "finish" | "pause", body?: object): Promise<void> {
-    await this.#call("POST", `/${verb}`, this.hasReadiness ? body : undefined);
+  async end(verb: "finish" | "pause", body?: object & UndoneWork): Promise<void> {
+    try {
+      await this.#call("POST", `/${verb}`, this.hasReadiness ? body : undefined);
+    } catch (error) {
+      const calls = body?.unapplied_calls;
+      if (!hasCode(error, "body_too_large") || !calls?.length) throw error;
+      // A node with a lower limit must not keep the job from finishing. The count stays complete.
+      await this.end(verb, { ...body, unapplied_calls: calls.slice(0, Math.floor(calls.length / 2)) });
+    }
   }
 
   /** Returns the route of a write to a guard, or throws if an earlier copy may be in another database. */

@@ -43,7 +43,7 @@ export class StepWrite {
 
   /** Unless a write is approved, it goes to the guard again before each claim, so a stale one reaches no approver. */
   async toGuard(adapter: Adapter, request: Prepared): Promise<Response> {
-    const [{ lease, hasGuardApprovals }, { headers, signal }] = [this.recorder, request.init];
+    const [{ lease, hasGuardApprovals, hasSummaries }, { headers, signal }] = [this.recorder, request.init];
     const wait = { deadline: now() + (adapter.approvalWaitMs ?? 0), signal };
     const mayAsk = hasGuardApprovals && adapter.approvalWaitMs !== undefined && !headers.has(STATEMENT);
     let roundsLeft = mayAsk ? MAX_APPROVAL_ROUNDS : 0;
@@ -51,7 +51,9 @@ export class StepWrite {
     for (;;) {
       const response = await this.#sendUntilAnswered(adapter, request);
       const claim =
-        roundsLeft-- > 0 && this.finding?.kind === "rejected" && (await claimFor(request, response));
+        roundsLeft-- > 0 &&
+        this.finding?.kind === "rejected" &&
+        (await claimFor(request, response, hasSummaries));
       if (!claim) return response;
 
       await this.#report();

@@ -11,7 +11,7 @@ import { warnAboutSteps } from "./advice.js";
 import { type Begin, targetOf } from "./events.js";
 import { type History, historyOf } from "./history.js";
 import { MissingWrites } from "./missing.js";
-import { Recorder } from "./recorder.js";
+import { Recorder, type UndoneWork } from "./recorder.js";
 import { checkNotRefused, sendIfRead, unnamedWrite } from "./refusals.js";
 import { storedResponses } from "./responses.js";
 import { sendResumed } from "./resumed-write.js";
@@ -71,8 +71,12 @@ export class Worker {
     return result;
   }
 
-  finish(): Promise<void> {
-    return this.#endOnce("finish", this.shouldWithdraw ? { withdraw: true } : undefined);
+  finish(undone: UndoneWork = {}): Promise<void> {
+    const body = {
+      ...(this.shouldWithdraw && { withdraw: true }),
+      ...(this.#recorder.hasSummaries && undone),
+    };
+    return this.#endOnce("finish", Object.keys(body).length > 0 ? body : undefined);
   }
 
   async pause(approvals?: readonly string[]): Promise<void> {

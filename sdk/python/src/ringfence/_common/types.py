@@ -42,6 +42,7 @@ class Operation(TypedDict, total=False):
         expected_version: The version that the write is based on.
         business_key: The key that deduplicates it across principals.
         approval: The ID of its approval, if it needs one.
+        summary: The changes that a guard has shown to the approver. Absent unless the route has `summary`.
         steps: The writes of a saga, which is superseded by `assign_job`.
         step_keys: The idempotency keys of those writes.
         executor: The run and lease that started it.
@@ -72,6 +73,7 @@ class Operation(TypedDict, total=False):
     expected_version: str | None
     business_key: str | None
     approval: str | None
+    summary: Json
     steps: list[Json]
     step_keys: list[Json]
     executor: Json | None

@@ -29,7 +29,7 @@ class Decision:
     statement: str | None = None
 
 
-def claim_for(request: Any, response: Any) -> Json | None:
+def claim_for(request: Any, response: Any, with_summary: bool) -> Json | None:
     """Return the operation that a guard wants approved, if its response describes one."""
     if field_of(response, "error") != "approval_required" or not field_of(response, "action"):
         return None
@@ -42,6 +42,8 @@ def claim_for(request: Any, response: Any) -> Json | None:
 
     claim = {name: field_of(response, name) for name in ("resource", "action", "command")}
     further = {name: field_of(response, name) for name in ("further_actions", "covers", "read_positions")}
+    if with_summary:
+        further["summary"] = field_of(response, "summary")
     return claim | present(expected_version=version[1] if version else None, **further)
 
 

@@ -392,7 +392,7 @@ class StepExchange(_RecordedExchange):
             self._job.debug("the key of write %d is spent, so the step gets another", self._entry.number)
             self._has_new_key = True
             send.is_rejected, send.has_earlier_copy = True, False
-        elif self._approval_rounds_left and (claim := claim_for(request, response)):
+        elif self._approval_rounds_left and (claim := claim_for(request, response, self._job.has_summaries)):
             await self._await_approval(request, send, claim)
         else:
             return False

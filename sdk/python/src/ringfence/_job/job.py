@@ -40,6 +40,10 @@ class StrictJob:
         self.has_level_12 = int(labels.get("history_version", 1)) >= 2
         self.has_guard_approvals = "guard_approvals" in labels
         self.has_readiness = "job_readiness" in labels
+        self.has_summaries = "summaries" in labels
+        """Whether the cluster accepts the summary of a request, and stores a job's unapplied calls."""
+        self.undone_work: Json = {}
+        """The fields of the request to finish that list those calls."""
         self.should_withdraw = False
         """Whether finishing also withdraws the job's gateway, MCP and run-once requests for approval."""
         self.lookups = lookups

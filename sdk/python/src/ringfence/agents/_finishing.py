@@ -71,11 +71,13 @@ class Finishing:
             "; retry the job, and ask a stored conversation to continue, so that the model is told about them"
         )
 
-    async def unapplied(self, ledger: Ledger, rows: Sequence[Row], subjects_of: SubjectsOf) -> list[ToolCall]:
+    async def unapplied(
+        self, ledger: Ledger, rows: Sequence[Row], subjects_of: SubjectsOf
+    ) -> list[UnappliedCall]:
         writes = [each for each in ledger.writes("") if rows and each.order > rows[0].record.order]
         subjects = {each: await subjects_of(each) for each in writes}
 
-        calls: list[ToolCall] = []
+        calls = []
         for row in rows:
             record = row.record
             later = (
@@ -92,6 +94,10 @@ class Finishing:
         others = {digest: as_unapplied(each) for digest, each in self._state.held.items()}
         others |= {each.digest: as_unapplied(each.summary, "failed") for each in self._state.waiting.values()}
         return calls + [each for digest, each in others.items() if digest not in recorded]
+
+    def result(self, unapplied: Sequence[UnappliedCall]) -> Sequence[ToolCall]:
+        """Return the calls that `finish` gives to the program."""
+        return unapplied
 
 
 def as_unapplied(call: ToolCall, state: State = "held") -> UnappliedCall:

@@ -3,7 +3,7 @@
 This module reads the history, and carries out what `_decisions` and `_finishing` decide.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
@@ -39,6 +39,7 @@ from ._requests import Writing
 from ._steps import Steps
 from ._superseded import SupersededFinishing, SupersededHolds, SupersededSteps
 from ._turns import Turns
+from ._undone import undone_work
 from ._versions import Versions
 from ._write_positions import WritePositions
 
@@ -355,7 +356,7 @@ class Rule:
         dismiss: Dismiss | None,
         bypassed: Iterable[str] = (),
         ending: Ending | None = None,
-    ) -> list[ToolCall]:
+    ) -> Sequence[ToolCall]:
         """`bypassed` names the tools that have a successful result without a receipt in the last run."""
         self.check()
         self._check_wrapped(bypassed)
@@ -376,11 +377,17 @@ class Rule:
         rows = await rows_of(self._job, session, ledger.open_calls())
         dismissed = self._finishing.check(ledger, rows, ending or Ending(), dismiss)
         unapplied = await self._finishing.unapplied(ledger, rows, partial(self._steps.subjects_of, session))
+        if self._job.has_summaries:
+            self._job.undone_work = undone_work(unapplied, self._is_private)
 
         self._job.finish_refusal, self._job.should_withdraw = None, not self._steps.is_superseded
         await self._job.lease.release(check=True)
         self.dismissed = dismissed
-        return unapplied
+        return self._finishing.result(unapplied)
+
+    def _is_private(self, call: ToolCall) -> bool:
+        # A delegation is no step, and its arguments are a part of the conversation, which is never stored.
+        return not self.roles.writes(call.tool) or bool(self._job.result_problem(call.arguments))
 
 
 def _told(receipts: Iterable[str]) -> list[str]:

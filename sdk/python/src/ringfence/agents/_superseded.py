@@ -7,10 +7,10 @@ from collections.abc import Collection, Sequence
 
 from .._job.records import Begin, Entry
 from .._transport.session import Session
-from ._calls import Call, FailedCall, ToolCall
+from ._calls import Call, FailedCall, ToolCall, UnappliedCall
 from ._conflicts import Conflicts
 from ._failures import FORBIDDEN, OTHER, PENDING
-from ._finishing import AWAITS_APPROVAL, Finishing, SubjectsOf
+from ._finishing import AWAITS_APPROVAL, Finishing
 from ._holds import Holds
 from ._ledger import Ledger, Record
 from ._steps import Steps
@@ -77,7 +77,8 @@ class SupersededFinishing(Finishing):
             "calls that were definitely refused. With `allow_unapplied=True`, a retry can give a call up"
         )
 
-    async def unapplied(self, ledger: Ledger, rows: Sequence[Row], subjects_of: SubjectsOf) -> list[ToolCall]:
+    def result(self, unapplied: Sequence[UnappliedCall]) -> Sequence[ToolCall]:
+        """The program has seen the other calls in `dismiss`."""
         return list(self._state.held.values())
 
 
