@@ -14,7 +14,8 @@ from .support import grant_for, version, write
 INVENTORY = """
     CREATE TABLE devices (id serial PRIMARY KEY, name text, cents integer DEFAULT 100,
         password text DEFAULT 'hunter2', seen timestamptz, sold integer DEFAULT 0);
-    CREATE TABLE ports (id serial PRIMARY KEY, device integer REFERENCES devices ON DELETE CASCADE, name text);
+    CREATE TABLE ports (id serial PRIMARY KEY, name text,
+        device integer REFERENCES devices ON DELETE CASCADE);
     CREATE INDEX ON ports (device);
     CREATE TABLE audit (line text);
     INSERT INTO devices (name) VALUES ('core-1'), ('core-2'), ('edge');

@@ -123,7 +123,7 @@ def test_a_grant_that_does_not_mark_denials_gets_no_covers(inventory):
 )
 def test_a_dry_run_cannot_commit(inventory, held, ending):
     before, database = inventory.rows(), inventory.database
-    with pytest.raises(psycopg.DatabaseError, match="only after ringfence.settle"), database.transaction():
+    with pytest.raises(psycopg.DatabaseError, match="can commit only after"), database.transaction():
         admit(database, inventory.attempt(held))
         database.execute(f"{DELETE}; {ending}")
     assert inventory.rows() == before
@@ -150,7 +150,7 @@ def test_a_failed_dry_run_commits_its_fence_only_after_a_rollback(
 
     database = inventory.database
     attempt = {"attempt": Jsonb(inventory.attempt(resource, resource=resource))}
-    with pytest.raises(psycopg.DatabaseError, match="only after ringfence.settle"):
+    with pytest.raises(psycopg.DatabaseError, match="can commit only after"):
         run("")
 
     run(f"{DELETE}; ROLLBACK TO handler")

@@ -234,6 +234,11 @@ class Guard:
 
     def describe(self, route: Route) -> Json:
         """Return the route's `x-ringfence` object, without `read`, which depends on the other routes."""
+        optional = {
+            "summary": route.summary,
+            "further_actions": sorted(route.further_actions),
+            "covers": sorted(route.covers),
+        }
         return {
             "resource": route.resource,
             "action": route.action,
@@ -242,6 +247,7 @@ class Guard:
             "conflicts": route.conflicts,
             "retry": {"with": "the same Idempotency-Key", "for_ms": self._retention_ms},
             "command_headers": [name.lower() for name in route.command_headers],
+            **{name: value for name, value in optional.items() if value},
         }
 
     def check(self, db: Any) -> None:

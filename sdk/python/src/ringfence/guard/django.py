@@ -169,6 +169,7 @@ def guard_router(
     exclude: Collection[Selector] = (),
     options: Mapping[Selector, Mapping[str, Any]] | None = None,
     direct: bool | Collection[type] = False,
+    summary: bool = False,
     using: str = DEFAULT_DB_ALIAS,
 ) -> None:
     """Guard the writes of all view sets with `positions`, under the resources of `protect_models`.
@@ -187,6 +188,8 @@ def guard_router(
         options: The `resource`, the `action` or the options of `Route`, for a view set or a pair.
         direct: The view sets whose `retrieve` shows all of its resource in every API version, or `True` for
             all of them. An agent's read then resolves a conflict, and has an ETag if its URL has the key.
+        summary: Whether approvers see what each write changes. This promises that a rollback undoes all that
+            the handlers do. A bulk write then waits only if a row that it changes needs approval.
         using: The database.
     """
     if not guard._unguarded:
@@ -194,7 +197,7 @@ def guard_router(
             "agents could write through the views that `guard_router` leaves out; "
             "create the guard with `unguarded=[]`"
         )
-    view_sets = ViewSets(routers, exclude, options or {}, direct, using)
+    view_sets = ViewSets(routers, exclude, options or {}, direct, summary, using)
     view_sets.guard(functools.partial(guarded, guard, using=using))
     guard._services.uses_positions = True
 

@@ -54,6 +54,7 @@ def guard_router(
     models: "ProtectedModels",
     database: Any,
     commits: bool = False,
+    summary: bool = False,
     exclude: Collection[str] = (),
     options: Mapping[str, Mapping[str, Any]] | None = None,
     direct: Mapping[str, str | None] | None = None,
@@ -73,6 +74,8 @@ def guard_router(
         database: The dependency that opens the handlers' session. If they pass `Depends` options such as
             `scope`, pass the same `Depends(…)`.
         commits: Whether the handlers commit.
+        summary: Whether approvers see what each write changes. This promises that a rollback undoes all that
+            the handlers do.
         exclude: The routes to leave closed, such as `"POST /products/{id}/image"`. List those that act
             outside the database.
         options: The `resource`, the `action` or the options of `Route`, for routes written as in `exclude`.
@@ -85,7 +88,7 @@ def guard_router(
         raise ConfigurationError(f"invalid database={database!r}; pass the dependency that opens a session")
 
     own = [each.router if isinstance(each, fastapi.FastAPI) else each for each in routers]
-    Routers(guard, own, models, database, commits, exclude, options or {}, direct or {}).guard()
+    Routers(guard, own, models, database, commits, summary, exclude, options or {}, direct or {}).guard()
     guard._unguarded = guard._unguarded or UnguardedRoutes([])
     guard._services.uses_positions = True
 

@@ -1,6 +1,6 @@
 """Protects the tables of SQLAlchemy, SQLModel and Flask-SQLAlchemy."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from sqlalchemy import Connection, MetaData, event
@@ -21,6 +21,7 @@ def protect_models(
     parts: Collection[str] = (),
     ignore: Collection[str] = (),
     independent: Collection[str] = (),
+    show: Sequence[str] = (),
 ) -> ProtectedModels:
     """Name a resource for the rows of every table. Call this once, after you have imported the models.
 
@@ -37,6 +38,8 @@ def protect_models(
             Each join table needs one. A grandchild that lacks that resource's key gets its own resource.
         ignore: The columns whose changes do not count, besides the timestamps with `onupdate`.
         independent: The columns that change independently, such as `"stock.quantity"`.
+        show: The columns whose values a summary has, such as `"products.name"`. A table's first one names
+            its rows. The agent and its whole tenant can read a summary.
 
     Raises:
         ConfigurationError: A table's parent is not known. The error has the candidates for `parts`.
@@ -45,7 +48,7 @@ def protect_models(
     if not isinstance(metadata, MetaData):
         raise ConfigurationError(f"{base!r} has no tables; pass the base class of the models")
     models = ProtectedModels(
-        Resources(metadata, prefix, exclude, resources or {}, parts, ignore, independent)
+        Resources(metadata, prefix, exclude, resources or {}, parts, ignore, independent, show)
     )
 
     def protect(_: MetaData, connection: Connection, **__: object) -> None:

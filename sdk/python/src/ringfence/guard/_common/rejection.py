@@ -45,6 +45,7 @@ CODES = {
     "outcome_uncertain": (503, "unavailable", "wait"),
 }
 
+_VERDICT_MEMBERS = ("fence", "lease", "state", "resources", "scopes", "covers", "summary")
 _VERDICT_DETAILS = {
     "action_not_permitted": "the grant does not allow this action; check its mode, actions and authority",
     "answer_too_large": "the write was processed, but its response was too large to store; read the resource",
@@ -113,7 +114,7 @@ def from_verdict(verdict: Json) -> Rejection:
         return Rejection(code, f"the key was used under another cluster, {other}; {advice}")
     if verdict.get("other_account"):
         return Rejection(code, "another account has used this key; use a new key")
-    members = {name: verdict.get(name) for name in ("fence", "lease", "state", "resources")}
+    members = {name: verdict.get(name) for name in _VERDICT_MEMBERS}
     if verdict.get("detail"):  # A protected table can refuse another resource than the route's.
         members["resource"] = verdict.get("resource")
     if code == "stale_version" and verdict.get("version"):

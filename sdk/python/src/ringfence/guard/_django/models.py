@@ -46,6 +46,7 @@ def protect_models(
     parts: Collection[str] = (),
     ignore: Collection[str] = (),
     independent: Collection[str] = (),
+    show: Sequence[str] = (),
     using: str = DEFAULT_DB_ALIAS,
 ) -> None:
     """Make every `migrate` protect the tables of all models. Call this once, in an `AppConfig.ready`.
@@ -61,10 +62,12 @@ def protect_models(
         parts: The foreign keys of children that belong to their parent's resource, as `"shop.Stock.product"`.
         ignore: The fields whose changes do not count, besides those with `auto_now`.
         independent: The fields that change independently, such as `"shop.Stock.quantity"`.
+        show: The fields whose values a summary has, such as `"shop.Product.name"`. A model's first one names
+            its rows. The agent and its whole tenant can read a summary.
         using: The database.
     """
     connection_of(using)
-    declared = Resources(using, exclude, resources or {}, parts, ignore, independent)
+    declared = Resources(using, exclude, resources or {}, parts, ignore, independent, show)
     if vars(_declared.setdefault(using, declared)) != vars(declared):
         raise ConfigurationError("`protect_models` was already called with other arguments; merge the calls")
 
@@ -173,6 +176,7 @@ def _declarations(using: str) -> list[Declaration]:
             naming,
             resources.ignored_columns(model),
             resources.independent_columns(model),
+            resources.shown_columns(model),
         )
         for model, naming in resources.namings.items()
     ]

@@ -1,6 +1,6 @@
 """Derives the resource of each row from a Django project's models."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -30,6 +30,7 @@ class Resources:
         parts: Collection[str],
         ignore: Collection[str],
         independent: Collection[str],
+        show: Sequence[str],
     ) -> None:
         excluded = {model for label in listed("exclude", exclude) for model in _excluded_by(label)}
         self._models = [
@@ -44,6 +45,7 @@ class Resources:
         self._parts = self._fields("parts", parts)
         self._ignored = self._fields("ignore", ignore)
         self._independent = self._fields("independent", independent)
+        self._shown = self._fields("show", show)
         self.namings = {model: self._naming(model, ()) for model in self._models}
 
         owners: dict[str, type[Model]] = {}
@@ -61,6 +63,9 @@ class Resources:
 
     def independent_columns(self, model: type[Model]) -> set[str]:
         return {field.column for field in self._independent if field.model is model}
+
+    def shown_columns(self, model: type[Model]) -> list[str]:
+        return [field.column for field in self._shown if field.model is model]
 
     def ignored_columns(self, model: type[Model]) -> set[str]:
         # Every save sets these, so they would turn each independent change into an ordinary one.

@@ -112,10 +112,10 @@ class _Url:
         )
         return fields[0] if fields else None
 
-    def declaration(self, action: str, own: Json) -> Json | None:
+    def declaration(self, action: str, own: Json, summary: bool) -> Json | None:
         """Return the arguments of `guarded`, or `None` if the resource is not known."""
         derived: Json = {"action": action, "protected": True, "positions": True, "escape": True}
-        derived["creates"] = action == "create"
+        derived |= {"creates": action == "create", "summary": summary}
         if "resource" in own:
             return derived | own
         if not self._naming:
@@ -123,9 +123,9 @@ class _Url:
         if resource := self.row_resource():
             return derived | own | {"resource": resource}
 
-        # The URL does not name the rows, so the rules of any of them may apply.
+        # The URL does not name the rows, so the rules of any of them may apply. A dry run shows which do.
         collection, covers = self._naming.collection, own.get("covers", ())
-        if action != "create" and not isinstance(covers, str):
+        if action != "create" and not (derived | own)["summary"] and not isinstance(covers, str):
             covers = [f"{collection}/**", *covers]
         return derived | own | {"resource": collection, "covers": covers}
 
@@ -186,9 +186,10 @@ class ViewSets:
         exclude: Collection[Selector],
         options: Mapping[Selector, Mapping[str, Any]],
         direct: bool | Collection[type],
+        summary: bool,
         using: str,
     ) -> None:
-        self._exclude, self._options, self._using = exclude, options, using
+        self._exclude, self._options, self._summary, self._using = exclude, options, summary, using
         self._logged: set[tuple[type, str]] = set()
         self._urls = [url for each in routers for url in _urls(getattr(each, "urls", each), set(), using)]
         if not self._urls:
@@ -226,7 +227,7 @@ class ViewSets:
                 continue
 
             own = {**self._options.get(view_set, {}), **self._options.get((view_set, action), {})}
-            if not (declaration := url.declaration(action, own)):
+            if not (declaration := url.declaration(action, own, self._summary)):
                 closed = url.close(method)
                 problem = (
                     f"`{action}` of {view_set.__name__} is closed to agents, because {closed.cause}; "

@@ -51,12 +51,14 @@ class Routers:
         models: "ProtectedModels",
         database: Any,
         commits: bool,
+        summary: bool,
         exclude: Collection[str],
         options: Mapping[str, Mapping[str, Any]],
         direct: Mapping[str, str | None],
     ) -> None:
         self._guard, self._routers, self._models, self._database = guard, routers, models, database
         self._defaults = {"protected": True, "positions": True, "escape": True, "commits": commits}
+        self._defaults["summary"] = summary
 
         # A router can be included twice, and its routes then have two paths.
         self._routes: dict[int, list[Any]] = defaultdict(list)

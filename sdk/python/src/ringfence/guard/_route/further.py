@@ -2,7 +2,7 @@
 
 import inspect
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -73,6 +73,16 @@ def check_declaration(route: "Route") -> None:
 def needs_command(route: "Route", params: Mapping[str, Any]) -> bool:
     placeholders = (found for template in route.covers for found in _PLACEHOLDER.finditer(template))
     return bool(route.add_actions) or any(found["name"] not in params for found in placeholders)
+
+
+def published_covers(route: "Route", params: Collection[str]) -> list[str]:
+    """Return the route's `covers` in a form that tells a path parameter from a field of the command."""
+
+    def spell(placeholder: re.Match[str]) -> str:
+        name = placeholder["name"]
+        return f"{{command[{name}]}}" if name and name not in params else placeholder[0]
+
+    return sorted({_PLACEHOLDER.sub(spell, template) for template in route.covers})
 
 
 def further_of(route: "Route", params: Mapping[str, Any], command: Any) -> Further:

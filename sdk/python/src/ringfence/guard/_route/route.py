@@ -47,6 +47,7 @@ class RouteOptions(TypedDict, total=False):
     covers: Sequence[str]
     positions: bool | Literal["direct"]
     disregards_independent: bool | Callable[[Any], bool]
+    summary: bool
 
 
 @dataclass(frozen=True)
@@ -123,6 +124,12 @@ class Route:
 
     A function takes the command, and returns the declaration for it.
     """
+    summary: bool = False
+    """Whether to run a write that needs approval and roll it back, so that the approver sees its changes.
+
+    This promises that a rollback undoes everything that the handler does. It needs `protected`. The approval
+    then covers the resources that the write changes, without `covers`.
+    """
 
     def __post_init__(self) -> None:
         if not ACTION.fullmatch(self.action):
@@ -139,6 +146,7 @@ class Route:
         placeholders(self)
         check_declaration(self)
         _check_positions(self)
+        _check_summary(self)
         if self.creates or self.positions:
             object.__setattr__(self, "versioned", False)
 
@@ -163,6 +171,18 @@ def _check_positions(route: Route) -> None:
         )
     if declared and not route.positions:
         raise ConfigurationError("`disregards_independent` applies to read positions; add `positions=True`")
+
+
+def _check_summary(route: Route) -> None:
+    if not isinstance(route.summary, bool):
+        raise ConfigurationError(f"invalid summary={route.summary!r}; use True or False")
+    if route.summary and not route.protected:
+        raise ConfigurationError("`summary` shows only protected tables; add `protected=True`")
+    if route.summary and route.effect:
+        raise ConfigurationError(
+            "`summary` runs the handler before its approval, and no rollback undoes an `effect`; "
+            "use `summary=False` on this route"
+        )
 
 
 def placeholders(route: Route) -> set[str]:

@@ -37,6 +37,7 @@ class ProtectedModels:
                 naming,
                 resources.ignored_columns(table),
                 resources.independent_columns(table),
+                resources.shown_columns(table),
             )
             for table, naming in resources.namings.items()
         ]

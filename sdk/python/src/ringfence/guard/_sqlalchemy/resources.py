@@ -1,7 +1,7 @@
 """Derives the resource of each row from SQLAlchemy's tables."""
 
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -25,6 +25,7 @@ class Resources:
         parts: Collection[str],
         ignore: Collection[str],
         independent: Collection[str],
+        show: Sequence[str],
     ) -> None:
         if not is_resource_id(prefix):
             raise ConfigurationError(f"invalid prefix={prefix!r}; use the application's name, such as `shop`")
@@ -42,12 +43,16 @@ class Resources:
         self._parts = self._columns("parts", parts)
         self._ignored = self._columns("ignore", ignore)
         self._independent = self._columns("independent", independent)
+        self._shown = self._columns("show", show)
 
         self._require_parents()
         self.namings = {table: self._naming(table, ()) for table in self._tables.values()}
 
     def independent_columns(self, table: Table) -> set[str]:
         return {column.name for column in self._independent if column.table is table}
+
+    def shown_columns(self, table: Table) -> list[str]:
+        return [column.name for column in self._shown if column.table is table]
 
     def ignored_columns(self, table: Table) -> set[str]:
         # Every update sets these, so they would turn each independent change into an ordinary one.

@@ -1,9 +1,11 @@
 """The discovery document. See docs/reference/x-ringfence.md."""
 
+import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
 from .._common.rejection import Json
+from .._route.further import published_covers
 from .startup import Endpoint
 
 
@@ -20,6 +22,8 @@ def discovery_document(writes: Iterable[tuple[str, str, Endpoint]], reads: Itera
     routes = []
     for method, path, endpoint in writes:
         route = {"method": method, "path": path, **endpoint.guard.describe(endpoint.route)}
+        if endpoint.route.covers:
+            route["covers"] = published_covers(endpoint.route, re.findall(r"{(\w+)", path))
         if paths := [read.path for read in tagged if read.resource == endpoint.route.resource]:
             route["read"] = path if path in paths else min(paths, key=len)
         routes.append(route)

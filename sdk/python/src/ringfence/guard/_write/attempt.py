@@ -183,6 +183,8 @@ class Attempt:
             document["check_positions"] = self.route.positions
         if self.disregards_independent:
             document["disregards_independent"] = True
+        if self.route.summary:
+            document["summary"] = True
         if self.route.protected:
             document["compare"] = True
             if self.expected and self.expected.etag and not self.expected.versions:

@@ -181,6 +181,8 @@ class Execution:
             self._finished = False
             if self._wrote_nothing and rejection.code in ("busy", "stale_version"):
                 raise protection.SuspectedBypass(self._attempt.resource) from error
+            if "summary" in rejection.problem:
+                self._add_claim_members(rejection)
             raise rejection from error
 
     async def _on_own_connection(self, work: Callable[[Database], Coroutine[Any, Any, T]]) -> T:
@@ -220,6 +222,7 @@ class Execution:
             "resource": attempt.resource,
             "action": attempt.route.action,
             **attempt.claim_members(),
+            **{name: refused[name] for name in ("covers", "summary") if refused and name in refused},
             "version": version and str(version),
             "refused": refused,
         }
@@ -244,6 +247,8 @@ class Execution:
             verdict["verdict"] == "permitted" or verdict.get("error", "").startswith("approval_")
         ):
             raise self._attempt.failure
+        if route.summary:
+            protection.require_summaries(verdict)
         if route.protected:
             self._adopt_comparison(verdict)
         if verdict["verdict"] == "permitted":
@@ -262,12 +267,17 @@ class Execution:
         return with_outcome(response, verdict["outcome"])
 
     def _rejection_for(self, verdict: Json) -> Rejection:
-        rejection, attempt = from_verdict(verdict), self._attempt
+        rejection = from_verdict(verdict)
         # A verdict names only another resource than the route's, which no approval of this command covers.
         if rejection.code == "approval_required" and "resource" not in verdict:
-            rejection.problem.update(action=attempt.route.action, command=attempt.full_command)
-            rejection.problem.update(attempt.claim_members())
+            self._add_claim_members(rejection)
         return rejection
+
+    def _add_claim_members(self, rejection: Rejection) -> None:
+        """The `covers` of a dry run already include the declared ones."""
+        attempt = self._attempt
+        members = {"action": attempt.route.action, "command": attempt.full_command, **attempt.claim_members()}
+        rejection.problem.update(members | rejection.problem)
 
     def _name_resource(self, response: Response) -> None:
         if not self._attempt.route.creates:
@@ -400,8 +410,9 @@ class Execution:
             if watch.has_second_lock:
                 self._services.warnings.report_second_lock(route)
             # The claim of an effect already keeps a retry from repeating it. So do read positions,
-            # because a change that has bypassed the transaction has no writer.
-            if not (route.effect or route.positions) and not self._write._confinement.ended:
+            # because a change that has bypassed the transaction has no writer. A route with a summary has
+            # promised that it makes no such change.
+            if not (route.effect or route.positions or route.summary) and not self._write._confinement.ended:
                 self._wrote_nothing = await protection.wrote_nothing(self._db, watch)
 
     async def _finish(self, response: Response, fields: list[str]) -> None:

@@ -58,6 +58,15 @@ def require_table(attempt: Attempt, verdict: Json) -> None:
         reject_preconditions(attempt.request.headers, f"{attempt.resource} has no version")
 
 
+def require_summaries(verdict: Json) -> None:
+    """Fail if the database has disregarded the attempt's `summary`. One that knows it starts a dry run."""
+    is_held = verdict.get("error") == "approval_required" and "resource" not in verdict
+    if is_held or (verdict["verdict"] == "permitted" and "summary" not in verdict):
+        raise ConfigurationError(
+            "the `ringfence` schema is too old for `summary`; call `ringfence.guard.migrate(database)`"
+        )
+
+
 async def conclude(
     db: Database, document: Json, stored: tuple[object, ...], is_deferred: bool, reference: str | None
 ) -> Json:
