@@ -20,6 +20,7 @@ ADDED_AFTER_0_1_2 = {
     "ringfence_gateway_mcp_server_up",
     "ringfence_gateway_requests_total",
     "ringfence_incarnation_timestamp_seconds",
+    "ringfence_job_ready_oldest_seconds",
     "ringfence_jobs_stuck",
     "ringfence_last_backup_timestamp_seconds",
     "ringfence_log_lines_dropped_total",
@@ -38,8 +39,8 @@ FALLBACKS = [
     "rolling_restart",
     "upstream_is_down",
 ]
-# A scenario that assigns no job keeps this at 0, so its recording may lack it.
-JOB_METRICS = {"ringfence_jobs_stuck"}
+# A scenario that assigns no job keeps these at 0, so its recording may lack them.
+JOB_METRICS = {"ringfence_job_ready_oldest_seconds", "ringfence_jobs_stuck"}
 # It takes a bug or a forged journal to cause this one.
 SYNTHETIC_ONLY = {"RingfenceJournalDiffers"}
 

@@ -5,8 +5,9 @@ from contextlib import closing
 
 import pytest
 
-from approvals.rules.tenant import GATED, Run, Tenant
+from approvals.rules.tenant import GATED, RELEASE, Run, Tenant
 from approvals.webhooks.receiver import Receiver
+from harness import wait_until
 from jobs.workers.plain_worker import Worker, assign, expire_half_done
 
 from .testbed import repeating
@@ -33,6 +34,26 @@ def test_job_expires_half_done(scenario):
         expire_half_done(site.tenant, "ship-7")
         alerts.fires("RingfenceJobsStuck")
         assign(site.tenant, "ship-7")
+
+
+@pytest.mark.timeout(900)
+def test_queue_loses_an_approved_job(scenario):
+    with scenario(1) as site:
+        [node] = site.cluster.start().nodes
+        tenant = Tenant(site.cluster)
+        tenant.set_rules(GATED)
+        job = assign(tenant, "ship-7", RELEASE)
+        worker = Worker(tenant, job)
+        operation = worker.request_approval("deploy", RELEASE)
+        worker.release("pause", approvals=[operation["approval"]])
+        tenant.approve(operation)
+
+        # The age is in real seconds, which would only lengthen the recording.
+        wait_until("the job is old", lambda: node.metric("ringfence_job_ready_oldest_seconds") > 215, 300)
+        site.start(speed=10, active=["RingfenceJobsReady"]).fires("RingfenceJobsReady")
+        Worker(tenant, tenant.orchestrator.call("POST", f"/v1/assignments/{job}/continue", {})["id"]).release(
+            "finish"
+        )
 
 
 def test_approval_is_overlooked(scenario):
