@@ -459,6 +459,11 @@ BEGIN
             AND ringfence.is_new_resource(change.resource, change.table_numbers, change.added_rows, change.removes_old_rows)
         THEN
             PERFORM ringfence.reject(ringfence.denial(attempt, change.resource));
+            -- A new resource needs no lease, but a dry run can ask for the approval that its rules require.
+            IF attempt->'summary' = 'true' THEN
+                PERFORM ringfence.postpone(attempt, change.resource, 'approval_required')
+                WHERE ringfence.cover(attempt || jsonb_build_object('resource', change.resource, 'covers', NULL))->'needs_approval' = 'true';
+            END IF;
             created := array_append(created, change.resource);
         ELSE
             PERFORM ringfence.reject(ringfence.lack_of_cover(attempt, change.resource));

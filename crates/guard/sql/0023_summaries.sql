@@ -920,6 +920,61 @@ BEGIN
     RETURN verdict || jsonb_build_object('resource', of_resource, 'detail', format('the write changes %s, %s', of_resource, problem));
 END $$;
 
+CREATE OR REPLACE FUNCTION ringfence.check_changes() RETURNS void
+LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
+DECLARE
+    conflict jsonb := CASE WHEN current_setting('ringfence.checks_positions', true) = 'on' THEN ringfence.check_positions() END;
+    state jsonb := ringfence.current_write();
+    attempt jsonb := jsonb_set(state->'attempt', '{grant}', ringfence.expand_grant(state #> '{attempt,grant}'));
+    of_depth integer := current_setting('ringfence.depth');
+    own_id bigint := txid_current();
+    is_create_route boolean := ringfence.is_create_route(state);
+    created_earlier jsonb := coalesce(state->'created', '{}');
+    created text[] := '{}';
+    uses_grant boolean := false;
+    change record;
+    superseded_by jsonb;
+BEGIN
+    FOR change IN
+        WITH taken AS (DELETE FROM ringfence.unchecked_changes WHERE transaction_id = own_id AND depth = of_depth RETURNING *)
+        SELECT resource, array_agg(table_number) AS table_numbers, array_agg(added_rows) AS added_rows, array_agg(operation) AS operations,
+            array_agg(removes_old_row) AS removes_old_rows
+        FROM taken WHERE needs_grant GROUP BY resource ORDER BY resource NULLS FIRST
+    LOOP
+        CONTINUE WHEN created_earlier ? change.resource;
+        IF change.resource IS NULL THEN
+            PERFORM ringfence.reject_unnamed(change.table_numbers[1], change.operations[1]);
+        ELSIF is_create_route AND 'INSERT' = ANY (change.operations)
+            AND ringfence.is_new_resource(change.resource, change.table_numbers, change.added_rows, change.removes_old_rows)
+        THEN
+            PERFORM ringfence.reject(ringfence.denial(attempt, change.resource));
+            IF attempt->'summary' = 'true' THEN
+                PERFORM ringfence.postpone(attempt, change.resource, 'approval_required')
+                WHERE ringfence.cover(attempt || jsonb_build_object('resource', change.resource, 'covers', NULL))->'needs_approval' = 'true';
+            END IF;
+            created := array_append(created, change.resource);
+        ELSE
+            PERFORM ringfence.reject(ringfence.lack_of_cover(attempt, change.resource));
+            uses_grant := true;
+        END IF;
+    END LOOP;
+    PERFORM ringfence.reject(conflict);
+
+    IF uses_grant AND attempt->>'deadline_ms' IS NOT NULL THEN
+        superseded_by := ringfence.see(attempt->'grant');
+        PERFORM ringfence.reject(ringfence.refusal('stale_fence', jsonb_build_object('fence', attempt #> '{grant,fence}',
+            'newer', superseded_by, 'detail', 'the lease was lost during the write; acquire a new lease and reread the resources')))
+        WHERE superseded_by IS NOT NULL;
+    END IF;
+
+    IF created <> '{}' THEN
+        PERFORM set_config('ringfence.write', jsonb_set(state, '{created}', created_earlier || jsonb_object(created, created))::text, true);
+    END IF;
+    IF of_depth = 0 THEN
+        PERFORM set_config('ringfence.has_unchecked', '', true);
+    END IF;
+END $$;
+
 CREATE OR REPLACE FUNCTION ringfence.settle(attempt jsonb) RETURNS jsonb
 LANGUAGE plpgsql SET plan_cache_mode = 'force_generic_plan' SET enable_seqscan = off AS $$
 DECLARE

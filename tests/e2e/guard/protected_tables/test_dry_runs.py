@@ -73,6 +73,17 @@ def test_a_new_row_below_a_new_one_is_covered_by_the_upper_collection(inventory)
     assert inventory.run(approved(attempt, result), nested)["outcome"] == OK
 
 
+def test_a_create_route_asks_for_new_rows_that_need_approval_and_needs_no_lease_for_others(inventory):
+    attempt = inventory.attempt("port/**", resource="device", action="create")
+    result = inventory.run(attempt, NEW_PORT)
+    assert (result["outcome"], result["covers"]) == (HELD, ["port/**"])
+    assert inventory.run(approved(attempt, result), NEW_PORT)["outcome"] == OK
+
+    attempt = inventory.attempt(resource="device", action="create")
+    del attempt["grant"]["scopes"][1:]
+    assert inventory.run(attempt, NEW_PORT)["outcome"] == OK
+
+
 def test_all_missing_scopes_are_named_at_the_end(inventory):
     attempt = inventory.attempt("device/**")
     attempt["grant"]["scopes"] = [{"s": "device/1", "m": "x", "apr": ["*"]}]

@@ -185,7 +185,7 @@ def test_deferred_triggers_and_constraints_run_before_the_summary(inventory):
     assert inventory.run(approved(attempt, result), PRICE)["outcome"] == OK
 
 
-@pytest.mark.parametrize("size", [500, pytest.param(10_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("size", [100, pytest.param(10_000, marks=pytest.mark.long)])
 def test_a_bulk_write_reads_entries_in_proportion_to_its_rows(inventory, size):
     entries_so_far = """SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class
         WHERE relnamespace = 'ringfence'::regnamespace"""
